@@ -13,7 +13,7 @@ const ME: NodeId = NodeId(0);
 
 /// A log that stores nothing.
 #[derive(Debug)]
-struct Nowhere;
+pub(super) struct Nowhere;
 
 impl Wal for Nowhere {
     type Error = std::convert::Infallible;
@@ -149,7 +149,10 @@ impl Mouth {
                 let (commands, trimmed) = (self.commands(), self.slot());
                 CatchUp { first: slot, commands, decided, trimmed }.into()
             }
-            13 => Pledged { incarnation, pledges, others: vec![(ME, incarnation, pledges)] }.into(),
+            13 => {
+                let others = vec![(ME, incarnation, pledges % 2), (from, incarnation, pledges)];
+                Pledged { incarnation, pledges, others }.into()
+            }
             14 => Recall { incarnation, life: round, address: None }.into(),
             15 => {
                 // More promises and votes than the replica has made would rightly stop it.

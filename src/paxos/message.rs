@@ -258,6 +258,7 @@ pub struct Recollection {
     /// The number of promises and votes that the store has reported.
     pub pledges: u64,
     /// The stores that the sender knows. A newer store of the node that asked may be among them.
+    /// The sender names its own store only after the others have confirmed that store.
     pub seal: Seal,
 }
 

@@ -78,6 +78,12 @@ impl Net {
         self.cut_where(until, |from, to| from == lone.0 || to == lone.0);
     }
 
+    /// Cuts two nodes off from all others until the given time. They still reach each other.
+    pub(super) fn isolate_pair(&mut self, pair: [NodeId; 2], until: u64) {
+        let is_inside = |node| pair.contains(&NodeId(node));
+        self.cut_where(until, |from, to| is_inside(from) != is_inside(to));
+    }
+
     pub(super) fn rejoin(&mut self, node: NodeId) {
         self.cut_where(0, |from, to| from == node.0 || to == node.0);
     }

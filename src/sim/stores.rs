@@ -41,7 +41,8 @@ pub(super) struct Company {
     until: u64,
 }
 
-/// The number of election timeouts for which a leader can reach only a ghost.
+/// The number of election timeouts for which a leader can reach only a ghost, or an old copy of a
+/// store only another one.
 const SECLUDED_ELECTIONS: u64 = 6;
 
 impl Ghost {
@@ -105,19 +106,19 @@ impl World {
     /// Whether enough other nodes can help to replace this node's store. While any other store is
     /// rolled back, no store may be lost, since only the other nodes' memory reveals the rollback.
     pub(super) fn may_lose(&self, node: NodeId) -> bool {
-        if !self.is_member(node) {
-            return false;
-        }
-        let others = || self.members().filter(move |other| *other != node);
+        self.is_member(node)
+            && self.fit_others(node) >= self.quorum()
+            && !self.members().any(|other| other != node && self.disk(other).is_rolled_back())
+    }
+
+    /// Counts the other members that can help to replace this node's store.
+    fn fit_others(&self, node: NodeId) -> usize {
         let is_fit = |other: &NodeId| {
-            let gone = self.machines[usize::from(other.0)].gone.is_some();
             let is_reformatted = self.disk(*other).is_reformatted();
             let is_fit = self.disk(*other).inspect(AcceptorState::is_fit);
-            !gone && !is_reformatted && is_fit && self.is_member(*other)
+            !is_reformatted && is_fit && self.is_member(*other)
         };
-        let needed = self.quorum();
-        others().filter(is_fit).count() >= needed
-            && !others().any(|other| self.disk(other).is_rolled_back())
+        self.others(node).filter(is_fit).count()
     }
 
     /// Replaces a node's store with a new, empty one.
@@ -232,30 +233,50 @@ impl World {
         false
     }
 
-    /// Rolls a node's store back to its backup, if all other nodes remember later votes of the
-    /// store, and the node has had others to ask ever since.
+    /// Rolls a node's store back to its backup, if the others can detect that. If a quorum remains,
+    /// a second store may go back with it. Then the two reach only each other for a while.
     pub(super) fn roll_back(&mut self, node: NodeId) {
+        if !self.may_roll_back(node) {
+            return;
+        }
+        let has_spare = self.fit_others(node) > self.quorum();
+        let second = self.others(node).find(|other| has_spare && self.may_roll_back(*other));
+        self.restore_backup(node);
+        if let Some(second) = second
+            && self.rng.bool()
+        {
+            self.restore_backup(second);
+            let until = self.now + self.weather.election_ticks * SECLUDED_ELECTIONS;
+            self.net.isolate_pair([node, second], until);
+        }
+    }
+
+    /// Whether all other nodes remember later votes than the node's backup holds, and the node has
+    /// had others to ask ever since.
+    fn may_roll_back(&self, node: NodeId) -> bool {
         let index = usize::from(node.0);
         let (store, disk) = (self.disks[index].store(), &self.disks[index]);
         let in_backup = |it: &AcceptorState| (it.pledges(), configuration_in(it));
-        let Some((pledges, number)) = disk.in_backup(in_backup) else { return };
+        let Some((pledges, number)) = disk.in_backup(in_backup) else { return false };
         let remembers = |other: NodeId| {
             let rejoins = |image: &AcceptorState| !image.is_fit() && self.is_member(other);
             self.disk(other).inspect(|image| image.heard(node, store.1) > pledges || rejoins(image))
         };
-        let may_happen = self.machines[index].gone.is_none()
+        self.machines[index].gone.is_none()
             && self.others(node).count() > 0
             && !self.checks.had_one_member_since(number)
             && self.others(node).all(remembers)
             && !self.members().any(|other| self.disk(other).is_rolled_back())
-            && self.may_lose(node);
-        if may_happen {
-            self.crash(node, "is rolled back");
-            // Decisions that counted this store's later votes stay valid, so a copy of it is kept.
-            self.stores.add(self.disks[index].copy());
-            self.disks[index].roll_back();
-            self.checks.forget(store);
-        }
+            && self.may_lose(node)
+    }
+
+    fn restore_backup(&mut self, node: NodeId) {
+        self.crash(node, "is rolled back");
+        let disk = &self.disks[usize::from(node.0)];
+        // Decisions that counted this store's later votes stay valid, so a copy of it is kept.
+        self.stores.add(disk.copy());
+        disk.roll_back();
+        self.checks.forget(disk.store());
     }
 
     /// Handles a node that has detected that its store must not be used any more.

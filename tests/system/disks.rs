@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use fastrand::Rng;
 use indelible::demo::storm::Storm;
@@ -21,7 +21,7 @@ use indelible::wal::Store;
 use libtest_mimic::{Failed, Trial};
 
 use crate::history::{self, PATIENCE};
-use crate::replace::{DISK, ended, heals, votes};
+use crate::replace::{DISK, REPORT_TIME, ended, heals, votes};
 use crate::{ending, run, scale};
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -40,9 +40,6 @@ const MOVED_MAX: usize = 2;
 
 /// The number of messages after which an older copy of a store lacks enough votes.
 const MISSED_MESSAGES: usize = 1000;
-
-/// The time in which the leader reports the votes of all stores with several heartbeats.
-const REPORT_TIME: Duration = Duration::from_millis(500);
 
 /// A number of votes above what elections repeat.
 const REPEATED_VOTES: u64 = 100;

@@ -30,6 +30,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         history::trial("replace::the_lost_machine_is_refused", lost_machine),
         history::trial("replace::one_that_still_runs_is_told_and_stops", still_runs),
         history::trial("replace::a_store_that_was_set_back_is_refused", set_back),
+        history::trial("replace::two_old_copies_do_not_confirm_each_other", two_set_back),
         history::trial("replace::a_flipped_bit_is_harmless_or_refused", flipped),
         history::trial("replace::the_demonstration_ends_with_its_proof", demonstration),
         history::trial("replace::a_cluster_of_one_and_a_store_in_use_are_refused", refused),
@@ -43,6 +44,9 @@ const CONFIG: i32 = 78;
 
 /// The member whose disk is lost.
 const VICTIM: NodeId = NodeId(1);
+
+/// The time in which the leader reports the votes of all stores with several heartbeats.
+pub(crate) const REPORT_TIME: Duration = Duration::from_millis(500);
 
 pub(crate) async fn votes(rig: &mut Rig, node: NodeId) -> Result<(), Failed> {
     let until = Instant::now() + PATIENCE;
@@ -332,6 +336,36 @@ async fn set_back() -> Result<(), Failed> {
     ending::verify(&rig.cluster_file())
 }
 
+/// Two of five stores are set back, and start while the other members are down. Neither votes, and
+/// both are refused when a member returns that remembers their votes.
+async fn two_set_back() -> Result<(), Failed> {
+    let data = run::data()?;
+    let mut rig = history::rig(5, data.path()).await?;
+    let (sound, old) = ([0, 1, 2].map(NodeId), [3, 4].map(NodeId));
+    let mut teller = Teller::new(&rig);
+    // From now on each decision needs the votes of both stores.
+    rig.kill_all(&sound[1..]);
+    teller.say(1, 100).await?;
+    old.iter().try_for_each(|node| rig.keep_copy(*node).map(drop))?;
+    old.iter().try_for_each(|node| rig.start(*node))?;
+    for _ in 0..20 {
+        teller.say(1, 100).await?;
+        pause(50).await;
+    }
+    rig.kill(sound[0]);
+    old.iter().try_for_each(|node| rig.roll_back(*node))?;
+    old.iter().try_for_each(|node| rig.start(*node))?;
+    history::all_show(&mut rig, old.len(), |_| true).await?;
+    pause(2000).await;
+    history::all_show(&mut rig, old.len(), |status| !status.votes).await?;
+    rig.start(sound[0])?;
+    for node in old {
+        let (status, line) = ended(&mut rig, node).await?;
+        assert_eq!(status, DISK, "{line}");
+    }
+    Ok(())
+}
+
 /// One bit in a file of the log is flipped while the node is down. Either the node refuses to open
 /// the store or to vote, and a replacement repairs it, or the bit was not in use.
 async fn flipped() -> Result<(), Failed> {
@@ -357,11 +391,15 @@ async fn flipped() -> Result<(), Failed> {
 }
 
 /// Waits until a member votes, or replaces it if it refuses its store. Returns true if replaced.
+/// The leader's report can stop a member that has just begun to vote.
 pub(crate) async fn heals(rig: &mut Rig, node: NodeId) -> Result<bool, Failed> {
     let until = Instant::now() + PATIENCE;
     while rig.is_alive(node) {
         if rig.status(node).await.is_some_and(|status| status.votes) {
-            return Ok(false);
+            tokio::time::sleep(REPORT_TIME).await;
+            if rig.status(node).await.is_some_and(|status| status.votes) {
+                return Ok(false);
+            }
         }
         if Instant::now() > until {
             return Err(format!("it waits for ever:\n{}", tail(&rig.log(node))).into());

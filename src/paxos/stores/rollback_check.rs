@@ -7,12 +7,15 @@
 //! remembers, including its own.
 //!
 //! A starting node does not vote until a quorum, including itself, remembers no more pledges than
-//! its store holds. After the time for which a sign of life counts, the answer of one other node is
-//! enough. (At the edge of a star network, a node reaches only the hub, and the hub needs its
-//! vote.) Later answers are still checked, but answers to an earlier start of the node do not
-//! count. A node that holds fewer pledges than others remember stops for good, because its lost
-//! votes may have decided something. Learning is not a pledge, so restarts cannot make up the
-//! number.
+//! its store holds. Answers to an earlier start of the node do not count. Later answers and the
+//! leader's numbers are still checked. A node that holds fewer pledges than others remember stops
+//! for good, because its lost votes may have decided something. Learning is not a pledge, so
+//! restarts cannot make up the number.
+//!
+//! At the edge of a star network, a node reaches only the hub, and the hub needs its vote. So after
+//! the time for which a sign of life counts, one answer is enough if its sender has passed this
+//! check itself. Any answer would not do: two old copies that start together would confirm each
+//! other. A node that has not passed yet seals its answers with [`Incarnation::NONE`].
 //!
 //! A store that has never voted first asks which stores of its node the others know. If they know
 //! an earlier store, somebody ran `format` where `replace` was needed. The empty store lacks the
@@ -108,12 +111,18 @@ impl Replica {
         for (node, store, pledges) in &pledged.others {
             self.meet(*node, *store, fx);
             self.hear_pledges(*node, *store, *pledges);
+            if (*node, *store) == (self.config.node, self.config.incarnation) {
+                self.compare(from, *pledges, fx);
+            }
         }
     }
 
     pub(crate) fn ask_recollections(&mut self, fx: &mut Effects) {
+        // A change of members can lower the number of needed answers.
+        let has_enough = self.has_enough_answers();
         let VotingState::Recalling(recalling) = &mut self.voting else { return };
-        if !recalling.answers.is_empty() && self.now >= self.config.timing.reach_ticks {
+        let has_one = recalling.answers.keys().any(|peer| recalling.has_final_answer_of(*peer));
+        if has_enough || (has_one && self.now >= self.config.timing.reach_ticks) {
             self.pass_recalling(fx);
             return;
         }
@@ -124,10 +133,17 @@ impl Replica {
         let incarnation = recalling.of;
         let address = self.config.address.clone().filter(|_| incarnation != Incarnation::NONE);
         let life = self.config.seed;
-        let silent = self.config.peers().filter(|peer| !recalling.answers.contains_key(peer));
-        for peer in silent {
+        for peer in self.config.peers().filter(|peer| !recalling.has_final_answer_of(*peer)) {
             fx.send_early(peer, Recall { incarnation, life, address: address.clone() });
         }
+    }
+
+    /// Whether this node waits for answers about a store, and enough members have answered.
+    fn has_enough_answers(&self) -> bool {
+        let VotingState::Recalling(recalling) = &self.voting else { return false };
+        let is_own = recalling.of == self.config.incarnation;
+        let needed = if is_own { self.config.quorum() } else { usize::from(self.config.members) };
+        !recalling.answers.is_empty() && recalling.answers.len() + 1 >= needed
     }
 
     /// Ends the wait for answers: this node may now vote, or asks about its own store next.
@@ -159,9 +175,10 @@ impl Replica {
             let life = if earlier.is_some() { !recall.life } else { recall.life };
             let pledges = self.remembered(from, of);
             let mut seal = self.acceptor.seal(&self.config);
-            if let VotingState::Recalling(recalling) = &self.voting {
-                // Peers that read the number of an unadmitted store would forget the earlier store.
-                seal.incarnation = recalling.of;
+            if matches!(self.voting, VotingState::Recalling(_)) {
+                // This store may be an old copy, which confirms nothing alone. Or it may be
+                // unadmitted, and peers that read its number would forget the earlier store.
+                seal.incarnation = Incarnation::NONE;
             }
             fx.send_early(from, Recollection { of, life, pledges, seal });
             // Perhaps the node could not promise before this answer.
@@ -186,14 +203,12 @@ impl Replica {
         }
         self.admit(from, &recollection.seal, fx);
         self.compare(from, recollection.pledges, fx);
-        let others = usize::from(self.config.members) - 1;
-        let needed = if of == mine { self.config.quorum() - 1 } else { others };
         if let VotingState::Recalling(recalling) = &mut self.voting
             && recalling.of == of
             && recollection.life == self.config.seed
         {
             recalling.answers.insert(from, recollection.seal.incarnation);
-            if recalling.answers.len() >= needed {
+            if self.has_enough_answers() {
                 self.pass_recalling(fx);
             }
         }
@@ -234,6 +249,76 @@ impl Replica {
             let address = address.clone();
             fx.record(state, Record::Moved { node, incarnation, address: address.clone() });
             fx.notify(Notice::Moved(node, address));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::arbitrary::Nowhere;
+    use crate::paxos::{AcceptorState, Config, Envelope, Input, Persister, Timing};
+
+    const STORE: Incarnation = Incarnation(1);
+    const HELD: u64 = 7;
+
+    /// Five members that have voted before, and have just started.
+    struct Five(Vec<(Replica, Persister<Nowhere>)>);
+
+    impl Five {
+        fn start() -> Five {
+            let start = |node| {
+                let config = Config::new(NodeId(node), STORE, 5, Timing::from_election(400));
+                let state =
+                    AcceptorState::replay([Record::Standing { pledges: HELD, votes: true }]);
+                (Replica::recover(config, state), Persister::new(Nowhere))
+            };
+            Five((0..5).map(start).collect())
+        }
+
+        fn step(&mut self, node: NodeId, input: Input) -> Vec<Envelope> {
+            let (replica, persister) = &mut self.0[usize::from(node.0)];
+            persister.persist(replica.step(input)).expect("cannot fail").into_messages()
+        }
+
+        /// Lets a node ask for a long time. Only these peers answer. Returns whether it votes.
+        fn asks(&mut self, node: u16, peers: &[u16]) -> bool {
+            for _ in 0..2 {
+                let mut questions = self.step(NodeId(node), Input::Tick { elapsed: 1000 });
+                questions.retain(|question| peers.contains(&question.to.0));
+                for question in questions {
+                    for answer in self.step(question.to, Input::Message(question)) {
+                        self.step(answer.to, Input::Message(answer));
+                    }
+                }
+            }
+            self.0[usize::from(node)].0.may_vote()
+        }
+    }
+
+    #[test]
+    fn one_answer_is_enough_only_from_a_confirmed_store() {
+        let mut five = Five::start();
+        assert!(!five.asks(0, &[1]) && !five.asks(1, &[0]), "both may be old copies");
+        assert!(five.asks(1, &[2]), "three are a quorum");
+        assert!(five.asks(0, &[1]), "the hub of a star needs this vote");
+    }
+
+    /// Fails if a node votes on because the leader's answer to its question was lost.
+    #[test]
+    fn a_node_stops_if_the_leader_remembers_more_of_its_store() {
+        let (me, leader) = (NodeId(0), NodeId(3));
+        for (report, votes) in [
+            ((me, STORE, HELD), true),
+            ((me, STORE, HELD + 1), false),
+            ((me, Incarnation::NONE, HELD + 1), true),
+            ((NodeId(1), STORE, HELD + 1), true),
+        ] {
+            let mut five = Five::start();
+            assert!(five.asks(me.0, &[1, 2]));
+            let message = Pledged { incarnation: STORE, pledges: 1, others: vec![report] }.into();
+            five.step(me, Input::Message(Envelope { from: leader, to: me, message }));
+            assert_eq!(five.asks(me.0, &[]), votes, "{report:?}");
         }
     }
 }

@@ -47,6 +47,13 @@ impl Recalling {
     pub(crate) fn about(of: Incarnation) -> Recalling {
         Recalling { of, answers: BTreeMap::new(), due: 0 }
     }
+
+    /// Whether a peer need not be asked again. Its number of pledges is final only once the peer
+    /// knows that its own store is no old copy.
+    pub(crate) fn has_final_answer_of(&self, peer: NodeId) -> bool {
+        let is_final = |by: &Incarnation| self.of == Incarnation::NONE || *by != Incarnation::NONE;
+        self.answers.get(&peer).is_some_and(is_final)
+    }
 }
 
 impl VotingState {
