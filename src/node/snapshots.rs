@@ -283,9 +283,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 *transfer = Some(Transfer::new(peer, reached, own, *now));
             }
             Some(transfer) => {
-                if transfer.is_silent(*now, timing.election_ticks * PATIENCE_ELECTIONS) {
-                    transfer.turn_to(peer, *now);
-                }
+                transfer.consider(peer, *now, timing.election_ticks * PATIENCE_ELECTIONS);
             }
         }
     }

@@ -64,6 +64,8 @@ pub(super) struct Offered {
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     source: NodeId,
+    /// The earlier sources that have stayed silent since the last answer.
+    silent: Vec<NodeId>,
     offer: Option<Offer>,
     snapshot: Vec<u8>,
     /// The next slot to apply at the start of the transfer. `own` is the archive at that time.
@@ -171,10 +173,22 @@ impl Transfer {
     /// Starts a transfer from a peer. `applied` is the next slot to apply, and `own` the local
     /// archive.
     pub(super) fn new(source: NodeId, applied: Slot, own: Extent, now: u64) -> Transfer {
-        let snapshot = Vec::new();
+        let (silent, snapshot) = (Vec::new(), Vec::new());
         let (regained, offer) = (0, None);
         let (began, heard, due, rests_until) = (now, now, now, now);
-        Transfer { source, offer, snapshot, applied, own, regained, began, heard, due, rests_until }
+        Transfer {
+            source,
+            silent,
+            offer,
+            snapshot,
+            applied,
+            own,
+            regained,
+            began,
+            heard,
+            due,
+            rests_until,
+        }
     }
 
     pub(super) fn source(&self) -> NodeId {
@@ -205,13 +219,24 @@ impl Transfer {
         }
     }
 
-    /// Whether the source has been silent for this number of ticks.
-    pub(super) fn is_silent(&self, now: u64, patience: u64) -> bool {
-        now >= self.heard + patience
+    /// Turns to this peer if the source has been silent for `patience` ticks. A peer that was
+    /// silent itself waits twice as long, so that all others get their turn. Otherwise a node that
+    /// has left, or a witness without a copy, could come first every time.
+    pub(super) fn consider(&mut self, peer: NodeId, now: u64, patience: u64) {
+        let was_silent = peer == self.source || self.silent.contains(&peer);
+        let wait = if was_silent { patience * 2 } else { patience };
+        if now >= self.heard + wait {
+            if was_silent {
+                self.silent.clear();
+            } else {
+                self.silent.push(self.source);
+            }
+            self.turn_to(peer, now);
+        }
     }
 
     /// Continues the transfer from another source.
-    pub(super) fn turn_to(&mut self, source: NodeId, now: u64) {
+    fn turn_to(&mut self, source: NodeId, now: u64) {
         self.source = source;
         self.heard = now;
         self.due = now;
@@ -275,6 +300,7 @@ impl Transfer {
             | Parcel::OfferAmong(..) => return Ok(None),
         }
         (self.heard, self.due) = (now, self.rests_until);
+        self.silent.clear();
         self.whole(archive)
     }
 
@@ -415,7 +441,21 @@ mod tests {
         assert_eq!(transfer.ask(&archive, 5, 10), Some(Parcel::WantOffer));
         assert_eq!(transfer.ask(&archive, 14, 10), None);
         assert_eq!(transfer.ask(&archive, 15, 10), Some(Parcel::WantOffer));
-        assert!(!transfer.is_silent(9, 10) && transfer.is_silent(10, 10));
+    }
+
+    /// Fails if the peers that come first take turns among themselves, although they never answer.
+    #[test]
+    fn every_peer_gets_its_turn_while_the_sources_are_silent() {
+        let (mut transfer, _) = begun();
+        let mut turns = Vec::new();
+        for now in 0..=50 {
+            let before = transfer.source();
+            (1..=3).for_each(|peer| transfer.consider(NodeId(peer), now, 10));
+            if transfer.source() != before {
+                turns.push((now, transfer.source().0));
+            }
+        }
+        assert_eq!(turns, [(10, 2), (20, 3), (40, 1), (50, 2)]);
     }
 
     /// Fails if an answer makes the next request due at once. The receiver would then flood the

@@ -204,7 +204,7 @@ mod tests {
 
     /// Bugs that the simulation once found. Each seed is the first that finds its bug when the bug
     /// is put back, under the present weather.
-    const FOUND: [(&str, u64); 8] = [
+    const FOUND: [(&str, u64); 10] = [
         ("a leader that fills its holes keeps requests that another has decided", 368),
         ("a leader that was deposed says that a session is gone", 1411),
         ("an answer to an earlier life of a node counts, which has forgotten since", 15368),
@@ -213,6 +213,8 @@ mod tests {
         ("a node that joins votes from an old copy of its store", 1463),
         ("clients wait for a learner that names no leader", 42696),
         ("a witness asks a node that has left for a snapshot, and nobody else", 198393),
+        ("a witness asks two nodes that have left for a snapshot, in turn", 90407),
+        ("a learner asks a witness without a copy for a snapshot, and nobody else", 147687),
     ];
 
     #[test]
