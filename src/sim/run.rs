@@ -210,7 +210,7 @@ mod tests {
         ("an answer to an earlier life of a node counts, which has forgotten since", 15368),
         ("who learns of two changes at once ignores the stores in the second", 39),
         ("a replaced store that was removed while it was away runs on", 3086),
-        ("a node that joins votes from an old copy of its store", 1463),
+        ("a node that joins votes from an old copy of its store", 5564),
         ("clients wait for a learner that names no leader", 42696),
         ("a witness asks a node that has left for a snapshot, and nobody else", 198393),
         ("a witness asks two nodes that have left for a snapshot, in turn", 90407),
