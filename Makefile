@@ -75,8 +75,8 @@ sim: build
 	$(BINARY) sim $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
 		$(if $(NODES),--nodes $(NODES))
 
-# Plants the bugs of tests/sabotage one at a time, in a copy: the simulator must find each. All take
-# half an hour on two cores; some, by how their names begin: make sabotage PATCHES="007 012".
+# Plants the bugs of tests/sabotage one at a time, in a copy: the simulator must find each. One takes
+# one or two minutes; some, by how their names begin: make sabotage PATCHES="007 012".
 sabotage:
 	@CARGO="$(CARGO)" tests/sabotage/run $(PATCHES)
 
