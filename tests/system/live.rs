@@ -184,7 +184,7 @@ fn plays_traces() -> Result<(), Failed> {
     let _beside = scale::beside();
     let live = Live::start()?;
     let start = Instant::now();
-    while !live.get("/run.html", "")?.contains(" is decided.\"") {
+    while !shows_decision(&live.get("/run.html", "")?) {
         assert!(start.elapsed() < PATIENCE, "no slot is decided");
         sleep(Duration::from_millis(100));
     }
@@ -218,7 +218,7 @@ fn plays_traces() -> Result<(), Failed> {
     let paths: Vec<&Path> = traces.iter().map(PathBuf::as_path).collect();
     let (status, page, error) = replay(&paths)?;
     assert_eq!(status, Some(0), "{error}");
-    assert!(page.contains("leads in ballot") && page.contains(" is decided.\""), "{error}");
+    assert!(shows_decision(&page), "the traces show no decision");
     // A part of the cluster, torn, and saved by an editor.
     let mut text = fs::read_to_string(&traces[1])?.replace('\n', "\r\n");
     text.truncate(text.len() - 9);
@@ -245,6 +245,12 @@ fn plays_traces() -> Result<(), Failed> {
     assert_eq!((status, error.contains("another file")), (Some(74), true), "{error}");
     assert_eq!(replay(&[&folder.path().join("missing")])?.0, Some(66));
     Ok(())
+}
+
+/// Whether a page shows a leader and a majority of votes. The word "decided" proves neither: a node
+/// that starts alone asks for "what is decided".
+fn shows_decision(page: &str) -> bool {
+    page.contains("leads in ballot") && page.contains("majority: slot")
 }
 
 fn replay(traces: &[&Path]) -> Result<(Option<i32>, String, String), Failed> {
