@@ -72,6 +72,9 @@ impl Told {
             "Decide" => ("inform", format!("{to} of what is decided")),
             "Resend" => ("ask", format!("{to} to repeat an earlier command")),
             "CatchUpAsk" => ("ask", format!("{to} for what is decided")),
+            "CatchUp" if self.slots.is_some_and(|(first, end)| first == end) => {
+                ("answer", format!("{to} without any decided slot"))
+            }
             "CatchUp" => ("send", format!("{to} what is decided: {slots}")),
             "Transfer" => ("send", format!("{to} a message about a snapshot")),
             "Rejoin" => ("ask", format!("{to} to admit the new disk")),

@@ -192,3 +192,14 @@ fn a_leader_that_steps_down_says_why() {
         assert!(told(&moments, text).is_some(), "{text}: {moments:?}");
     }
 }
+
+/// Fails if an empty answer seems to carry a decided slot.
+#[test]
+fn an_empty_answer_names_no_slot() {
+    for (end, text) in [(0, "node 1 without any decided slot"), (1, "what is decided: slot 0")] {
+        let mut room = Room::new();
+        room.sends(10_000, 0, 1, &format!(r#""CatchUp","slots":[0,{end}]"#));
+        let moments = room.0.take(u64::MAX);
+        assert!(told(&moments, text).is_some(), "{moments:?}");
+    }
+}
