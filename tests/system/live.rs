@@ -218,6 +218,7 @@ fn plays_traces() -> Result<(), Failed> {
     let paths: Vec<&Path> = traces.iter().map(PathBuf::as_path).collect();
     let (status, page, error) = replay(&paths)?;
     assert_eq!(status, Some(0), "{error}");
+    assert!(page.contains("leads in ballot"), "the traces show no election");
     assert!(shows_decision(&page), "the traces show no decision");
     // A part of the cluster, torn, and saved by an editor.
     let mut text = fs::read_to_string(&traces[1])?.replace('\n', "\r\n");
@@ -247,10 +248,10 @@ fn plays_traces() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Whether a page shows a leader and a majority of votes. The word "decided" proves neither: a node
-/// that starts alone asks for "what is decided".
+/// Whether a page shows a majority of votes. The word "decided" proves nothing: a node that
+/// starts alone asks for "what is decided".
 fn shows_decision(page: &str) -> bool {
-    page.contains("leads in ballot") && page.contains("majority: slot")
+    page.contains("majority: slot")
 }
 
 fn replay(traces: &[&Path]) -> Result<(Option<i32>, String, String), Failed> {
