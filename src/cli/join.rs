@@ -10,7 +10,7 @@ use super::revive::Own;
 use super::{changes, unanswered, write_line};
 use crate::client::{Present, Probe};
 use crate::cluster::{Cluster, Member};
-use crate::paxos::{Change, Incarnation, Members, NodeId, Seat, Slot};
+use crate::paxos::{Change, Incarnation, NodeId, Seat, Slot};
 use crate::server::{self, Newcomer};
 use crate::tls;
 use crate::transport::listener;
@@ -63,6 +63,7 @@ pub(super) fn run(args: JoinArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     let (node, options) = (NodeId(args.id), args.ballast.options()?);
     tls::installed(&cluster.identity()).map_or(Ok(()), |tls| tls.check_own(node))?;
+    let mut made = None;
     if !Store::exists(&args.store) {
         let listed = || cluster.member(node).map(|member| member.address.clone());
         let Some(address) = args.run.address.clone().or_else(listed) else {
@@ -75,12 +76,14 @@ pub(super) fn run(args: JoinArgs) -> Result<(), Failure> {
             // A learner that cannot run would be in the way.
             drop(listener::listen(listen).map_err(server::Error::<wal::Error>::Listen)?);
             let present = check(&cluster, &newcomer).await?;
-            let joined = server::join(&args.store, &present.cluster, &newcomer, options).await?;
-            write_line(&learns(node, &joined))
+            let (store, since) =
+                server::join(&args.store, &present.cluster, &newcomer, options).await?;
+            made = Some(store);
+            write_line(&learns(node, since))
         })?;
     }
     let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
-    serve(&own, args.run)
+    serve(&own, made, args.run)
 }
 
 /// Refuses what can never work before anything changes. Returns the present members.
@@ -108,6 +111,6 @@ async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failur
     Ok(present)
 }
 
-fn learns(NodeId(node): NodeId, (since, _): &(Slot, Members)) -> String {
+fn learns(NodeId(node): NodeId, since: Slot) -> String {
     format!("node {node} is a learner from slot {since} on, and fetches what is decided")
 }

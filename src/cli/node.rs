@@ -228,7 +228,7 @@ pub(super) fn run(args: NodeArgs) -> Result<(), Failure> {
     args.run.tie()?;
     let cluster = args.cluster.cluster()?;
     let (node, store) = (NodeId(args.id), args.store.as_path());
-    serve(&Own { cluster: &cluster, named: &args.cluster, node, store }, args.run)
+    serve(&Own { cluster: &cluster, named: &args.cluster, node, store }, None, args.run)
 }
 
 impl RunArgs {
@@ -259,8 +259,9 @@ impl RunArgs {
     }
 }
 
-/// Runs a member on its store until a signal or an error ends it.
-pub(super) fn serve(own: &Own<'_>, args: RunArgs) -> Result<(), Failure> {
+/// Runs a member on its store until a signal or an error ends it. `made` is that store if this
+/// process has just created it.
+pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result<(), Failure> {
     let Own { cluster, node, store, .. } = *own;
     logging::name_node(node.0);
     let mut steward = args.steward(own)?;
@@ -277,7 +278,10 @@ pub(super) fn serve(own: &Own<'_>, args: RunArgs) -> Result<(), Failure> {
         args.http.as_deref().map(open_http).transpose()?
     };
     args.log_file.as_deref().map_or(Ok(()), check_log_file)?;
-    let storage = Storage::open_as(store, &cluster.identity(), node)?;
+    let storage = match made {
+        Some(wal) => Storage::beside(store, wal)?,
+        None => Storage::open_as(store, &cluster.identity(), node)?,
+    };
     if let (Some(steward), Some(address)) = (&mut steward, storage.wal.own_address())
         && steward.address.is_empty()
     {

@@ -73,8 +73,8 @@ pub(super) fn run(args: ReplaceArgs) -> Result<(), Failure> {
     }
     let options = args.ballast.options()?;
     let made = server::format_replacement(&args.store, &cluster, node, options);
-    runtime.block_on(made)?;
+    let made = runtime.block_on(made)?;
     drop(runtime);
     let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
-    serve(&own, args.run)
+    serve(&own, Some(made), args.run)
 }

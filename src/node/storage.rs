@@ -75,7 +75,12 @@ impl Storage<Store, DiskShelf> {
         Storage::beside(path, Store::open_as(path, cluster, node).map_err(Error::Log)?)
     }
 
-    fn beside(path: &Path, wal: Store) -> Result<Self, Error<wal::Error>> {
+    /// Opens the archive and the snapshots beside the open log of the store at `path`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they are damaged, or belong to another store.
+    pub fn beside(path: &Path, wal: Store) -> Result<Self, Error<wal::Error>> {
         DiskShelf::format(path).map_err(Arc::new)?;
         let shelf = DiskShelf::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
         Ok(Storage { wal, shelf })

@@ -18,7 +18,7 @@ use super::jobs::Job;
 use super::replacement::above;
 use crate::client::{MemberAnswer, Present, Probe};
 use crate::cluster::Cluster;
-use crate::paxos::{Change, Incarnation, Members, NodeId, Seat, Slot, Wal};
+use crate::paxos::{Change, Incarnation, Members, NodeId, Seat, Slot};
 use crate::wal::{self, ClusterFacts, Identity, Store};
 
 /// The time for one member to answer.
@@ -122,8 +122,8 @@ fn is_made(members: &Members, change: &Change) -> bool {
 
 /// Gives a new node its place as a learner, and makes its store. After that the node runs on its
 /// store like any other, and its server asks for its vote. If the store exists already, because an
-/// earlier call has made it, nothing else happens. Returns the members that the store knows, with
-/// the first slot that they decide.
+/// earlier call has made it, nothing else happens. Returns the open store, and the first slot of
+/// the newest members that it knows.
 ///
 /// # Errors
 ///
@@ -134,13 +134,13 @@ pub async fn join(
     cluster: &Cluster,
     newcomer: &Newcomer,
     options: wal::Options,
-) -> Result<(Slot, Members), JoinError> {
+) -> Result<(Store, Slot), JoinError> {
     let (name, id) = (cluster.identity(), newcomer.node);
     match Store::open_as(path, &name, id) {
-        Ok(mut store) => {
-            let state = store.load()?;
-            let known = state.members().map(|(since, members)| (since, members.clone()));
-            return Ok(known.ok_or_else(|| wal::Error::Exists(path.to_owned()))?);
+        Ok(store) => {
+            let known = store.newest_members();
+            let (since, _) = known.ok_or_else(|| wal::Error::Exists(path.to_owned()))?;
+            return Ok((store, since));
         }
         Err(
             wal::Error::Missing(_)
@@ -160,10 +160,10 @@ pub async fn join(
         votes: false,
         store,
     };
-    let made = change_members(cluster, &Change::Learn(seat), PATIENCE).await?;
-    facts.present = Some(made.clone());
-    Store::format_into(&facts, path, &Identity::new(&name, id, store), options)?;
-    Ok(made)
+    let (since, members) = change_members(cluster, &Change::Learn(seat), PATIENCE).await?;
+    facts.present = Some((since, members));
+    let store = Store::format_into(&facts, path, &Identity::new(&name, id, store), options)?;
+    Ok((store, since))
 }
 
 /// Returns everything that a new store must know about a running cluster.

@@ -22,8 +22,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// that are created at the same time get different numbers.
 const DRAW: u64 = 1 << 32;
 
-/// Creates the store that replaces a member's lost one. The member runs on it like on any other
-/// store, and votes as soon as it can break no promise of the lost one.
+/// Creates and opens the store that replaces a member's lost one. The member runs on it like on any
+/// other store, and votes as soon as it can break no promise of the lost one.
 ///
 /// Waits until as many of the other members as are a majority run and vote. So this function never
 /// returns in a cluster of one or two members, where no member can be replaced.
@@ -36,7 +36,7 @@ pub async fn format_replacement(
     cluster: &Cluster,
     node: NodeId,
     options: wal::Options,
-) -> Result<(), wal::Error> {
+) -> Result<Store, wal::Error> {
     if Store::exists(path) {
         return Err(wal::Error::Exists(path.to_owned()));
     }

@@ -27,6 +27,8 @@ use super::members;
 use super::restored;
 use super::sled_log::SledLog;
 use super::store::{Options, Store, take_lock};
+use super::tail;
+use crate::disk::lock::Lock;
 use crate::disk::{ballast, sync};
 use crate::paxos::{self, AcceptorState, Digest, Incarnation, NodeId, Record, Slot};
 use crate::wire::introduction::Members;
@@ -112,7 +114,7 @@ impl Store {
         if path.join(UNFINISHED_RESTORE).exists() {
             return Err(Error::Unfinished(path.to_owned()));
         }
-        make(path, identity, options, (Making::First, Vec::new()), || Ok(()))
+        make(path, identity, options, (Making::First, Vec::new()), || Ok(())).map(drop)
     }
 
     /// Creates a store that replaces a lost one and does not vote yet. The new incarnation must be
@@ -127,11 +129,15 @@ impl Store {
         identity: &Identity,
         options: Options,
     ) -> Result<(), Error> {
-        Store::format_into(&ClusterFacts::default(), path, identity, options)
+        let making = (Making::Replacement, ClusterFacts::default().records(identity.node));
+        make(path, identity, options, making, || Ok(())).map(drop)
     }
 
-    /// Creates a store for a running cluster. The store does not vote yet: it replaces a lost one,
-    /// or belongs to a node that joins.
+    /// Creates a store for a running cluster, and opens it. The store does not vote yet: it
+    /// replaces a lost one, or belongs to a node that joins.
+    ///
+    /// Run the node on the returned store. At each later start sled writes up to 8 MiB at once,
+    /// which delays the commits of other members on the same disk.
     ///
     /// # Errors
     ///
@@ -141,9 +147,11 @@ impl Store {
         path: &Path,
         identity: &Identity,
         options: Options,
-    ) -> Result<(), Error> {
+    ) -> Result<Store, Error> {
         let making = (Making::Replacement, cluster.records(identity.node));
-        make(path, identity, options, making, || cluster.write(path))
+        let (log, lock) = make(path, identity, options, making, || cluster.write(path))?;
+        tail::create_in_pieces(&path.join("tail"))?;
+        Store::open_locked(path, path, identity.clone(), lock, Some(log))
     }
 
     /// Creates the first store of a member whose cluster begins with this state, from a backup. The
@@ -176,19 +184,21 @@ impl Store {
                 let _ = remove(path, &FILLED).and_then(|()| remove(path, &PARTS));
             })
         })
+        .map(drop)
     }
 }
 
+/// Creates a store, and returns its open log and its lock.
 fn make<E: From<Error>>(
     path: &Path,
     identity: &Identity,
     options: Options,
     (making, records): (Making, Vec<Record>),
     fill: impl FnOnce() -> Result<(), E>,
-) -> Result<(), E> {
+) -> Result<(SledLog, Lock), E> {
     let io = |error| Error::io(path, error);
     fs::create_dir_all(path).map_err(io)?;
-    let _lock = take_lock(path)?;
+    let lock = take_lock(path)?;
     if path.join(UNFINISHED_RESTORE).exists() {
         remove(path, &FILLED).map_err(io)?;
     }
@@ -210,7 +220,6 @@ fn make<E: From<Error>>(
         log.append(writing.first, &writing.values)?;
         HighWater::open(&water)?.raise(ledger.mark(), &water)?;
     }
-    drop(log);
     fill()?;
     identity.write(&path.join("identity"))?;
     // Removing the marker comes last, since that completes the store. Opening syncs the folder
@@ -224,7 +233,7 @@ fn make<E: From<Error>>(
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         sync::folder(parent).map_err(io)?;
     }
-    Ok(())
+    Ok((log, lock))
 }
 
 /// The files and folders of a store, except the lock.

@@ -79,8 +79,11 @@ pub(super) struct Journal {
 }
 
 /// Reads the log of the store at `path`.
-pub(super) fn read(path: &Path, fingerprint: u32) -> Result<Found<impl AsRef<[u8]>>, Error> {
-    let sled = SledLog::open(&path.join("log"))?;
+pub(super) fn read(
+    path: &Path,
+    sled: SledLog,
+    fingerprint: u32,
+) -> Result<Found<impl AsRef<[u8]>>, Error> {
     let mut found = Found {
         values: sled.values()?,
         path: path.to_owned(),
@@ -238,6 +241,10 @@ mod tests {
 
     const FINGERPRINT: u32 = 7;
 
+    fn read(path: &Path) -> Result<Found<impl AsRef<[u8]>>, Error> {
+        super::read(path, SledLog::open(&path.join("log"))?, FINGERPRINT)
+    }
+
     /// A log and its expected content.
     struct Case {
         folder: tempfile::TempDir,
@@ -252,7 +259,7 @@ mod tests {
             let folder = tempfile::tempdir().expect("a folder");
             let path = folder.path().join("store");
             fs::create_dir(&path).expect("made");
-            let found = read(&path, FINGERPRINT).expect("read");
+            let found = read(&path).expect("read");
             let journal = found.open(0..0, 0..0).expect("opens");
             Case { folder, journal, written: Vec::new(), first: 0 }
         }
@@ -277,7 +284,7 @@ mod tests {
         /// Checks the content of a copy, before and after it was opened for writing.
         fn check(&self, path: &Path, case: &str) {
             for _ in 0..2 {
-                let found = read(path, FINGERPRINT).expect("read");
+                let found = read(path).expect("read");
                 let held = found.values.iter().filter(|(number, _)| *number >= self.first);
                 let held: Vec<_> = held.map(|(n, value)| (*n, value.as_ref().to_vec())).collect();
                 assert!(held == self.written[self.first as usize..], "{case}: {} held", held.len());
@@ -346,7 +353,7 @@ mod tests {
             case.check(&copied, &format!("round {round}"));
             if round % 3 == 0 {
                 // The log continues as the kill has left it.
-                case.journal = case.open(read(&path, FINGERPRINT).expect("read"));
+                case.journal = case.open(read(&path).expect("read"));
                 case.folder = folder;
             }
         }
@@ -372,7 +379,7 @@ mod tests {
                 fs::copy(tail, path.join("tail")).expect("copied");
                 let (_folder, copied) = copy(&path);
                 case.check(&copied, &format!("round {round}"));
-                case.journal = case.open(read(&path, FINGERPRINT).expect("read"));
+                case.journal = case.open(read(&path).expect("read"));
                 case.folder = folder;
             }
         }

@@ -20,6 +20,7 @@
 //!   subscribers or asynchronous flushes.
 //! - The cache of sled would take a gigabyte; [`CACHE_BYTES`] limits it. The log is read only once,
 //!   at the start.
+//! - sled does not sync the file `conf` of a new log. So opening does that.
 //! - A dropped instance releases its lock late. So opening retries for a second.
 
 use std::fs::{self, OpenOptions};
@@ -101,7 +102,12 @@ impl SledLog {
         sync::read_through(&path).map_err(|error| Error::io(&path, error))?;
         std::thread::Builder::new().spawn(|| ()).map_err(io)?;
         let registration = hook::register(&path, file).map_err(io)?;
+        let conf = folder.join("conf");
+        let is_new = !conf.exists();
         let db = open_patiently(folder)?;
+        if is_new {
+            sync::file(&conf).map_err(|error| Error::io(&conf, error))?;
+        }
         let log = SledLog { folder: folder.to_owned(), db, registration };
         *OPEN.lock().unwrap_or_else(PoisonError::into_inner) = Some(folder.to_owned());
         // The first write walks a tree that may be damaged, so it may panic.

@@ -39,11 +39,11 @@ use super::journal::{self, Journal};
 use super::ledger::{self, Fault, Ledger, Reading};
 use super::members;
 use super::restored;
-use super::sled_log::SEGMENT_BYTES;
+use super::sled_log::{SEGMENT_BYTES, SledLog};
 use crate::disk::lock::{Lock, Refusal};
 use crate::disk::presence::Presence;
 use crate::disk::sync;
-use crate::paxos::{AcceptorState, Config, Digest, NodeId, Record, Wal};
+use crate::paxos::{AcceptorState, Config, Digest, Members, NodeId, Record, Slot, Wal};
 
 /// The options for a new store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,9 +111,19 @@ impl Store {
 
     /// Opens a temporary copy of the store at `name`.
     pub(super) fn open_copy(path: &Path, name: &Path) -> Result<Store, Error> {
-        let began = Instant::now();
         let identity = read_identity(path)?;
-        let lock = take_lock(path)?;
+        Store::open_locked(path, name, identity, take_lock(path)?, None)
+    }
+
+    /// Opens a store whose lock this process holds. In a new store, sled may still be open.
+    pub(super) fn open_locked(
+        path: &Path,
+        name: &Path,
+        identity: Identity,
+        lock: Lock,
+        sled: Option<SledLog>,
+    ) -> Result<Store, Error> {
+        let began = Instant::now();
         let water = path.join("high-water");
         let files = [water.clone(), path.join("log").join("db")];
         for file in &files {
@@ -124,7 +134,8 @@ impl Store {
         sync::drop_cache(&water).map_err(|error| Error::io(&water, error))?;
         let high_water = HighWater::open(&water)?;
         let restored = restored::read(path)?;
-        let found = journal::read(path, identity.fingerprint())?;
+        let sled = sled.map_or_else(|| SledLog::open(&path.join("log")), Ok)?;
+        let found = journal::read(path, sled, identity.fingerprint())?;
         let reading = ledger::read(&found.values, identity.fingerprint(), high_water.written());
         let reading = reading.map_err(|fault| refusal(path, fault))?;
         let Reading { records, ledger, torn, left, lost } = reading;
@@ -209,6 +220,15 @@ impl Store {
         &self.records
     }
 
+    /// The newest members in [`records`](Store::records), with the first slot that they decide.
+    pub(crate) fn newest_members(&self) -> Option<(Slot, &Members)> {
+        // A node that joins learns the earlier lists after its own.
+        let lists = self.records.iter().filter_map(|(_, record)| {
+            if let Record::Members { at, members } = record { Some((*at, members)) } else { None }
+        });
+        lists.max_by_key(|(_, members)| members.number)
+    }
+
     fn append(&mut self, records: &[Record]) -> Result<(), Error> {
         self.log.append(self.ledger.write(records))?;
         if self.high_water.is_due(self.ledger.mark()) {
@@ -268,11 +288,7 @@ impl Wal for Store {
     }
 
     fn own_address(&self) -> Option<Bytes> {
-        // A node that joins learns the earlier lists after its own.
-        let lists = self.records.iter().filter_map(|(_, record)| {
-            if let Record::Members { members, .. } = record { Some(members) } else { None }
-        });
-        let newest = lists.max_by_key(|members| members.number)?;
+        let (_, newest) = self.newest_members()?;
         let address = newest.seat(self.identity.node)?.address.clone();
         (!address.is_empty()).then_some(address)
     }

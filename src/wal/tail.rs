@@ -44,6 +44,9 @@ const FIRST_AREAS: usize = 2;
 /// The size of a page in the cache of the system.
 const PAGE_BYTES: usize = 4 << 10;
 
+/// The number of zeros for each sync of [`create_in_pieces`].
+const PIECE_BYTES: usize = 128 << 10;
+
 /// The alignment of the records.
 const ALIGNMENT: usize = 8;
 
@@ -109,7 +112,7 @@ impl Tail {
             metadata => metadata.map_err(io)?.len() as usize,
         };
         if last.is_none() && length < FIRST_AREAS * AREA_BYTES {
-            create(path).map_err(io)?;
+            create(path, FIRST_AREAS * AREA_BYTES).map_err(io)?;
         }
         let file = Arc::new(OpenOptions::new().write(true).open(path).map_err(io)?);
         let areas = (length / AREA_BYTES).max(FIRST_AREAS);
@@ -178,12 +181,20 @@ impl Room {
     }
 }
 
-/// Creates a tail with [`FIRST_AREAS`].
-fn create(path: &Path) -> io::Result<()> {
+/// Creates the tail of a new store with many short syncs. That takes longer than one long sync, but
+/// other nodes on the same disk can commit in between.
+pub(super) fn create_in_pieces(path: &Path) -> Result<(), Error> {
+    create(path, PIECE_BYTES).map_err(|error| Error::io(path, error))
+}
+
+/// Creates a tail with [`FIRST_AREAS`], and syncs it after each piece.
+fn create(path: &Path, piece_bytes: usize) -> io::Result<()> {
     let parent = path.parent().unwrap_or(Path::new("."));
     let new = tempfile::NamedTempFile::new_in(parent)?;
-    write_zeros(new.as_file(), 0..FIRST_AREAS * AREA_BYTES)?;
-    sync::data(new.as_file())?;
+    for at in (0..FIRST_AREAS * AREA_BYTES).step_by(piece_bytes) {
+        write_zeros(new.as_file(), at..at + piece_bytes)?;
+        sync::data(new.as_file())?;
+    }
     new.persist(path).map_err(|error| error.error)?;
     sync::folder(parent)
 }

@@ -21,7 +21,7 @@ use indelible::paxos::{
     AcceptorState, Ballot, ClientId, Command as Slotted, Incarnation, NodeId, Record, Request,
     RequestNumber, Run, Slot, Wal,
 };
-use indelible::wal::{Identity, Options, Store};
+use indelible::wal::{ClusterFacts, Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::need::{self, Need};
@@ -41,6 +41,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         need::trial("power::nothing_acknowledged_is_lost_on_ext4", NEEDS, || {
             cut_often("ext4", "store-writer", scale::cuts())
         }),
+        need::trial("power::a_store_that_has_just_joined_loses_nothing", NEEDS, first_lives),
         need::trial("power::the_control_that_syncs_loses_nothing", NEEDS, || {
             cut_often("ext4", "synced-writer", scale::cuts() / 4)
         }),
@@ -58,6 +59,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// The roles of the children.
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[
     ("store-writer", |args| write_to(args, |path| Box::new(StoreLog::open(path)))),
+    ("joined-writer", |args| write_to(args, |path| Box::new(StoreLog::join(path)))),
     ("synced-writer", |args| write_to(args, |path| Box::new(FileLog::open(path, true)))),
     ("unsynced-writer", |args| write_to(args, |path| Box::new(FileLog::open(path, false)))),
 ];
@@ -90,6 +92,13 @@ impl StoreLog {
         }
         let store = Store::open(&path).expect("a store opens after a power cut");
         StoreLog { store }
+    }
+
+    fn join(folder: &Path) -> StoreLog {
+        let identity = Identity::new("power", NodeId(0), Incarnation(1));
+        let (facts, options) = (ClusterFacts::default(), Options { ballast_bytes: 0 });
+        let store = Store::format_into(&facts, &folder.join("store"), &identity, options);
+        StoreLog { store: store.expect("formatted") }
     }
 }
 
@@ -203,6 +212,19 @@ fn cut_often(kind: &str, role: &str, cuts: u32) -> Result<(), Failed> {
         return Err(format!("the last cut: {held} were acknowledged, {found} are held").into());
     }
     eprintln!("power: {role} on {kind}: {cuts} cuts, {held} acknowledged, none lost");
+    Ok(())
+}
+
+/// A node that joins writes to a store that it has never closed. Fails if a file of that store
+/// becomes durable only at the next start.
+fn first_lives() -> Result<(), Failed> {
+    for cut in 0..scale::cuts() / 4 {
+        let mut disk = LoopDisk::make("ext4")?;
+        let (_, acknowledged) = one_cut(&mut disk, "joined-writer", cut)?;
+        assert!(fs::metadata(disk.mount.join("store/log/conf"))?.len() > 0, "sled's settings");
+        let (found, _) = one_cut(&mut disk, "store-writer", 0)?;
+        assert!(found >= acknowledged, "cut {cut}: {acknowledged} acknowledged, {found} held");
+    }
     Ok(())
 }
 
