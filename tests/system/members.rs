@@ -34,7 +34,8 @@ pub(crate) fn trials() -> Vec<Trial> {
             (0..scale::growths() / GROWTHS).try_for_each(|_| play(1, 4 * GROWTHS, again_and_again))
         }),
         Trial::test("members::clients_wait_no_longer_than_for_a_hand_over", || {
-            play(3, scale::changes(), longest_waits)
+            let _alone = scale::alone();
+            under_load(3, scale::changes(), longest_waits)
         }),
     ]
 }
@@ -51,9 +52,6 @@ const REMOVED: i32 = 78;
 /// The exit status of a command that changes nothing at present.
 const UNAVAILABLE: i32 = 69;
 
-/// The shortest interval at which a client checks its timers.
-const GRAIN: Duration = Duration::from_millis(25);
-
 /// The longest pause before a node is killed during a change.
 const MOMENT_MS: u64 = 200;
 
@@ -68,12 +66,22 @@ struct Site {
     rng: fastrand::Rng,
 }
 
+/// Runs a trial beside others.
 fn play(
     first: u16,
     joiners: u16,
     trial: impl AsyncFnOnce(&mut Site, &Storm) -> Result<(), Failed>,
 ) -> Result<(), Failed> {
     let _beside = scale::beside();
+    under_load(first, joiners, trial)
+}
+
+/// Runs a trial while clients send, and then audits the stores.
+fn under_load(
+    first: u16,
+    joiners: u16,
+    trial: impl AsyncFnOnce(&mut Site, &Storm) -> Result<(), Failed>,
+) -> Result<(), Failed> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(tokio::task::LocalSet::new().run_until(async {
         let (mut site, cluster) = Site::start(first, joiners)?;
@@ -149,13 +157,14 @@ async fn away(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Measures the longest wait of a client during a change, beside that during a hand-over. Fails if
-/// the changes of a kind all take more than twice as long as a hand-over. Other work on the machine
-/// makes only some of them longer.
+/// Measures the longest wait of a client during a change, beside that during a hand-over. The
+/// median of each kind may be twice as long. Fails if a leader waits for a timer after a change, or
+/// if a node that joins holds up the shared disk, for instance by opening sled twice.
 async fn longest_waits(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
     let [mut handovers, mut joined, mut left, mut leaders] = [(); 4].map(|()| Vec::new());
     // The first messages wait for the first leader.
     sleep(Duration::from_secs(1)).await;
+    let mut join_took = Duration::ZERO;
     for round in 0..scale::changes() {
         let _ = storm.take_longest();
         let line = site.told(&["handover"]).await?;
@@ -164,8 +173,12 @@ async fn longest_waits(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
             storm.next(PATIENCE).await.ok_or("no answer")?;
             Ok::<_, Failed>(storm.take_longest())
         };
+        // Other work on the machine must have as much time to delay a client as during a join.
+        sleep(join_took).await;
         handovers.push(wait().await?);
+        let since = Instant::now();
         site.grow(false).await?;
+        join_took = since.elapsed();
         joined.push(wait().await?);
         if round % 2 == 0 {
             site.remove(leader, false).await?;
@@ -182,15 +195,14 @@ async fn longest_waits(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
          while a follower leaves: {left}, while the leader leaves: {leaders}, during a hand-over: \
          {handovers}"
     );
-    let limit = handovers.median * 2 + GRAIN;
-    let slowest = joined.shortest.max(left.shortest).max(leaders.shortest);
-    assert!(slowest <= limit, "one of these kinds always takes {slowest:.0?} or more");
+    let (slowest, limit) =
+        (joined.median.max(left.median).max(leaders.median), handovers.median * 2);
+    assert!(slowest <= limit, "clients wait {slowest:.1?}, and the limit is {limit:.1?}");
     Ok(())
 }
 
 /// The longest waits during all changes of a kind.
 struct Waits {
-    shortest: Duration,
     median: Duration,
     maximum: Duration,
 }
@@ -199,13 +211,13 @@ impl Waits {
     fn new(mut waits: Vec<Duration>) -> Waits {
         waits.sort_unstable();
         let (median, maximum) = (waits[waits.len() / 2], waits[waits.len() - 1]);
-        Waits { shortest: waits[0], median, maximum }
+        Waits { median, maximum }
     }
 }
 
 impl fmt::Display for Waits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.0?} and {:.0?}", self.median, self.maximum)
+        write!(f, "{:.1?} and {:.1?}", self.median, self.maximum)
     }
 }
 

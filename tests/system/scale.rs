@@ -62,7 +62,7 @@ pub(crate) fn growths() -> u16 {
 
 /// The number of nodes that join and leave while the waits of clients are measured.
 pub(crate) fn changes() -> u16 {
-    if soak() { 50 } else { 6 }
+    if soak() { 50 } else { 20 }
 }
 
 /// The factor by which tests with lost packets exceed their minimum number of messages.
