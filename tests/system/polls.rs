@@ -87,10 +87,11 @@ async fn storm() -> Result<(), Failed> {
             }
             let client = &mut clients[rng.usize(0..CLIENTS)];
             client.kill();
-            if rng.bool() && std::fs::metadata(&client.results).is_ok_and(|file| file.len() > 0) {
-                // The half line imitates a power failure during a write.
-                let mut file = std::fs::File::options().append(true).open(&client.results)?;
-                file.write_all(b"99")?;
+            let length = std::fs::metadata(&client.results).map_or(0, |file| file.len());
+            if rng.bool() && length > 2 {
+                // The half line imitates a power failure during a write. It must belong to a real
+                // result, because only a result makes the client write.
+                std::fs::File::options().write(true).open(&client.results)?.set_len(length - 2)?;
             }
             *client = start(&rig, &client.name.clone())?;
         }
