@@ -129,8 +129,7 @@ impl Store {
         identity: &Identity,
         options: Options,
     ) -> Result<(), Error> {
-        let making = (Making::Replacement, ClusterFacts::default().records(identity.node));
-        make(path, identity, options, making, || Ok(())).map(drop)
+        Store::format_into(&ClusterFacts::default(), path, identity, options).map(drop)
     }
 
     /// Creates a store for a running cluster, and opens it. The store does not vote yet: it
