@@ -152,17 +152,17 @@ pub async fn join(
     let mut facts = facts(cluster, PATIENCE).await?;
     let earlier = facts.present.as_ref().and_then(|(_, members)| members.seat(id));
     let first = Identity::of_first_store(&name, id).incarnation;
-    let store = first.max(above(earlier.map_or(Incarnation::NONE, |seat| seat.store)));
+    let incarnation = first.max(above(earlier.map_or(Incarnation::NONE, |seat| seat.store)));
     let seat = Seat {
         id,
         address: newcomer.address.clone().into(),
         is_witness: newcomer.is_witness,
         votes: false,
-        store,
+        store: incarnation,
     };
     let (since, members) = change_members(cluster, &Change::Learn(seat), PATIENCE).await?;
     facts.present = Some((since, members));
-    let store = Store::format_into(&facts, path, &Identity::new(&name, id, store), options)?;
+    let store = Store::format_into(&facts, path, &Identity::new(&name, id, incarnation), options)?;
     Ok((store, since))
 }
 

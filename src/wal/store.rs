@@ -115,7 +115,7 @@ impl Store {
         Store::open_locked(path, name, identity, take_lock(path)?, None)
     }
 
-    /// Opens a store whose lock this process holds. In a new store, sled may still be open.
+    /// Opens a store whose lock this process holds. `sled` is its log, if that is open already.
     pub(super) fn open_locked(
         path: &Path,
         name: &Path,
