@@ -8,6 +8,9 @@
 //! source, if a flush appends entries that are already on the shelf, or if `drop_transfer` does not
 //! truncate the archive.
 
+#[allow(dead_code, reason = "for tests of slow links")]
+pub(crate) mod throttle;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
