@@ -24,7 +24,12 @@
 //!         self.0.to_le_bytes().into()
 //!     }
 //!     fn restore(&mut self, snapshot: &[u8]) {
-//!         self.0 = snapshot.try_into().map_or(0, u64::from_le_bytes);
+//!         self.try_restore(snapshot).expect("a snapshot of a counter");
+//!     }
+//!     // An error stops the node. Starting again from 0 would lose acknowledged commands.
+//!     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+//!         self.0 = u64::from_le_bytes(snapshot.try_into().map_err(|_| "expected 8 bytes")?);
+//!         Ok(())
 //!     }
 //! }
 //!

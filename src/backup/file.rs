@@ -242,9 +242,11 @@ pub(super) mod tests {
     use std::fs;
 
     use super::*;
-    use crate::rsm::Sessions;
+    use crate::rsm::{Sessions, StateMachine};
+    use crate::services::lock::Locks;
 
     /// Writes a backup of a cluster with three entries on two pages. Its state is before slot 9.
+    /// The state of any service but the locks is empty, which the polls cannot read.
     pub(in crate::backup) fn write(target: &Path, service: &str) -> Result<u64, Error> {
         let entry = |slot: u64| (Slot(slot), Bytes::from(slot.to_string().repeat(5)));
         let pages = [vec![entry(1), entry(4)], vec![entry(7)]];
@@ -259,7 +261,11 @@ pub(super) mod tests {
             checkpoint: None,
             archive,
             sessions: Sessions::default(),
-            machine: Bytes::new(),
+            machine: if service == "lock" {
+                Locks::default().snapshot().into()
+            } else {
+                Bytes::new()
+            },
         };
         let mut file = Writer::create(target)?;
         let (cluster, service) = ("room".to_owned(), service.to_owned());

@@ -7,7 +7,8 @@ use super::Error;
 use super::file::{Header, Reader};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{Digest, NodeId, Slot};
-use crate::rsm::{Rolling, Shelf, Snapshot, SnapshotStore};
+use crate::rsm::{Rolling, Shelf, Snapshot, SnapshotStore, StateMachine};
+use crate::services::hosted::Hosted;
 use crate::shelf::DiskShelf;
 use crate::wal::{self, Identity, Store};
 use crate::wire::codec;
@@ -42,6 +43,7 @@ pub fn restore(
     }
     let mut reader = Reader::open(backup)?;
     check_cluster(reader.header(), cluster)?;
+    check_state(reader.header(), cluster.service)?;
     let begin = begin(reader.header(), cluster, first)?;
     while reader.page()?.is_some() {}
 
@@ -91,6 +93,21 @@ fn check_cluster(header: &Header, cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
+/// Refuses a state with which no member could start. The backup of an application's own service
+/// counts as chat, so only its nodes can check it.
+fn check_state(header: &Header, service: Service) -> Result<(), Error> {
+    if service == Service::Chat {
+        return Ok(());
+    }
+    Hosted::of(service).try_restore(&header.snapshot.machine).map_err(|why| {
+        Error::Misfit(format!(
+            "the {} service cannot read the state in the backup ({why}): use the program that \
+             wrote it, or a later one",
+            service.name()
+        ))
+    })
+}
+
 /// Returns the first slot of the new log.
 fn begin(header: &Header, cluster: &Cluster, first: Option<Slot>) -> Result<Slot, Error> {
     let end = header.snapshot.applied;
@@ -130,7 +147,6 @@ mod tests {
     use super::*;
     use crate::node::{Pace, RecoveredFiles, Storage, replay};
     use crate::paxos::Wal;
-    use crate::services::chat::Chat;
 
     const NO_BALLAST: wal::Options = wal::Options { ballast_bytes: 0 };
 
@@ -160,7 +176,7 @@ mod tests {
                 assert_eq!((state.trimmed(), state.mark()), (Slot(expected), Slot(expected)));
                 assert!(state.is_fit() && state.promised().is_none());
                 let files: RecoveredFiles = storage.found::<()>(Pace::NEVER).expect("files");
-                let executor = replay::<_, ()>(&state, files, Chat).expect("a state");
+                let executor = replay::<_, ()>(&state, files, Hosted::of(kind)).expect("a state");
                 assert_eq!(executor.applied(), Slot(expected));
                 assert_eq!(executor.archive().page(Slot(0), 1000).len(), 3);
                 storage.wal.restored().expect("a beginning")
@@ -176,6 +192,7 @@ mod tests {
         let file = |name: &str| folder.path().join(name);
         write(&file("chat"), "chat").expect("written");
         write(&file("lock"), "lock").expect("written");
+        write(&file("poll"), "poll").expect("written");
         std::fs::write(file("text"), "dear diary, today I lost a disk").expect("written");
         let whole = std::fs::read(file("chat")).expect("read");
         std::fs::write(file("torn"), &whole[..whole.len() - 9]).expect("written");
@@ -188,6 +205,7 @@ mod tests {
             ("chat", &locks, None, "is of the chat service, but cluster \"hall\" runs the lock"),
             ("chat", &hall, Some(Slot(8)), "cannot begin at slot 8"),
             ("lock", &locks, None, "Add --first-slot "),
+            ("poll", &cluster("hall", Service::Poll), None, "cannot read the state in the backup"),
         ];
         let store = file("store");
         for (name, cluster, first, expected) in cases {

@@ -1,7 +1,8 @@
 //! Recovery of a node: from its newest intact snapshot, and from the log after it.
 //!
 //! The log is trimmed only below the older of two snapshots, so one snapshot may be damaged. If no
-//! intact snapshot reaches the start of the log, the node does not start.
+//! intact snapshot reaches the start of the log, the node does not start. Nor does it start if the
+//! service cannot read an intact snapshot.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ pub enum Error<E> {
     /// The log failed.
     #[error(transparent)]
     Log(E),
-    /// The archive store failed.
+    /// The archive store failed, or the service cannot read a snapshot.
     #[error(transparent)]
     Shelf(#[from] Arc<ShelfError>),
     /// The log starts at this slot, and no intact snapshot covers the slots before.
@@ -140,7 +141,7 @@ pub(super) type Recovered<M> = (Executor<M>, Option<Offered>);
 ///
 /// # Errors
 ///
-/// Fails if required data is missing or damaged.
+/// Fails if required data is missing or damaged, or if the service cannot read the snapshot.
 pub fn replay<M: StateMachine, E>(
     state: &AcceptorState,
     beside: RecoveredFiles,
@@ -163,7 +164,7 @@ pub(super) fn recover<M: StateMachine, E>(
     match &newest {
         Some((snapshot, _)) => {
             executor.archive_mut().cut(snapshot.archive)?;
-            executor.restore(snapshot);
+            executor.try_restore(snapshot).map_err(Arc::new)?;
         }
         None if state.trimmed() == Slot(0) => executor.archive_mut().cut(Extent::default())?,
         None => return Err(Error::NoSnapshot(state.trimmed())),

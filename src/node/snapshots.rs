@@ -228,7 +228,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if let Some(Arrived { snapshot, .. }) = arrived.take_if(|it| it.snapshot.applied == slot) {
             self.observer.hear(Observed::Installed(snapshot.applied));
             if !self.is_witness() {
-                self.executor.restore(&snapshot);
+                self.executor.try_restore(&snapshot)?;
                 self.schedule.due.restart();
                 self.replica.note_replaced();
             }

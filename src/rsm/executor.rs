@@ -11,7 +11,7 @@ use super::archive::Archive;
 use super::hash::Rolling;
 use super::machine::{Context, Notice, StateMachine};
 use super::sessions::{Outcome, Sessions};
-use super::shelf::Extent;
+use super::shelf::{Extent, ShelfError};
 use super::snapshot::Snapshot;
 use crate::paxos::{ClientId, Command, Digest, RequestNumber, Slot};
 
@@ -152,8 +152,19 @@ impl<M: StateMachine> Executor<M> {
     ///
     /// The snapshot's last checkpoint becomes this node's. If the snapshot was taken exactly at a
     /// checkpoint, the hash is computed again from the restored state.
+    ///
+    /// # Panics
+    ///
+    /// If the service cannot read its state in the snapshot.
     pub fn restore(&mut self, snapshot: &Snapshot) {
-        self.machine.restore(&snapshot.machine);
+        self.try_restore(snapshot).expect("a snapshot of this service");
+    }
+
+    /// Continues from a snapshot like [`restore`](Executor::restore). After an error, the executor
+    /// must not be used any more.
+    pub(crate) fn try_restore(&mut self, snapshot: &Snapshot) -> Result<(), ShelfError> {
+        let unreadable = |why: String| ShelfError::unreadable(snapshot.applied, &why);
+        self.machine.try_restore(&snapshot.machine).map_err(unreadable)?;
         self.sessions = snapshot.sessions.clone();
         (self.applied, self.time_ms) = (snapshot.applied, snapshot.time_ms);
         self.hash = Rolling::from_value(snapshot.hash);
@@ -162,6 +173,7 @@ impl<M: StateMachine> Executor<M> {
             false => snapshot.checkpoint,
         };
         self.passed = self.checkpoint.into_iter().collect();
+        Ok(())
     }
 
     /// Answers a query from the current state.

@@ -79,6 +79,10 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
     fn restore(&mut self, snapshot: &[u8]) {
         self.machine.restore(snapshot);
     }
+
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        self.machine.try_restore(snapshot)
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::paxos::{ClientId, Slot};
 
 /// A service that can be replicated.
 ///
-/// Methods return no `Result`: a user's mistake is answered with a reply. The same commands in the
+/// Commands and queries cannot fail: a user's mistake gets a reply. The same commands in the
 /// same slots must always give the same state, replies and archive on every node. So a service uses
 /// no clock, no random numbers and no iteration over hash maps.
 pub trait StateMachine {
@@ -57,8 +57,23 @@ pub trait StateMachine {
     /// that has applied the same commands: a node whose snapshot differs from the majority's stops.
     fn snapshot(&self) -> Vec<u8>;
 
-    /// Replaces the state with a snapshot made by [`snapshot`](StateMachine::snapshot).
+    /// Replaces the state with a snapshot made by [`snapshot`](StateMachine::snapshot). Nodes call
+    /// [`try_restore`](StateMachine::try_restore), so a service that has it can unwrap it here.
     fn restore(&mut self, snapshot: &[u8]);
+
+    /// Replaces the state with a snapshot, or reports that it is unreadable. The default calls
+    /// [`restore`](StateMachine::restore). A state machine that wraps another must forward this
+    /// method.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the bytes are no state of this service, for example because another
+    /// version wrote them. The node then stops. Never fall back to an empty state: the service
+    /// would forget what it has acknowledged.
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        self.restore(snapshot);
+        Ok(())
+    }
 }
 
 /// The context of one command: its slot, its session, the log time, and the archive.

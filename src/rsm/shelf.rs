@@ -59,12 +59,9 @@ pub struct Extent {
 /// A failure of a shelf. After a failed write or sync, the shelf writes nothing more.
 #[derive(Debug, thiserror::Error)]
 pub enum ShelfError {
-    /// The disk or the operating system failed.
-    #[error(
-        "{}: the archive cannot be used any more ({source}). Free some space or check the disk, \
-         and start again",
-        path.display()
-    )]
+    /// The disk or the operating system failed. With the kind [`io::ErrorKind::InvalidData`], a
+    /// snapshot is intact, but the service cannot read it.
+    #[error("{}: {}", path.display(), explain(source))]
     Io {
         /// The file or folder.
         path: PathBuf,
@@ -195,6 +192,27 @@ impl ShelfError {
     pub(crate) fn damaged(path: &Path, what: impl Into<String>) -> ShelfError {
         ShelfError::Damaged { path: path.to_owned(), what: what.into() }
     }
+
+    /// Makes an error about an intact snapshot that the service cannot read, for this reason.
+    pub(crate) fn unreadable(slot: Slot, why: &str) -> ShelfError {
+        let line = format!(
+            "the service cannot read the snapshot of slot {slot} ({why}). Its checksum is right, \
+             so another version or another service wrote it. Keep the store, and use the program \
+             that wrote the snapshot, or a later one"
+        );
+        ShelfError::io(Path::new("snapshots"), io::Error::new(io::ErrorKind::InvalidData, line))
+    }
+}
+
+/// Returns the message for an IO error, with its remedy.
+fn explain(error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::InvalidData {
+        return error.to_string();
+    }
+    format!(
+        "the archive cannot be used any more ({error}). Free some space or check the disk, and \
+         start again"
+    )
 }
 
 impl Default for Extent {

@@ -183,6 +183,13 @@ impl StateMachine for Chat {
     }
 
     fn restore(&mut self, _snapshot: &[u8]) {}
+
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        match snapshot.len() {
+            0 => Ok(()),
+            bytes => Err(format!("{bytes} bytes of state, but the chat service has none")),
+        }
+    }
 }
 
 fn page(ask: HistoryAsk, archive: &Archive) -> History {

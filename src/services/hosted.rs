@@ -120,6 +120,14 @@ impl StateMachine for Hosted {
             Hosted::Poll(polls) => polls.restore(snapshot),
         }
     }
+
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        match self {
+            Hosted::Chat(chat) => chat.try_restore(snapshot),
+            Hosted::Lock(locks) => locks.try_restore(snapshot),
+            Hosted::Poll(polls) => polls.try_restore(snapshot),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -132,6 +140,24 @@ mod tests {
     use crate::services::chat::Message;
     use crate::services::lock;
     use crate::services::poll::{Ask, Server, Word};
+
+    /// Fails if a service takes unreadable bytes for an empty state, or if a wrapper does not
+    /// forward the error.
+    #[test]
+    fn a_service_reads_only_its_own_snapshots() {
+        for reader in Service::ALL {
+            for writer in Service::ALL {
+                let snapshot = Hosted::of(writer).snapshot();
+                let read = Hosted::of(reader).try_restore(&snapshot);
+                assert_eq!(read.is_ok(), reader == writer, "{reader:?} reads {writer:?}");
+                #[cfg(feature = "sim")]
+                assert_eq!(
+                    crate::rsm::Flipped::new(Hosted::of(reader), None).try_restore(&snapshot),
+                    read
+                );
+            }
+        }
+    }
 
     /// Fails if a client may use the name of another or the rights of an operator, or if one of
     /// them is refused what all may do.

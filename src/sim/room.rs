@@ -195,14 +195,17 @@ impl StateMachine for Room {
     }
 
     fn restore(&mut self, snapshot: &[u8]) {
-        let with_polls: Option<(Seen, Vec<u8>, Vec<u8>)> = codec::decode(snapshot).ok();
-        let (seen, locks, polls) = with_polls.unwrap_or_else(|| {
-            let (seen, locks) = codec::decode(snapshot).unwrap_or_default();
-            (seen, locks, Polls::default().snapshot())
-        });
+        self.try_restore(snapshot).expect("a snapshot of the simulated services");
+    }
+
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        let without_polls = |(seen, locks)| (seen, locks, Polls::default().snapshot());
+        let (seen, locks, polls): (Seen, Vec<u8>, Vec<u8>) = codec::decode(snapshot)
+            .or_else(|_| codec::decode(snapshot).map(without_polls))
+            .map_err(|error| error.to_string())?;
         self.seen = seen;
-        self.locks.restore(&locks);
-        self.polls.restore(&polls);
+        self.locks.try_restore(&locks)?;
+        self.polls.try_restore(&polls)
     }
 }
 

@@ -24,8 +24,12 @@ use tokio::time::{Duration, sleep};
 use crate::history::{self, PACE, PATIENCE, PROGRAM, Teller, trial};
 use crate::{ending, locks, replace, run};
 
+mod unreadable;
+
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
+        trial("backups::an_unreadable_snapshot_frees_no_lock", unreadable::at_the_start),
+        trial("backups::an_unreadable_transfer_stops_the_node", unreadable::after_a_transfer),
         trial("backups::all_that_was_acknowledged_is_in_the_new_cluster", async || {
             LocalSet::new().run_until(chat()).await
         }),

@@ -137,9 +137,14 @@ impl StateMachine for Locks {
     }
 
     fn restore(&mut self, snapshot: &[u8]) {
+        self.try_restore(snapshot).expect("a snapshot of the lock service");
+    }
+
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         let (holds, entries): (BTreeMap<Bytes, Hold>, Vec<Entry>) =
-            codec::decode(snapshot).unwrap_or_default();
+            codec::decode(snapshot).map_err(|error| error.to_string())?;
         *self = Locks { table: Table::of(holds), waiting: Waiting::of(entries) };
+        Ok(())
     }
 }
 

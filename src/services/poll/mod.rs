@@ -188,10 +188,16 @@ impl StateMachine for Polls {
     }
 
     fn restore(&mut self, snapshot: &[u8]) {
+        self.try_restore(snapshot).expect("a snapshot of the poll service");
+    }
+
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         type Held = (BTreeMap<Bytes, Member>, BTreeMap<PollId, Poll>, PollId, Office);
-        let (joined, polls, last, office): Held = codec::decode(snapshot).unwrap_or_default();
+        let (joined, polls, last, office): Held =
+            codec::decode(snapshot).map_err(|error| error.to_string())?;
         let names = joined.iter().map(|(name, member)| (member.session, name.clone())).collect();
         *self = Polls { joined, names, polls, last, office };
+        Ok(())
     }
 }
 

@@ -255,6 +255,7 @@ proptest! {
         prop_assert!(Ask::decode(&bytes).is_some() || room.locks == before);
         room.locks.query(&bytes, &room.archive);
         prop_assert!(Question::decode(&bytes).is_some() || room.locks == before);
-        room.locks.restore(&bytes);
+        let before = room.locks.clone();
+        prop_assert!(room.locks.try_restore(&bytes).is_ok() || room.locks == before);
     }
 }

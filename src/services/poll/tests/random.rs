@@ -280,6 +280,7 @@ proptest! {
         room.turn(ClientId(1), |polls, context| drop(polls.apply(context, &bytes)));
         prop_assert!(Ask::decode(&bytes).is_some() || room.polls == before);
         room.polls.query(&bytes, &room.archive);
-        room.polls.restore(&bytes);
+        let before = room.polls.clone();
+        prop_assert!(room.polls.try_restore(&bytes).is_ok() || room.polls == before);
     }
 }

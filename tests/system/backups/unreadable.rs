@@ -1,0 +1,109 @@
+//! Tests with snapshots that have a right checksum, and a state that the service cannot read.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use indelible::lock_client::{LockClient, Outcome, Terms, Want};
+use indelible::rsm::{Snapshot, SnapshotStore};
+use indelible::wire::codec;
+use indelible::{Archive, Context, NodeId, StateMachine, Storage, server};
+use libtest_mimic::Failed;
+use tokio::process::Command;
+use tokio::time::{Duration, Instant, sleep, timeout};
+
+use super::{DISK, granted};
+use crate::history::{self, PATIENCE, PROGRAM, Teller};
+use crate::{locks, replace, run};
+
+const MESSAGE: &str = "the service cannot read the snapshot of slot ";
+
+/// Fails if a node, `audit` or `inspect` goes on with an empty state, or if the refusal changes the
+/// store: the lock must still be held once the snapshot is readable again.
+pub(super) async fn at_the_start() -> Result<(), Failed> {
+    let (data, node) = (run::data()?, NodeId(0));
+    let mut rig = locks::rig(1, data.path(), &["--snapshot-slots=4"]).await?;
+    let store = rig.store(node);
+    let terms = || Terms { ttl: PATIENCE * 10, patience: PATIENCE, ..Terms::default() };
+    let mut holder = LockClient::open(rig.cluster(), terms());
+    for lock in ["held", "a", "b", "c", "d"] {
+        granted(&mut holder, lock).await?;
+    }
+    let until = Instant::now() + PATIENCE;
+    while history::snapshots(&store).is_empty() {
+        assert!(Instant::now() < until, "no snapshot");
+        sleep(Duration::from_millis(10)).await;
+    }
+    rig.kill(node);
+
+    let state = exchange_state(&store, Bytes::from_static(b"a later format"))?;
+    rig.start(node)?;
+    let (status, log) = replace::ended(&mut rig, node).await?;
+    assert!(status == DISK && log.contains(MESSAGE), "{status}: {log}");
+    for tool in ["audit", "inspect"] {
+        let output = Command::new(PROGRAM).arg(tool).arg(&store).output().await?;
+        let is_named = String::from_utf8_lossy(&output.stderr).contains(MESSAGE);
+        assert!(output.status.code() == Some(DISK) && is_named, "{tool}: {output:?}");
+    }
+
+    exchange_state(&store, state)?;
+    rig.start(node)?;
+    let mut other = LockClient::open(rig.cluster(), terms());
+    let outcome = other.lock(&[Bytes::from_static(b"held")], Want::Now).await?;
+    assert!(matches!(outcome, Outcome::Busy { .. }), "{outcome:?}");
+    Ok(())
+}
+
+/// Puts this state into the newest snapshot of a store, and returns the state that it had.
+fn exchange_state(store: &Path, state: Bytes) -> Result<Bytes, Failed> {
+    let mut storage = Storage::open(store)?;
+    let (slot, bytes) = storage.shelf.kept()?.remove(0);
+    let mut snapshot: Snapshot = codec::decode(&bytes)?;
+    let before = std::mem::replace(&mut snapshot.machine, state);
+    storage.shelf.store(slot, snapshot.archive, &codec::encode(&snapshot))?;
+    Ok(before)
+}
+
+/// A version of the chat service that reads no snapshot of the present one.
+struct Incompatible;
+
+impl StateMachine for Incompatible {
+    fn service(&self) -> &'static str {
+        "chat"
+    }
+
+    fn apply(&mut self, _: &mut Context<'_>, _: &[u8]) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn query(&self, _: &[u8], _: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn restore(&mut self, _: &[u8]) {}
+
+    fn try_restore(&mut self, _: &[u8]) -> Result<(), String> {
+        Err("unknown version".to_owned())
+    }
+}
+
+/// Fails if a node installs the snapshot of another without looking at the result.
+pub(super) async fn after_a_transfer() -> Result<(), Failed> {
+    let (data, late) = (run::data()?, NodeId(2));
+    let mut rig = history::format(3, data.path())?;
+    rig.start(NodeId(0))?;
+    rig.start(NodeId(1))?;
+    let (mut teller, until) = (Teller::new(&rig), Instant::now() + PATIENCE);
+    while rig.statuses().await.iter().flatten().filter(|it| it.trimmed.0 > 0).count() < 2 {
+        assert!(Instant::now() < until, "the logs are not trimmed");
+        teller.say(50, 10).await?;
+    }
+    let storage = Storage::open(&rig.store(late))?;
+    let member = server::run_member(rig.cluster(), storage, Incompatible, std::future::pending());
+    let why = timeout(PATIENCE, member).await?.err().ok_or("the node ends well")?.to_string();
+    assert!(why.contains(MESSAGE) && why.contains("(unknown version)"), "{why}");
+    Ok(())
+}
