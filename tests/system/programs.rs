@@ -1,14 +1,21 @@
-//! Programs written against release 0.1.0 compile and run unchanged.
+//! Programs written against releases 0.1.0 and 0.2.0 compile and run unchanged.
 //!
 //! Red as soon as a name, an argument or a field that they use is gone, or does something else.
 
+use indelible::local::ports::Ports;
+use indelible::node::Pace;
+use indelible::{Client, Cluster, NodeId, Storage, server};
 use libtest_mimic::{Failed, Trial};
+
+use crate::{history, run};
 
 /// All of them.
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::test("programs::the_released_counter_runs", || finished(&counter::run())),
         Trial::test("programs::the_released_lock_client_runs", || finished(&lock::run())),
+        Trial::test("programs::the_released_shapes_run", || finished(&shapes::run())),
+        history::trial("programs::the_released_kv_example_survives_a_restart", kv),
     ]
 }
 
@@ -30,5 +37,43 @@ macro_rules! program {
     };
 }
 
-program!(counter, "../released/api/counter.rs");
-program!(lock, "../released/api/lock.rs");
+program!(counter, "../released/ceb705f/api/counter.rs");
+program!(lock, "../released/ceb705f/api/lock.rs");
+program!(shapes, "../released/2b1fd2b/api/shapes.rs");
+
+#[rustfmt::skip]
+#[path = "../released/2b1fd2b/api/kv_example.rs"]
+#[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
+mod kv_example;
+
+/// Runs the service and the client functions of the example. Its `main` has fixed ports, and is
+/// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.
+async fn kv() -> Result<(), Failed> {
+    use kv_example::{Kv, read, write};
+    let (data, ports) = (run::data()?, Ports::reserve(1)?);
+    let cluster = Cluster::from_addresses("kv", &[format!("127.0.0.1:{}", ports.port(0))])?;
+    let store = data.path().join("0");
+    // Each life compares with the value that the one before has left.
+    for (old, new) in [("", "blue"), ("blue", "green")] {
+        let storage = Storage::open_or_format(&store, &cluster, NodeId(0))?;
+        let pace = Pace { snapshot_slots: 2, margin_slots: 0, ..Pace::default() };
+        let options = server::Options { pace, ..server::Options::of(&storage) };
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let stopped = async { stopped.await.unwrap_or_default() };
+        let node = server::run(&cluster, options, storage, Kv::default(), stopped);
+        let calls = async {
+            let (client, _stops_the_node) = (Client::connect(&cluster), stop);
+            assert_eq!(write(&client, "colour", Some(old), new).await?, "ok");
+            assert_eq!(read(&client, "colour").await?, new);
+            // The next life must find the value in a snapshot.
+            while history::snapshots(&store).len() < 2 {
+                write(&client, "other", None, "key").await?;
+            }
+            Ok::<_, Failed>(())
+        };
+        let (ended, called) = tokio::join!(node, tokio::time::timeout(history::PATIENCE, calls));
+        ended?;
+        called??;
+    }
+    Ok(())
+}

@@ -2,19 +2,26 @@
 //! continues to write to them.
 //!
 //! The archive `tests/released/COMMIT/stores.tar.xz` holds clusters as the program of that commit
-//! left them, and the output of that program. Each cluster has three members. `ceb705f` is release
-//! 0.1.0, and left a room, a lock and a poll cluster. `8bf83cb` is the first commit with the tail,
-//! and left a room whose nodes were killed, so the newest commits are in the tails.
+//! left them, and the output of that program. Each cluster has three members.
 //!
-//! The tests fail if a record, a snapshot or an identity has a new layout under the same version,
-//! or if the state of a service has an additional field.
+//! | commit | clusters |
+//! |---|---|
+//! | `ceb705f`, release 0.1.0 | a room, a lock and a poll cluster |
+//! | `8bf83cb`, the first with the tail | a room whose nodes were killed, with commits in the tails |
+//! | `2b1fd2b`, release 0.2.0 | all three kinds; a room killed after a reconfiguration, and its backup |
+//!
+//! The tests fail if a record, a tail, a snapshot, an identity or a backup has a new layout under
+//! the same version, or if the state of a service has an additional field.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::RwLockReadGuard;
 use std::time::{Duration, Instant};
 
+use indelible::cluster::Cluster;
 use indelible::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
@@ -25,43 +32,95 @@ use crate::{run, scale};
 pub(crate) fn trials() -> Vec<Trial> {
     let xz = &[Need::Program("xz")];
     let reader = &[Need::Program("xz"), Need::Root];
-    vec![
-        need::trial("released::a_room_goes_on", xz, || room(RELEASE)),
+    let network = &[Need::Program("xz"), Need::Program("nsenter"), Need::Root, Need::Network];
+    let mut trials = vec![
         need::trial("released::a_killed_room_goes_on", xz, || room(WITH_TAILS)),
-        need::trial("released::locks_go_on", xz, locks),
-        need::trial("released::polls_go_on", xz, polls),
-        need::trial("released::looking_changes_nothing", reader, looking),
-    ]
+        need::trial("released::a_reconfigured_room_goes_on", network, reconfigured),
+        need::trial("released::a_backup_is_restored", xz, backup),
+        Trial::test("released::all_flags_exist", flags),
+    ];
+    for commit in [RELEASE_0_1, RELEASE_0_2] {
+        let name = |test| format!("released::{commit}::{test}");
+        trials.extend([
+            need::trial(&name("a_room_goes_on"), xz, move || room(commit)),
+            need::trial(&name("locks_go_on"), xz, move || locks(commit)),
+            need::trial(&name("polls_go_on"), xz, move || polls(commit)),
+            need::trial(&name("looking_changes_nothing"), reader, move || looking(commit)),
+        ]);
+    }
+    trials
 }
 
 /// The commit of release 0.1.0.
-const RELEASE: &str = "ceb705f";
+const RELEASE_0_1: &str = "ceb705f";
 
 /// The first commit that writes the newest commits to the tail.
 const WITH_TAILS: &str = "8bf83cb";
 
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The commit of release 0.2.0.
+const RELEASE_0_2: &str = "2b1fd2b";
 
-const NODES: usize = 3;
+const PATIENCE: Duration = Duration::from_secs(60);
 
 fn room(commit: &str) -> Result<(), Failed> {
     let mut site = Site::unpack(commit, "room")?;
-    let all = site.printed("room.all")?;
-    for node in 0..NODES {
-        let store = site.store(node);
-        let held = text(&site.indelible("inspect", &["--entries"]).arg(store).output()?)?;
-        assert!(!held.is_empty() && all.starts_with(&held), "node {node} holds:\n{held}");
-    }
-    site.start()?;
-    assert_eq!(site.says("chat", &[])?, all);
-    let line = site.chat("and on")?;
-    let next = all.lines().count();
-    assert_eq!(line.lines().last(), Some(format!("{next} bob: and on").as_str()), "{line}");
+    site.continues_room()?;
     site.stop_and_audit()
 }
 
-fn locks() -> Result<(), Failed> {
-    let mut site = Site::unpack(RELEASE, "vault")?;
+/// Node 3 has joined and node 0 was removed. All lines and all lists of members are in the tails.
+fn reconfigured() -> Result<(), Failed> {
+    let mut site = Site::unpack(RELEASE_0_2, "moved")?;
+    site.use_recorded_addresses()?;
+    site.continues_room()?;
+    let members = site.says("members", &[])?;
+    assert!(members.ends_with("configuration 3, from slot 43 on\n"), "{members}");
+    site.stop_and_audit()
+}
+
+fn backup() -> Result<(), Failed> {
+    let mut site = Site::unpack(RELEASE_0_2, "moved")?;
+    let backup = site.folder.path().join("moved.backup");
+    let checked = text(&site.indelible("backup", &["--check"]).arg(&backup).output()?)?;
+    assert!(checked.contains("moved (chat), all below slot 83, 80 entries"), "{checked}");
+    site.stores().iter().try_for_each(fs::remove_dir_all)?;
+    let addresses = [0, 1, 2].map(|at| format!("127.0.0.1:{}", site.ports.port(at)));
+    Cluster::from_addresses("restored", &addresses)?.write(&site.cluster())?;
+    site.ids = vec![0, 1, 2];
+    for (id, store) in site.ids.iter().zip(site.stores()) {
+        let mut restore = site.indelible("restore", &[&format!("--id={id}"), "--ballast=0"]);
+        restore.arg(&backup).arg("-f").arg(site.cluster()).arg("--store").arg(store);
+        text(&restore.output()?)?;
+    }
+    site.continues_room()?;
+    site.stop_and_audit()
+}
+
+/// Each line of `flags.txt` is a command, with or without one of its flags. Fails if the command is
+/// gone, or if its help no longer lists the flag.
+fn flags() -> Result<(), Failed> {
+    let mut commands: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for line in include_str!("../released/2b1fd2b/flags.txt").lines() {
+        let (command, flag) = line.split_at(line.find("--").unwrap_or(line.len()));
+        commands.entry(command.trim()).or_default().extend(flag.split_whitespace());
+    }
+    assert!(commands.len() > 40, "{commands:?}");
+    for (command, mut flags) in commands {
+        let mut program = Command::new(PROGRAM);
+        let help = text(&program.args(command.split_whitespace()).arg("--help").output()?)?;
+        // `lock` would take a removed subcommand for the name of a lock.
+        assert!(help.contains(&format!("Usage: indelible {command}")), "{command}: {help}");
+        // Descriptions name flags, too, but are indented further.
+        let heads = help.lines().filter(|it| it.starts_with("  -") || it.starts_with("      --"));
+        let listed: Vec<&str> = heads.flat_map(|head| head.split([' ', '['])).collect();
+        flags.retain(|flag| !listed.contains(flag));
+        assert!(flags.is_empty(), "`indelible {command}` lacks {flags:?}");
+    }
+    Ok(())
+}
+
+fn locks(commit: &str) -> Result<(), Failed> {
+    let mut site = Site::unpack(commit, "vault")?;
     site.start()?;
     assert_eq!(site.says("ls", &[])?, site.printed("vault.ls")?);
     let holder = |text: &str| text.split("its session has").next().map(str::to_owned);
@@ -70,8 +129,8 @@ fn locks() -> Result<(), Failed> {
     site.stop_and_audit()
 }
 
-fn polls() -> Result<(), Failed> {
-    let mut site = Site::unpack(RELEASE, "hall")?;
+fn polls(commit: &str) -> Result<(), Failed> {
+    let mut site = Site::unpack(commit, "hall")?;
     site.start()?;
     assert_eq!(site.says("poll", &["show", "1"])?, site.printed("hall.show")?);
     let opened = site.says("poll", &["open", "Once more?"])?;
@@ -83,10 +142,10 @@ fn polls() -> Result<(), Failed> {
 ///
 /// Fails if a log is opened in place, if an archive on disk is updated from its log, or if the lock
 /// file is opened for writing.
-fn looking() -> Result<(), Failed> {
-    let site = Site::unpack(RELEASE, "room")?;
+fn looking(commit: &str) -> Result<(), Failed> {
+    let site = Site::unpack(commit, "room")?;
     let before = site.contents()?;
-    let stores = [0, 1, 2].map(|node| site.store(node));
+    let stores = site.stores();
     let look = || -> Result<(), Failed> {
         for flags in [&[][..], &["--entries"], &["--held"], &["--json"]] {
             text(&site.indelible("inspect", flags).arg(&stores[1]).output()?)?;
@@ -114,7 +173,11 @@ struct Site {
     name: &'static str,
     folder: tempfile::TempDir,
     ports: Ports,
+    /// The ids of the members.
+    ids: Vec<u16>,
     nodes: Vec<Child>,
+    /// The process that holds the network namespace, if the cluster has its own.
+    network: Option<Child>,
     _beside: RwLockReadGuard<'static, ()>,
 }
 
@@ -126,23 +189,52 @@ impl Site {
         let mut tar = Command::new("tar");
         tar.args(["-xJf", &archive, "--no-same-owner", "--wildcards"]).arg(format!("{name}*"));
         text(&tar.current_dir(folder.path()).output()?)?;
-        let site = Site { name, folder, ports: Ports::reserve(NODES)?, nodes: Vec::new(), _beside };
-        let mut listed = site.printed(&format!("{name}.toml"))?;
-        for node in 0..NODES {
-            let begin = listed.match_indices("127.0.0.1:").nth(node).ok_or("an address")?.0;
+        let mut listed = fs::read_to_string(folder.path().join(format!("{name}.toml")))?;
+        let ids = listed.lines().filter_map(|line| line.strip_prefix("id = ")).map(str::parse);
+        let ids: Vec<u16> = ids.collect::<Result<_, _>>()?;
+        let ports = Ports::reserve(ids.len())?;
+        for at in 0..ids.len() {
+            let begin = listed.match_indices("127.0.0.1:").nth(at).ok_or("an address")?.0;
             let port = begin + "127.0.0.1:".len();
-            listed.replace_range(port..port + 5, &site.ports.port(node).to_string());
+            listed.replace_range(port..port + 5, &ports.port(at).to_string());
         }
+        let site = Site { name, folder, ports, ids, nodes: Vec::new(), network: None, _beside };
         fs::write(site.cluster(), listed)?;
         Ok(site)
+    }
+
+    /// Runs all later commands in a network namespace, with the archived cluster file. The log of a
+    /// reconfigured cluster holds addresses, whose ports may be in use outside.
+    fn use_recorded_addresses(&mut self) -> Result<(), Failed> {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "--", "sh", "-c", "ip link set lo up && echo && exec cat"]);
+        let mut holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        holder.stdout.as_mut().ok_or("no pipe")?.read_exact(&mut [0])?;
+        self.network = Some(holder);
+        Ok(fs::write(self.cluster(), self.printed(&format!("{}.toml", self.name))?)?)
+    }
+
+    /// Starts a room, and checks that it has the recorded lines and takes a further one.
+    fn continues_room(&mut self) -> Result<(), Failed> {
+        let all = self.printed(&format!("{}.all", self.name))?;
+        for store in self.stores() {
+            let held = text(&self.indelible("inspect", &["--entries"]).arg(&store).output()?)?;
+            assert!(!held.is_empty() && all.starts_with(&held), "{store:?} holds:\n{held}");
+        }
+        self.start()?;
+        assert_eq!(self.says("chat", &[])?, all);
+        let last = all.lines().last().and_then(|line| line.split(' ').next()).ok_or("no line")?;
+        let next = last.parse::<u64>()? + 1;
+        assert_eq!(self.chat("and on")?, format!("{all}{next} bob: and on\n"));
+        Ok(())
     }
 
     fn cluster(&self) -> PathBuf {
         self.folder.path().join("cluster.toml")
     }
 
-    fn store(&self, node: usize) -> PathBuf {
-        self.folder.path().join(format!("{}-{node}", self.name))
+    fn stores(&self) -> Vec<PathBuf> {
+        self.ids.iter().map(|id| self.folder.path().join(format!("{}-{id}", self.name))).collect()
     }
 
     /// Returns a recorded output of the release.
@@ -152,6 +244,10 @@ impl Site {
 
     fn indelible(&self, command: &str, args: &[&str]) -> Command {
         let mut program = Command::new(PROGRAM);
+        if let Some(holder) = &self.network {
+            program = Command::new("nsenter");
+            program.args([&format!("--target={}", holder.id()), "--net", "--", PROGRAM]);
+        }
         program.arg(command).args(args).stdin(Stdio::null());
         program
     }
@@ -176,17 +272,17 @@ impl Site {
     }
 
     fn start(&mut self) -> Result<(), Failed> {
-        for node in 0..NODES {
+        for (node, store) in self.ids.iter().zip(self.stores()) {
             let (id, file) = (format!("--id={node}"), self.cluster().display().to_string());
             let mut command = self.indelible("node", &[&id, "--cluster-file", &file, "--store"]);
-            command.arg(self.store(node)).arg(format!("--tied={}", std::process::id()));
+            command.arg(store).arg(format!("--tied={}", std::process::id()));
             let log = fs::File::create(self.folder.path().join(format!("{node}.err")))?;
             self.nodes.push(command.stdin(Stdio::piped()).stderr(log).spawn()?);
         }
         let until = Instant::now() + PATIENCE;
         while !self.says("status", &[]).is_ok_and(|status| status.contains(" leader ")) {
             if Instant::now() > until {
-                return Err(format!("no leader: {}", self.printed("0.err")?).into());
+                return Err(format!("no leader: {}", self.printed("1.err")?).into());
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -202,14 +298,14 @@ impl Site {
             assert!(status.success(), "a node ended with {status}");
         }
         let file = self.cluster().display().to_string();
-        let stores = (0..NODES).map(|node| self.store(node));
+        let stores = self.stores();
         text(&self.indelible("audit", &["--cluster-file", &file]).args(stores).output()?).map(drop)
     }
 
     /// Returns the path and content of every file in the stores, except the lock files.
     fn contents(&self) -> Result<Vec<(PathBuf, Vec<u8>)>, Failed> {
         let mut contents = Vec::new();
-        (0..NODES).try_for_each(|node| read(&self.store(node), &mut contents))?;
+        self.stores().iter().try_for_each(|store| read(store, &mut contents))?;
         contents.sort();
         Ok(contents)
     }
@@ -217,7 +313,7 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        for node in &mut self.nodes {
+        for node in self.nodes.iter_mut().chain(&mut self.network) {
             let _ended_before = node.kill();
             let _reaped_before = node.wait();
         }
