@@ -10,7 +10,12 @@ use std::process::{Command, Stdio};
 use libtest_mimic::{Completion, Failed, Trial};
 
 /// The program of release 0.1.0, as built by `make released`.
-pub(crate) const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible");
+pub(crate) const PROGRAM_0_1: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-ceb705f");
+
+/// The program of release 0.2.0, likewise.
+pub(crate) const PROGRAM_0_2: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-2b1fd2b");
 
 /// The resolver rule keeps the browser from every network but the loopback. A file may read the page
 /// of another file, so that a test can look into a page.
@@ -35,7 +40,8 @@ pub(crate) enum Need {
     Program(&'static str),
     /// A program that `.ci/deps` does not install.
     Extra(&'static str),
-    Released,
+    /// The program of a release, at this path.
+    Released(&'static str),
     /// The rights of user 0.
     Root,
     /// Loop devices, to make a file system in a file.
@@ -56,7 +62,7 @@ impl Need {
             Need::Program(name) | Need::Extra(name) => {
                 (!on_path(name)).then(|| format!("no program `{name}`"))
             }
-            Need::Released => (!Path::new(RELEASED).exists())
+            Need::Released(program) => (!Path::new(program).exists())
                 .then(|| "no released program: `make released` builds it".to_owned()),
             Need::Root => (!rustix::process::geteuid().is_root()).then(|| "not root".to_owned()),
             Need::Loop => {
@@ -113,7 +119,7 @@ pub(crate) fn trial(
         // A source tree without its history cannot build the released program, and containers may
         // refuse others within them, and browsers.
         let is_exempt = |need: &Need| {
-            matches!(need, Need::Extra(_) | Need::Released | Need::Container | Need::Browser)
+            matches!(need, Need::Extra(_) | Need::Released(_) | Need::Container | Need::Browser)
         };
         let all = all && !needs.iter().any(is_exempt);
         match verdict(&missing, all)? {
