@@ -45,6 +45,10 @@ pub const ELECTION_DEFAULT: Duration = Duration::from_millis(400);
 /// and a node that misses five heartbeats has failed.
 pub const ELECTION_POLLS: Duration = Duration::from_secs(8);
 
+/// The last sentence of each message about a missing majority.
+pub(crate) const LOST_MAJORITY: &str =
+    "If a majority of the stores is lost, see docs/lost-majority.md";
+
 /// A cluster: its name, its election timeout, and its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {

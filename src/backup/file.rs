@@ -33,7 +33,8 @@ pub struct Header {
     pub cluster: String,
     /// The service in the cluster file.
     pub service: String,
-    /// The time of the backup, in milliseconds since 1970.
+    /// The time of the backup, in milliseconds since 1970. For a backup from stopped stores, this
+    /// is the log time of its last command.
     pub made_ms: u64,
     /// The state of the cluster.
     pub snapshot: Snapshot,

@@ -1,8 +1,9 @@
-//! Backups: the whole content of a running cluster in a file, and a new cluster from that file.
+//! Backups: the whole content of a cluster in a file, and a new cluster from that file.
 //!
 //! A backup holds a snapshot of one replica and the archive up to it. [`fetch`] gets both over the
-//! same connections as any client, so the cluster goes on meanwhile. [`restore`] creates the store
-//! of one member of a new cluster, whose log begins where the snapshot ends.
+//! same connections as any client, so the cluster goes on meanwhile. [`Stores`] makes a backup
+//! from stopped stores, after a majority is lost. [`restore`] creates the store of one member of a
+//! new cluster, whose log begins where the snapshot ends.
 //!
 //! Two dangers make a restore more than a copy of files:
 //!
@@ -14,7 +15,9 @@
 
 mod fetch;
 mod file;
+mod logs;
 mod restore;
+mod stores;
 mod unfinished;
 
 use std::io;
@@ -29,6 +32,7 @@ use crate::wal;
 pub use fetch::{Fetched, fetch};
 pub use file::{Header, Reader};
 pub use restore::restore;
+pub use stores::{Recovered, Stores, StoresError};
 
 /// The reason why a backup or a restore has failed.
 #[derive(Debug, thiserror::Error)]

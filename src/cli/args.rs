@@ -137,7 +137,13 @@ impl ClusterArgs {
         self.given(Service::default())
     }
 
-    fn given(&self, unsaid: Service) -> Result<Cluster, Failure> {
+    /// The service that `--service` names.
+    pub(super) fn service(&self) -> Option<Service> {
+        self.service
+    }
+
+    /// Returns the cluster that the flags name. Without a file or `--service`, it runs `unsaid`.
+    pub(super) fn given(&self, unsaid: Service) -> Result<Cluster, Failure> {
         let cluster = self.named()?;
         let by_flags = !self.replicas.is_empty() || !self.peer.is_empty();
         let cluster = match self.service {

@@ -11,18 +11,24 @@ use super::exit::{Failure, Status};
 use super::harmless::harmless;
 use super::node::{BallastArgs, check_is_new, member};
 use super::remote::RemoteArgs;
-use super::unanswered;
-use crate::backup::{self, Fetched, Reader};
-use crate::cluster::Cluster;
+use super::{logging, unanswered};
+use crate::backup::{self, Fetched, Reader, Stores, StoresError};
+use crate::cluster::{Cluster, Service};
 use crate::node;
 use crate::paxos::Slot;
+use crate::services::hosted::Hosted;
 use crate::wal;
 
-/// Write the whole content of a running cluster to a file.
+/// Write the whole content of a cluster to a file.
 ///
 /// The file holds everything that was acknowledged before the command began: the chat lines, the
 /// locks or the polls, and the sessions. The cluster goes on meanwhile. If a member fails, another
 /// continues. `indelible restore` makes a new cluster from the file.
+///
+/// If a majority of the stores is lost, --from-store makes the backup from those that are left. It
+/// holds what they know to be decided, and the accepted commands that a new leader would adopt.
+/// Without a majority of the stores, it warns that acknowledged writes may be missing. See
+/// docs/lost-majority.md.
 ///
 /// The file gets its name when it is complete and on the disk. An existing file is never
 /// overwritten.
@@ -33,7 +39,8 @@ use crate::wal;
 #[command(after_long_help = "\
 Examples:
   indelible backup -f room.toml --to room-1217.backup
-  indelible backup --check room-1217.backup")]
+  indelible backup --check room-1217.backup
+  indelible backup --from-store store-2 --to last.backup    # after a majority is lost")]
 pub(super) struct BackupArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
@@ -45,6 +52,11 @@ pub(super) struct BackupArgs {
         required_unless_present = "check"
     )]
     to: Option<PathBuf>,
+    /// Read these stores, on which no node runs, in place of a running cluster. They stay
+    /// unchanged. This needs no cluster file
+    #[arg(long, env = "INDELIBLE_FROM_STORE", value_name = "DIR", num_args = 1..)]
+    #[arg(conflicts_with = "check")]
+    from_store: Vec<PathBuf>,
     /// Read a backup from the beginning to the end instead, and report what it holds or where it is
     /// damaged. This needs no cluster
     #[arg(long, env = "INDELIBLE_CHECK", value_name = "FILE", conflicts_with = "to")]
@@ -95,6 +107,9 @@ pub(super) fn run(args: &BackupArgs) -> Result<(), Failure> {
     let (Some(target), None) = (&args.to, &args.check) else {
         return args.check.as_deref().map_or(Ok(()), check);
     };
+    if !args.from_store.is_empty() {
+        return from_stores(&args.from_store, args.cluster.offline(), target);
+    }
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
     let fetched = super::runtime()?.block_on(fetch(&cluster, target))?;
@@ -121,6 +136,52 @@ async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Failure> {
         _ = interrupt.recv() => ended_by(SignalKind::interrupt()),
         _ = terminate.recv() => ended_by(SignalKind::terminate()),
     }
+}
+
+/// Writes a backup from stopped stores, and prints what it holds.
+fn from_stores(paths: &[PathBuf], flags: &ClusterArgs, target: &Path) -> Result<(), Failure> {
+    let mut stores = Stores::read(paths)?;
+    let (name, service) = (harmless(stores.name().as_bytes()), stores.service());
+    if flags.is_given() {
+        stores = stores.of_cluster(&flags.given(service)?)?;
+    }
+    check_service(&stores, flags.service())?;
+    let recovered = stores.back_up(|| Hosted::of(service), target)?;
+    super::write_line(&format!(
+        "{}: {name} ({}), {} slots decided and {} accepted, {} entries, {}",
+        target.display(),
+        service.name(),
+        recovered.decided,
+        recovered.accepted,
+        recovered.entries,
+        size(recovered.bytes)
+    ))?;
+    if let Some(why) = recovered.incomplete {
+        let why = harmless(why.as_bytes());
+        logging::print(&format!("indelible: warning: acknowledged writes may be missing: {why}"));
+    }
+    Ok(())
+}
+
+/// Refuses stores that this program would replay with the wrong state machine.
+fn check_service(stores: &Stores, given: Option<Service>) -> Result<(), Failure> {
+    let line = match given {
+        Some(given) if given != stores.service() => {
+            format!(
+                "the stores are of the {} service, not {}",
+                stores.service().name(),
+                given.name()
+            )
+        }
+        None if stores.suggest_another_service() => {
+            "the stores hold commands that are no chat messages. If they belong to a service of \
+             your own, only its program can make the backup: see docs/service.md. If they belong \
+             to a room, add --service chat"
+                .to_owned()
+        }
+        Some(_) | None => return Ok(()),
+    };
+    Err(Failure::new(Status::Config, line))
 }
 
 /// Reads a whole backup, and prints what it holds.
@@ -161,6 +222,21 @@ fn size(bytes: u64) -> String {
     match bytes {
         10_000_000.. => format!("{} MB", bytes / 1_000_000),
         _ => format!("{} kB", bytes.div_ceil(1000)),
+    }
+}
+
+impl From<StoresError> for Failure {
+    fn from(error: StoresError) -> Failure {
+        let status = match error {
+            StoresError::Store(error) => return Failure::from(error),
+            StoresError::Backup(error) => return Failure::from(error),
+            StoresError::Missing(_) => Status::Missing,
+            StoresError::Mismatch(_) => Status::Config,
+            StoresError::Damaged { .. }
+            | StoresError::Gap { .. }
+            | StoresError::Unreadable { .. } => Status::Disk,
+        };
+        Failure::new(status, harmless(error.to_string().as_bytes()))
     }
 }
 

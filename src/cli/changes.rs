@@ -45,7 +45,7 @@ pub(super) fn no_answer(cluster: &Cluster) -> Failure {
     let all = all.collect::<Vec<_>>().join(", ");
     let line =
         format!("nobody reports the members: none of {all} answers, or all run release 0.1.0");
-    Failure::new(Status::Unavailable, line)
+    unanswered::no_quorum(&line)
 }
 
 fn with_remedy(reason: &str) -> String {
@@ -64,7 +64,7 @@ impl From<ChangeError> for Failure {
     fn from(error: ChangeError) -> Failure {
         match error {
             ChangeError::Refused(reason) => unanswered::by_reason(&with_remedy(&reason)),
-            ChangeError::NoAnswer(_) => unanswered::by_reason(&error.to_string()),
+            ChangeError::NoAnswer(_) => unanswered::by_silence(&error.to_string()),
         }
     }
 }

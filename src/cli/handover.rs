@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::select_all;
 use tokio::time::{sleep, timeout};
 
-use super::exit::{Failure, Status};
+use super::exit::Failure;
 use super::node::member;
 use super::remote::RemoteArgs;
 use super::unanswered;
@@ -80,10 +80,7 @@ pub(super) async fn leader_above(
     let watch = |member| Box::pin(until_it_leads(cluster, member, ballot, patience));
     match timeout(patience, select_all(cluster.nodes.iter().map(watch))).await {
         Ok((leader, ..)) => Ok(leader),
-        Err(_) => {
-            let line = "no member leads (see `indelible status -f FILE`)";
-            Err(Failure::new(Status::Unavailable, line))
-        }
+        Err(_) => Err(unanswered::no_quorum("no member leads (see `indelible status -f FILE`)")),
     }
 }
 

@@ -47,6 +47,11 @@ impl RemoteArgs {
         self.with_certificate(self.cluster.cluster_of(service)?)
     }
 
+    /// The flags that name the cluster, for work that needs no certificate.
+    pub(super) fn offline(&self) -> &ClusterArgs {
+        &self.cluster
+    }
+
     /// The cluster file, if one is given.
     pub(super) fn file(&self) -> Option<&Path> {
         self.cluster.file()

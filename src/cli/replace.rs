@@ -12,6 +12,7 @@ use super::node::{BallastArgs, RunArgs, serve};
 use super::remote::RemoteArgs;
 use super::revive::Own;
 use crate::client::Present;
+use crate::cluster::LOST_MAJORITY;
 use crate::server;
 
 /// The time that a member may take to report the others.
@@ -66,7 +67,7 @@ pub(super) fn run(args: ReplaceArgs) -> Result<(), Failure> {
         let line = format!(
             "node {} cannot be replaced: {needed} other members must report what they know, but \
              cluster \"{}\" has only {others}. A backup can begin a new cluster: `indelible \
-             restore BACKUP -f FILE --id ID --store DIR`",
+             restore BACKUP -f FILE --id ID --store DIR`. {LOST_MAJORITY}",
             node.0, cluster.name
         );
         return Err(Failure::new(Status::Usage, line));

@@ -4,17 +4,20 @@
 use super::exit::{Failure, Status};
 use super::harmless::harmless;
 use crate::client::{Client, Error, LinkError, Refused};
+use crate::cluster::LOST_MAJORITY;
 use crate::wire::hello;
 
 /// Returns the failure of a client with unanswered requests, which `what` describes.
 pub(super) fn by_client(refusal: Option<&Refused>, what: &str) -> Failure {
     match refusal {
         Some(refusal) => refused(refusal, what),
-        None => {
-            let line = format!("no quorum answers: {what} (see `indelible status -f FILE`)");
-            Failure::new(Status::Unavailable, line)
-        }
+        None => no_quorum(&format!("no quorum answers: {what} (see `indelible status -f FILE`)")),
     }
+}
+
+/// Returns the failure of a command that found no majority, with the page that helps.
+pub(super) fn no_quorum(line: &str) -> Failure {
+    Failure::new(Status::Unavailable, format!("{line}. {LOST_MAJORITY}"))
 }
 
 /// Returns the failure of a command that asked each member and got these errors.
@@ -25,7 +28,7 @@ pub(super) fn by_members<'e>(
     let refusal = errors.into_iter().find(|error| matches!(error, LinkError::Refused(..)));
     match refusal {
         Some(error) => refused(&Refused { cause: error.to_string(), is_final: false }, what),
-        None => Failure::new(Status::Unavailable, format!("no quorum: {what}")),
+        None => no_quorum(&format!("no quorum: {what}")),
     }
 }
 
@@ -33,6 +36,12 @@ pub(super) fn by_members<'e>(
 pub(super) fn by_reason(reason: &str) -> Failure {
     let refused = Refused { cause: reason.to_owned(), is_final: hello::is_lasting(reason) };
     Failure::new(status(&refused), harmless(reason.as_bytes()))
+}
+
+/// Returns the failure of a command that found no leader. The reason may be a member's refusal.
+pub(super) fn by_silence(reason: &str) -> Failure {
+    let failure = by_reason(reason);
+    if failure.is(Status::Unavailable) { no_quorum(&failure.to_string()) } else { failure }
 }
 
 /// Returns the failure of a request that can never succeed. A client is closed if a member denies a
@@ -83,7 +92,9 @@ mod tests {
         assert!(silent.starts_with("no quorum answers: 1 of 2 "), "{silent}");
         let dead = LinkError::Unreachable("b:1".to_owned(), "no".to_owned());
         let full = LinkError::Refused("a:1".to_owned(), "it is full\u{1b}".to_owned());
-        assert_eq!(by_members([&dead], "0 of 2").to_string(), "no quorum: 0 of 2");
+        assert!(silent.ends_with(LOST_MAJORITY), "{silent}");
+        let nobody = by_members([&dead], "0 of 2").to_string();
+        assert_eq!(nobody, format!("no quorum: 0 of 2. {LOST_MAJORITY}"));
         let both = by_members([&dead, &full], "0 of 2");
         assert_eq!(both.to_string(), "a:1 refuses: it is full\\u{1b}: 0 of 2");
     }

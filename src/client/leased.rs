@@ -20,8 +20,9 @@ use crate::tls;
 pub enum Error {
     /// No answer arrived in time.
     #[error(
-        "no quorum answered within {} (see `indelible status -f FILE`)",
-        humantime::format_duration(*.0)
+        "no quorum answered within {} (see `indelible status -f FILE`). {}",
+        humantime::format_duration(*.0),
+        crate::cluster::LOST_MAJORITY
     )]
     Silent(Duration),
     /// The session has ended. The locks of the session are free or belong to another session.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::snapshots::Pace;
 use super::transfer::Offered;
+use crate::cluster::LOST_MAJORITY;
 use crate::paxos::{AcceptorState, Config, Difference, NodeId, Slot};
 use crate::rsm::{
     Archive, Executor, Extent, MemoryShelf, Shelf, ShelfError, Snapshot, StateMachine,
@@ -110,9 +111,10 @@ fn way_out(node: NodeId, members: u16) -> String {
             node.0
         );
     }
-    "If it is lost: a member of a cluster of two cannot be replaced. Keep the other member's \
-     store; `indelible inspect --entries STORE` prints its lines"
-        .to_owned()
+    format!(
+        "If it is lost: a member of a cluster of two cannot be replaced. Keep the other member's \
+         store; `indelible inspect --entries STORE` prints its lines. {LOST_MAJORITY}"
+    )
 }
 
 /// The archive and snapshots that a node finds at its start. The default is an empty archive in

@@ -61,7 +61,7 @@ pub struct Extent {
 pub enum ShelfError {
     /// The disk or the operating system failed. With the kind [`io::ErrorKind::InvalidData`], a
     /// snapshot is intact, but the service cannot read it.
-    #[error("{}: {}", path.display(), explain(source))]
+    #[error("{}: {}", path.display(), explain(source, self.is_unreadable()))]
     Io {
         /// The file or folder.
         path: PathBuf,
@@ -202,11 +202,16 @@ impl ShelfError {
         );
         ShelfError::io(Path::new("snapshots"), io::Error::new(io::ErrorKind::InvalidData, line))
     }
+
+    /// Whether this error is about an intact snapshot that the service cannot read.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, ShelfError::Io { source, .. } if source.kind() == io::ErrorKind::InvalidData)
+    }
 }
 
 /// Returns the message for an IO error, with its remedy.
-fn explain(error: &io::Error) -> String {
-    if error.kind() == io::ErrorKind::InvalidData {
+fn explain(error: &io::Error, has_remedy: bool) -> String {
+    if has_remedy {
         return error.to_string();
     }
     format!(

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use crate::cluster::LOST_MAJORITY;
 use crate::node::{Event, Node};
 use crate::paxos::{Config, Message, NodeId, Slot, Wal};
 use crate::rsm::StateMachine;
@@ -91,7 +92,7 @@ impl RecoveryLog {
             let rest = rest.join(", ");
             return format!(
                 "{no_vote}: it needs the reports of {needed} voting members; {has}, and it waits \
-                 for {any}{rest}"
+                 for {any}{rest}. {LOST_MAJORITY}"
             );
         }
         let (decided, comes) = (node.replica().decided(), fetching(node));

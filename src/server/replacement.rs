@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::joining;
 use crate::client::{LinkError, Probe};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
 use crate::wal::{self, ClusterFacts, Identity, Store};
 use crate::wire::client::NodeStatus;
@@ -80,7 +80,7 @@ async fn newest(listed: &Cluster, node: NodeId) -> (Incarnation, ClusterFacts) {
             let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);
             let silent: Vec<String> = others().filter(is_silent).map(place).collect();
             tracing::warn!(
-                "this member waits until {} more of the others run and vote: {}",
+                "this member waits until {} more of the others run and vote: {}. {LOST_MAJORITY}",
                 needed - voters.len(),
                 silent.join(", ")
             );

@@ -17,7 +17,7 @@ use super::ledger;
 use super::store::{Recovery, Store, refused};
 use crate::disk::lock::Lock;
 use crate::disk::verdict::Verdict;
-use crate::paxos::{AcceptorState, Record};
+use crate::paxos::{AcceptorState, NodeId, Record};
 
 /// The content of a store. No node can start on the store until this value is dropped.
 #[derive(Debug)]
@@ -42,6 +42,12 @@ impl Contents {
         let (identity, recovery, records) =
             store.map_err(|error| error.of_original(copy.path(), path))?.into_parts();
         Ok(Contents { identity, records, recovery, _lock: lock })
+    }
+
+    /// Reads the members with which the cluster of a store began; `None` if the store has no intact
+    /// list of them.
+    pub(crate) fn first_members(path: &Path) -> Option<Vec<NodeId>> {
+        Some(super::members::read(path).ok()??.0.into_keys().collect())
     }
 
     /// The identity of the store.

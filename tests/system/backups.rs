@@ -24,17 +24,20 @@ use tokio::time::{Duration, sleep};
 use crate::history::{self, PACE, PATIENCE, PROGRAM, Teller, trial};
 use crate::{ending, locks, replace, run};
 
+mod from_stores;
 mod unreadable;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    vec![
+    let mut trials = vec![
         trial("backups::an_unreadable_snapshot_frees_no_lock", unreadable::at_the_start),
         trial("backups::an_unreadable_transfer_stops_the_node", unreadable::after_a_transfer),
         trial("backups::all_that_was_acknowledged_is_in_the_new_cluster", async || {
             LocalSet::new().run_until(chat()).await
         }),
         trial("backups::tokens_of_locks_do_not_return", tokens),
-    ]
+    ];
+    trials.extend(from_stores::trials());
+    trials
 }
 
 /// The exit statuses for a wrong command line, an existing file, and a full disk.
@@ -112,30 +115,39 @@ async fn tokens() -> Result<(), Failed> {
     let rig = locks::rig(1, data.path(), &[]).await?;
     // This leader has decided nothing yet.
     succeeded(&backup_of(&rig, &data.path().join("empty.backup")).await?)?;
-    let terms = || Terms { ttl: Duration::from_secs(1), patience: PATIENCE, ..Terms::default() };
     let mut holder = LockClient::open(rig.cluster(), terms());
     let held = granted(&mut holder, "held").await?;
     let file = data.path().join("locks.backup");
     succeeded(&backup_of(&rig, &file).await?)?;
     let late = granted(&mut holder, "late").await?;
     drop((holder, rig));
+    assert!(late > held);
+    grants_above(late, data.path(), &file).await
+}
 
-    let refused = restored(data.path(), Service::Lock, 1, &file, &[]).await;
+/// Restores a backup of locks with the suggested first slot. Checks that the new cluster grants the
+/// locks `late` and `held` with tokens above this one.
+async fn grants_above(last: Slot, data: &Path, file: &Path) -> Result<(), Failed> {
+    let refused = restored(data, Service::Lock, 1, file, &[]).await;
     let refused = refused.err().and_then(|failed| failed.message().map(str::to_owned));
     let refused = refused.ok_or("restored without a first slot")?;
     assert!(refused.contains(&format!("exit status: {USAGE}")), "{refused}");
     let (_, first) = refused.split_once("--first-slot ").ok_or("no suggestion")?;
     let first = format!("--first-slot={}", first.split(' ').next().unwrap_or_default());
-    let mut rig = restored(data.path(), Service::Lock, 1, &file, &[&first]).await?;
+    let mut rig = restored(data, Service::Lock, 1, file, &[&first]).await?;
     rig.start_all()?;
     rig.ready(PATIENCE).await?;
     let mut client = LockClient::open(rig.cluster(), terms());
     for lock in ["late", "held"] {
         let token = granted(&mut client, lock).await?;
-        assert!(token > held && token > late, "{token} after {held} and {late}");
+        assert!(token > last, "{token} after {last}");
     }
     client.end().await?;
     locks::audit(&mut rig)
+}
+
+fn terms() -> Terms {
+    Terms { ttl: Duration::from_secs(1), patience: PATIENCE, ..Terms::default() }
 }
 
 /// Takes a lock as soon as it is free, and returns its token.

@@ -169,7 +169,8 @@ async fn refusals() -> Result<(), Failed> {
     rig.kill(NodeId(other));
     sleep(Duration::from_secs(1)).await;
     let (status, why) = refused(&file, &["members", "--write", "new.toml"]).await?;
-    assert_eq!((status, &*why), (UNAVAILABLE, "no quorum: 1 of 3 members answered"));
+    assert_eq!(status, UNAVAILABLE, "{why}");
+    assert!(why.starts_with("no quorum: 1 of 3 members answered. "), "{why}");
     rig.start_all()?;
     rig.ready(PATIENCE).await?;
     let table = told(&file, &["members"]).await?;

@@ -107,7 +107,7 @@ impl TalkArgs {
             match done {
                 Err(failure) if failure.is(Status::Unavailable) => {
                     let since = status::no_quorum(&cluster).await;
-                    Err(since.map_or(failure, |since| Failure::new(Status::Unavailable, since)))
+                    Err(since.map_or(failure, |since| unanswered::no_quorum(&since)))
                 }
                 done => done,
             }
