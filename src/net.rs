@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -28,6 +29,14 @@ const NAMES_MAX: usize = 1024;
 /// If the name cannot be resolved, or no machine answers.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
     TcpStream::connect(&resolve(address).await?[..]).await
+}
+
+/// Limits the number of bytes that wait unsent in a socket. Bytes in flight do not count, so a fast
+/// link stays busy.
+pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: u32) {
+    // Without the limit, answers only wait longer.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes);
 }
 
 /// Resolves HOST:PORT to one or more addresses.

@@ -20,7 +20,7 @@ use crate::rsm::{Extent, Snapshot};
 use crate::wire::client::{Refusal, Role};
 use crate::wire::codec;
 
-/// The time that one member may take for an answer.
+/// The time for which one member may send no part of an answer.
 const ANSWER: Duration = Duration::from_secs(2);
 
 /// The time without any progress after which a backup fails.
@@ -54,9 +54,9 @@ pub struct Fetched {
 pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     let mut file = Writer::create(target)?;
     Probe::check_admission(cluster).await?;
-    let cluster = &Present::ask(cluster, ANSWER).await.cluster;
-    let frontier = frontier(cluster).await?;
-    let (mut probe, from, snapshot) = snapshot(cluster, frontier).await?;
+    let mut cluster = Present::ask(cluster, ANSWER).await.cluster;
+    let frontier = frontier(&cluster).await?;
+    let (mut probe, from, snapshot) = snapshot(&cluster, frontier).await?;
     let (below, archive) = (snapshot.applied, snapshot.archive);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     file.add(&Header {
@@ -74,7 +74,9 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
                 return Err(Error::Unanswered { what, errors: vec![error] });
             }
             Err(_) => {
-                probe = any_replica(cluster, archive.end).await?;
+                // A long backup may outlast the members with which it began.
+                cluster = Present::ask(&probe.reported(&cluster).cluster, ANSWER).await.cluster;
+                probe = any_replica(&cluster, archive.end).await?;
                 continue;
             }
         };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::args::ClusterArgs;
 use super::exit::{Failure, Status};
 use super::revive::{absolute, flag};
+use crate::client::keep_members;
 use crate::cluster::{Cluster, Service};
 use crate::paxos::NodeId;
 use crate::tls::{self, Mode, Tls};
@@ -37,14 +38,15 @@ enum Allowed {
 }
 
 impl RemoteArgs {
-    /// Returns the cluster that the flags name, and installs the certificate for it.
+    /// Returns the cluster that the flags name, and prepares clients for it: installs the
+    /// certificate, and lets them follow the members.
     pub(super) fn cluster(&self) -> Result<Cluster, Failure> {
-        self.with_certificate(self.cluster.cluster()?)
+        self.prepared(self.cluster.cluster()?)
     }
 
     /// Like [`RemoteArgs::cluster`], for a cluster that runs this service.
     pub(super) fn cluster_of(&self, service: Service) -> Result<Cluster, Failure> {
-        self.with_certificate(self.cluster.cluster_of(service)?)
+        self.prepared(self.cluster.cluster_of(service)?)
     }
 
     /// The flags that name the cluster, for work that needs no certificate.
@@ -69,7 +71,8 @@ impl RemoteArgs {
         self.cluster.is_given()
     }
 
-    fn with_certificate(&self, cluster: Cluster) -> Result<Cluster, Failure> {
+    fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
+        keep_members(&cluster, self.cluster.file());
         let mode = match self.tls {
             Some(Allowed::Off) => return Ok(cluster),
             Some(Allowed::Prefer) => Mode::Prefer,

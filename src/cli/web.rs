@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::exit::{Failure, Status};
 use super::lock::interrupted;
+use crate::client;
 use crate::cluster::{Cluster, Service};
 use crate::server::raise_file_limit;
 use crate::tls::{self, Mode, Tls};
@@ -81,6 +82,7 @@ fn clusters(args: &WebArgs) -> Result<Clusters, Failure> {
     let [mut chat, mut polls, mut locks] = [None, None, None];
     for (at, file) in files.iter().enumerate() {
         let cluster = Cluster::read(file)?;
+        client::keep_members(&cluster, Some(file));
         if let Some(folder) = certs.get(at).or(certs.first()) {
             install(folder, &cluster, file)?;
         }

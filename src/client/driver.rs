@@ -1,12 +1,16 @@
 //! The driver: the task that holds the client's connection and follows the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::directory::Directory;
+use super::holdback::Holdback;
 use super::known::Known;
 use super::link::{Link, LinkError};
 use super::present::{introduced, with_members};
@@ -15,7 +19,7 @@ use super::relay::Relay;
 use super::repeat::{WAIT, wait};
 use super::route::Route;
 use super::session::{Advice, Session, Unanswered};
-use super::{Answer, Notice, Options, Page, Refused, Standing};
+use super::{Answer, Lease, Notice, Options, Page, Refused, Standing};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{ClientId, NodeId, RequestNumber, Seat, Slot};
 use crate::wire::client::{FromNode, Refusal, ToNode};
@@ -25,8 +29,11 @@ use crate::wire::hello;
 /// The time limit for a node to accept a connection, and again to greet.
 const DIAL_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The time without messages after which a node is given up. Nodes pulse ten times as often.
+/// The time without a byte after which a node is given up. Nodes pulse ten times as often.
 const SILENCE: Duration = Duration::from_secs(1);
+
+/// The number of round trips by which [`SILENCE`] grows, so that TCP can resend a lost segment.
+const SILENT_ROUND_TRIPS: u32 = 3;
 
 /// The time after which a waiting client leaves a node that knows no leader, or an election timeout
 /// if that is longer. Such a node may be cut off from the nodes that know a leader.
@@ -36,7 +43,7 @@ pub(super) const LEADERLESS: Duration = Duration::from_secs(1);
 const PULSE: Duration = Duration::from_secs(1);
 
 /// The time after which the client asks again for the members. A client that stays with one leader
-/// must know the others when that leader dies.
+/// must know the others when that leader dies, and nodes of earlier releases report no changes.
 const MEMBERS_COUNT: Duration = Duration::from_secs(10);
 
 /// The reason to leave a node that answers, but is no member any more.
@@ -82,6 +89,7 @@ pub(super) struct Driver {
     cluster: Cluster,
     /// The number of the last change of members that the client knows of.
     configuration: u32,
+    directory: Directory,
     /// The addresses at which nodes have found the members.
     found: BTreeMap<NodeId, String>,
     /// The members that did not answer at the address found. The listed address may be right again.
@@ -89,6 +97,9 @@ pub(super) struct Driver {
     id: ClientId,
     known: Known,
     session: Session,
+    holdback: Holdback,
+    /// Whether messages to or from the leader wait behind other data on the connection.
+    pub(super) is_backlogged: Arc<AtomicBool>,
     relay: Relay,
     route: Route,
     wishes: mpsc::Receiver<DriverRequest>,
@@ -143,6 +154,7 @@ impl Driver {
         let route = Route::new(cluster.nodes.iter().map(|member| member.id), first);
         let (found, missed) = (BTreeMap::new(), BTreeSet::new());
         Driver {
+            directory: Directory::of(&cluster),
             cluster,
             configuration: 0,
             found,
@@ -150,6 +162,8 @@ impl Driver {
             id,
             known,
             session,
+            holdback: Holdback::new(Instant::now()),
+            is_backlogged: Arc::default(),
             relay,
             route,
             wishes,
@@ -171,6 +185,10 @@ impl Driver {
     /// Keeps the session connected until the handle is dropped.
     pub(super) async fn run(mut self) {
         loop {
+            if self.route.is_exhausted() {
+                self.directory.read_file();
+            }
+            self.follow_members();
             let (node, pause) = self.route.pick(Instant::now());
             sleep(pause).await;
             if self.wishes.is_closed() && self.wishes.is_empty() {
@@ -184,6 +202,7 @@ impl Driver {
                 Err(end) => end,
             };
             self.show(None, None);
+            self.is_backlogged.store(false, Ordering::Relaxed);
             match end {
                 End::Dropped => return,
                 End::Denied(cause) => {
@@ -247,11 +266,17 @@ impl Driver {
 
     /// Goes over to these members, unless the client knows later ones.
     fn learn(&mut self, configuration: u32, seats: &[Seat]) {
-        if configuration <= self.configuration {
-            return;
+        if configuration > self.configuration {
+            let (cluster, _) = with_members(&self.cluster, configuration, seats, &self.found);
+            self.directory.report(configuration, &cluster.nodes);
+            self.follow_members();
         }
-        self.configuration = configuration;
-        (self.cluster, _) = with_members(&self.cluster, configuration, seats, &self.found);
+    }
+
+    /// Goes over to the newest members that any client of this process knows.
+    fn follow_members(&mut self) {
+        let Some(newer) = self.directory.newer(&self.cluster, self.configuration) else { return };
+        (self.configuration, self.cluster) = newer;
         let nodes = || self.cluster.nodes.iter().map(|member| member.id);
         self.route.change(nodes());
         self.known.count(self.cluster.members());
@@ -264,6 +289,7 @@ impl Driver {
         }
         let now = Instant::now();
         self.route.reached(link.node, link.protocol(), now);
+        self.holdback.on_connected(link.round_trip, now);
         let leader = link.leader;
         let mut visit = Visit::new(self, link, now);
         visit.note_leader(leader, now);
@@ -271,13 +297,24 @@ impl Driver {
             return End::Moved;
         }
         let introduction = visit.driver.session.introduction(now);
+        visit.driver.holdback.on_resent(&introduction);
         visit.say(introduction);
         visit.run().await
     }
 
+    /// Passes a message to the session, and drops the retries that it makes needless.
+    fn hear(&mut self, message: FromNode, now: Instant) -> Advice {
+        self.holdback.on_message(&message);
+        let advice = self.session.hear(message, now);
+        if self.session.lease() == Lease::Over {
+            self.holdback.drop_requests();
+        }
+        advice
+    }
+
     fn show(&self, connected: Option<NodeId>, leader: Option<NodeId>) {
-        let (unanswered, retried) = (self.session.unanswered(), self.session.retried());
-        let lease = self.session.lease();
+        let retried = self.session.retried().saturating_sub(self.holdback.spared());
+        let (unanswered, lease) = (self.session.unanswered(), self.session.lease());
         let standing = Standing { connected, leader, unanswered, retried, lease };
         self.publish.send_if_modified(|held| {
             let changed = *held != standing;
@@ -344,7 +381,7 @@ impl<'d> Visit<'d> {
             let end = tokio::select! {
                 message = self.link.reader.next() => self.on_message(message),
                 message = self.driver.relay.next() => {
-                    self.driver.session.hear(message, Instant::now());
+                    self.driver.hear(message, Instant::now());
                     None
                 }
                 count = self.driver.wishes.recv_many(&mut wishes, WISHES_MAX) => {
@@ -405,7 +442,13 @@ impl<'d> Visit<'d> {
             let has_left = !self.driver.route.has(self.link.node);
             return has_left.then(|| End::Failed(HAS_LEFT.to_owned()));
         }
-        match self.driver.session.hear(message, now) {
+        if let FromNode::Status { id, status } = &message {
+            let lost =
+                self.driver.holdback.on_barrier(*id, status.applied, self.link.carried(), now);
+            self.say(lost);
+            return None;
+        }
+        match self.driver.hear(message, now) {
             Advice::Stay => None,
             Advice::Onward => {
                 self.again_in_vain = 0;
@@ -475,7 +518,7 @@ impl<'d> Visit<'d> {
 
     /// Lets everything be sent again soon, because the node did not accept something.
     fn repeat_later(&mut self, now: Instant) {
-        if self.again_at.is_none() {
+        if self.again_at.is_none() && !self.driver.holdback.are_refusals_stale() {
             self.again_at = Some(now + wait(AGAIN.0, AGAIN.1, self.again_in_vain));
             self.again_in_vain = self.again_in_vain.saturating_add(1);
         }
@@ -486,7 +529,11 @@ impl<'d> Visit<'d> {
         if self.again_at.is_some_and(|at| at <= now) && self.link.writer.is_done() {
             self.again_at = None;
             let everything = self.driver.session.everything(now);
-            self.say(everything);
+            if !everything.is_empty() {
+                let barrier = self.driver.holdback.before_copies(now);
+                self.driver.holdback.on_resent(&everything);
+                self.say([barrier].into_iter().chain(everything));
+            }
         }
     }
 
@@ -495,7 +542,7 @@ impl<'d> Visit<'d> {
             return Some(End::Dropped);
         }
         let (here, now) = (self.link.node, Instant::now());
-        let Driver { session, relay, cluster, found, leaving, .. } = &mut *self.driver;
+        let Driver { session, holdback, relay, cluster, found, leaving, .. } = &mut *self.driver;
         let mut said = Vec::new();
         for wish in wishes.drain(..) {
             if let DriverRequest::CopyTo(nodes) = wish {
@@ -503,6 +550,9 @@ impl<'d> Visit<'d> {
             } else if let DriverRequest::Leave { on_left } = wish {
                 *leaving = Some(on_left);
             } else if let Some(message) = grant(session, wish, now) {
+                if matches!(message, ToNode::Subscribe { .. }) {
+                    holdback.on_subscribed();
+                }
                 said.extend(relay.post(message, here, cluster, found));
             }
         }
@@ -513,7 +563,7 @@ impl<'d> Visit<'d> {
     /// Whether the driver has only timers that are longer than [`GRAIN`].
     fn is_calm(&self) -> bool {
         let is_settled = self.leader == Some(self.link.node) && self.again_at.is_none();
-        is_settled && self.driver.session.has_only_requests()
+        is_settled && self.driver.session.has_only_requests() && self.driver.holdback.is_idle()
     }
 
     /// The time until the next check. A thousand clients in one process would otherwise spend more
@@ -527,7 +577,8 @@ impl<'d> Visit<'d> {
     }
 
     fn on_tick(&mut self, now: Instant) -> Option<End> {
-        if now.duration_since(self.heard_at) >= SILENCE {
+        let heard_at = self.heard_at.max(self.link.reader.part_at());
+        if now.duration_since(heard_at) >= SILENCE + self.link.round_trip * SILENT_ROUND_TRIPS {
             return Some(End::Failed("it has fallen silent".to_owned()));
         }
         if self.moves(now) {
@@ -540,14 +591,23 @@ impl<'d> Visit<'d> {
             self.ask_for_members(now);
         }
         self.repeat(now);
-        if self.link.writer.is_done() {
-            let overdue = self.driver.session.overdue(now);
-            self.say(overdue);
-        }
+        self.retry(now);
         if now.duration_since(self.spoke_at) >= PULSE {
             self.say([ToNode::Pulse]);
         }
         None
+    }
+
+    /// Sends the keep-alive that is due, and holds back the retries of other overdue messages.
+    fn retry(&mut self, now: Instant) {
+        let Driver { session, holdback, is_backlogged, .. } = &mut *self.driver;
+        let overdue = session.overdue(now).into_iter();
+        let mut due: Vec<ToNode> = overdue.filter_map(|retry| holdback.hold(retry)).collect();
+        let leads = self.leader == Some(self.link.node);
+        let waits = leads && holdback.is_backlogged(self.link.carried(), now);
+        is_backlogged.store(waits, Ordering::Relaxed);
+        due.extend(holdback.barrier(now));
+        self.say(due);
     }
 
     fn say(&mut self, messages: impl IntoIterator<Item = ToNode>) {

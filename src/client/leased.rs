@@ -1,13 +1,13 @@
 //! A session with a service that has its own types for requests, questions and notices.
 //!
-//! Each call has a time limit: it fails if no answer arrives within the session's patience. A
-//! failed call means that no quorum answers, but the cluster may still decide the request later.
+//! Each call has a time limit: it fails if no answer arrives within the session's patience, not
+//! counting the time that a slow link needs. A failed call means that no quorum answers, but the
+//! cluster may still decide the request later.
 
 use std::marker::PhantomData;
 use std::time::Duration;
 
 use tokio::sync::broadcast;
-use tokio::time::timeout;
 
 use super::{Client, Notice, Options, Refused, Ticket};
 use crate::cluster::Cluster;
@@ -100,13 +100,13 @@ impl Session {
         call: impl Future<Output = Result<T, super::Error>>,
     ) -> Result<T, Error> {
         let refusal = || self.client.refusal().map(Error::Refused);
-        match timeout(self.patience, call).await {
+        match self.client.within(self.patience, call).await {
             // A client is closed if a member denies one of its requests.
-            Ok(Err(super::Error::Closed)) => {
+            Some(Err(super::Error::Closed)) => {
                 Err(refusal().unwrap_or(Error::Client(super::Error::Closed)))
             }
-            Ok(done) => Ok(done?),
-            Err(_) => Err(refusal().unwrap_or(Error::Silent(self.patience))),
+            Some(done) => Ok(done?),
+            None => Err(refusal().unwrap_or(Error::Silent(self.patience))),
         }
     }
 }

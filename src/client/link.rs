@@ -10,8 +10,8 @@ use bytes::{Buf, BufMut, BytesMut};
 use futures_util::StreamExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
-use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+use tokio::time::{Instant, timeout};
+use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
 use crate::paxos::{ClientId, NodeId};
 use crate::tls::{self, Certificate, Failed, ReadHalf, Tls, WriteHalf};
@@ -64,6 +64,8 @@ pub(super) struct Link {
     /// The addresses at which the node has found the members.
     pub(super) found: Vec<(NodeId, String)>,
     pub(super) introduction: Introduction,
+    /// The time between the hello and the greeting.
+    pub(super) round_trip: Duration,
     pub(super) reader: Reader,
     pub(super) writer: Writer,
 }
@@ -72,7 +74,37 @@ pub(super) struct Link {
 #[derive(Debug)]
 pub(super) struct Reader {
     address: String,
-    frames: FramedRead<ReadHalf, LengthDelimitedCodec>,
+    frames: FramedRead<ReadHalf, Meter>,
+}
+
+/// A decoder of frames that also records the progress of an incomplete one. On a slow link, a frame
+/// can take longer than any timeout.
+#[derive(Debug)]
+struct Meter {
+    codec: LengthDelimitedCodec,
+    /// The number of bytes received.
+    received: u64,
+    /// The number of bytes that the last call left in the buffer.
+    buffered: usize,
+    /// The last time at which a part of a frame arrived, and the value of `received` then.
+    part_at: Instant,
+    counted: u64,
+}
+
+impl Decoder for Meter {
+    type Item = BytesMut;
+    type Error = io::Error;
+
+    fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<BytesMut>> {
+        self.received += buffer.len().saturating_sub(self.buffered) as u64;
+        let is_empty = buffer.is_empty();
+        let frame = self.codec.decode(buffer)?;
+        self.buffered = buffer.len();
+        if frame.is_none() && !is_empty && self.received > self.counted {
+            (self.part_at, self.counted) = (Instant::now(), self.received);
+        }
+        Ok(frame)
+    }
 }
 
 /// The messages to the node that are not written yet.
@@ -81,6 +113,8 @@ pub(super) struct Writer {
     address: String,
     half: WriteHalf,
     unwritten: BytesMut,
+    /// The number of bytes of all messages, written or not.
+    sent: u64,
     /// The protocol that both ends speak.
     protocol: u16,
 }
@@ -112,12 +146,14 @@ impl Link {
             let (mut reader, mut writer, certificate) =
                 connect(address, tls.as_ref(), patience).await?;
             writer.put(&Hello::new(cluster, Caller::Client { client }).speaking(protocol));
+            let hello_at = Instant::now();
             let greeting = timeout(patience, async {
                 writer.flush().await?;
                 reader.read().await
             });
             match greeting.await.map_err(|_| unreachable("no greeting in time"))?? {
                 Greeting::Welcome { node, leader, found } => {
+                    let round_trip = hello_at.elapsed();
                     if let (Some(tls), Some(certificate)) = (&tls, certificate) {
                         let checked = tls.check_member(&certificate, node);
                         checked.map_err(|why| LinkError::by_client(address, &why))?;
@@ -127,7 +163,15 @@ impl Link {
                     let introduction =
                         introduction.map_err(|_| unreachable("no introduction in time"))??;
                     writer.protocol = introduction.protocol.min(NEWEST);
-                    return Ok(Link { node, leader, found, introduction, reader, writer });
+                    return Ok(Link {
+                        node,
+                        leader,
+                        found,
+                        introduction,
+                        round_trip,
+                        reader,
+                        writer,
+                    });
                 }
                 Greeting::Replaced(_) => return Err(unreachable("it takes us for a node")),
                 Greeting::Refused(why) => match speaks_only(&why) {
@@ -144,6 +188,11 @@ impl Link {
 
     pub(super) fn address(&self) -> &str {
         &self.writer.address
+    }
+
+    /// Returns the number of bytes sent and received.
+    pub(super) fn carried(&self) -> u64 {
+        self.writer.sent + self.reader.frames.decoder().received
     }
 }
 
@@ -167,9 +216,10 @@ async fn connect(
     let certificate = stream.certificate();
     let (reading, half) = stream.into_split();
     let (address, unwritten) = (address.to_owned(), BytesMut::new());
-    let frames = FramedRead::new(reading, frame::codec(frame::ANSWER_BYTES_MAX));
-    let reader = Reader { address: address.clone(), frames };
-    Ok((reader, Writer { address, half, unwritten, protocol: NEWEST }, certificate))
+    let codec = frame::codec(frame::ANSWER_BYTES_MAX);
+    let meter = Meter { codec, received: 0, buffered: 0, part_at: Instant::now(), counted: 0 };
+    let reader = Reader { address: address.clone(), frames: FramedRead::new(reading, meter) };
+    Ok((reader, Writer { address, half, unwritten, sent: 0, protocol: NEWEST }, certificate))
 }
 
 /// Exchanges introductions, if the protocol has them.
@@ -211,16 +261,9 @@ impl Reader {
         }
     }
 
-    /// Returns the first message that `pick` accepts. This method is cancel safe.
-    pub(super) async fn find<T>(
-        &mut self,
-        pick: impl Fn(FromNode) -> Option<T>,
-    ) -> Result<T, LinkError> {
-        loop {
-            if let Some(picked) = pick(self.next().await?) {
-                return Ok(picked);
-            }
-        }
+    /// Returns the last time at which bytes arrived that did not complete a message.
+    pub(super) fn part_at(&self) -> Instant {
+        self.frames.decoder().part_at
     }
 
     async fn read<T: DeserializeOwned>(&mut self) -> Result<T, LinkError> {
@@ -287,6 +330,8 @@ impl Writer {
     }
 
     fn put<T: Serialize>(&mut self, value: &T) {
-        self.unwritten.put_slice(&self.half.seal(frame::framed(value)));
+        let sealed = self.half.seal(frame::framed(value));
+        self.sent += sealed.len() as u64;
+        self.unwritten.put_slice(&sealed);
     }
 }

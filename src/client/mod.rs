@@ -10,8 +10,12 @@
 //! The parts: `session` keeps the unanswered requests and chooses the messages to send, without a
 //! socket. `feed` does the same for the archive. `repeat` decides when to send again, and `lease`
 //! until when the session lives. `route` chooses the node, `driver` holds the connection, and
-//! `relay` sends requests through other nodes. [`Probe`] queries one given node, and [`Present`]
-//! finds the members since their last change.
+//! `relay` sends requests through other nodes. `holdback` keeps needless retries off a slow link.
+//! [`Probe`] queries one given node, and [`Present`] finds the members since their last change.
+//!
+//! Clients follow changes of members. All clients of a process share what they learn (`directory`).
+//! So while one of them is open, a new one also works with a [`Cluster`] whose members have all
+//! been replaced.
 //!
 //! Nothing waits without need. A subscriber that does not read delays no reply: its stream pauses,
 //! and later continues from the same place. A node that does not read cannot hide that it is
@@ -19,8 +23,10 @@
 //!
 //! **Architecture invariant:** this module depends on no ballot, disk or service.
 
+mod directory;
 mod driver;
 mod feed;
+mod holdback;
 mod known;
 mod lease;
 pub mod leased;
@@ -36,12 +42,13 @@ mod session;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
@@ -50,6 +57,8 @@ use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
 
+#[cfg(feature = "cli")]
+pub(crate) use directory::{current, keep_members};
 pub use lease::Lease;
 pub use link::LinkError;
 pub(crate) use present::MemberAnswer;
@@ -76,6 +85,7 @@ pub struct Client {
     standing: watch::Receiver<Standing>,
     refusal: watch::Receiver<Option<Refused>>,
     notices: broadcast::Sender<Notice>,
+    is_backlogged: Arc<AtomicBool>,
 }
 
 /// The refusal of this client by one or more members.
@@ -112,6 +122,9 @@ pub struct Notice {
 
 /// The time limit for leaving, which waits only for the client's own connection.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The interval at which [`Client::within`] checks for a backlog.
+const BACKLOG_CHECK: Duration = Duration::from_millis(100);
 
 /// The maximum number of unread notices. If more notices arrive, the oldest are lost.
 const NOTICES_MAX: usize = 256;
@@ -255,10 +268,11 @@ impl Client {
         if after.is_some() {
             driver.on_resumed();
         }
+        let is_backlogged = Arc::clone(&driver.is_backlogged);
         tokio::spawn(driver.run());
         let window = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let last = Arc::new(Mutex::new(after.unwrap_or(0)));
-        Client { wishes, window, last, standing, refusal, notices }
+        Client { wishes, window, last, standing, refusal, notices, is_backlogged }
     }
 
     /// Sends a request. Returns as soon as the request has its number, and waits first if too many
@@ -387,6 +401,31 @@ impl Client {
     #[must_use]
     pub fn refusal(&self) -> Option<Refused> {
         self.refusal.borrow().clone()
+    }
+
+    /// Whether messages to or from the leader wait behind other data on a slow link. Then a missing
+    /// answer does not mean that there is no quorum.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.is_backlogged.load(Ordering::Relaxed)
+    }
+
+    /// Waits for a call, or returns `None` after the time `limit`. Time in which the link is
+    /// backlogged does not count.
+    pub(crate) async fn within<T>(
+        &self,
+        mut limit: Duration,
+        call: impl Future<Output = T>,
+    ) -> Option<T> {
+        tokio::pin!(call);
+        loop {
+            let since = Instant::now();
+            if let Ok(done) = timeout(limit.min(BACKLOG_CHECK), &mut call).await {
+                return Some(done);
+            }
+            if !self.is_backlogged() {
+                limit = limit.checked_sub(since.elapsed())?;
+            }
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 
+use super::directory::current;
 use super::{LinkError, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{Ballot, Config, Incarnation, Members, NodeId, Seat, Slot};
@@ -51,7 +52,8 @@ impl Present {
     /// Asks the members in a cluster file, and those that they name, until a majority has answered.
     /// If too few answer within `patience`, returns the newest members that any has reported.
     pub async fn ask(cluster: &Cluster, patience: Duration) -> Present {
-        let (mut present, mut answered) = (Present::in_log(cluster, None), BTreeSet::new());
+        let (mut present, mut answered) =
+            (Present::in_log(&current(cluster), None), BTreeSet::new());
         let asking = present.ask_until(patience, |present, answer| {
             // Release 0.1.0 knows no members. Another node may know that they have changed.
             answered.extend(answer.ok().filter(|it| it.log.is_ok()).map(|it| it.probe.node()));

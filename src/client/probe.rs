@@ -7,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use super::directory::{Directory, current};
 use super::link::{Link, LinkError};
 use super::{Page, Present, View};
 use crate::cluster::{Cluster, Member};
@@ -29,6 +30,8 @@ pub struct Probe {
     asked: u64,
     /// The first slot of the next archive page that the node will send without a request.
     due: Option<Slot>,
+    /// The members that the node has reported last. A node reports each change by itself.
+    log: Option<(Slot, Members)>,
 }
 
 /// The time that the members have to accept or refuse a client before its first question.
@@ -73,7 +76,7 @@ impl Probe {
         let client = tls::session_id(cluster, super::new_id());
         let link = Link::dial(address, cluster, client, patience).await?;
         let (address, found) = (address.to_owned(), link.found.clone());
-        Ok(Probe { link, address, found, patience, asked: 0, due: None })
+        Ok(Probe { link, address, found, patience, asked: 0, due: None, log: None })
     }
 
     /// Connects to a member at its address in the cluster file. If the member does not answer
@@ -121,8 +124,9 @@ impl Probe {
         node: NodeId,
         patience: Duration,
     ) -> Result<Probe, LinkError> {
-        if let Some(member) = cluster.member(node) {
-            return Probe::find(cluster, member, patience).await;
+        let known = current(cluster);
+        if let Some(member) = cluster.member(node).or_else(|| known.member(node)) {
+            return Probe::find(&known, member, patience).await;
         }
         let present = Present::ask(cluster, patience).await;
         match present.all().iter().find(|member| member.id == node) {
@@ -314,9 +318,15 @@ impl Probe {
     ///
     /// Fails like [`Probe::status`].
     pub async fn present(&mut self, cluster: &Cluster) -> Result<Present, LinkError> {
-        let log = self.members().await?.ok();
-        let found = self.found.iter().cloned().collect();
-        Ok(Present::of(cluster, log, &found))
+        self.log = self.members().await?.ok();
+        Ok(self.reported(cluster))
+    }
+
+    /// Returns the members that the node has reported last, also if the connection is broken.
+    pub(crate) fn reported(&self, cluster: &Cluster) -> Present {
+        let present = Present::of(cluster, self.log.clone(), &self.found.iter().cloned().collect());
+        Directory::of(cluster).report(present.configuration(), &present.cluster.nodes);
+        present
     }
 
     /// Returns the view in a status of this node; `None` if the node knows none, or has not entered
@@ -396,28 +406,59 @@ impl Probe {
         self.hear(question, repeat, is_answer).await
     }
 
-    /// Writes all messages and waits for the answer to a question, which is repeated now and then.
+    /// Writes all messages and waits for the answer to a question. The time limit starts again
+    /// whenever a part of a long message arrives.
+    ///
+    /// After `repeat` without progress, the question is repeated. A repeated subscription makes the
+    /// node send all pages again that are under way. So a status query goes first, as a barrier: a
+    /// page that has not arrived before its answer is lost.
     async fn hear<T>(
         &mut self,
         question: ToNode,
         repeat: Option<Duration>,
         is_answer: impl Fn(FromNode) -> Option<T>,
     ) -> Result<T, LinkError> {
-        let patience = self.patience;
-        let asking = async {
-            loop {
-                self.link.writer.flush().await?;
-                let hearing = self.link.reader.find(&is_answer);
-                // Without repetition, only the outer time limit ends the wait.
-                if let Ok(answer) = timeout(repeat.unwrap_or(patience * 2), hearing).await {
-                    return answer;
-                }
-                self.link.writer.say(&question);
+        let repeat = repeat.map_or(self.patience, |repeat| repeat.max(self.link.round_trip * 2));
+        let start = Instant::now();
+        let (mut asked_at, mut barrier) = (start, None);
+        loop {
+            let progress_at = self.link.reader.part_at().max(start);
+            let (waited, quiet) = (progress_at.elapsed(), progress_at.max(asked_at).elapsed());
+            if waited >= self.patience {
+                let why = "no answer in time".to_owned();
+                return Err(LinkError::Unreachable(self.address.clone(), why));
             }
-        };
-        let outcome = timeout(patience, asking).await;
-        outcome.unwrap_or_else(|_| {
-            Err(LinkError::Unreachable(self.address.clone(), "no answer in time".to_owned()))
-        })
+            if quiet >= repeat {
+                asked_at = Instant::now();
+                if matches!(question, ToNode::Subscribe { .. }) {
+                    self.asked += 1;
+                    self.link
+                        .writer
+                        .say(&ToNode::Status { id: *barrier.get_or_insert(self.asked) });
+                } else {
+                    self.link.writer.say(&question);
+                }
+                continue;
+            }
+            let Link { reader, writer, .. } = &mut self.link;
+            let hearing = async {
+                writer.flush().await?;
+                reader.next().await
+            };
+            let Ok(message) = timeout((self.patience - waited).min(repeat - quiet), hearing).await
+            else {
+                continue;
+            };
+            let message = message?;
+            if let FromNode::Members { result: Ok(log), .. } = &message {
+                self.log = Some(log.clone());
+            }
+            if matches!(message, FromNode::Status { id, .. } if barrier == Some(id)) {
+                (asked_at, barrier) = (Instant::now(), None);
+                self.link.writer.say(&question);
+            } else if let Some(answer) = is_answer(message) {
+                return Ok(answer);
+            }
+        }
     }
 }

@@ -120,6 +120,11 @@ impl Route {
         }
     }
 
+    /// Whether all members have failed in turn.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.failures >= self.shunned_until.len()
+    }
+
     fn is_shunned(&self, node: NodeId, now: Instant) -> bool {
         let until = self.shunned_until.get(&node).copied().flatten();
         until.is_some_and(|until| until > now)

@@ -12,7 +12,7 @@ use super::driver::LEADERLESS;
 use super::*;
 use crate::cluster::{ELECTION_DEFAULT, Member, Service};
 use crate::paxos::{self, Config, Incarnation, Seat, Timing};
-use crate::wire::client::{FromNode, Outcome, Refusal, ToNode};
+use crate::wire::client::{FromNode, NodeStatus, Outcome, Refusal, Role, ToNode};
 use crate::wire::frame;
 use crate::wire::hello::{Greeting, Hello};
 use crate::wire::introduction::{Introduction, Members};
@@ -67,6 +67,16 @@ impl Scene {
         Some(frame::open(&bytes).expect("a whole frame"))
     }
 
+    /// Returns the next message that is no barrier, and answers the barriers before it.
+    async fn message(&mut self) -> Option<ToNode> {
+        loop {
+            match self.next().await? {
+                ToNode::Status { id } => self.say(&FromNode::Status { id, status: status() }).await,
+                message => return Some(message),
+            }
+        }
+    }
+
     async fn say<T: serde::Serialize>(&mut self, value: &T) {
         // The client may have moved to another node.
         let _ = self.0.send(frame::seal(value)).await;
@@ -75,7 +85,7 @@ impl Scene {
     /// Returns the number of the next request, and skips other messages.
     async fn request(&mut self) -> u64 {
         loop {
-            match self.next::<ToNode>().await.expect("a request") {
+            match self.message().await.expect("a request") {
                 ToNode::Request(request) => return request.number.0,
                 ToNode::Subscribe { .. } | ToNode::Query { .. } | ToNode::Pulse => {}
                 ToNode::Members { .. } => {}
@@ -104,6 +114,32 @@ impl Scene {
         let outcome = Outcome::Applied(Bytes::from_static(b"done"));
         let number = RequestNumber(number);
         self.say(&FromNode::Reply { number, slot: Slot(slot), outcome }).await;
+    }
+}
+
+/// Returns the status of a leader with a long log.
+fn status() -> NodeStatus {
+    let end = Slot(1 << 20);
+    NodeStatus {
+        node: NodeId(0),
+        incarnation: Incarnation(1),
+        members: 1,
+        role: Role::Leader,
+        ballot: None,
+        leader: Some(NodeId(0)),
+        decided: end,
+        applied: end,
+        end,
+        holes: Vec::new(),
+        catching_up: false,
+        outstanding: 0,
+        digest: paxos::Digest { slot: end, hash: 0 },
+        trimmed: Slot(0),
+        transfer: None,
+        votes: true,
+        stores: Vec::new(),
+        silences: Vec::new(),
+        leaderless: None,
     }
 }
 
@@ -197,6 +233,28 @@ async fn what_the_leader_refuses_is_soon_sent_again() {
         within(ticket.reply()).await.expect("applied");
     }
     assert!(shortest < repeat::WAIT.0, "{shortest:?}");
+}
+
+/// Fails if each refusal of a long window makes the client send the whole window again.
+#[tokio::test]
+async fn refusals_of_earlier_copies_cause_no_further_copy() {
+    let (cluster, stages) = stages(1).await;
+    let client = Client::open(&cluster, ClientId(1));
+    let mut scene = stages[0].open(Some(0)).await;
+    let _first = client.submit(body("a")).await.expect("taken");
+    let _second = client.submit(body("b")).await.expect("taken");
+    assert_eq!((scene.request().await, scene.request().await), (1, 2));
+    // The node reads nothing more for now, as if the link were slow.
+    for number in [1, 2] {
+        scene.say(&FromNode::Rejected { number: RequestNumber(number), why: Refusal::Busy }).await;
+        sleep(Duration::from_millis(200)).await;
+    }
+    drop(client);
+    let mut copies = Vec::new();
+    while let Some(message) = scene.next::<ToNode>().await {
+        copies.extend(message.request().map(|request| request.number.0));
+    }
+    assert!(copies.len() <= 2, "{copies:?}");
 }
 
 /// Fails if the client ignores a leader that its cluster file does not list, or if it stays with
@@ -336,7 +394,7 @@ async fn a_subscriber_that_does_not_read_holds_up_no_reply_and_misses_nothing() 
     scene.apply(1, 0).await;
     within(ticket.reply()).await.expect("applied, though nobody took a page");
     let playing = tokio::spawn(async move {
-        while let Some(message) = scene.next::<ToNode>().await {
+        while let Some(message) = scene.message().await {
             if let ToNode::Subscribe { from } = message {
                 for slot in from.0..count {
                     scene.say(&page(slot)).await;

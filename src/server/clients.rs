@@ -19,12 +19,17 @@ use super::jobs::Job;
 use super::progress::Pulse;
 use super::reply_queue::ReplyQueue;
 use super::subscription::Subscription;
+use crate::net::limit_unsent;
 use crate::node::Event;
 use crate::paxos::{ClientId, NodeId, Slot};
 use crate::tls::{ReadHalf, Stream as Connection};
 use crate::transport::Frames;
 use crate::wire::client::{FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
 use crate::wire::{codec, frame};
+
+/// The maximum number of bytes that wait unsent in the socket of a client. By default, the kernel
+/// takes megabytes of pages, and on a slow link each answer would wait behind them.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Serves a client with this protocol version until the connection ends. `leader` is the leader
 /// that the greeting named, and `speaker` the owner of the client's certificate.
@@ -42,6 +47,7 @@ pub(super) async fn serve(
 ) -> Result<(), String> {
     let _seat = shared.connections.welcome(client);
     let parts = frames.into_parts();
+    limit_unsent(parts.io.socket(), UNSENT_BYTES_MAX);
     let (reading, writing) = parts.io.into_split();
     // The buffer holds what the client sent right behind its hello, and is read first. `FramedRead`
     // would not look at a given buffer before the socket has more data.
@@ -56,6 +62,7 @@ pub(super) async fn serve(
         subscribed,
         subscription: Subscription::new(jobs.clone(), replies.clone()),
         leader,
+        configuration: 0,
         beats: 0,
     };
     let denied = Speaker::denied(speaker.clone());
@@ -222,7 +229,7 @@ impl Reader {
     }
 }
 
-/// Sends what the client did not ask for: new entries, a new leader, and pulses.
+/// Sends what the client did not ask for: new entries, new members, a new leader, and pulses.
 struct Feeder {
     shared: Shared,
     replies: ReplyQueue,
@@ -230,6 +237,8 @@ struct Feeder {
     subscription: Subscription,
     /// The leader that was last reported to the client.
     leader: Option<NodeId>,
+    /// The number of the configuration that was last reported to the client.
+    configuration: u32,
     beats: u64,
 }
 
@@ -250,13 +259,26 @@ impl Feeder {
                 changed = progress.applied.changed(), if is_idle => changed.is_ok(),
                 changed = progress.pulse.changed() => {
                     let now = *progress.pulse.borrow_and_update();
-                    changed.is_ok() && self.tell(now)
+                    changed.is_ok() && self.tell_members(now).await.is_some() && self.tell(now)
                 }
             };
             if !goes_on {
                 return;
             }
         }
+    }
+
+    /// Reports a change of members, so that an idle client still finds the cluster after all
+    /// members that it knew have left. Returns `None` if the connection must end.
+    async fn tell_members(&mut self, pulse: Pulse) -> Option<()> {
+        if pulse.configuration <= self.configuration {
+            return Some(());
+        }
+        self.configuration = pulse.configuration;
+        let (answer, members) = oneshot::channel();
+        self.shared.jobs.push(Job::Members(answer), 0).await?;
+        let result = Ok(members.await.ok()?);
+        self.replies.tell(&FromNode::Members { id: 0, result }).then_some(())
     }
 
     /// Reports a new leader to the client. Sends a pulse if nothing else was written since the

@@ -7,10 +7,12 @@ use tokio::sync::watch;
 
 use crate::paxos::{NodeId, Slot};
 
-/// The current leader, and a sign of life from the node's thread.
+/// The current leader and configuration, and a sign of life from the node's thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pulse {
     pub(super) leader: Option<NodeId>,
+    /// The number of the last change of members.
+    pub(super) configuration: u32,
     /// A counter that grows as long as the node's thread is alive.
     pub(super) beats: u64,
 }
@@ -52,8 +54,13 @@ impl Publisher {
     /// Reports the state of the node, and a sign of life if one is due.
     pub(super) fn publish(&self, applied: Slot, leader: Option<NodeId>, is_beat: bool) {
         replace(&self.applied, applied);
-        let beats = self.pulse.borrow().beats + u64::from(is_beat);
-        replace(&self.pulse, Pulse { leader, beats });
+        let last = *self.pulse.borrow();
+        replace(&self.pulse, Pulse { leader, beats: last.beats + u64::from(is_beat), ..last });
+    }
+
+    /// Reports that the node has entered the configuration with this number.
+    pub(super) fn enter(&self, configuration: u32) {
+        self.pulse.send_modify(|pulse| pulse.configuration = configuration);
     }
 }
 

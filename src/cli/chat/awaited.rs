@@ -2,7 +2,7 @@
 //! lines up to there.
 //!
 //! Time is counted in ticks while this process runs. An hour for which the process was stopped does
-//! not count.
+//! not count, and neither does the time in which messages wait behind other data on a slow link.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -151,6 +151,7 @@ impl Awaited {
     pub(super) fn take(&mut self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Answered(answer) => self.on_answer(answer),
+            Event::Tick if self.client.is_backlogged() => Ok(()),
             Event::Tick => {
                 self.silent += TICK;
                 self.on_silence()

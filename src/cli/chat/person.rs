@@ -179,7 +179,8 @@ impl Person<'_> {
                 Err(error) => self.terminal.say(&format!("-- not taken: {error}")).await,
             }
         }
-        self.watch.on_unanswered(self.asked.as_ref().map(|asked| asked.at));
+        let asked = self.asked.as_ref().filter(|_| !self.client.is_backlogged());
+        self.watch.on_unanswered(asked.map(|asked| asked.at));
     }
 
     async fn on_reply(&mut self, reply: Result<Reply, Error>) -> Result<(), Failure> {

@@ -32,6 +32,10 @@ impl Asker {
         Asker { client: open(room), answered: Arc::new(watch::Sender::new(Instant::now())) }
     }
 
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Returns lines from this slot on; `None` if the nodes refuse this client.
     pub(super) async fn history(&self, from: Slot) -> Option<History> {
         let question = codec::encode(&HistoryAsk { from });

@@ -11,11 +11,11 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::asker::Asker;
 use super::board::Board;
-use crate::client::{Present, Probe};
+use crate::client::{self, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::NodeStatus;
@@ -121,12 +121,13 @@ impl Nodes {
 }
 
 async fn count(
-    mut cluster: Cluster,
+    cluster: Cluster,
     publish: Arc<watch::Sender<Board<State>>>,
     publish_end: watch::Sender<Option<Slot>>,
 ) {
-    let (mut probes, mut configuration) = (BTreeMap::new(), 0);
+    let mut probes = BTreeMap::new();
     loop {
+        let cluster = client::current(&cluster);
         let ask = |member: &Member| (member.clone(), probes.remove(&member.id));
         let asking: Vec<_> = cluster.nodes.iter().map(ask).collect();
         let asking = asking.into_iter().map(|(member, probe)| status(&cluster, member, probe));
@@ -135,16 +136,11 @@ async fn count(
         let statuses = || answers.iter().flatten().map(|(_, status)| status);
         let running: Vec<NodeId> = statuses().map(|status| status.node).collect();
         let end = statuses().map(|status| status.applied).max();
-        let ballot = statuses().filter_map(|status| status.ballot).max();
         if end.is_some() {
             publish_end.send_replace(end);
         }
         publish
             .send_if_modified(|state| state.set(State { nodes, running, ..State::clone(state) }));
-        if ballot.is_some_and(|ballot| ballot.configuration() > configuration) {
-            let present = Present::ask(&cluster, PATIENCE).await;
-            (configuration, cluster) = (present.configuration(), present.cluster);
-        }
         probes = answers.into_iter().flatten().map(|(probe, it)| (it.node, probe)).collect();
         sleep(COUNT).await;
     }
@@ -172,9 +168,9 @@ async fn listen(cluster: Cluster, asker: Asker, publish: Arc<watch::Sender<Board
         sleep(LOOK).await;
         if asker.answered_at().elapsed() >= ASK {
             let mut check = std::pin::pin!(asker.check());
-            let is_open = match timeout(GRACE, &mut check).await {
-                Ok(is_open) => is_open,
-                Err(_) => {
+            let is_open = match asker.client().within(GRACE, &mut check).await {
+                Some(is_open) => is_open,
+                None => {
                     let waiting_since = Some(now_ms().saturating_sub(GRACE.as_millis() as u64));
                     publish.send_if_modified(|state| {
                         state.set(State { waiting_since, ..State::clone(state) })

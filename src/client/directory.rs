@@ -1,0 +1,138 @@
+//! The newest known members of each cluster, shared by all clients of a process.
+//!
+//! A [`Cluster`] value lists the members of the time when it was read, and all of them may have
+//! been replaced since. So each client reports the members that it learns here, and each connection
+//! starts from them. An entry lasts as long as a client of its cluster is open. Clusters of the same
+//! name share an entry only if they have had a member at the same address.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use crate::cluster::{Cluster, Member};
+use crate::paxos::NodeId;
+
+static ENTRIES: Mutex<Vec<Weak<Mutex<Entry>>>> = Mutex::new(Vec::new());
+
+/// A handle to the entry of one cluster.
+#[derive(Debug)]
+pub(super) struct Directory(Arc<Mutex<Entry>>);
+
+#[derive(Debug, Default)]
+struct Entry {
+    identity: String,
+    /// All members that the cluster is known to have had, with their addresses.
+    seen: BTreeSet<(NodeId, String)>,
+    /// The number of the newest configuration, and its voters. Both are empty before a change.
+    configuration: u32,
+    members: Vec<Member>,
+    /// The cluster file, which an operator may keep up to date.
+    file: Option<PathBuf>,
+}
+
+/// Returns the cluster with the newest members that any client of this process knows.
+pub(crate) fn current(cluster: &Cluster) -> Cluster {
+    let newer = Directory::of(cluster).newer(cluster, 0);
+    newer.map_or_else(|| cluster.clone(), |(_, cluster)| cluster)
+}
+
+/// Keeps the entry of a cluster until the process ends. Clients that reach no member read `file`
+/// again.
+#[cfg(feature = "cli")]
+pub(crate) fn keep_members(cluster: &Cluster, file: Option<&std::path::Path>) {
+    let directory = Directory::of(cluster);
+    // A pipe can be read only once.
+    lock(&directory.0).file = file.filter(|file| file.is_file()).map(PathBuf::from);
+    std::mem::forget(directory);
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn addresses(members: &[Member]) -> impl Iterator<Item = (NodeId, String)> {
+    members.iter().map(|member| (member.id, member.address.clone()))
+}
+
+impl Directory {
+    /// Returns the entry of a cluster, or a new one.
+    pub(super) fn of(cluster: &Cluster) -> Directory {
+        let (identity, seen) = (cluster.identity(), addresses(&cluster.nodes).collect());
+        let mut entries = lock(&ENTRIES);
+        entries.retain(|entry| entry.strong_count() > 0);
+        let known = entries.iter().filter_map(Weak::upgrade).find(|entry| {
+            let entry = lock(entry);
+            entry.identity == identity && !entry.seen.is_disjoint(&seen)
+        });
+        Directory(known.unwrap_or_else(|| {
+            let entry = Arc::new(Mutex::new(Entry { identity, seen, ..Entry::default() }));
+            entries.push(Arc::downgrade(&entry));
+            entry
+        }))
+    }
+
+    /// Records the voters of a configuration, unless a later one is known.
+    pub(super) fn report(&self, configuration: u32, members: &[Member]) {
+        let mut entry = lock(&self.0);
+        if configuration > entry.configuration {
+            entry.seen.extend(addresses(members));
+            (entry.configuration, entry.members) = (configuration, members.to_vec());
+        }
+    }
+
+    /// Returns the newest configuration and the cluster with its voters, if its number is above
+    /// `known`. Members that `cluster` lists keep their addresses.
+    pub(super) fn newer(&self, cluster: &Cluster, known: u32) -> Option<(u32, Cluster)> {
+        let entry = lock(&self.0);
+        let listed = |member: &Member| cluster.member(member.id).unwrap_or(member).clone();
+        (entry.configuration > known).then(|| {
+            let nodes = entry.members.iter().map(listed).collect();
+            (entry.configuration, Cluster { nodes, ..cluster.clone() })
+        })
+    }
+
+    /// Records the members in the cluster file, if there is one and it knows of a later change. A
+    /// file that cannot be read changes nothing: the next attempt reads it again.
+    pub(super) fn read_file(&self) {
+        let Some(file) = lock(&self.0).file.clone() else { return };
+        // If the file is replaced between both reads, the number is too low, which does no harm.
+        let Ok(Some(configuration)) = Cluster::configuration_in(&file) else { return };
+        let identity = lock(&self.0).identity.clone();
+        if let Some(cluster) = Cluster::read(&file).ok().filter(|it| it.identity() == identity) {
+            self.report(configuration, &cluster.nodes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(name: &str, members: &[(u16, &str)]) -> Cluster {
+        let member = |(id, address): &(u16, &str)| Member {
+            id: NodeId(*id),
+            address: (*address).to_owned(),
+            witness: false,
+        };
+        let first = Cluster::from_addresses(name, &["a:1".to_owned()]).expect("a cluster");
+        Cluster { nodes: members.iter().map(member).collect(), ..first }
+    }
+
+    /// Fails if an older configuration replaces a newer one, if another cluster of the same name
+    /// gets these members, or if they outlive the last client.
+    #[test]
+    fn members_are_shared_while_a_client_of_the_same_cluster_is_open() {
+        let of = |members| cluster("directory", members);
+        let (first, last) = (of(&[(0, "a:1"), (1, "b:1")]), of(&[(2, "c:1"), (3, "d:1")]));
+        let (second, other) = (of(&[(1, "b:1"), (2, "c:1")]), of(&[(0, "x:1")]));
+        let directory = Directory::of(&first);
+        directory.report(4, &last.nodes);
+        directory.report(2, &second.nodes);
+        assert_eq!((current(&first), current(&second)), (last.clone(), last));
+        assert_eq!(current(&other), other);
+        let proxied = of(&[(1, "b:1"), (2, "proxy:1")]);
+        assert_eq!(current(&proxied), of(&[(2, "proxy:1"), (3, "d:1")]));
+        drop(directory);
+        assert_eq!(current(&first), first);
+    }
+}
