@@ -81,12 +81,12 @@ export class Log {
 
   /** Shows older lines, and leaves the reader at the same one. */
   prepend(from, to, lines) {
-    if (to !== this.first) return;
-    const { frame } = this;
+    const { frame, first } = this;
+    if (first === null || first <= from || first > to) return;
     const below = frame.scrollHeight - frame.scrollTop;
     // A screen reader reads out new lines only.
     frame.ariaBusy = "true";
-    this.list.prepend(...lines.map(line));
+    this.list.prepend(...lines.filter(([slot]) => slot < first).map(line));
     frame.scrollTop = frame.scrollHeight - below;
     requestAnimationFrame(() => { frame.ariaBusy = "false"; });
     this.first = from;

@@ -14,6 +14,9 @@ const REST = 60_000;
 /** How many times the page asks for older lines to find the line of its address. */
 const LOOK_BACK = 10;
 
+/** The number of slots in the answer to a question for older lines. It may come in parts. */
+const OLDER = 200;
+
 const $ = id => document.getElementById(id);
 
 /** A copied tab gets a copy of this storage, and two tabs must not share a session: so it is empty
@@ -171,8 +174,9 @@ let search = { isOver: false, asked: [] };
 function findLinked() {
   const slot = Number(location.hash.slice(1));
   if (!location.hash || Number.isNaN(slot) || search.isOver) return;
-  search.isOver = log.go(slot) || search.asked.length === LOOK_BACK;
-  if (search.isOver || slot >= log.first || search.asked.includes(log.first)) return;
+  const isComing = search.asked.some(before => before - OLDER < log.first && log.first <= before);
+  search.isOver = log.go(slot) || (search.asked.length === LOOK_BACK && !isComing);
+  if (search.isOver || slot >= log.first || isComing) return;
   search.asked.push(log.first);
   link.send({ older: log.first });
 }

@@ -22,6 +22,10 @@ pub(super) const NAME_MAX: usize = 32;
 /// The maximum number of bytes of a text that pages show. `chat` sends longer ones.
 const SHOWN_BYTES_MAX: usize = 8000;
 
+/// The size of the lines in one message, in bytes; one line may exceed it. A page sees only whole
+/// messages, so each must arrive well within its timeout, also over a slow link.
+const PART_BYTES: usize = 16 << 10;
+
 /// A message from a page.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -73,7 +77,8 @@ pub(super) enum ToPage {
     },
     /// All lines from the first slot to the second, without that one.
     Lines(u64, u64, Vec<Line>),
-    /// The same, as the answer to a page that asked for older lines.
+    /// The same, as the answer to a page that asked for older lines. The parts of a long answer
+    /// come from the newest to the oldest.
     Older(u64, u64, Vec<Line>),
     /// The page's line with this number is decided in this slot, if the cluster still knows it.
     Taken(u64, Option<u64>),
@@ -169,6 +174,27 @@ pub(super) fn lines<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> Vec<Lin
         Some((entry.slot.0, shown(&message.sender), shown(&message.text)))
     };
     entries.into_iter().filter_map(line).collect()
+}
+
+/// Splits the lines in the slots `first..next` into the contents of short messages, in order.
+pub(super) fn parts(
+    (mut first, next): (u64, u64),
+    lines: impl IntoIterator<Item = Line>,
+) -> Vec<(u64, u64, Vec<Line>)> {
+    /// The bytes that JSON adds to a line, with its slot.
+    const FRAMING: usize = 20;
+    let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for line in lines {
+        let size = line.1.len() + line.2.len() + FRAMING;
+        if bytes + size > PART_BYTES && !part.is_empty() {
+            parts.push((first, line.0, std::mem::take(&mut part)));
+            (first, bytes) = (line.0, 0);
+        }
+        bytes += size;
+        part.push(line);
+    }
+    parts.push((first, next, part));
+    parts
 }
 
 /// Whether a person may have this name.

@@ -44,28 +44,29 @@ pub(super) struct Newest {
     first: Slot,
     next: Slot,
     lines: VecDeque<Line>,
-    /// The last message, with its first slot. Most tabs need the same one.
-    message: Mutex<Option<(Slot, Utf8Bytes)>>,
+    /// The last messages, with their first slot. Most tabs need the same ones.
+    messages: Mutex<Option<(Slot, Vec<Utf8Bytes>)>>,
 }
 
 impl Newest {
-    /// Returns the message for a page that shows everything below a slot, and the slot below which
+    /// Returns the messages for a page that shows everything below a slot, and the slot below which
     /// it shows everything then. Returns `None` if there are no more lines. If the next ones are
-    /// not kept any more, the message begins later.
-    pub(super) fn after(&self, shown: Slot) -> Option<(Slot, Utf8Bytes)> {
+    /// not kept any more, the messages begin later.
+    pub(super) fn after(&self, shown: Slot) -> Option<(Slot, Vec<Utf8Bytes>)> {
         let first = shown.max(self.first);
         if first >= self.next {
             return None;
         }
-        let mut message = self.message.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = message.take().filter(|(known, _)| *known == first);
-        let (_, text) = message.insert(known.unwrap_or_else(|| (first, self.encode(first))));
-        Some((self.next, text.clone()))
+        let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = messages.take().filter(|(known, _)| *known == first);
+        let (_, texts) = messages.insert(known.unwrap_or_else(|| (first, self.encode(first))));
+        Some((self.next, texts.clone()))
     }
 
-    fn encode(&self, first: Slot) -> Utf8Bytes {
-        let lines = self.lines.iter().filter(|(slot, ..)| *slot >= first.0).cloned().collect();
-        ToPage::Lines(first.0, self.next.0, lines).text()
+    fn encode(&self, first: Slot) -> Vec<Utf8Bytes> {
+        let lines = self.lines.iter().filter(|(slot, ..)| *slot >= first.0).cloned();
+        let parts = frames::parts((first.0, self.next.0), lines).into_iter();
+        parts.map(|(first, next, lines)| ToPage::Lines(first, next, lines).text()).collect()
     }
 
     /// Returns the first slot that a new page shows.
@@ -79,7 +80,7 @@ impl Newest {
         if first != self.next {
             *self = Newest { first, ..Newest::default() };
         }
-        self.message = Mutex::default();
+        self.messages = Mutex::default();
         self.lines.extend(lines);
         self.next = next;
         self.first = self.first.max(Slot(next.0.saturating_sub(kept)));
@@ -146,8 +147,8 @@ mod tests {
 
     /// Returns the slots of the message: its range, and those of its lines.
     fn sent(newest: &Newest, shown: u64) -> Option<(u64, u64, Vec<u64>)> {
-        let (_, text) = newest.after(Slot(shown))?;
-        let message: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        let (_, texts) = newest.after(Slot(shown))?;
+        let message: serde_json::Value = serde_json::from_str(&texts[0]).expect("JSON");
         let (first, next, lines): (u64, u64, Vec<Line>) =
             serde_json::from_value(message["lines"].clone()).expect("lines");
         Some((first, next, lines.into_iter().map(|(slot, ..)| slot).collect()))

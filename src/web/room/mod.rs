@@ -33,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use super::guard::Guard;
 use super::site::{self, File};
 use crate::cluster::Cluster;
+use crate::net::limit_unsent;
 use asker::Asker;
 use board::Board;
 use frames::{HeldLock, People, Silent, ToPage, VERSION};
@@ -40,6 +41,10 @@ use lines::Newest;
 use nodes::Nodes;
 use people::Here;
 use polls::Polls;
+
+/// The maximum number of bytes that wait unsent in the socket of a tab. On a slow link, each answer
+/// waits behind them.
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
 
 const HTML: &str = "text/html; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
@@ -157,6 +162,8 @@ pub async fn serve(
     others: &[Authority],
     ending: CancellationToken,
 ) -> io::Result<()> {
+    // Accepted connections inherit the limit.
+    limit_unsent(&listener, UNSENT_BYTES_MAX);
     let hub = Arc::new(Hub::open(clusters, others));
     let guard = Guard::new(hosts, others);
     let on_tab = move |tab| tab::run(Arc::clone(&hub), tab);

@@ -46,6 +46,10 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// The maximum number of messages that wait for a slow page.
 const OUT_MAX: usize = 64;
 
+/// The number of bytes after which the gateway pings. The pongs show that the page is still there
+/// while many lines are under way on a slow link.
+const PING_BYTES: usize = 8 << 10;
+
 /// The highest number that a page can count to.
 const NUMBER_MAX: u64 = 1 << 53;
 
@@ -55,12 +59,14 @@ pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab) {
     let Some(FromPage::Hello(hello)) = next(&mut frames).await else { return };
     let Some(session) = Session::new(&hello.session, hello.after) else { return };
     let is_sound = [hello.after, hello.next].into_iter().flatten().all(|it| it <= NUMBER_MAX);
-    if !is_sound || !send(&mut sink, hub.greeting().text()).await || hello.page != VERSION {
+    if !is_sound || !send(&mut sink, hub.greeting().text(), false).await || hello.page != VERSION {
         return;
     }
     let mut voter = None;
 
     let (out, outgoing) = mpsc::channel(OUT_MAX);
+    // Lines have a queue of their own, so that answers do not wait behind them.
+    let (lines, outgoing_lines) = mpsc::channel(1);
     let (orders, mut ordered) = mpsc::channel(OUT_MAX);
     let (tickets, answers) = mpsc::channel(OUT_MAX);
     let (older, asked) = mpsc::channel(1);
@@ -85,11 +91,11 @@ pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab) {
     };
     let has_left = tokio::select! {
         has_left = reader.read(&mut frames) => has_left,
-        () = write(&mut sink, outgoing) => false,
-        () = feed(&hub, &hello, &out) => false,
+        () = write(&mut sink, outgoing, outgoing_lines) => false,
+        () = feed(&hub, &hello, &lines) => false,
         () = answer(&hub, answers, &out) => false,
         () = check_log(&hub, &hello, &out) => false,
-        () = look_back(&hub.asker, asked, &out) => false,
+        () = look_back(&hub.asker, asked, &lines) => false,
         () = tell_news(&hub, named, &out) => false,
         () = voting => false,
         () = tab.ending.cancelled() => false,
@@ -120,10 +126,10 @@ async fn next(frames: &mut SplitStream<WebSocket>) -> Option<FromPage> {
     }
 }
 
-/// Sends a message. Returns false if the page is gone.
-async fn send(sink: &mut SplitSink<WebSocket, Frame>, text: Utf8Bytes) -> bool {
+/// Sends a message, after a ping if `pings`. Returns false if the page is gone.
+async fn send(sink: &mut SplitSink<WebSocket, Frame>, text: Utf8Bytes, pings: bool) -> bool {
     let sending = async {
-        if text == ALIVE {
+        if pings {
             // The browser answers by itself, which shows that it is still there.
             sink.feed(Frame::Ping(Bytes::new())).await?;
         }
@@ -132,9 +138,21 @@ async fn send(sink: &mut SplitSink<WebSocket, Frame>, text: Utf8Bytes) -> bool {
     matches!(timeout(SILENCE, sending).await, Ok(Ok(())))
 }
 
-async fn write(sink: &mut SplitSink<WebSocket, Frame>, mut outgoing: mpsc::Receiver<Utf8Bytes>) {
-    while let Some(text) = outgoing.recv().await {
-        if !send(sink, text).await {
+async fn write(
+    sink: &mut SplitSink<WebSocket, Frame>,
+    mut outgoing: mpsc::Receiver<Utf8Bytes>,
+    mut lines: mpsc::Receiver<Utf8Bytes>,
+) {
+    let mut since_ping = 0;
+    loop {
+        let text = tokio::select! {
+            Some(text) = outgoing.recv() => text,
+            Some(text) = lines.recv() => text,
+            else => return,
+        };
+        let pings = text == ALIVE || since_ping >= PING_BYTES;
+        since_ping = text.len() + if pings { 0 } else { since_ping };
+        if !send(sink, text, pings).await {
             return;
         }
     }
@@ -226,10 +244,12 @@ async fn feed(hub: &Hub, hello: &Hello, out: &mpsc::Sender<Utf8Bytes>) {
             let shown = *shown.get_or_insert_with(|| newest.begin());
             newest.after(shown)
         });
-        if let Some((next, lines)) = news {
+        if let Some((next, parts)) = news {
             shown = Some(next);
-            if out.send(lines).await.is_err() {
-                return;
+            for part in parts {
+                if out.send(part).await.is_err() {
+                    return;
+                }
             }
         }
         if newest.changed().await.is_err() {
@@ -271,8 +291,10 @@ async fn look_back(asker: &Asker, mut asked: mpsc::Receiver<u64>, out: &mpsc::Se
             lines.extend(frames::lines(history.entries.iter().filter(|it| it.slot.0 < before)));
             next = history.next;
         }
-        if out.send(ToPage::Older(from, before, lines).text()).await.is_err() {
-            return;
+        for (first, next, lines) in frames::parts((from, before), lines).into_iter().rev() {
+            if out.send(ToPage::Older(first, next, lines).text()).await.is_err() {
+                return;
+            }
         }
     }
 }
