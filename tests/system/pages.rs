@@ -1,7 +1,7 @@
 //! The chat room in a browser: `indelible web` with real nodes, while nodes and gateways die.
 
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::need::{self, Need};
 use crate::{run, scale};
 
 mod crowd;
-mod page;
+pub(crate) mod page;
 
 use page::Page;
 
@@ -38,13 +38,23 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 /// A process that serves pages. Dropping this value kills it.
-struct Gateway(Child);
+pub(crate) struct Gateway(Child);
 
 impl Gateway {
     /// Starts a gateway, and waits until it listens. Its pages know these `others`.
     fn start(files: &[&Rig], port: u16, others: &[u16]) -> Result<Gateway, Failed> {
+        let files: Vec<PathBuf> = files.iter().map(|rig| rig.cluster_file()).collect();
+        Gateway::of_files(&files, port, others)
+    }
+
+    /// Like [`Gateway::start`], with these cluster files.
+    pub(crate) fn of_files(
+        files: &[PathBuf],
+        port: u16,
+        others: &[u16],
+    ) -> Result<Gateway, Failed> {
         let mut command = Command::new(PROGRAM);
-        command.arg("web").args(files.iter().map(|rig| rig.cluster_file()));
+        command.arg("web").args(files);
         command.arg(format!("--listen=127.0.0.1:{port}")).stdout(Stdio::piped());
         command.args(others.iter().map(|other| format!("--others=127.0.0.1:{other}")));
         let mut gateway = Gateway(command.spawn()?);
@@ -63,7 +73,7 @@ impl Drop for Gateway {
 }
 
 /// Starts a cluster of this service.
-async fn rig(service: Service, nodes: u16, data: &Path) -> Result<Rig, Failed> {
+pub(crate) async fn rig(service: Service, nodes: u16, data: &Path) -> Result<Rig, Failed> {
     let options = Options {
         nodes,
         data: data.to_owned(),

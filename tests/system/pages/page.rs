@@ -27,6 +27,8 @@ pub(crate) struct Page {
     outbox: VecDeque<u64>,
     is_used: bool,
     next: Option<u64>,
+    /// The number of connections so far.
+    pub(crate) connections: u64,
     /// The lines that the page shows: slot, name and text.
     pub(crate) shown: Vec<(u64, String, String)>,
 }
@@ -34,8 +36,19 @@ pub(crate) struct Page {
 impl Page {
     pub(crate) fn new(name: String, mut rng: Rng) -> Page {
         let (session, shown) = (rng.u128(..), Vec::new());
-        let outbox = VecDeque::new();
-        Page { name, session, rng, said: 0, earlier: 0, outbox, is_used: false, next: None, shown }
+        let (outbox, is_used, next) = (VecDeque::new(), false, None);
+        Page {
+            name,
+            session,
+            rng,
+            said: 0,
+            earlier: 0,
+            outbox,
+            is_used,
+            next,
+            connections: 0,
+            shown,
+        }
     }
 
     /// Waits until the gateway reports to a page from another log that the room has begun anew.
@@ -70,6 +83,7 @@ impl Page {
 
     /// Returns `None` if the connection is lost.
     async fn visit(&mut self, mut socket: Socket, lines: u64, all: usize) -> Option<()> {
+        self.connections += 1;
         let first = self.outbox.front().copied().unwrap_or(self.said + 1);
         let session = format!("{:032x}", self.session);
         let after = self.is_used.then_some(first - 1 - self.earlier);

@@ -1,0 +1,145 @@
+//! Clients, backups and pages behind a link of 1 Mbit/s with a round trip of 200 ms.
+//!
+//! All settings are the defaults. The tests check results and count the bytes on the link.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use fastrand::Rng;
+use indelible::cluster::Service;
+use indelible::local::Rig;
+use indelible::local::ports::Ports;
+use indelible::wire::frame::BODY_BYTES_MAX;
+use libtest_mimic::{Failed, Trial};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::history::{self, PROGRAM};
+use crate::pages::page::Page;
+use crate::pages::{Gateway, rig};
+use crate::run;
+use crate::transfers::throttle::Throttle;
+
+pub(crate) fn trials() -> Vec<Trial> {
+    vec![
+        history::trial("slow_clients::lines_are_sent_once", writers),
+        history::trial("slow_clients::a_long_history_is_read_once", readers),
+        history::trial("slow_clients::a_page_keeps_its_connection", page),
+    ]
+}
+
+const BYTES_PER_SECOND: u64 = 125_000;
+
+/// The delay in each direction.
+const DELAY: Duration = Duration::from_millis(100);
+
+/// A time limit far above the time that the link needs.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// A slow link to the only node of a cluster, and a cluster file that leads over it.
+struct Remote {
+    link: Throttle,
+    file: PathBuf,
+}
+
+impl Remote {
+    fn to(rig: &Rig) -> Result<Remote, Failed> {
+        let mut cluster = rig.cluster().clone();
+        let node: SocketAddr = cluster.nodes[0].address.parse()?;
+        let link = Throttle::start(0, node.port(), BYTES_PER_SECOND, DELAY)?;
+        cluster.nodes[0].address = link.address().to_string();
+        let file = rig.folder().join(format!("remote-{}.toml", link.address().port()));
+        cluster.write(&file)?;
+        Ok(Remote { link, file })
+    }
+}
+
+/// Checks that a link has carried these bytes, and at most half as many more.
+fn check_carried(link: &Throttle, bytes: usize, what: &str) {
+    let (carried, bytes) = (link.carried(), bytes as u64);
+    assert!((bytes..=bytes * 3 / 2).contains(&carried), "{what}: {carried} bytes for {bytes}");
+}
+
+/// Runs a command that must succeed, with this input. Returns its output.
+async fn output(file: &Path, words: &[&str], input: &str) -> Result<String, Failed> {
+    let saved = tempfile::NamedTempFile::new()?;
+    fs::write(&saved, input)?;
+    let mut command = Command::new(PROGRAM);
+    command.args(words).arg("-f").arg(file).stdin(Stdio::from(saved.reopen()?));
+    let output = timeout(PATIENCE, command.kill_on_drop(true).output()).await??;
+    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn lines(count: usize, bytes: usize) -> String {
+    ("x".repeat(bytes) + "\n").repeat(count)
+}
+
+/// Sends the longest line, and many short ones. Each comes back as a part of the log. Fails if a
+/// client repeats requests that are still under way, or asks again for a page that is.
+async fn writers() -> Result<(), Failed> {
+    let write = async |input: String| {
+        let data = run::data()?;
+        let rig = rig(Service::Chat, 1, data.path()).await?;
+        let remote = Remote::to(&rig)?;
+        let shown = output(&remote.file, &["chat"], &input).await?;
+        assert_eq!(shown.lines().count(), input.lines().count());
+        check_carried(&remote.link, 2 * input.len(), "chat");
+        Ok::<(), Failed>(())
+    };
+    tokio::try_join!(write(lines(1, BODY_BYTES_MAX - 100)), write(lines(300, 1000)))?;
+    Ok(())
+}
+
+/// Reads a history of several pages with each command, each over a link of its own. Fails if a
+/// timeout counts whole messages, or if a page that is under way is requested again.
+async fn readers() -> Result<(), Failed> {
+    const LINES: usize = 150;
+    let data = run::data()?;
+    let rig = rig(Service::Chat, 1, data.path()).await?;
+    let history = lines(LINES, 4000);
+    let log = output(&rig.cluster_file(), &["chat"], &history).await?;
+    let read = async |words: &[&str]| {
+        let remote = Remote::to(&rig)?;
+        let shown = output(&remote.file, words, "").await?;
+        check_carried(&remote.link, history.len(), words[0]);
+        Ok::<String, Failed>(shown)
+    };
+    let gateway = async {
+        let (remote, ports) = (Remote::to(&rig)?, Ports::reserve(1)?);
+        let _gateway = Gateway::of_files(std::slice::from_ref(&remote.file), ports.port(0), &[])?;
+        let mut page = Page::new("ann".to_owned(), Rng::with_seed(1));
+        timeout(PATIENCE, page.talk(&[ports.port(0)], 0, LINES)).await?;
+        check_carried(&remote.link, history.len(), "web");
+        Ok(())
+    };
+    let backup = data.path().join("backup").display().to_string();
+    let backup = ["backup", "--to", &backup];
+    let (shown, verdict, _, ()) =
+        tokio::try_join!(read(&["chat"]), read(&["verify"]), read(&backup), gateway)?;
+    assert!(shown == log, "chat shows {} lines", shown.lines().count());
+    assert!(verdict.contains(&format!("{LINES} lines")), "{verdict}");
+    Ok(())
+}
+
+/// Loads a page whose lines take longer than the timeouts of page and gateway. Fails if the gateway
+/// sends them as one message, or if its pings wait behind all of them.
+async fn page() -> Result<(), Failed> {
+    const LINES: usize = 200;
+    let data = run::data()?;
+    let (rig, ports) = (rig(Service::Chat, 1, data.path()).await?, Ports::reserve(1)?);
+    let history = lines(LINES, 8000);
+    output(&rig.cluster_file(), &["chat"], &history).await?;
+    let _gateway = Gateway::of_files(&[rig.cluster_file()], ports.port(0), &[])?;
+    let [mut near, mut far] = [1, 2].map(|seed| Page::new("ann".to_owned(), Rng::with_seed(seed)));
+    timeout(PATIENCE, near.talk(&[ports.port(0)], 0, LINES)).await?;
+    let link = Throttle::start(0, ports.port(0), BYTES_PER_SECOND, DELAY)?;
+    timeout(PATIENCE, far.talk(&[link.address().port()], 0, LINES)).await?;
+    assert!(far.shown == near.shown, "the page shows {} lines", far.shown.len());
+    assert_eq!(far.connections, 1);
+    check_carried(&link, history.len(), "the page");
+    Ok(())
+}
