@@ -2,8 +2,8 @@
 //!
 //! A [`Cluster`] value lists the members of the time when it was read, and all of them may have
 //! been replaced since. So each client reports the members that it learns here, and each connection
-//! starts from them. An entry lasts as long as a client of its cluster is open. Clusters of the same
-//! name share an entry only if they have had a member at the same address.
+//! starts from them. An entry lasts as long as a client of its cluster is open. Clusters of the
+//! same name share an entry only if they have had a member at the same address.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

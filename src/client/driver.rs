@@ -550,8 +550,8 @@ impl<'d> Visit<'d> {
             } else if let DriverRequest::Leave { on_left } = wish {
                 *leaving = Some(on_left);
             } else if let Some(message) = grant(session, wish, now) {
-                if matches!(message, ToNode::Subscribe { .. }) {
-                    holdback.on_subscribed();
+                if let ToNode::Subscribe { from } = message {
+                    holdback.on_subscribed(from);
                 }
                 said.extend(relay.post(message, here, cluster, found));
             }

@@ -42,6 +42,10 @@ pub(super) struct Holdback {
     round_trip: Duration,
     /// The number of bytes that the connection had carried when the last barrier was answered.
     carried: u64,
+    /// The first slot of the last subscription, until its first page arrives.
+    subscribed: Option<Slot>,
+    /// The end of the last page of that subscription.
+    streamed: Slot,
     /// Whether a retry was sent, for each unanswered request that has had one.
     is_resent: BTreeMap<RequestNumber, bool>,
     /// The number of requests whose retries were all held back.
@@ -87,6 +91,8 @@ impl Holdback {
             epoch: now,
             round_trip: Duration::ZERO,
             carried: 0,
+            subscribed: None,
+            streamed: Slot(0),
             is_resent: BTreeMap::new(),
             spared: 0,
         }
@@ -105,6 +111,13 @@ impl Holdback {
 
     /// Holds back a retry. Returns the message if it need not wait.
     pub(super) fn hold(&mut self, retry: ToNode) -> Option<ToNode> {
+        if let ToNode::Subscribe { from } = retry
+            && from < self.streamed
+        {
+            // The stream has passed this slot: the page was lost, or the subscriber had no room.
+            self.on_subscribed(from);
+            return Some(retry);
+        }
         let Some(key) = Key::of(&retry) else { return Some(retry) };
         if let Key::Request(number) = key {
             self.is_resent.entry(number).or_insert_with(|| {
@@ -119,7 +132,11 @@ impl Holdback {
 
     /// Records that these messages are sent again now.
     pub(super) fn on_resent(&mut self, copies: &[ToNode]) {
-        for key in copies.iter().filter_map(Key::of) {
+        for copy in copies {
+            if let ToNode::Subscribe { from } = copy {
+                self.on_subscribed(*from);
+            }
+            let Some(key) = Key::of(copy) else { continue };
             self.held.remove(&key);
             if let Key::Request(number) = key
                 && self.is_resent.insert(number, true) == Some(false)
@@ -129,8 +146,9 @@ impl Holdback {
         }
     }
 
-    /// Drops the retry of a subscription that a new one replaces.
-    pub(super) fn on_subscribed(&mut self) {
+    /// Records that a subscription from this slot on is sent now, which replaces any other.
+    pub(super) fn on_subscribed(&mut self, from: Slot) {
+        (self.subscribed, self.streamed) = (Some(from), Slot(0));
         self.held.remove(&Key::Subscription);
     }
 
@@ -143,10 +161,13 @@ impl Holdback {
         | FromNode::Left { id, result: Ok(_) } = message
         {
             self.held.remove(&Key::Query(*id));
-        } else if let FromNode::Entries { first, next, .. } = message
-            && self.wanted().is_some_and(|from| (*first..*next).contains(&from))
-        {
-            self.held.remove(&Key::Subscription);
+        } else if let FromNode::Entries { first, next, .. } = message {
+            if self.subscribed.is_none_or(|from| from == *first) {
+                (self.subscribed, self.streamed) = (None, *next);
+            }
+            if self.wanted().is_some_and(|from| (*first..*next).contains(&from)) {
+                self.held.remove(&Key::Subscription);
+            }
         }
     }
 
@@ -310,6 +331,18 @@ mod tests {
             rig.holdback.on_message(&FromNode::Entries { first, next, entries: Vec::new() });
             let sent = rig.barrier(100).map(|second| rig.answer(second, 101));
             assert_eq!(sent, is_lost.then(|| retry.to_vec()), "{from}, {page:?}");
+        }
+    }
+
+    /// Fails if a subscriber that has missed a page waits for barriers, or if pages of the stream
+    /// before make it ask a second time.
+    #[test]
+    fn a_gap_in_the_stream_needs_no_barrier() {
+        let (mut rig, retry) = (Rig::holding(&[]), ToNode::Subscribe { from: Slot(4) });
+        for (page, is_sent) in [(6..7, true), (7..8, false), (4..6, true)] {
+            let (first, next) = (Slot(page.start), Slot(page.end));
+            rig.holdback.on_message(&FromNode::Entries { first, next, entries: Vec::new() });
+            assert_eq!(rig.holdback.hold(retry.clone()).is_some(), is_sent, "{page:?}");
         }
     }
 

@@ -396,6 +396,7 @@ impl<W: Wal, M: StateMachine> Drive<W, M> {
         let config = self.node.replica().config();
         tracing::info!(number, "members from slot {since} on: {members}");
         self.book.enter(members);
+        self.publisher.enter(number);
         self.peers.enter(members.seats.iter().map(|seat| seat.id));
         self.stores = config.peers().map(|peer| (peer, None)).collect();
         self.recovery_log.enter(config, since);

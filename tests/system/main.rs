@@ -42,6 +42,7 @@ mod mishaps;
 mod monitoring;
 mod names;
 mod need;
+mod new_members;
 mod node_disk;
 mod one_machine;
 mod packaging;
@@ -61,6 +62,7 @@ mod scripts;
 mod shelves;
 mod shutdown_ioctl;
 mod skip_slot;
+mod slow_clients;
 mod small;
 mod stewards;
 mod store;
@@ -171,6 +173,7 @@ fn trials() -> Vec<Trial> {
         mishaps::trials(),
         monitoring::trials(),
         names::trials(),
+        new_members::trials(),
         node_disk::trials(),
         one_machine::trials(),
         packaging::trials(),
@@ -186,6 +189,7 @@ fn trials() -> Vec<Trial> {
         scripts::trials(),
         shelves::trials(),
         skip_slot::trials(),
+        slow_clients::trials(),
         stewards::trials(),
         store::trials(),
         strace_node::trials(),
