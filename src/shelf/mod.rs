@@ -16,7 +16,8 @@
 //! snapshot, and recovers later entries only if they are complete, pass their checks, and were read
 //! from the disk itself. Entries below the newest snapshot are synced. A missing or changed entry
 //! below the newest snapshot is damage: the error names the file and the position, and nothing is
-//! removed. **Any error of a write or a sync is final.**
+//! removed. Entries after a snapshot begin a new segment, so no append puts synced entries at risk.
+//! **Any error of a write or a sync is final.**
 //!
 //! Plain files suit an archive better than a database. The table compares segments with sled and
 //! redb, for a million entries of 100 bytes in batches of 64, a sync every 50,000 entries, and

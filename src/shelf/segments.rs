@@ -2,6 +2,9 @@
 //!
 //! A cut moves only the end of the archive. Later files are removed at the next append, so a
 //! program that opens a damaged archive only to look at it changes nothing.
+//!
+//! Nothing is appended to a segment after its sync, because a torn write would destroy the synced
+//! entries in its last block.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -29,6 +32,8 @@ pub(super) struct Segments {
     offset: u64,
     /// The last segment, opened for writing at the first append.
     writer: Option<Arc<File>>,
+    /// Whether the last segment takes more entries: it was begun after the last sync or cut.
+    is_open: bool,
     unsynced: Vec<Written>,
 }
 
@@ -58,6 +63,7 @@ impl Segments {
             extent: Extent::default(),
             offset: 0,
             writer: None,
+            is_open: false,
             unsynced: Vec::new(),
         }
     }
@@ -107,7 +113,11 @@ impl Segments {
             return Ok(());
         }
         let file = self.open_last(false)?;
-        file.set_len(self.offset).map_err(|error| self.error(error))
+        // Even a truncation to the same length may write the last block again.
+        if self.last_goes_on()? {
+            file.set_len(self.offset).map_err(|error| self.error(error))?;
+        }
+        Ok(())
     }
 
     /// Whether an entry fits into the last segment after a pending batch. The first entry of a
@@ -115,13 +125,13 @@ impl Segments {
     fn fits(&self, batch: usize, entry: usize) -> bool {
         let end = self.offset + batch as u64;
         let is_first = end == segment::HEADER_BYTES as u64;
-        !self.starts.is_empty() && (is_first || end + entry as u64 <= self.segment_bytes)
+        self.is_open && (is_first || end + entry as u64 <= self.segment_bytes)
     }
 
     fn begin(&mut self) -> Result<(), ShelfError> {
         self.starts.push(self.extent.end);
         self.open_last(true)?;
-        self.offset = 0;
+        (self.offset, self.is_open) = (0, true);
         self.write(&mut segment::header(self.fingerprint, self.extent))
     }
 
@@ -200,6 +210,7 @@ impl Segments {
             }
         };
         (self.starts, self.extent, self.offset, self.writer) = (starts, to, offset, None);
+        self.is_open = false;
         let last = self.starts.last();
         self.unsynced.retain(|written| Some(&written.start) <= last);
         Ok(())
@@ -248,11 +259,8 @@ impl Segments {
     pub(super) fn unsynced(&mut self, up_to: Extent) -> Unsynced {
         let is_held = up_to.entries <= self.extent.entries;
         assert!(is_held, "what a snapshot names is appended before");
-        let written = std::mem::take(&mut self.unsynced);
-        if let Some(file) = &self.writer {
-            self.unsynced.push(Written { start: self.last(), file: Arc::clone(file) });
-        }
-        Unsynced { folder: self.folder.clone(), written }
+        self.is_open = false;
+        Unsynced { folder: self.folder.clone(), written: std::mem::take(&mut self.unsynced) }
     }
 
     fn list(&self) -> Result<Vec<Slot>, ShelfError> {
@@ -286,8 +294,8 @@ impl Unsynced {
 mod tests {
     use super::*;
 
-    /// Fails if a sync omits a full segment or the last segment, which may still grow. A snapshot
-    /// would then count as durable without its archive entries.
+    /// Fails if a sync omits a full segment or the last segment. A snapshot would then count as
+    /// durable without its archive entries.
     #[test]
     fn all_that_was_written_is_to_be_synced() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -302,8 +310,8 @@ mod tests {
             unsynced.written.iter().map(|written| written.start.0).collect::<Vec<_>>()
         };
         assert_eq!(take(0..3), [0, 1, 2]);
-        assert_eq!(take(3..5), [2, 3, 4]);
-        assert_eq!(take(5..5), [4]);
+        assert_eq!(take(3..5), [3, 4]);
+        assert_eq!(take(5..5), [0; 0]);
         let extent = Extent::default().then(Slot(0), &[0; 60]);
         segments.cut(extent).expect("cut");
         let unsynced = segments.unsynced(extent).written;

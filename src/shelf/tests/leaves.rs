@@ -44,6 +44,26 @@ fn a_torn_tail_is_cut_at_every_length() {
     }
 }
 
+/// Fails if an append continues a synced segment, in the same life or after a restart. A torn write
+/// would then destroy entries below the snapshot.
+#[test]
+fn no_append_touches_a_synced_segment() {
+    let case = Case::fresh();
+    let mut shelf = case.shelf();
+    append_and_keep(&mut shelf, 0..2);
+    for count in 2..6 {
+        let synced: Vec<_> = case.segments().iter().map(|it| fs::read(it).expect("read")).collect();
+        if count % 2 == 1 {
+            shelf = case.shelf();
+        }
+        append_and_keep(&mut shelf, count..count + 1);
+        for (path, synced) in case.segments().iter().zip(synced) {
+            assert_eq!(fs::read(path).expect("read"), synced, "entry {count}");
+        }
+    }
+    assert_holds(&case.shelf(), 6);
+}
+
 /// Fails if `settle` does not shorten the file: the new entries may be shorter than the old data.
 #[test]
 fn what_lies_behind_is_cut_off() {
@@ -115,7 +135,7 @@ fn a_cut_into_an_earlier_segment_removes_the_later() {
         assert_holds(&shelf, count);
     }
     shelf.append(&entries(5..6)).expect("appended");
-    assert_eq!(case.segments(), before[..1]);
+    assert_eq!(case.segments(), [before[0].clone(), SEGMENT.path(&case.archive(), extent(5).end)]);
     append_and_keep(&mut shelf, 6..9);
     assert_holds(&case.shelf(), 9);
     let kept = case.shelf().kept().expect("read");
