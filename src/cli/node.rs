@@ -28,7 +28,7 @@ use crate::services::chat;
 use crate::services::hosted::Hosted;
 use crate::tls;
 use crate::transport::listener::listen;
-use crate::wal::{Identity, Options, Store};
+use crate::wal::{CommitMode, Identity, Options, Store};
 
 /// Create the store of a member. Run this once for each member, before its first start.
 ///
@@ -142,6 +142,10 @@ pub(super) struct RunArgs {
     #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
     #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
+    /// Where each commit is synced before the reply. A store can change between both at any start,
+    /// and the members need not agree
+    #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
+    commit: Commit,
     /// Number of clients to accept from one address at the same time. 127.0.0.1 and ::1 have no
     /// limit
     #[arg(long, env = "INDELIBLE_CLIENTS_PER_ADDRESS", value_name = "CLIENTS")]
@@ -166,6 +170,15 @@ pub(super) struct RunArgs {
     /// End at once when this process, which holds the other end of standard input, ends
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID", hide = true)]
     tied: Option<u32>,
+}
+
+/// The values of `--commit`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Commit {
+    /// In the file `tail`; what the log still needs moves to sled later
+    Tail,
+    /// In sled, which then always holds the whole log; slower
+    Sled,
 }
 
 impl BallastArgs {
@@ -241,6 +254,7 @@ impl RunArgs {
             format!("--margin-slots={margin}").into(),
             format!("--log-bytes={}", self.log_bytes).into(),
         ];
+        run.extend((self.commit == Commit::Sled).then(|| "--commit=sled".into()));
         run.extend(self.lossy.words().map(OsString::from));
         let revival = self.revive.revival(own, &run)?;
         let is_needed =
@@ -278,10 +292,14 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         args.http.as_deref().map(open_http).transpose()?
     };
     args.log_file.as_deref().map_or(Ok(()), check_log_file)?;
-    let storage = match made {
+    let mut storage = match made {
         Some(wal) => Storage::beside(store, wal)?,
         None => Storage::open_as(store, &cluster.identity(), node)?,
     };
+    storage.wal.set_commit_mode(match args.commit {
+        Commit::Tail => CommitMode::Tail,
+        Commit::Sled => CommitMode::Sled,
+    })?;
     if let (Some(steward), Some(address)) = (&mut steward, storage.wal.own_address())
         && steward.address.is_empty()
     {

@@ -7,7 +7,7 @@ use std::io::{BufWriter, IsTerminal, Write};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use super::exit::{Failure, Status};
@@ -15,6 +15,7 @@ use super::replay;
 use crate::audit;
 use crate::paxos::{Incarnation, NodeId};
 use crate::sim::{self, Findings, Total, Weather, explore};
+use crate::wal;
 
 /// Run the protocol in a simulator.
 ///
@@ -25,11 +26,15 @@ use crate::sim::{self, Findings, Total, Weather, explore};
 /// Without --count, `sim` shows one run, a line for each event: time, node, event, ballot, slot,
 /// and how far the disk of the node is. With --count it runs that many seeds and reports the first
 /// that fails. With --explore it searches every possible order of events in a small cluster.
+///
+/// With --wal it runs the write-ahead log of one node instead, on a simulated disk that loses and
+/// tears unsynced blocks, and fails writes and syncs.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible sim --seed 12 --nodes 3
-  indelible sim --count 20000")]
+  indelible sim --count 20000
+  indelible sim --wal --count 20000")]
 pub(super) struct SimArgs {
     /// Seed of the run, or of the first of many
     #[arg(long, env = "INDELIBLE_SIM_SEED", default_value_t = 0)]
@@ -53,6 +58,9 @@ pub(super) struct SimArgs {
     #[arg(long, env = "INDELIBLE_SIM_EXPLORE", value_name = "WORLD")]
     #[arg(conflicts_with_all = ["seed", "count", "nodes", "jobs"])]
     explore: Option<SmallWorld>,
+    /// Simulate the write-ahead log of one node in place of a cluster
+    #[arg(long, env = "INDELIBLE_SIM_WAL", conflicts_with_all = ["nodes", "trace", "explore"])]
+    wal: bool,
     /// Print the result as one JSON object
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
@@ -80,6 +88,8 @@ const HOUR_TICKS: f64 = 3_600_000.0;
 pub(super) fn run(args: &SimArgs) -> Result<(), Failure> {
     match (args.explore, args.count) {
         (Some(small), _) => explore(args, small),
+        (None, Some(count)) if args.wal => many_logs(args, count),
+        (None, None) if args.wal => one_log(args.seed),
         (None, Some(count)) => many(args, count),
         (None, None) => one(args),
     }
@@ -162,7 +172,16 @@ fn tracer(folder: &Path) -> Result<sim::Tracer, Failure> {
 fn many(args: &SimArgs, count: u64) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| ()));
     let began = Instant::now();
-    let findings = search(args, count, &began);
+    let total = Mutex::new(Total::default());
+    let failed = search(args, count, |seeds, stop| {
+        let found = sim::run_many(seeds, args.nodes, |_| !stop.load(Ordering::Acquire));
+        let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
+        total.join(&found.total);
+        progress(&total, count, &began);
+        found.failed
+    });
+    let total = total.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let findings = Findings { total, failed };
     drop(std::panic::take_hook());
     let seconds = began.elapsed().as_secs_f64();
     let said = if args.json { as_json(&findings, seconds) } else { summary(&findings, seconds) };
@@ -178,17 +197,72 @@ fn failure(seed: u64, nodes: Option<u16>, why: &str) -> Failure {
     Failure::new(Status::Internal, format!("seed {seed} fails: {why}. See the run: `{command}`"))
 }
 
-/// Runs all seeds on several threads, until one fails.
-fn search(args: &SimArgs, count: u64, began: &Instant) -> Findings {
+/// Shows one run of the log.
+fn one_log(seed: u64) -> Result<(), Failure> {
+    let mut trace = Vec::new();
+    let ended = wal::sim::run(seed, Some(&mut trace));
+    writeln!(std::io::stdout(), "{}", trace.join("\n")).map_err(|error| Failure::system(&error))?;
+    let counts =
+        ended.map_err(|why| Failure::new(Status::Internal, format!("seed {seed} fails: {why}")))?;
+    writeln!(std::io::stdout(), "{counts:?}").map_err(|error| Failure::system(&error))
+}
+
+fn many_logs(args: &SimArgs, count: u64) -> Result<(), Failure> {
+    let began = Instant::now();
+    let total = Mutex::new(wal::sim::Counts::default());
+    let failed = search(args, count, |seeds, _| {
+        for seed in seeds {
+            match wal::sim::run(seed, None) {
+                Ok(counts) => total.lock().unwrap_or_else(PoisonError::into_inner).join(&counts),
+                Err(why) => return Some((seed, why)),
+            }
+        }
+        let runs = total.lock().unwrap_or_else(PoisonError::into_inner).runs;
+        show(&format!("{runs} of {count} runs "));
+        None
+    });
+    let total = total.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let seconds = began.elapsed().as_secs_f64();
+    let said = if args.json {
+        let mut json = serde_json::json!(total);
+        json["seconds"] = seconds.into();
+        json["failed"] = failed_as_json(failed.as_ref());
+        json.to_string()
+    } else {
+        let wal::sim::Counts { runs, commits, steps, kills, power_cuts, torn_blocks, errors } =
+            total;
+        format!(
+            "{runs} runs of the log in {seconds:.1} s; {commits} commits, {steps} writes to sled; \
+             {kills} kills, {power_cuts} power cuts, {torn_blocks} torn blocks, {errors} failed \
+             writes and syncs"
+        )
+    };
+    writeln!(std::io::stdout(), "{said}").map_err(|error| Failure::system(&error))?;
+    let Some((seed, why)) = failed else { return Ok(()) };
+    let line =
+        format!("seed {seed} fails: {why}. See the run: `indelible sim --wal --seed {seed}`");
+    Err(Failure::new(Status::Internal, line))
+}
+
+/// A seed that fails, with the reason.
+type Failed = (u64, String);
+
+/// Runs all seeds in chunks on several threads, until one fails. `run` gets a chunk, and a flag
+/// that is set after a failure.
+fn search(
+    args: &SimArgs,
+    count: u64,
+    run: impl Fn(Vec<u64>, &AtomicBool) -> Option<Failed> + Sync,
+) -> Option<Failed> {
     let jobs = args.jobs.or_else(|| std::thread::available_parallelism().ok());
     let jobs = jobs.map_or(1, NonZeroUsize::get);
     let next = Mutex::new(0);
     let stop = AtomicBool::new(false);
-    let all = Mutex::new(Findings::default());
+    let failures = Mutex::new(Vec::new());
     let work = || {
         while !stop.load(Ordering::Acquire) {
             let from = {
-                let mut next = next.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                let mut next = next.lock().unwrap_or_else(PoisonError::into_inner);
                 let from = *next;
                 *next = (from + CHUNK).min(count);
                 from
@@ -197,17 +271,10 @@ fn search(args: &SimArgs, count: u64, began: &Instant) -> Findings {
                 return;
             }
             let seeds = (from..(from + CHUNK).min(count)).map(|at| args.seed.wrapping_add(at));
-            let go_on = |_: &Total| !stop.load(Ordering::Acquire);
-            let found = sim::run_many(seeds, args.nodes, go_on);
-            let mut all = all.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            all.total.join(&found.total);
-            if let Some((seed, why)) = found.failed {
+            if let Some(failed) = run(seeds.collect(), &stop) {
                 stop.store(true, Ordering::Release);
-                if all.failed.as_ref().is_none_or(|(first, _)| seed < *first) {
-                    all.failed = Some((seed, why));
-                }
+                failures.lock().unwrap_or_else(PoisonError::into_inner).push(failed);
             }
-            progress(&all.total, count, began);
         }
     };
     std::thread::scope(|scope| {
@@ -215,7 +282,7 @@ fn search(args: &SimArgs, count: u64, began: &Instant) -> Findings {
             scope.spawn(work);
         }
     });
-    all.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner)
+    failures.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter().min()
 }
 
 fn progress(total: &Total, count: u64, began: &Instant) {
@@ -304,11 +371,13 @@ fn as_json(findings: &Findings, seconds: f64) -> String {
         "lost": total.lost,
         "unjudged": sum.unjudged,
         "trace": format!("{:016x}", sum.trace),
-        "failed": findings.failed.as_ref().map(|(seed, why)| {
-            serde_json::json!({ "seed": seed, "why": why })
-        }),
+        "failed": failed_as_json(findings.failed.as_ref()),
     })
     .to_string()
+}
+
+fn failed_as_json(failed: Option<&Failed>) -> serde_json::Value {
+    failed.map(|(seed, why)| serde_json::json!({ "seed": seed, "why": why })).into()
 }
 
 #[cfg(test)]

@@ -48,6 +48,9 @@ struct Watched {
 
 static WATCHED: Mutex<Vec<Arc<Watched>>> = Mutex::new(Vec::new());
 
+/// Whether a thread has called [`fail`].
+static IS_ENDING: AtomicBool = AtomicBool::new(false);
+
 /// Registers the file at `path`, opened as `file`. A sync of any part now syncs all its data.
 ///
 /// # Errors
@@ -120,16 +123,20 @@ extern "C" fn sync_file_range(fd: c_int, _offset: i64, _length: i64, _flags: c_u
 /// Ends the process after a disk failure, so that no further message leaves. `line` names the file,
 /// the failure and the remedy in one line. The process ends even if the line cannot be written.
 pub fn fail(line: &str) -> ! {
-    static IS_ENDING: AtomicBool = AtomicBool::new(false);
     if IS_ENDING.swap(true, Ordering::AcqRel) {
         // Several of sled's threads may fail at once. The first one reports the failure and exits.
-        loop {
-            std::thread::park();
-        }
+        halt_if_failed();
     }
     stderr::write(format!("indelible: {line}\n").as_bytes());
     stderr::flush(LAST_LINE);
     std::process::exit(EX_IOERR);
+}
+
+/// Never returns if another thread has called [`fail`], which may take a while to write its line.
+pub(crate) fn halt_if_failed() {
+    while IS_ENDING.load(Ordering::Acquire) {
+        std::thread::park();
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! because the kernel reports it once and may have dropped the data (Rebello et al., ATC '20).
 
 pub mod ballast;
+pub(crate) mod failure;
 pub mod hook;
 pub mod lock;
 pub mod presence;

@@ -80,9 +80,10 @@ impl Storage<Store, DiskShelf> {
     /// # Errors
     ///
     /// Fails if they are damaged, or belong to another store.
-    pub fn beside(path: &Path, wal: Store) -> Result<Self, Error<wal::Error>> {
+    pub fn beside(path: &Path, mut wal: Store) -> Result<Self, Error<wal::Error>> {
         DiskShelf::format(path).map_err(Arc::new)?;
         let shelf = DiskShelf::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
+        wal.fail_with(shelf.failure());
         Ok(Storage { wal, shelf })
     }
 }
@@ -115,6 +116,26 @@ impl<W, S: Shelf + SnapshotStore + Clone + 'static> Storage<W, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::paxos::{Record, Slot, Wal};
+    use crate::rsm::Extent;
+
+    /// Fails if the log goes on until the node's thread has read the snapshot writer's report.
+    #[test]
+    fn the_log_acknowledges_nothing_after_a_failed_snapshot() {
+        for is_idle in [true, false] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let path = folder.path().join("store");
+            let identity = Identity::of_first_store("room", NodeId(0));
+            Store::format(&path, &identity, wal::Options { ballast_bytes: 0 }).expect("formatted");
+            let Storage { mut wal, shelf } = Storage::open(&path).expect("opens");
+            wal.commit(&[Record::Decided(Slot(1))]).expect("committed");
+            std::fs::remove_dir(path.join("snapshots")).expect("removed");
+            shelf.clone().store(Slot(1), Extent::default(), b"").expect_err("there is no folder");
+            let next = if is_idle { wal.check() } else { wal.commit(&[Record::Decided(Slot(2))]) };
+            let said = next.expect_err("the error is final").to_string();
+            assert!(said.contains("store/snapshots"), "{said}");
+        }
+    }
 
     /// Fails if each start creates the store anew, or if one of the calls skips the check of the
     /// owner.

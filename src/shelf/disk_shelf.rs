@@ -7,13 +7,13 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
 use super::segments::Segments;
 use super::snapshots::Snapshots;
+use crate::disk::failure::FirstFailure;
 use crate::disk::sync;
 use crate::paxos::Slot;
 use crate::rsm::{Extent, Shelf, ShelfError, SnapshotStore};
@@ -29,7 +29,7 @@ struct Shared {
     path: PathBuf,
     segments: Mutex<Segments>,
     snapshots: Mutex<Snapshots>,
-    failed: AtomicBool,
+    failure: FirstFailure,
 }
 
 /// The maximum size of a segment, in bytes. A thousand segments hold ten million short entries. A
@@ -77,6 +77,11 @@ impl DiskShelf {
         })
     }
 
+    /// The first failed write or sync of any clone.
+    pub(crate) fn failure(&self) -> FirstFailure {
+        self.shared.failure.clone()
+    }
+
     /// Whether a store has archive folders. A node creates the folders when it first opens the
     /// store.
     pub(super) fn is_there(store: &Path) -> Result<bool, ShelfError> {
@@ -103,7 +108,7 @@ impl DiskShelf {
             path: store.to_owned(),
             segments: Mutex::new(segments),
             snapshots: Mutex::new(snapshots),
-            failed: AtomicBool::new(false),
+            failure: FirstFailure::default(),
         };
         Ok(DiskShelf { shared: Arc::new(shared) })
     }
@@ -118,11 +123,16 @@ impl DiskShelf {
 
     /// Runs a write, or refuses it if an earlier write has failed.
     fn write<T>(&self, act: impl FnOnce() -> Result<T, ShelfError>) -> Result<T, ShelfError> {
-        if self.shared.failed.load(Ordering::Acquire) {
+        if self.shared.failure.get().is_some() {
             let before = io::Error::other("it failed before, and that is final");
             return Err(ShelfError::io(&self.shared.path, before));
         }
-        act().inspect_err(|_| self.shared.failed.store(true, Ordering::Release))
+        act().inspect_err(|error| match error {
+            ShelfError::Io { path, source } => self.shared.failure.set(path, source),
+            ShelfError::Damaged { path, what } => {
+                self.shared.failure.set(path, &io::Error::other(what.clone()));
+            }
+        })
     }
 }
 

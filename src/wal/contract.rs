@@ -72,7 +72,7 @@ fn example() -> Vec<Record> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wal::{Identity, MemoryWal, Options, Store};
+    use crate::wal::{CommitMode, Identity, MemoryWal, Options, Store};
 
     /// A log in memory that can be opened again.
     #[derive(Clone, Default)]
@@ -96,12 +96,21 @@ mod tests {
         run(|| shared.clone());
     }
 
+    /// Covers both commit modes, and a change between them at each start.
     #[test]
     fn the_store_keeps_the_contract() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("store");
-        let identity = Identity::new("room", NodeId(2), Incarnation(1));
-        Store::format(&path, &identity, Options { ballast_bytes: 0 }).expect("formatted");
-        run(|| Store::open_as(&path, "room", NodeId(2)).expect("opens"));
+        use CommitMode::{Sled, Tail};
+        for modes in [[Tail, Tail], [Sled, Sled], [Tail, Sled]] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let path = folder.path().join("store");
+            let identity = Identity::new("room", NodeId(2), Incarnation(1));
+            Store::format(&path, &identity, Options { ballast_bytes: 0 }).expect("formatted");
+            let mut modes = modes.into_iter().cycle();
+            run(|| {
+                let mut store = Store::open_as(&path, "room", NodeId(2)).expect("opens");
+                store.set_commit_mode(modes.next().expect("a cycle")).expect("set");
+                store
+            });
+        }
     }
 }

@@ -149,7 +149,7 @@ impl Store {
     ) -> Result<Store, Error> {
         let making = (Making::Replacement, cluster.records(identity.node));
         let (log, lock) = make(path, identity, options, making, || cluster.write(path))?;
-        tail::create_in_pieces(&path.join("tail"))?;
+        tail::create_in_pieces(path)?;
         Store::open_locked(path, path, identity.clone(), lock, Some(log))
     }
 

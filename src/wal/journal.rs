@@ -10,26 +10,29 @@
 //! signpost, and thereby makes the whole step valid. sled keeps the order of its writes, so a step
 //! can be interrupted anywhere.
 //!
+//! On request the journal bypasses the tail. Each commit is then a step of its own, with its values
+//! in ascending order and without a signpost, and is acknowledged when that step is on disk.
+//!
 //! Release 0.1.0 reports a signpost as a value of a later version, and refuses the store. A clean
 //! stop moves all values to sled and removes the signpost, so release 0.1.0 can open the store.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 
+use super::device::{Device, Sled};
 use super::error::Error;
 use super::group;
 use super::ledger::Writing;
 use super::mover::Mover;
-use super::sled_log::{SEGMENT_BYTES, SledLog};
+use super::sled_log::SEGMENT_BYTES;
 use super::tail::{self, Fill, Room, Tail};
 
 /// The changes that one step makes in sled.
 #[derive(Debug, Default)]
 pub(super) struct Step {
-    /// The new value for each number, or `None` to remove the value.
-    pub(super) values: BTreeMap<u64, Option<Vec<u8>>>,
+    /// The numbers in the order of writing, each with its new value, or `None` to remove it.
+    pub(super) values: Vec<(u64, Option<Vec<u8>>)>,
     /// The values that a trim removes.
     pub(super) trimmed: Range<u64>,
     /// The next area of the tail, if it must be prepared.
@@ -39,7 +42,7 @@ pub(super) struct Step {
 impl Step {
     /// Returns the changes in their safe order.
     pub(super) fn changes(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
-        let values = self.values.iter().rev().map(|(number, value)| (*number, value.as_deref()));
+        let values = self.values.iter().map(|(number, value)| (*number, value.as_deref()));
         values.chain(self.trimmed.clone().map(|number| (number, None)))
     }
 }
@@ -48,9 +51,8 @@ impl Step {
 pub(super) struct Found<V> {
     /// All values with their numbers, in ascending order.
     pub(super) values: Vec<(u64, V)>,
-    path: PathBuf,
+    device: Box<dyn Device>,
     fingerprint: u32,
-    sled: SledLog,
     /// The values in the tail.
     waiting: BTreeMap<u64, Vec<u8>>,
     fills: VecDeque<(u64, Fill)>,
@@ -63,10 +65,12 @@ pub(super) struct Found<V> {
 /// The log, opened for writing.
 #[derive(Debug)]
 pub(super) struct Journal {
-    path: PathBuf,
+    device: Box<dyn Device>,
     fingerprint: u32,
     tail: Tail,
     sled: Mover,
+    /// Whether commits bypass the tail.
+    commits_to_sled: bool,
     /// The values in the tail.
     waiting: BTreeMap<u64, Vec<u8>>,
     /// The fills in the tail, each with the number of its first value. Without any fill, sled holds
@@ -78,30 +82,29 @@ pub(super) struct Journal {
     trimmed: Range<u64>,
 }
 
-/// Reads the log of the store at `path`.
-pub(super) fn read(
-    path: &Path,
-    sled: SledLog,
+/// Reads a log: the `values` in sled, and the tail.
+pub(super) fn read<V: AsRef<[u8]> + for<'v> From<&'v [u8]>>(
+    device: Box<dyn Device>,
+    values: Vec<(u64, V)>,
     fingerprint: u32,
-) -> Result<Found<impl AsRef<[u8]>>, Error> {
+) -> Result<Found<V>, Error> {
     let mut found = Found {
-        values: sled.values()?,
-        path: path.to_owned(),
+        values,
+        device,
         fingerprint,
-        sled,
         waiting: BTreeMap::new(),
         fills: VecDeque::new(),
         last: None,
         ignored: Vec::new(),
     };
     let signpost = found.values.iter().enumerate().find_map(|(at, (number, value))| {
-        group::fill_behind(value, *number, fingerprint).map(|fill| (at, *number, fill))
+        group::fill_behind(value.as_ref(), *number, fingerprint).map(|fill| (at, *number, fill))
     });
     let Some((at, first, fill)) = signpost else { return Ok(found) };
     found.ignored = found.values.drain(at..).skip(1).map(|(number, _)| number).collect();
     found.fills.push_back((first, fill));
     found.last = Some((fill, 0));
-    for record in tail::read(&path.join("tail"), fill)? {
+    for record in tail::read(found.device.as_ref(), fill)? {
         if found.fills.back().is_none_or(|(_, fill)| *fill != record.fill) {
             found.fills.push_back((record.first, record.fill));
         }
@@ -116,22 +119,35 @@ pub(super) fn read(
 impl<V> Found<V> {
     /// Opens the log for writing, without the `torn` values of an incomplete commit and the values
     /// that an interrupted trim has `left`.
-    pub(super) fn open(self, torn: Range<u64>, left: Range<u64>) -> Result<Journal, Error> {
-        let Found { path, fingerprint, sled, waiting, fills, last, ignored, .. } = self;
-        let tail_path = path.join("tail");
+    pub(super) fn open(
+        self,
+        sled: Box<dyn Sled>,
+        torn: Range<u64>,
+        left: Range<u64>,
+    ) -> Result<Journal, Error> {
+        let Found { device, fingerprint, waiting, fills, last, ignored, .. } = self;
+        let path = device.tail_path();
         if !torn.is_empty() && last.is_some() {
-            return Err(Error::damaged(&tail_path, "a complete record holds an incomplete commit"));
+            return Err(Error::damaged(path, "a complete record holds an incomplete commit"));
         }
-        let mut sled = Mover::start(sled).map_err(|error| Error::io(&path, error))?;
+        let mut sled =
+            Mover::new(device.start_worker(sled).map_err(|error| Error::io(path, error))?);
         let signpost = fills.front().copied();
-        let removed = torn.chain(ignored).map(|number| (number, None));
+        let removed = torn.chain(ignored).rev().map(|number| (number, None));
         let trimmed = left.start..signpost.map_or(left.end, |(number, _)| number.min(left.end));
         sled.begin(Step { values: removed.collect(), trimmed, room: None })?;
         sled.wait()?;
-        let tail = Tail::open(&tail_path, last)?;
-        let trimmed = left.end..left.end;
-        let mut journal =
-            Journal { path, fingerprint, tail, sled, waiting, fills, signpost, trimmed };
+        let mut journal = Journal {
+            tail: Tail::open(device.as_ref(), last)?,
+            device,
+            fingerprint,
+            sled,
+            commits_to_sled: false,
+            waiting,
+            fills,
+            signpost,
+            trimmed: left.end..left.end,
+        };
         // A kill can have interrupted this step.
         journal.free_next_area()?;
         Ok(journal)
@@ -141,6 +157,34 @@ impl<V> Found<V> {
 impl Journal {
     /// Writes a commit and waits until it is on disk. Any error is final.
     pub(super) fn append(&mut self, writing: Writing) -> Result<(), Error> {
+        if self.commits_to_sled {
+            self.append_to_sled(writing)?;
+        } else {
+            self.append_to_tail(writing)?;
+        }
+        self.check()
+    }
+
+    /// Returns the error of the mover, if it has failed. Never waits. Any error is final.
+    pub(super) fn check(&mut self) -> Result<(), Error> {
+        self.sled.check()
+    }
+
+    /// Sets whether the following commits bypass the tail. Any error is final.
+    pub(super) fn commit_to_sled(&mut self, is_on: bool) -> Result<(), Error> {
+        self.commits_to_sled = is_on;
+        if is_on { self.leave_tail() } else { Ok(()) }
+    }
+
+    fn append_to_sled(&mut self, writing: Writing) -> Result<(), Error> {
+        self.trimmed.end = writing.trimmed.end;
+        let values = (writing.first..).zip(writing.values.into_iter().map(Some)).collect();
+        let step = Step { values, ..self.next_step(None) };
+        self.sled.begin(step)?;
+        self.sled.wait()
+    }
+
+    fn append_to_tail(&mut self, writing: Writing) -> Result<(), Error> {
         let Writing { first, values, trimmed } = writing;
         if self.fills.is_empty() {
             self.turn(first)?;
@@ -167,8 +211,7 @@ impl Journal {
     /// times. sled ends the process on a full disk.
     fn has_room(&self) -> bool {
         let bytes: usize = self.waiting.values().map(Vec::len).sum();
-        let free = rustix::fs::statvfs(&self.path).map(|disk| disk.f_bavail * disk.f_frsize);
-        free.is_ok_and(|free| free > (3 * bytes + 2 * SEGMENT_BYTES) as u64)
+        self.device.free_bytes() > (3 * bytes + 2 * SEGMENT_BYTES) as u64
     }
 
     /// Begins the next fill of the tail with value `first`.
@@ -213,7 +256,7 @@ impl Journal {
                 (number, Some(group::signpost(number, self.fingerprint, fill)))
             }));
         }
-        Step { values, trimmed, room: None }
+        Step { values: values.into_iter().rev().collect(), trimmed, room: None }
     }
 }
 
@@ -222,7 +265,7 @@ impl Drop for Journal {
         if self.fills.is_empty() {
             return;
         }
-        let path = self.path.display();
+        let path = self.device.tail_path().display();
         if !self.has_room() {
             tracing::info!("{path}: the disk is too full for a store that release 0.1.0 can open");
         } else if let Err(error) = self.leave_tail() {
@@ -235,14 +278,20 @@ impl Drop for Journal {
 mod tests {
     use std::fs::{self, OpenOptions};
     use std::os::unix::fs::FileExt;
+    use std::path::{Path, PathBuf};
 
+    use super::super::device::{BLOCK_BYTES, Folder};
+    use super::super::sled_log::SledLog;
     use super::super::tests::copy_folder;
     use super::*;
 
     const FINGERPRINT: u32 = 7;
 
-    fn read(path: &Path) -> Result<Found<impl AsRef<[u8]>>, Error> {
-        super::read(path, SledLog::open(&path.join("log"))?, FINGERPRINT)
+    fn read(path: &Path) -> (Found<sled::IVec>, Box<SledLog>) {
+        let sled = SledLog::open(&path.join("log")).expect("opens");
+        let values = sled.values().expect("read");
+        let found = super::read(Box::new(Folder::new(path)), values, FINGERPRINT);
+        (found.expect("read"), Box::new(sled))
     }
 
     /// A log and its expected content.
@@ -259,8 +308,8 @@ mod tests {
             let folder = tempfile::tempdir().expect("a folder");
             let path = folder.path().join("store");
             fs::create_dir(&path).expect("made");
-            let found = read(&path).expect("read");
-            let journal = found.open(0..0, 0..0).expect("opens");
+            let (found, sled) = read(&path);
+            let journal = found.open(sled, 0..0, 0..0).expect("opens");
             Case { folder, journal, written: Vec::new(), first: 0 }
         }
 
@@ -284,17 +333,17 @@ mod tests {
         /// Checks the content of a copy, before and after it was opened for writing.
         fn check(&self, path: &Path, case: &str) {
             for _ in 0..2 {
-                let found = read(path).expect("read");
+                let (found, sled) = read(path);
                 let held = found.values.iter().filter(|(number, _)| *number >= self.first);
                 let held: Vec<_> = held.map(|(n, value)| (*n, value.as_ref().to_vec())).collect();
                 assert!(held == self.written[self.first as usize..], "{case}: {} held", held.len());
-                drop(self.open(found));
+                drop(self.open((found, sled)));
             }
         }
 
-        fn open<V>(&self, found: Found<V>) -> Journal {
+        fn open<V>(&self, (found, sled): (Found<V>, Box<SledLog>)) -> Journal {
             let lowest = found.values.first().map_or(0, |(number, _)| *number);
-            found.open(0..0, lowest.min(self.first)..self.first).expect("opens")
+            found.open(sled, 0..0, lowest.min(self.first)..self.first).expect("opens")
         }
     }
 
@@ -353,7 +402,7 @@ mod tests {
             case.check(&copied, &format!("round {round}"));
             if round % 3 == 0 {
                 // The log continues as the kill has left it.
-                case.journal = case.open(read(&path).expect("read"));
+                case.journal = case.open(read(&path));
                 case.folder = folder;
             }
         }
@@ -379,7 +428,7 @@ mod tests {
                 fs::copy(tail, path.join("tail")).expect("copied");
                 let (_folder, copied) = copy(&path);
                 case.check(&copied, &format!("round {round}"));
-                case.journal = case.open(read(&path).expect("read"));
+                case.journal = case.open(read(&path));
                 case.folder = folder;
             }
         }
@@ -398,7 +447,7 @@ mod tests {
             content.iter().rposition(|byte| *byte != 0).expect("written") + 1
         };
         (0..3).for_each(|_| case.commit(&[300, 300], 0));
-        let begin = used();
+        let begin = used().next_multiple_of(BLOCK_BYTES);
         case.commit(&[300, 300], 0);
         let end = used();
         let (_folder, path) = case.killed();

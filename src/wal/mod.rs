@@ -11,6 +11,7 @@
 mod contents;
 #[cfg(feature = "sim")]
 pub mod contract;
+mod device;
 pub mod error;
 mod format;
 mod group;
@@ -24,6 +25,8 @@ mod mending;
 mod mover;
 mod restored;
 mod sealed;
+#[cfg(feature = "cli")]
+pub(crate) mod sim;
 mod sled_log;
 pub mod store;
 mod tail;
@@ -36,4 +39,4 @@ pub use format::ClusterFacts;
 pub use identity::Identity;
 pub use memory::MemoryWal;
 pub use sled_log::fatal_line;
-pub use store::{Options, Recovery, Store};
+pub use store::{CommitMode, Options, Recovery, Store};

@@ -6,6 +6,9 @@
 //!   by a counted `fdatasync`. Each flush must raise the count, or opening the log fails.
 //! - A page above a quarter of a segment goes to `blobs/`, which is never synced. So values are
 //!   small (`group::VALUE_BYTES_MAX`), and a file in `blobs/` at the start counts as damage.
+//! - A flush ends within a block, and the next one writes that block again. If a crash tears it,
+//!   sled omits the end of the earlier flush. So each flush ends with a block of padding
+//!   ([`PADDING`]), which nothing depends on.
 //! - A kill during the start can leave `snap.*.generating`, and then sled cannot open the log any
 //!   more. Such files are removed first, under our own lock.
 //! - On damage, sled panics or omits the tail. `Corruption` while opening, or a panic without
@@ -30,7 +33,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::device::{BLOCK_BYTES, Sled};
 use super::error::Error;
+use super::journal::Step;
 use crate::disk::{hook, sync, verdict};
 
 /// The segment size of sled, a power of two. The size is part of the store's format, since it is
@@ -43,9 +48,8 @@ const CACHE_BYTES: u64 = 16 << 20;
 /// The maximum time to wait for the lock of a dropped instance.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The key of a probe that each open writes, to check that a flush reaches the disk. No value of
-/// the log has this key, since those keys have 8 bytes.
-const PROBE: &[u8] = b"probe";
+/// The key of the padding. No value of the log has this key, since those keys have 8 bytes.
+const PADDING: &[u8] = b"probe";
 
 pub(super) struct SledLog {
     folder: PathBuf,
@@ -156,10 +160,19 @@ impl SledLog {
             .unwrap_or_else(|said| Err(gave_up(&self.folder, "sled panicked at its values", &said)))
     }
 
+    /// Writes the padding, and has sled flush it with all earlier changes.
+    fn pad_and_flush(&self) -> Result<(), Error> {
+        // The value must differ each time, because sled skips writes that change nothing.
+        let mut padding = vec![0; BLOCK_BYTES];
+        fastrand::fill(&mut padding[..8]);
+        self.db.insert(PADDING, padding).map_err(|error| self.error(error))?;
+        self.db.flush().map(drop).map_err(|error| self.error(error))
+    }
+
     /// Waits until everything written is on disk.
     fn flush(&self) -> Result<(), Error> {
         let before = self.registration.syncs();
-        self.db.flush().map_err(|error| self.error(error))?;
+        self.pad_and_flush()?;
         if self.registration.syncs() == before {
             // An earlier flush may have written our bytes already; this sync makes certain.
             self.registration.sync().map_err(|error| Error::io(&self.folder, error))?;
@@ -171,10 +184,7 @@ impl SledLog {
     /// known to be durable.
     fn prove(&self) -> Result<(), Error> {
         let before = self.registration.syncs();
-        // The value must differ each time, because sled skips writes that change nothing.
-        let stamp = fastrand::u64(..).to_le_bytes();
-        self.db.insert(PROBE, &stamp).map_err(|error| self.error(error))?;
-        self.db.flush().map_err(|error| self.error(error))?;
+        self.pad_and_flush()?;
         if self.registration.syncs() > before {
             return Ok(());
         }
@@ -184,6 +194,12 @@ impl SledLog {
 
     fn error(&self, error: sled::Error) -> Error {
         from_sled(&self.folder, error)
+    }
+}
+
+impl Sled for SledLog {
+    fn apply(&self, step: &Step) -> Result<(), Error> {
+        self.change(step.changes())
     }
 }
 

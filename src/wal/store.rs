@@ -19,8 +19,8 @@
 //! Invariants: the numbers of the values have no gap. A group of values is complete, or it is the
 //! last one, was never acknowledged, and is cut. With any other missing or damaged value, the store
 //! refuses to open, unless all lost data is known to be decided (`mending`). **Any error of a write
-//! or a sync is final.** Deleting or moving a store while a node uses it also counts as a disk
-//! error, and is detected within a second.
+//! or a sync is final**, in whichever thread. Deleting or moving a store while a node uses it also
+//! counts as a disk error, and is detected within a second.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,6 +30,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::device::Folder;
 use super::error::Error;
 use super::format::read_identity;
 use super::group;
@@ -40,9 +41,10 @@ use super::ledger::{self, Fault, Ledger, Reading};
 use super::members;
 use super::restored;
 use super::sled_log::{SEGMENT_BYTES, SledLog};
+use crate::disk::failure::FirstFailure;
 use crate::disk::lock::{Lock, Refusal};
 use crate::disk::presence::Presence;
-use crate::disk::sync;
+use crate::disk::{hook, sync};
 use crate::paxos::{AcceptorState, Config, Digest, Members, NodeId, Record, Slot, Wal};
 
 /// The options for a new store.
@@ -50,6 +52,17 @@ use crate::paxos::{AcceptorState, Config, Digest, Members, NodeId, Record, Slot,
 pub struct Options {
     /// The reserved disk space, in bytes: 0, or at least [`BALLAST_LEAST`](Options::BALLAST_LEAST).
     pub ballast_bytes: u64,
+}
+
+/// The place where a commit is synced before it is acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CommitMode {
+    /// The file `tail`. Values that the log still needs are moved to sled later.
+    #[default]
+    Tail,
+    /// sled, which then holds the whole log at all times. This is slower.
+    Sled,
 }
 
 /// The report about the log of an opened store.
@@ -80,6 +93,8 @@ pub struct Store {
     records: Vec<(u64, Record)>,
     recovery: Recovery,
     failed: bool,
+    /// The first error of the archive and the snapshots of this store.
+    shelf_failure: FirstFailure,
     _lock: Lock,
 }
 
@@ -135,7 +150,8 @@ impl Store {
         let high_water = HighWater::open(&water)?;
         let restored = restored::read(path)?;
         let sled = sled.map_or_else(|| SledLog::open(&path.join("log")), Ok)?;
-        let found = journal::read(path, sled, identity.fingerprint())?;
+        let found =
+            journal::read(Box::new(Folder::new(path)), sled.values()?, identity.fingerprint())?;
         let reading = ledger::read(&found.values, identity.fingerprint(), high_water.written());
         let reading = reading.map_err(|fault| refusal(path, fault))?;
         let Reading { records, ledger, torn, left, lost } = reading;
@@ -147,7 +163,7 @@ impl Store {
             took: Duration::ZERO,
         };
         warn(name, &lost, recovery.cut);
-        let log = found.open(torn, left)?;
+        let log = found.open(Box::new(sled), torn, left)?;
         let files = files.into_iter().chain([path.join("tail")]);
         let presence = Presence::of(files).map_err(|error| Error::io(path, error))?;
         recovery.took = began.elapsed();
@@ -162,6 +178,7 @@ impl Store {
             records,
             recovery,
             failed: false,
+            shelf_failure: FirstFailure::default(),
             _lock: lock,
         })
     }
@@ -229,6 +246,41 @@ impl Store {
         lists.max_by_key(|(_, members)| members.number)
     }
 
+    /// Sets where the following commits are synced. A store opens in [`CommitMode::Tail`],
+    /// whichever mode it was written in. A change to sled first moves the tail there.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final.
+    ///
+    /// # Panics
+    ///
+    /// If the store has failed before.
+    pub fn set_commit_mode(&mut self, mode: CommitMode) -> Result<(), Error> {
+        self.write(|store| store.log.commit_to_sled(mode == CommitMode::Sled))
+    }
+
+    /// Makes an error of the archive or the snapshots final for the log, too.
+    pub(crate) fn fail_with(&mut self, shelf_failure: FirstFailure) {
+        self.shelf_failure = shelf_failure;
+    }
+
+    /// Runs a write. It succeeds only if no thread has failed by its end, and an error is final.
+    fn write(&mut self, act: impl FnOnce(&mut Store) -> Result<(), Error>) -> Result<(), Error> {
+        assert!(!self.failed, "an error of the disk is final");
+        self.failed = true;
+        act(self).and_then(|()| self.check_threads()).inspect_err(|_| self.log.abandon())?;
+        self.failed = false;
+        Ok(())
+    }
+
+    /// Returns the error of any other thread that writes to the store.
+    fn check_threads(&mut self) -> Result<(), Error> {
+        hook::halt_if_failed();
+        self.log.check()?;
+        self.shelf_failure.get().map_or(Ok(()), |(path, error)| Err(Error::io(path, error)))
+    }
+
     fn append(&mut self, records: &[Record]) -> Result<(), Error> {
         self.log.append(self.ledger.write(records))?;
         if self.high_water.is_due(self.ledger.mark()) {
@@ -252,14 +304,17 @@ impl Wal for Store {
     type Error = Error;
 
     fn commit(&mut self, records: &[Record]) -> Result<(), Error> {
-        assert!(!self.failed, "an error of the disk is final");
-        self.failed = true;
-        self.append(records).inspect_err(|_| self.log.abandon())?;
-        self.failed = false;
-        Ok(())
+        self.write(|store| store.append(records))
     }
 
     fn check(&mut self) -> Result<(), Error> {
+        if self.failed {
+            return Err(Error::io(
+                &self.path,
+                io::Error::other("it failed before, and that is final"),
+            ));
+        }
+        self.write(|_| Ok(()))?;
         let Some(file) = self.presence.missing() else { return Ok(()) };
         let why = "it was deleted, moved or replaced while the node ran, which stops before it \
                    acknowledges anything more. Put the store back as it was, or bring the node \
@@ -294,11 +349,7 @@ impl Wal for Store {
     }
 
     fn settle(&mut self) -> Result<(), Error> {
-        assert!(!self.failed, "an error of the disk is final");
-        self.failed = true;
-        self.raise().inspect_err(|_| self.log.abandon())?;
-        self.failed = false;
-        Ok(())
+        self.write(Store::raise)
     }
 }
 

@@ -14,25 +14,23 @@
 //! | 8 | number of the first value |
 //! | .. | the values, each after its length (4 bytes) |
 //!
+//! Each record begins at a block and is padded with zeros to whole blocks. So no write touches a
+//! block with an acknowledged record. Release 0.2.0 began records at multiples of 8 bytes, and each
+//! release reads both layouts.
+//!
 //! Each record is written after the record before it is on disk. [`read`] therefore collects all
 //! complete records, and the numbers of their values show what is missing: an incomplete last
 //! record was never acknowledged, and any other one is damage (`ledger`).
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read};
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::Advice;
 use serde::{Deserialize, Serialize};
 
+use super::device::{AREA_BYTES, BLOCK_BYTES, Device, Folder, TailFile, write_zeros};
 use super::error::Error;
-use crate::disk::sync;
-
-/// The length of an area. Tests use short areas, so that they use each area many times.
-const AREA_BYTES: usize = if cfg!(test) { 256 << 10 } else { 2 << 20 };
 
 /// The number of areas. Together they hold more than a log with short commands, so most values are
 /// trimmed before they would be moved to sled.
@@ -41,14 +39,8 @@ const AREAS: usize = 8;
 /// The number of areas in a new file. The others are added when they are needed.
 const FIRST_AREAS: usize = 2;
 
-/// The size of a page in the cache of the system.
-const PAGE_BYTES: usize = 4 << 10;
-
-/// The number of zeros for each sync of [`create_in_pieces`].
-const PIECE_BYTES: usize = 128 << 10;
-
-/// The alignment of the records.
-const ALIGNMENT: usize = 8;
+/// The alignment of the records of release 0.2.0.
+const OLD_ALIGNMENT: usize = 8;
 
 const HEADER_BYTES: usize = 28;
 
@@ -64,7 +56,11 @@ pub(super) struct Fill {
 #[derive(Debug)]
 pub(super) struct Tail {
     path: PathBuf,
-    file: Arc<File>,
+    file: Arc<dyn TailFile>,
+    /// The mover's own open file. Linux reports a failed write-back once for each open file, so
+    /// with a shared one the mover's sync could consume the error of a commit.
+    movers_file: Arc<dyn TailFile>,
+    area_bytes: usize,
     fill: Fill,
     /// The number of bytes used in the area of this fill.
     used: usize,
@@ -77,8 +73,8 @@ pub(super) struct Tail {
 #[derive(Debug)]
 pub(super) struct Room {
     path: PathBuf,
-    file: Arc<File>,
-    at: usize,
+    file: Arc<dyn TailFile>,
+    bytes: Range<usize>,
 }
 
 /// A commit that was found in the tail.
@@ -105,19 +101,21 @@ impl Fill {
 impl Tail {
     /// Opens the file, and creates it if it is missing. Writing continues after `last`, a fill and
     /// the number of bytes used in its area. Without `last` the content of the file is obsolete.
-    pub(super) fn open(path: &Path, last: Option<(Fill, usize)>) -> Result<Tail, Error> {
+    pub(super) fn open(device: &dyn Device, last: Option<(Fill, usize)>) -> Result<Tail, Error> {
+        let (path, area_bytes) = (device.tail_path(), device.area_bytes());
         let io = |error| Error::io(path, error);
-        let length = match fs::metadata(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-            metadata => metadata.map_err(io)?.len() as usize,
-        };
-        if last.is_none() && length < FIRST_AREAS * AREA_BYTES {
-            create(path, FIRST_AREAS * AREA_BYTES).map_err(io)?;
+        let length = device.tail_bytes().map_err(io)?;
+        if last.is_none() && length < FIRST_AREAS * area_bytes {
+            device.create_tail(FIRST_AREAS * area_bytes).map_err(io)?;
         }
-        let file = Arc::new(OpenOptions::new().write(true).open(path).map_err(io)?);
-        let areas = (length / AREA_BYTES).max(FIRST_AREAS);
-        let (fill, used) = last.unwrap_or_else(|| (Fill::before_first(), 0));
-        Ok(Tail { path: path.to_owned(), file, fill, used, areas, record: Vec::new() })
+        let file = device.open_tail().map_err(io)?;
+        let movers_file = device.open_tail().map_err(io)?;
+        let areas = (length / area_bytes).max(FIRST_AREAS);
+        let (fill, used) = last.unwrap_or_else(|| (Fill::before_first(device.random()), 0));
+        // The last record may end within a block, which must not be written again.
+        let used = used.next_multiple_of(BLOCK_BYTES);
+        let (path, record) = (path.to_owned(), Vec::new());
+        Ok(Tail { path, file, movers_file, area_bytes, fill, used, areas, record })
     }
 
     /// Begins the next fill.
@@ -132,8 +130,8 @@ impl Tail {
         let area = Fill { count: self.fill.count + 1, ..self.fill }.area();
         (area == self.areas).then(|| {
             self.areas += 1;
-            let at = area * AREA_BYTES;
-            Room { path: self.path.clone(), file: Arc::clone(&self.file), at }
+            let bytes = area * self.area_bytes..self.areas * self.area_bytes;
+            Room { path: self.path.clone(), file: Arc::clone(&self.movers_file), bytes }
         })
     }
 
@@ -141,7 +139,8 @@ impl Tail {
     /// it.
     pub(super) fn append(&mut self, first: u64, values: &[Vec<u8>]) -> Result<bool, Error> {
         let length = values.iter().map(|value| 4 + value.len()).sum::<usize>();
-        if self.used + HEADER_BYTES + length > AREA_BYTES {
+        let bytes = (HEADER_BYTES + length).next_multiple_of(BLOCK_BYTES);
+        if self.used + bytes > self.area_bytes {
             return Ok(false);
         }
         self.record.clear();
@@ -156,80 +155,53 @@ impl Tail {
         }
         let checksum = crc32fast::hash(&self.record[4..]);
         self.record[..4].copy_from_slice(&checksum.to_le_bytes());
-        let at = self.fill.area() * AREA_BYTES + self.used;
-        let written = self.file.write_all_at(&self.record, at as u64);
-        let synced = written.and_then(|()| sync::data(&self.file));
-        synced.map_err(|error| Error::io(&self.path, error))?;
-        self.used = (self.used + self.record.len()).next_multiple_of(ALIGNMENT);
+        // A write of a partial block would make Linux read the block first, unless it is cached.
+        self.record.resize(bytes, 0);
+        let written = self.file.write(&self.record, self.fill.area() * self.area_bytes + self.used);
+        written.and_then(|()| self.file.sync()).map_err(|error| Error::io(&self.path, error))?;
+        self.used += bytes;
         Ok(true)
     }
 }
 
 impl Fill {
     /// A new name, before the first fill. The first fill uses the first area.
-    fn before_first() -> Fill {
-        Fill { run: fastrand::u64(..), count: AREAS as u32 - 1 }
+    fn before_first(run: u64) -> Fill {
+        Fill { run, count: AREAS as u32 - 1 }
     }
 }
 
 impl Room {
     /// Writes the area with zeros.
     pub(super) fn make(&self) -> Result<(), Error> {
-        let written = write_zeros(&self.file, self.at..self.at + AREA_BYTES);
-        let synced = written.and_then(|()| sync::data(&self.file));
-        synced.map_err(|error| Error::io(&self.path, error))
+        let written = write_zeros(self.file.as_ref(), self.bytes.clone());
+        written.and_then(|()| self.file.sync()).map_err(|error| Error::io(&self.path, error))
     }
 }
 
-/// Creates the tail of a new store with many short syncs. That takes longer than one long sync, but
-/// other nodes on the same disk can commit in between.
+/// Creates the tail of the new store at `path`, without a long sync.
 pub(super) fn create_in_pieces(path: &Path) -> Result<(), Error> {
-    create(path, PIECE_BYTES).map_err(|error| Error::io(path, error))
-}
-
-/// Creates a tail with [`FIRST_AREAS`], and syncs it after each piece.
-fn create(path: &Path, piece_bytes: usize) -> io::Result<()> {
-    let parent = path.parent().unwrap_or(Path::new("."));
-    let new = tempfile::NamedTempFile::new_in(parent)?;
-    for at in (0..FIRST_AREAS * AREA_BYTES).step_by(piece_bytes) {
-        write_zeros(new.as_file(), at..at + piece_bytes)?;
-        sync::data(new.as_file())?;
-    }
-    new.persist(path).map_err(|error| error.error)?;
-    sync::folder(parent)
-}
-
-/// Writes zeros page by page. Linux then also caches the file page by page. With one long write, it
-/// would handle 2 MiB of the cache for each short commit.
-fn write_zeros(file: &File, bytes: Range<usize>) -> io::Result<()> {
-    bytes.step_by(PAGE_BYTES).try_for_each(|at| file.write_all_at(&[0; PAGE_BYTES], at as u64))
-}
-
-/// Reads the whole file, and also caches it page by page.
-fn read_all(path: &Path) -> io::Result<Vec<u8>> {
-    sync::drop_cache(path)?;
-    let mut file = File::open(path)?;
-    rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
-    let mut content = Vec::with_capacity(file.metadata()?.len() as usize + 1);
-    file.read_to_end(&mut content)?;
-    Ok(content)
+    let folder = Folder::new(path);
+    let created = folder.create_tail_in_pieces(FIRST_AREAS * AREA_BYTES);
+    created.map_err(|error| Error::io(folder.tail_path(), error))
 }
 
 /// Reads the complete records of this fill and of later fills, in the order of their values.
-pub(super) fn read(path: &Path, from: Fill) -> Result<Vec<Record>, Error> {
-    let content = match read_all(path) {
+pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<Record>, Error> {
+    let path = device.tail_path();
+    let content = match device.read_tail() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(Error::damaged(path, "it is gone, and the newest commits with it"));
         }
         content => content.map_err(|error| Error::io(path, error))?,
     };
     let mut records = Vec::new();
-    for area in content.chunks(AREA_BYTES) {
+    for area in content.chunks(device.area_bytes()) {
         let mut at = 0;
         while at < area.len() {
             let record = parse(&area[at..], from);
             let length = record.as_ref().map_or(1, |record| record.end);
-            at = (at + length).next_multiple_of(ALIGNMENT);
+            at = (at + length).next_multiple_of(OLD_ALIGNMENT);
             records.extend(record.map(|record| Record { end: at, ..record }));
         }
     }
@@ -265,6 +237,8 @@ fn word(bytes: &[u8]) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// This test fails if records of earlier fills are accepted, if an incomplete record is, or if
@@ -272,11 +246,11 @@ mod tests {
     #[test]
     fn only_complete_records_of_these_fills_count() {
         let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("tail");
+        let (path, device) = (folder.path().join("tail"), Folder::new(folder.path()));
         let numbers = |fill| -> Vec<u64> {
-            read(&path, fill).expect("read").iter().map(|record| record.first).collect()
+            read(&device, fill).expect("read").iter().map(|record| record.first).collect()
         };
-        let mut tail = Tail::open(&path, None).expect("made");
+        let mut tail = Tail::open(&device, None).expect("made");
         let first = tail.turn();
         assert!(tail.append(0, &[vec![1; 1000], vec![2; 100]]).expect("written"));
         assert!(tail.append(2, &[vec![3; 1000]]).expect("written"));
@@ -301,7 +275,30 @@ mod tests {
             assert!(numbers(last).is_empty(), "byte {byte}");
         }
         fs::write(&path, content).expect("written");
-        let mut tail = Tail::open(&path, None).expect("opens");
+        let mut tail = Tail::open(&device, None).expect("opens");
         assert!(numbers(tail.turn()).is_empty(), "another run");
+    }
+
+    /// Fails if packed records are not read, or if the first write after them touches their block.
+    #[test]
+    fn a_tail_of_release_0_2_0_continues_in_the_next_block() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (path, device) = (folder.path().join("tail"), Folder::new(folder.path()));
+        let mut tail = Tail::open(&device, None).expect("made");
+        let fill = tail.turn();
+        (0..3).for_each(|first| assert!(tail.append(first, &[vec![1; 99]]).expect("written")));
+        let aligned = fs::read(&path).expect("read");
+        let length = (HEADER_BYTES + 4 + 99).next_multiple_of(OLD_ALIGNMENT);
+        let records = aligned.chunks(BLOCK_BYTES).take(3).flat_map(|block| &block[..length]);
+        let mut packed: Vec<u8> = records.copied().collect();
+        packed.resize(aligned.len(), 0);
+        fs::write(&path, &packed).expect("written");
+
+        let last = read(&device, fill).expect("read").pop().expect("a record");
+        let mut tail = Tail::open(&device, Some((last.fill, last.end))).expect("opens");
+        assert!(tail.append(3, &[vec![2; 99]]).expect("written"));
+        assert!(fs::read(&path).expect("read")[..BLOCK_BYTES] == packed[..BLOCK_BYTES]);
+        let found = read(&device, fill).expect("read");
+        assert_eq!(found.iter().map(|record| record.first).collect::<Vec<_>>(), [0, 1, 2, 3]);
     }
 }

@@ -18,6 +18,7 @@ use crate::paxos::{
 mod interrupted;
 mod mended;
 mod sweeps;
+mod torn;
 
 const NODE: NodeId = NodeId(2);
 

@@ -37,6 +37,12 @@ pub(crate) fn trials() -> Vec<Trial> {
         need::trial("node_disk::a_failed_sync_ends_a_node_at_once", strace, failed_syncs),
         Trial::test("node_disk::a_deleted_store_ends_a_node", deleted),
         need::trial("node_disk::so_does_one_of_the_high_water_file", strace, failed_high_water),
+        need::trial(
+            "node_disk::a_failed_write_of_the_mover_ends_an_idle_node",
+            strace,
+            failed_mover,
+        ),
+        Trial::test("node_disk::a_store_changes_its_commit_mode_at_a_restart", commit_modes),
     ]
 }
 
@@ -49,10 +55,10 @@ const IO_ERROR: i32 = 74;
 const DISK: (u64, u64, u64) = (40, 16, 80);
 
 /// The load on the disk that fills up: the number of messages under way, and the length of each.
-const FILLING: Load = Load { under_way: 8, bytes: 60_000 };
+const FILLING: Load = Load { under_way: 8, bytes: 60_000, messages: u64::MAX };
 
 /// One message at a time, so that no other answer is under way when a sync fails.
-const ONE_BY_ONE: Load = Load { under_way: 1, bytes: 20 };
+const ONE_BY_ONE: Load = Load { under_way: 1, bytes: 20, messages: u64::MAX };
 
 /// The disk fills up. Removing the ballast makes room. The disk fills up again, and is enlarged.
 fn full() -> Result<(), Failed> {
@@ -130,6 +136,55 @@ fn failed_high_water() -> Result<(), Failed> {
     lives(2, Some("high-water"), |trace, _| nothing_synced_after_failure(trace).map(drop)).map(drop)
 }
 
+/// The load begins the second area of the tail, and never needs the third. A write of the zeros for
+/// the third fails: only the mover writes that often. Fails if the log looks at the mover's outcome
+/// only when it needs the next area.
+fn failed_mover() -> Result<(), Failed> {
+    let _beside = scale::beside();
+    let data = run::data()?;
+    let site = Site::make(data.path().join("store"), 0)?;
+    let mut strace = Command::new("strace");
+    strace.args(["-D", "-f", "-qq", "-o", "/dev/null", "-P"]).arg(site.store.join("tail"));
+    strace.args(["-e", "trace=pwrite64", "-e", "inject=pwrite64:error=EIO:when=400", PROGRAM]);
+    let (mut node, mut book) = (Node::start(strace, &site.args("node"))?, Book::default());
+    let load = Load { under_way: 1, messages: 45, ..FILLING };
+    site.on_runtime(site.send_until_it_ends(&mut node, &mut book, load))?;
+    node.ended_for("the disk failed", &site.store)?;
+    site.lives_and_keeps(&mut book)
+}
+
+/// The node is killed in each mode, and starts in the other one. Fails if the flag or its variable
+/// is ignored, or if the change to sled leaves commits in the tail.
+fn commit_modes() -> Result<(), Failed> {
+    let _beside = scale::beside();
+    let data = run::data()?;
+    let site = Site::make(data.path().join("store"), 0)?;
+    let mut book = Book::default();
+    for (variable, flag, is_sled) in [
+        ("", None, false),
+        ("", Some("sled"), true),
+        ("sled", Some("tail"), false),
+        ("sled", None, true),
+    ] {
+        let (mut program, mut args) = (Command::new(PROGRAM), site.args("node"));
+        program.env("INDELIBLE_COMMIT", variable);
+        args.extend(flag.map(|mode| format!("--commit={mode}")));
+        let node = Node::start(program, &args)?;
+        let (number, body) = book.next(10);
+        site.on_runtime(async {
+            book.acknowledge(site.client().submit(body.clone()).await?.reply().await?.slot, number)
+        })?;
+        drop(node);
+        let holds = |file| {
+            let content = fs::read(site.store.join(file));
+            content.map(|content| content.windows(body.len()).any(|bytes| bytes == body))
+        };
+        assert_eq!((holds("log/db")?, holds("tail")?), (is_sled, !is_sled), "message {number}");
+    }
+    fs::remove_file(site.store.join("tail"))?;
+    site.lives_and_keeps(&mut book)
+}
+
 /// Runs several lives of a node. In each of them a later sync fails. `check` gets the trace of each
 /// life and the number of received answers. Returns the number of lives with at least one answer.
 fn lives(
@@ -200,6 +255,8 @@ fn whole(trace: &Path) -> Result<String, Failed> {
 struct Load {
     under_way: usize,
     bytes: usize,
+    /// The total number of messages, after which the client is idle.
+    messages: u64,
 }
 
 #[derive(Default)]
@@ -312,13 +369,19 @@ impl Site {
         let client = self.client();
         let mut open = VecDeque::new();
         loop {
-            while open.len() < load.under_way {
+            while open.len() < load.under_way && book.sent < load.messages {
                 let (number, body) = book.next(load.bytes);
                 open.push_back((number, Box::pin(client.submit(body).await?.reply())));
             }
-            let (number, first) = open.front_mut().ok_or("a load without messages")?;
             // One more check follows the node's end: an answer may still be in the socket.
             let has_ended = node.has_ended()?;
+            let Some((number, first)) = open.front_mut() else {
+                if has_ended {
+                    return Ok(());
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                continue;
+            };
             match timeout(Duration::from_millis(100), first).await {
                 Ok(reply) => book.acknowledge(reply?.slot, *number)?,
                 Err(_) if has_ended => return Ok(()),

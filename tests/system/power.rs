@@ -21,7 +21,7 @@ use indelible::paxos::{
     AcceptorState, Ballot, ClientId, Command as Slotted, Incarnation, NodeId, Record, Request,
     RequestNumber, Run, Slot, Wal,
 };
-use indelible::wal::{ClusterFacts, Identity, Options, Store};
+use indelible::wal::{ClusterFacts, CommitMode, Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::need::{self, Need};
@@ -41,6 +41,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         need::trial("power::nothing_acknowledged_is_lost_on_ext4", NEEDS, || {
             cut_often("ext4", "store-writer", scale::cuts())
         }),
+        need::trial("power::nothing_acknowledged_is_lost_with_commits_in_sled", NEEDS, || {
+            cut_often("ext4", "sled-writer", scale::cuts() / 2)
+        }),
         need::trial("power::a_store_that_has_just_joined_loses_nothing", NEEDS, first_lives),
         need::trial("power::the_control_that_syncs_loses_nothing", NEEDS, || {
             cut_often("ext4", "synced-writer", scale::cuts() / 4)
@@ -59,6 +62,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// The roles of the children.
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[
     ("store-writer", |args| write_to(args, |path| Box::new(StoreLog::open(path)))),
+    ("sled-writer", |args| write_to(args, |path| Box::new(StoreLog::open(path).in_sled()))),
     ("joined-writer", |args| write_to(args, |path| Box::new(StoreLog::join(path)))),
     ("synced-writer", |args| write_to(args, |path| Box::new(FileLog::open(path, true)))),
     ("unsynced-writer", |args| write_to(args, |path| Box::new(FileLog::open(path, false)))),
@@ -92,6 +96,11 @@ impl StoreLog {
         }
         let store = Store::open(&path).expect("a store opens after a power cut");
         StoreLog { store }
+    }
+
+    fn in_sled(mut self) -> StoreLog {
+        self.store.set_commit_mode(CommitMode::Sled).expect("the tail is moved");
+        self
     }
 
     fn join(folder: &Path) -> StoreLog {
