@@ -11,17 +11,17 @@ use super::{changes, unanswered, write_line};
 use crate::client::{Present, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{Change, Incarnation, NodeId, Seat, Slot};
+use crate::server::joining::callback;
 use crate::server::{self, Newcomer};
-use crate::tls;
-use crate::transport::listener;
-use crate::wal::{self, Store};
+use crate::wal::Store;
 
 /// Add a member to a running cluster, and run it.
 ///
-/// Run it on the new machine, with --address for the others. It asks the cluster for a place,
-/// creates the store, and then runs the member like `node`. At first the member is a learner: it
-/// fetches what is decided, and does not vote. As soon as it has caught up, it gets its vote by
-/// itself, and logs that.
+/// Run it on the new machine, with --address for the others. It first checks the flags, the
+/// folder, and that the members can connect to the address. Then it asks the cluster for a place,
+/// creates the store, and runs the member like `node`. At first the member is a learner: it fetches
+/// what is decided, and does not vote. As soon as it has caught up, it gets its vote by itself, and
+/// logs that.
 ///
 /// The id is the next one that no member ever had: `indelible members` shows the ids in use. The
 /// others and the clients learn the address from the cluster, so their files may stay as they are.
@@ -31,8 +31,8 @@ use crate::wal::{self, Store};
 /// as well. A cluster of even size tolerates no more failures than with one member less, so add
 /// two.
 ///
-/// Exit status 69 if the members cannot change now, and 77 if the client lacks the right. Then
-/// nothing has changed.
+/// Exit status 69 if the members cannot change now or do not reach the address, and 77 if the
+/// client lacks the right. Then nothing has changed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -62,7 +62,7 @@ pub(super) fn run(args: JoinArgs) -> Result<(), Failure> {
     args.run.tie()?;
     let cluster = args.cluster.cluster()?;
     let (node, options) = (NodeId(args.id), args.ballast.options()?);
-    tls::installed(&cluster.identity()).map_or(Ok(()), |tls| tls.check_own(node))?;
+    let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
     let mut made = None;
     if !Store::exists(&args.store) {
         let listed = || cluster.member(node).map(|member| member.address.clone());
@@ -71,18 +71,18 @@ pub(super) fn run(args: JoinArgs) -> Result<(), Failure> {
             return Err(Failure::new(Status::Usage, line));
         };
         let newcomer = Newcomer { node, address, is_witness: args.witness };
-        let listen = args.run.listen.as_ref().unwrap_or(&newcomer.address);
         super::runtime()?.block_on(async {
             // A learner that cannot run would be in the way.
-            drop(listener::listen(listen).map_err(server::Error::<wal::Error>::Listen)?);
+            let listener = args.run.preflight(&own, &newcomer.address).await?;
             let present = check(&cluster, &newcomer).await?;
+            let reached = callback::check(listener, &present.cluster, &newcomer).await;
+            reached.map_err(|error| unanswered::by_reason(&error.to_string()))?;
             let (store, since) =
                 server::join(&args.store, &present.cluster, &newcomer, options).await?;
             made = Some(store);
             write_line(&learns(node, since))
         })?;
     }
-    let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
     serve(&own, made, args.run)
 }
 

@@ -2,11 +2,18 @@
 //!
 //! A new node gets its place as a learner before its store is made. So a finished store knows the
 //! members, and the node can start on it at any time. The server of a learner asks for its vote
-//! until it has one. The leader refuses as long as the learner lacks a window of slots.
+//! until it has one. The leader refuses until the learner has caught up, however long that takes.
 //!
 //! All functions ask the members in the cluster file first, and then those whom these name. One
 //! member that still answers is enough.
 
+#[cfg(feature = "cli")]
+pub(crate) mod callback;
+mod folder;
+#[cfg(feature = "cli")]
+pub(crate) mod preflight;
+
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -127,8 +134,9 @@ fn is_made(members: &Members, change: &Change) -> bool {
 ///
 /// # Errors
 ///
-/// If the cluster refuses the node, or if the store cannot be made. In the second case the node
-/// keeps its place, and can join again.
+/// If the address is a wildcard, if the cluster refuses the node, or if the store cannot be made.
+/// The folder is checked before the members change. If the disk fails after that, the node keeps
+/// its place, and can join again.
 pub async fn join(
     path: &Path,
     cluster: &Cluster,
@@ -149,6 +157,8 @@ pub async fn join(
         ) => (),
         Err(error) => return Err(error.into()),
     }
+    check_address(&newcomer.address).map_err(ChangeError::Refused)?;
+    folder::check(path, options)?;
     let mut facts = facts(cluster, PATIENCE).await?;
     let earlier = facts.present.as_ref().and_then(|(_, members)| members.seat(id));
     let first = Identity::of_first_store(&name, id).incarnation;
@@ -162,8 +172,29 @@ pub async fn join(
     };
     let (since, members) = change_members(cluster, &Change::Learn(seat), PATIENCE).await?;
     facts.present = Some((since, members));
-    let store = Store::format_into(&facts, path, &Identity::new(&name, id, incarnation), options)?;
+    let store = Store::format_into(&facts, path, &Identity::new(&name, id, incarnation), options);
+    let store = store.inspect_err(|_| {
+        tracing::error!(
+            "node {0} is a learner now, but has no store. Repeat `indelible join`, or undo it with \
+             `indelible remove {0} -f FILE`",
+            id.0
+        );
+    })?;
     Ok((store, since))
+}
+
+/// Refuses a wildcard as the address at which others shall reach a node. It works only among the
+/// processes of one machine, so a test connection may not reveal the mistake.
+pub(crate) fn check_address(address: &str) -> Result<(), String> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    // The resolver takes `0` for 0.0.0.0.
+    if host == "0" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified()) {
+        return Err(format!(
+            "{address} is a wildcard address, at which other machines cannot reach this node: give \
+             it as --listen, and the address of this machine as --address"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns everything that a new store must know about a running cluster.
