@@ -10,7 +10,7 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 
 .PHONY: build demo test all-tests test-build seeds cases lint quick check soak sim sabotage bench \
-	bench-growth bench-transfer bench-peers bench-check rivals man released dist clean
+	bench-growth bench-transfer bench-waits bench-peers bench-check rivals man released dist clean
 
 build:
 	$(CARGO) build --release --locked
@@ -92,6 +92,12 @@ MISSED ?= 1000000
 ROUNDS ?= 4
 bench-transfer:
 	@$(CARGO) bench --locked --bench transfer -- $(MISSED) $(ROUNDS)
+
+# The waits of clients beside their goals: during restarts, changes of members and `allClear`, and (as
+# root) after cut links. These are trials of tests/system, one at a time.
+bench-waits: build
+	$(TEST) --test system -- --bench --format terse
+	$(TEST) --test system -- --test-threads 1 hosts::cuts::
 
 # Indelible, built as for a package, beside etcd and ZooKeeper (Debian: etcd-server, zookeeper), six
 # minutes; with PART=failover the gap after the death of a leader.

@@ -1,5 +1,7 @@
 //! `indelible format` and `indelible node`: the store of a member, and its process.
 
+mod preflight;
+
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read;

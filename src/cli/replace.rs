@@ -14,6 +14,7 @@ use super::revive::Own;
 use crate::client::Present;
 use crate::cluster::LOST_MAJORITY;
 use crate::server;
+use crate::wal::Store;
 
 /// The time that a member may take to report the others.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -73,9 +74,15 @@ pub(super) fn run(args: ReplaceArgs) -> Result<(), Failure> {
         return Err(Failure::new(Status::Usage, line));
     }
     let options = args.ballast.options()?;
+    let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
+    let listed = present.cluster.member(node).map(|member| &member.address);
+    if let Some(address) = args.run.address.as_ref().or(listed)
+        && !Store::exists(&args.store)
+    {
+        runtime.block_on(async { args.run.preflight(&own, address).await.map(drop) })?;
+    }
     let made = server::format_replacement(&args.store, &cluster, node, options);
     let made = runtime.block_on(made)?;
     drop(runtime);
-    let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
     serve(&own, Some(made), args.run)
 }

@@ -221,18 +221,21 @@ async fn what_the_leader_refuses_is_soon_sent_again() {
     let (cluster, stages) = stages(1).await;
     let client = Client::open(&cluster, ClientId(1));
     let mut scene = stages[0].open(Some(0)).await;
-    let mut shortest = PATIENCE;
-    for number in 1..=5 {
+    let start = Instant::now();
+    // A busy machine may delay any one retry. Without the rule, all of them wait.
+    for number in 1.. {
         let ticket = client.submit(body("a")).await.expect("taken");
         assert_eq!(scene.request().await, number);
         let (refused, why) = (Instant::now(), Refusal::NotLeader(Some(NodeId(0))));
         scene.say(&FromNode::Rejected { number: RequestNumber(number), why }).await;
         assert_eq!(scene.request().await, number);
-        shortest = shortest.min(refused.elapsed());
+        if refused.elapsed() < repeat::WAIT.0 / 2 {
+            break;
+        }
+        assert!(start.elapsed() < PATIENCE, "each retry waits for the timeout");
         scene.apply(number, number).await;
         within(ticket.reply()).await.expect("applied");
     }
-    assert!(shortest < repeat::WAIT.0, "{shortest:?}");
 }
 
 /// Fails if each refusal of a long window makes the client send the whole window again.

@@ -23,7 +23,7 @@ mod figures;
 mod gathering;
 mod handover;
 mod jobs;
-mod joining;
+pub(crate) mod joining;
 mod log_file;
 mod log_writer;
 mod measuring;

@@ -204,7 +204,10 @@ impl<'c> Server<'c> {
         }
     }
 
-    async fn open_port<E: std::error::Error>(&self, own: &str) -> Result<TcpListener, Error<E>> {
+    pub(super) async fn open_port<E: std::error::Error>(
+        &self,
+        own: &str,
+    ) -> Result<TcpListener, Error<E>> {
         if let Some(listen) = &self.listen {
             return Ok(listener::listen(listen)?);
         }

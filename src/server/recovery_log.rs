@@ -51,7 +51,8 @@ impl RecoveryLog {
     pub(super) fn tell<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>, book: &AddressBook) {
         let config = node.replica().config();
         self.is_learner = config.is_learner(config.node);
-        if !node.replica().is_rejoining() || config.has_removed(config.node) {
+        let is_unled_learner = self.is_learner && node.leader().is_none();
+        if !(node.replica().is_rejoining() || is_unled_learner) || config.has_removed(config.node) {
             return;
         }
         let heard = self.heard.len();
@@ -64,7 +65,19 @@ impl RecoveryLog {
 
     fn line<W: Wal, M: StateMachine>(&self, node: &Node<W, M>, book: &AddressBook) -> String {
         let config = node.replica().config();
+        let (status, own) = (node.status(), book.address(config.node).unwrap_or_default());
+        let (seconds, is_alone) = (status.leaderless.unwrap_or(0) / 1000, book.links.get().0 == 0);
+        // A shorter time may be the start of this node, or an election. On a slow link, heartbeats
+        // wait behind the chunks of a snapshot.
+        let is_unreached = seconds >= 3 && (is_alone || status.transfer.is_none());
+        let unreached = format!(
+            "no leader has reached this node at {own} for {seconds} s. If the cluster has one, \
+             check --address, --listen and the firewall"
+        );
         if config.is_learner(config.node) {
+            if is_unreached {
+                return format!("this node is a learner, but {unreached}");
+            }
             let (since, decided) = (config.since(), node.replica().decided());
             let comes = fetching(node);
             return format!(
@@ -90,9 +103,13 @@ impl RecoveryLog {
             let missing = needed - self.heard.len();
             let any = if rest.len() > missing { format!("{missing} of ") } else { String::new() };
             let rest = rest.join(", ");
+            let cause = match is_unreached && is_alone {
+                true => format!("; {unreached}"),
+                false => String::new(),
+            };
             return format!(
                 "{no_vote}: it needs the reports of {needed} voting members; {has}, and it waits \
-                 for {any}{rest}. {LOST_MAJORITY}"
+                 for {any}{rest}{cause}. {LOST_MAJORITY}"
             );
         }
         let (decided, comes) = (node.replica().decided(), fetching(node));

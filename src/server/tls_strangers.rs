@@ -1,6 +1,7 @@
 //! Tests of a server with certificates: each caller without the right one is refused.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -314,16 +315,22 @@ async fn unfinished_handshakes_leave_room_for_members() {
     let rig = office.rig(1, Mode::Require, "");
     tls::install(&rig.cluster, read(&office.issue("ann", Owner::Client), &rig.cluster));
     let node = rig.cluster.nodes[0].address.parse().expect("an address");
-    let mut silent = Vec::new();
-    for host in (2..5).flat_map(|host| [host; 32]) {
-        let socket = TcpSocket::new_v4().expect("a socket");
-        socket.bind(([127, 0, 0, host], 0).into()).expect("an address of this machine");
-        let mut stream = socket.connect(node).await.expect("listens");
-        stream.write_all(&[22]).await.expect("connected");
-        silent.push(stream);
+    // The member must be served before the first stranger is disconnected, five seconds after its
+    // call. If this machine stalls for so long, the test tries again.
+    for attempt in 1.. {
+        let mut silent = Vec::new();
+        for host in (2..5).flat_map(|host| [host; 32]) {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.bind(([127, 0, 0, host], 0).into()).expect("an address of this machine");
+            let mut stream = socket.connect(node).await.expect("listens");
+            stream.write_all(&[22]).await.expect("connected");
+            silent.push(stream.into_std().expect("a socket"));
+        }
+        rig.probe(NodeId(0)).await.status().await.expect("answers");
+        if silent[0].peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            break;
+        }
+        assert!(attempt < 3, "the member has waited for the strangers");
     }
-    // The others are hung up on after five seconds.
-    let status = async { rig.probe(NodeId(0)).await.status().await };
-    timeout(Duration::from_secs(4), status).await.expect("room at once").expect("answers");
     rig.stop().await;
 }

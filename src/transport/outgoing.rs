@@ -333,7 +333,7 @@ impl Dialler {
 
 /// The answer of a peer to our hello.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     /// The peer accepts the connection: the common protocol, and the addresses at which the peer
     /// has found the members.
     Welcome(Stream, u16, Vec<(NodeId, String)>),
@@ -345,7 +345,7 @@ pub(super) enum Answer {
 }
 
 /// Connects to a peer. If an older release refuses our protocol, connects again with its own.
-pub(super) async fn dial(
+pub(crate) async fn dial(
     peer: Member,
     me: Identity,
     book: Arc<AddressBook>,

@@ -100,6 +100,11 @@ impl Store {
         path.join("identity").exists() && !is_unfinished(path)
     }
 
+    /// Whether a store can be created here: the folder has no part of one, or an unfinished one.
+    pub(crate) fn is_vacant(path: &Path) -> bool {
+        is_unfinished(path) || !PARTS.iter().chain(&FILLED).any(|part| path.join(part).exists())
+    }
+
     /// Creates the first store of a member. A node never creates a store by itself, because an
     /// acceptor that has lost its votes is dangerous.
     ///

@@ -1,5 +1,5 @@
 //! Runs every scenario in `tests/cases` as a grader would: it feeds the input and compares the
-//! output byte by byte. Ten seconds are the limit for each case.
+//! output byte by byte. `make cases` holds them to the time limit of a grader.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,8 +8,8 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::{run, scale};
 
-/// The time limit of a grader for each case.
-const LIMIT: Duration = Duration::from_secs(10);
+/// A deadline that only a case that hangs reaches.
+const LIMIT: Duration = Duration::from_secs(60);
 
 /// The minimum number of cases. A smaller number means that the folder was not found.
 const CASES_MIN: usize = 45;

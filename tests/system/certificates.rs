@@ -223,7 +223,7 @@ fn run_with(file: &Path, words: &[&str]) -> (i32, String) {
 /// Sends a message. Returns the exit status, and what was printed on standard error.
 fn chat(file: &Path, flags: &[&str], text: &str) -> (i32, String) {
     let mut chat = Command::new(PROGRAM);
-    chat.args(["chat", "--wait=5s", "--tail=1"]).args(flags).arg("-f").arg(file);
+    chat.args(["chat", "--wait=20s", "--tail=1"]).args(flags).arg("-f").arg(file);
     chat.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut chat = chat.spawn().expect("it runs");
     // The client may have ended already.

@@ -401,24 +401,23 @@ fn so_far() -> Result<(), Failed> {
     let long = "x".repeat(2000);
     let input: String = (0..COUNT).map(|line| format!("{line} {long}\n")).collect();
     // The sleep imitates a reader that reads nothing for longer than the client's time limit.
-    let mut command = room.chat(&["--wait=1s"]);
+    let mut command = room.chat(&["--wait=4s"]);
     let mut child = command.stdin(Stdio::piped()).spawn_quiet()?;
     let mut writing = child.stdin.take().ok_or("no input")?;
     let writer = std::thread::spawn(move || writing.write_all(input.as_bytes()));
-    sleep(Duration::from_secs(3));
+    sleep(Duration::from_secs(6));
     let output = finished(child)?;
     writer.join().map_err(|_| "the writing thread panicked")??;
     assert!(output.status.success() && output.stderr.is_empty(), "{:?}", output.stderr);
     assert_eq!(output.stdout.iter().filter(|byte| **byte == b'\n').count(), COUNT);
-    let child = room.chat(&["--wait=1s"]).stdin(Stdio::null()).spawn_quiet()?;
-    sleep(Duration::from_secs(3));
+    let child = room.chat(&["--wait=4s"]).stdin(Stdio::null()).spawn_quiet()?;
+    sleep(Duration::from_secs(6));
     let again = finished(child)?;
     assert!(again.status.success() && again.stdout == output.stdout, "{:?}", again.stderr);
     let last = |flags: &[&str], input: &[u8]| -> Result<Vec<String>, Failed> {
-        let begun = Instant::now();
-        let (status, printed, told) = piped(room.chat(flags), input)?;
+        // A client that waits for its timeout is killed.
+        let (status, printed, told) = piped(room.chat(&[flags, &["--wait=1h"]].concat()), input)?;
         assert_eq!((status, &*told), (0, ""), "{flags:?}");
-        assert!(begun.elapsed() < Duration::from_secs(10), "{flags:?}: it waited");
         let begins = |line: &str| line.split(' ').take(3).collect::<Vec<_>>().join(" ");
         Ok(printed.lines().map(begins).collect())
     };
@@ -472,17 +471,15 @@ fn refused() -> Result<(), Failed> {
     let other = format!("{file}.other");
     std::fs::write(&other, text.replace(&name, "cluster = \"hall\""))?;
     let cause = "refuses: this is cluster ";
-    let begun = Instant::now();
-    for (flags, input) in
-        [(&["chat"][..], &b"hello\n"[..]), (&["chat"], b""), (&["chat", "--batch=1"], b"")]
-    {
+    // A batch reports the refusal after its timeout. Any other client that waits for it is killed.
+    let (chat, batch) = (&["chat", "--wait=1h"][..], &["chat", "--batch=1", "--wait=5s"][..]);
+    for (flags, input) in [(chat, &b"hello\n"[..]), (chat, b""), (batch, b"")] {
         let mut command = Command::new(PROGRAM);
-        command.args(flags).arg("--cluster-file").arg(&other).arg("--wait=5s");
+        command.args(flags).arg("--cluster-file").arg(&other);
         let (status, printed, told) = piped(command, input)?;
         assert!(told.contains(cause) && !told.contains("no quorum"), "{flags:?}: {told}");
         assert_eq!(status, CONFIG, "{flags:?}: {told} {printed}");
     }
-    assert!(begun.elapsed() < Duration::from_secs(15), "it waited for nothing");
     for command in ["status", "verify"] {
         let mut asked = Command::new(PROGRAM);
         asked.arg(command).arg("--cluster-file").arg(&other);

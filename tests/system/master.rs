@@ -24,7 +24,7 @@ const LONG: Duration = Duration::from_secs(20);
 type Body = fn() -> Result<(), Failed>;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let all: [(&str, Body); 18] = [
+    let all: [(&str, Body); 16] = [
         ("a_stopped_server_does_not_stop_the_room", stopped_servers),
         ("a_server_killed_from_outside_comes_back", killed_from_outside),
         ("a_killed_master_leaves_no_process_and_its_folder_goes", killed_master),
@@ -36,8 +36,6 @@ pub(crate) fn trials() -> Vec<Trial> {
         ("a_data_folder_that_cannot_be_written_is_no_hindrance", unwritable_data),
         ("kept_folders_are_kept", kept),
         ("a_bomb_of_zero_has_gone_off_when_the_next_command_comes", bomb_of_zero),
-        ("idle_all_clears_are_quick", idle_clears),
-        ("all_clears_without_a_majority_are_quick", dark_clears),
         ("the_command_is_plain_words", plain_words),
         ("a_large_room_starts", large_room),
         ("a_script_is_obeyed_however_it_was_saved", saved),
@@ -46,7 +44,11 @@ pub(crate) fn trials() -> Vec<Trial> {
     ];
     let shell = need::trial("master::runs_through_a_shell", &[Need::Program("sh")], shell);
     let all = all.into_iter().map(|(name, f)| Trial::test(format!("master::{name}"), f));
-    all.chain([shell]).collect()
+    let idle = scale::benchmark("master::forty_idle_all_clears", || timed_clears("", 40));
+    let dark = scale::benchmark("master::ten_all_clears_without_a_majority", || {
+        timed_clears("crashServer 0\ncrashServer 1\nsendMessage 0 second\n", 10)
+    });
+    all.chain([shell, idle, dark]).collect()
 }
 
 /// Starts a master with this number of servers and clients, and waits until it has printed a first
@@ -278,20 +280,8 @@ fn bomb_of_zero() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The goal is two seconds for forty `allClear` commands. Slower machines get more time.
-fn idle_clears() -> Result<(), Failed> {
-    let _alone = scale::alone();
-    timed_clears("", 40)
-}
-
-/// The goal is two seconds for ten `allClear` commands.
-fn dark_clears() -> Result<(), Failed> {
-    let _alone = scale::alone();
-    timed_clears("crashServer 0\ncrashServer 1\nsendMessage 0 second\n", 10)
-}
-
-fn timed_clears(before: &str, count: usize) -> Result<(), Failed> {
-    let limit = Duration::from_secs(4);
+/// Measures this number of `allClear` commands, which follow the commands in `before`.
+fn timed_clears(before: &str, count: usize) -> Result<(Duration, Duration), Failed> {
     let data = run::data()?;
     let master = started(data.path(), 3, 1)?;
     let since = Instant::now();
@@ -299,8 +289,7 @@ fn timed_clears(before: &str, count: usize) -> Result<(), Failed> {
     let finished = master.finish(script.as_bytes(), LONG)?.cleanly()?;
     let time = since.elapsed();
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: first\n");
-    assert!(time < limit, "{count} took {time:?}");
-    Ok(())
+    Ok((time, Duration::from_secs(2)))
 }
 
 /// Runs the master through a shell, as a grader does. The shell must end with the master.

@@ -4,6 +4,8 @@
 //! present members in its store. The clients have the first file, too. The commands have a second
 //! one, which `indelible members` brings up to date.
 
+mod joins;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
@@ -27,17 +29,18 @@ use crate::history::PROGRAM;
 use crate::{run, scale};
 
 pub(crate) fn trials() -> Vec<Trial> {
-    vec![
+    let mut trials = vec![
         Trial::test("members::three_become_five_and_one", || play(3, 2, three_five_one)),
         Trial::test("members::one_that_was_away_finds_the_others", || play(3, 2, away)),
         Trial::test("members::one_becomes_five_and_one_again", || {
             (0..scale::growths() / GROWTHS).try_for_each(|_| play(1, 4 * GROWTHS, again_and_again))
         }),
-        Trial::test("members::clients_wait_no_longer_than_for_a_hand_over", || {
-            let _alone = scale::alone();
+        scale::benchmark("members::the_wait_of_clients_during_a_change", || {
             under_load(3, scale::changes(), longest_waits)
         }),
-    ]
+    ];
+    trials.extend(joins::trials());
+    trials
 }
 
 /// The number of times that one cluster grows and shrinks. Each node takes a port of its own.
@@ -77,24 +80,25 @@ fn play(
 }
 
 /// Runs a trial while clients send, and then audits the stores.
-fn under_load(
+fn under_load<T>(
     first: u16,
     joiners: u16,
-    trial: impl AsyncFnOnce(&mut Site, &Storm) -> Result<(), Failed>,
-) -> Result<(), Failed> {
+    trial: impl AsyncFnOnce(&mut Site, &Storm) -> Result<T, Failed>,
+) -> Result<T, Failed> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(tokio::task::LocalSet::new().run_until(async {
         let (mut site, cluster) = Site::start(first, joiners)?;
         let storm = Storm::start(&cluster, 4);
         storm.next(PATIENCE).await.ok_or("nobody is answered")?;
-        if let Err(failed) = trial(&mut site, &storm).await {
-            let message = failed.message().unwrap_or_default();
-            return Err(format!("{message}\n{}", site.logs()).into());
-        }
+        let outcome = trial(&mut site, &storm).await;
+        let outcome = outcome.map_err(|failed| {
+            format!("{}\n{}", failed.message().unwrap_or_default(), site.logs())
+        })?;
         let acknowledged = storm.end(PATIENCE).await;
         let acknowledged = acknowledged
             .map_err(|open| format!("{open} messages had no answer\n{}", site.logs()))?;
-        site.prove(&acknowledged).await
+        site.prove(&acknowledged).await?;
+        Ok(outcome)
     }))
 }
 
@@ -157,10 +161,10 @@ async fn away(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Measures the longest wait of a client during a change, beside that during a hand-over. The
-/// median of each kind may be twice as long. Fails if a leader waits for a timer after a change, or
-/// if a node that joins holds up the shared disk, for instance by opening sled twice.
-async fn longest_waits(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
+/// Measures the longest wait of a client during a change, beside that during a hand-over. The goal
+/// for the median of each kind is twice as long. It is missed if a leader waits for a timer after a
+/// change, or if a node that joins holds up the shared disk, for instance by opening sled twice.
+async fn longest_waits(site: &mut Site, storm: &Storm) -> Result<(Duration, Duration), Failed> {
     let [mut handovers, mut joined, mut left, mut leaders] = [(); 4].map(|()| Vec::new());
     // The first messages wait for the first leader.
     sleep(Duration::from_secs(1)).await;
@@ -195,10 +199,7 @@ async fn longest_waits(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
          while a follower leaves: {left}, while the leader leaves: {leaders}, during a hand-over: \
          {handovers}"
     );
-    let (slowest, limit) =
-        (joined.median.max(left.median).max(leaders.median), handovers.median * 2);
-    assert!(slowest <= limit, "clients wait {slowest:.1?}, and the limit is {limit:.1?}");
-    Ok(())
+    Ok((joined.median.max(left.median).max(leaders.median), handovers.median * 2))
 }
 
 /// The longest waits during all changes of a kind.

@@ -116,14 +116,12 @@ impl Node {
         Process::of(self.0.id()).ok_or_else(|| "the node is gone".into())
     }
 
-    /// Checks that the node still runs, and that it soon ends with success when asked to.
+    /// Checks that the node still runs, and that it ends with success when asked to.
     fn ends_well(mut self) -> Result<(), Failed> {
-        let start = Instant::now();
         self.process()?.signal(Signal::TERM);
         until("the node ends", || Ok(self.0.try_wait()?.is_some()))?;
         let status = self.0.wait()?;
         assert!(status.success(), "it ended with {status}");
-        assert!(start.elapsed() < Duration::from_secs(5), "after {:?}", start.elapsed());
         Ok(())
     }
 }

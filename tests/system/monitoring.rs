@@ -71,7 +71,7 @@ const METRICS: [&str; 38] = [
 /// Sends a request, and returns the status and the text of the answer.
 fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), Failed> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
     write!(stream, "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

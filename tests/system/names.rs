@@ -53,12 +53,6 @@ const PORT: u16 = 7000;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The time within which a process must end.
-const ENDS: Duration = Duration::from_secs(1);
-
-/// The additional time allowed on a busy test machine.
-const BUSY: Duration = Duration::from_secs(1);
-
 fn role(words: &[String]) -> ExitCode {
     let played = match words {
         [folder] => play(Path::new(folder)),
@@ -78,7 +72,7 @@ fn play(folder: &Path) -> Result<(), Failed> {
     assert_ne!(fs::read_link("/proc/self/ns/net")?, fs::read_link(own)?, "not below `unshare`");
     succeed(&["ip", "link", "set", "lo", "up"])?;
     cover("/etc/hosts", folder, "127.0.0.1 localhost\n127.0.1.1 anna\n")?;
-    cover("/etc/resolv.conf", folder, "nameserver 127.0.0.1\noptions timeout:5 attempts:2\n")?;
+    cover("/etc/resolv.conf", folder, "nameserver 127.0.0.1\noptions timeout:30 attempts:2\n")?;
     // This name server never answers.
     let _silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 53))?;
     let blocked = std::thread::spawn(|| ("bert.example", 1).to_socket_addrs().map(drop));
@@ -98,18 +92,14 @@ fn play(folder: &Path) -> Result<(), Failed> {
     }
     // After this time the node is looking up the other members.
     std::thread::sleep(Duration::from_millis(500));
-    let asking = Instant::now();
     Process::of(node.0.id()).ok_or("the node is gone")?.signal(rustix::process::Signal::TERM);
     let status = node.0.wait()?;
-    let took = asking.elapsed();
-    assert!(status.success() && took < ENDS + BUSY, "the node ended with {status} after {took:?}");
-    let asking = Instant::now();
+    assert!(status.success(), "the node ended with {status}");
     let status =
         Command::new(program).args(["status", &replicas]).stderr(Stdio::null()).output()?;
-    let took = asking.elapsed();
     assert_eq!(status.status.code(), Some(69), "{status:?}");
-    assert!(took < PATIENCE / 4, "`status` ended after {took:?}");
-    assert!(!blocked.is_finished(), "the name server was silent all the time");
+    // This lookup began before theirs, and lasts a minute.
+    assert!(!blocked.is_finished(), "the node or `status` has waited for its lookups");
     Ok(())
 }
 

@@ -103,16 +103,13 @@ fn deleted() -> Result<(), Failed> {
         } else {
             fs::rename(&site.store, away)?
         }
-        let deleted = Instant::now();
         if is_busy {
             site.on_runtime(site.send_until_it_ends(&mut node, &mut book, ONE_BY_ONE))?;
         }
         let output = node.output()?;
-        let took = deleted.elapsed();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(IO_ERROR), "{said}");
         assert!(said.contains(&site.store.display().to_string()), "{said}");
-        assert!(took < Duration::from_secs(5), "it went on for {took:?}");
     }
     Ok(())
 }

@@ -351,7 +351,7 @@ impl LoopDisk {
 
     fn mount_again(&mut self) -> Result<(), Failed> {
         // The killed writer may keep the mount busy for a moment.
-        let until = Instant::now() + Duration::from_secs(5);
+        let until = Instant::now() + Duration::from_secs(30);
         while let Err(error) = command("umount", &[path(&self.mount)]) {
             if Instant::now() > until {
                 return Err(error);

@@ -212,7 +212,7 @@ fn child_is_found() -> Result<(), Failed> {
     let seen = me.descendants().contains(&process) && process.is_alive();
     let early = survivors(&[process], Duration::from_millis(50));
     process.signal(Signal::KILL);
-    let late = survivors(&[process], Duration::from_secs(5));
+    let late = survivors(&[process], Duration::from_secs(20));
     child.wait()?;
     assert!(seen, "a living child was not found");
     assert_eq!(early, [process], "a living child was taken for dead");

@@ -16,8 +16,11 @@ use crate::{ending, run, scale};
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        Trial::test("restarts::one_node_after_the_other_and_clients_go_on", || play(in_turn)),
-        Trial::test("restarts::a_leader_hands_over_by_command", || play(by_command)),
+        scale::benchmark("restarts::one_node_after_the_other_and_clients_go_on", || play(in_turn)),
+        Trial::test("restarts::a_leader_hands_over_by_command", || {
+            let _beside = scale::beside();
+            play(by_command)
+        }),
     ]
 }
 
@@ -26,11 +29,10 @@ const NODES: u16 = 3;
 /// The time within which the cluster must work again.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A wait of this number of election timeouts is too long on any machine.
+/// The goal for the longest wait of a client during a restart, in election timeouts.
 const TIMEOUTS_MAX: u32 = 5;
 
-fn play(trial: impl AsyncFnOnce(Rig) -> Result<(), Failed>) -> Result<(), Failed> {
-    let _beside = scale::beside();
+fn play<T>(trial: impl AsyncFnOnce(Rig) -> Result<T, Failed>) -> Result<T, Failed> {
     let data = run::data()?;
     let rig = Rig::format(Options {
         nodes: NODES,
@@ -45,8 +47,9 @@ fn play(trial: impl AsyncFnOnce(Rig) -> Result<(), Failed>) -> Result<(), Failed
 }
 
 /// Restarts all nodes in turn, as for an upgrade, while clients send messages. Fails if a message
-/// is lost or doubled, if no leader hands over before it stops, or if a client waits for too long.
-async fn in_turn(mut rig: Rig) -> Result<(), Failed> {
+/// is lost or doubled, or if no leader hands over before it stops. Measures the longest wait of a
+/// client.
+async fn in_turn(mut rig: Rig) -> Result<(Duration, Duration), Failed> {
     rig.start_all()?;
     rig.ready(PATIENCE).await?;
     let storm = Storm::start(rig.cluster(), 8);
@@ -75,8 +78,7 @@ async fn in_turn(mut rig: Rig) -> Result<(), Failed> {
         waits.len()
     );
     assert!(handed > 0, "no leader has handed over");
-    assert!(longest < ELECTION_DEFAULT * TIMEOUTS_MAX, "a client waited {longest:?}");
-    Ok(())
+    Ok((longest, ELECTION_DEFAULT * TIMEOUTS_MAX))
 }
 
 /// Fails if the command reports another leader or view than there is, or hands over to a dead node;

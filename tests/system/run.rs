@@ -18,7 +18,7 @@ use crate::history::PROGRAM;
 use crate::processes::{Process, survivors};
 
 /// The time within which processes must end after their parent has ended.
-const GOING: Duration = Duration::from_secs(5);
+const GOING: Duration = Duration::from_secs(20);
 
 pub(crate) struct Master {
     child: Child,

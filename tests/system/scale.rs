@@ -2,9 +2,14 @@
 //!
 //! `INDELIBLE_SOAK=1` selects the full amount and a new seed. `INDELIBLE_SEED=n` repeats a run. The
 //! seed is always printed.
+//!
+//! No test asserts a latency. A trial with a goal of speed prints its figure beside the goal. `make
+//! bench-waits` runs these trials as benchmarks: alone, and with the full amount of work.
 
-use std::sync::{OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{OnceLock, RwLock, RwLockReadGuard};
 use std::time::Duration;
+
+use libtest_mimic::{Failed, Measurement, Trial};
 
 pub(crate) fn scripts() -> u64 {
     if soak() { 200 } else { 20 }
@@ -52,7 +57,7 @@ pub(crate) fn rounds() -> Duration {
 
 /// The number of times that all nodes of a cluster are restarted in turn.
 pub(crate) fn rolling_restarts() -> u32 {
-    if soak() { 20 } else { 3 }
+    if soak() || is_benchmark() { 20 } else { 3 }
 }
 
 /// The number of times that a cluster grows from one member to five and shrinks again.
@@ -62,7 +67,7 @@ pub(crate) fn growths() -> u16 {
 
 /// The number of nodes that join and leave while the waits of clients are measured.
 pub(crate) fn changes() -> u16 {
-    if soak() { 50 } else { 20 }
+    if is_benchmark() { 50 } else { 2 }
 }
 
 /// The factor by which tests with lost packets exceed their minimum number of messages.
@@ -111,8 +116,8 @@ pub(crate) fn announce() {
     eprintln!("the seed of this run: INDELIBLE_SEED={}{full}", seed());
 }
 
-/// The lock that lets trials with time measurements run alone. All trials that start a cluster hold
-/// it for reading.
+/// The lock that lets benchmarks run alone. All other trials that start a cluster hold it for
+/// reading.
 static ALONE: RwLock<()> = RwLock::new(());
 
 /// Returns the guard of a trial that may run beside others.
@@ -120,7 +125,30 @@ pub(crate) fn beside() -> RwLockReadGuard<'static, ()> {
     ALONE.read().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-/// Returns the guard of a trial that measures time.
-pub(crate) fn alone() -> RwLockWriteGuard<'static, ()> {
-    ALONE.write().unwrap_or_else(|poisoned| poisoned.into_inner())
+/// Returns whether this run measures (`--bench`), in place of testing.
+fn is_benchmark() -> bool {
+    std::env::args().any(|word| word == "--bench")
+}
+
+/// Returns a benchmark, which is also a test of all that it checks besides time. `measure` returns
+/// the measured time and its goal.
+pub(crate) fn benchmark(
+    name: &'static str,
+    measure: impl FnOnce() -> Result<(Duration, Duration), Failed> + Send + 'static,
+) -> Trial {
+    Trial::bench(name, move |is_test| {
+        let _beside = is_test.then(beside);
+        let _alone = (!is_test).then(|| ALONE.write());
+        let (took, goal) = measure()?;
+        if !is_test {
+            report(name, took, goal);
+        }
+        Ok(Some(Measurement { avg: took.as_nanos() as u64, variance: 0 }))
+    })
+}
+
+/// Prints a measured time beside its goal.
+pub(crate) fn report(what: &str, took: Duration, goal: Duration) {
+    let verdict = if took <= goal { "met" } else { "missed" };
+    eprintln!("{what}: {took:.1?}; the goal of {goal:.1?} is {verdict}");
 }

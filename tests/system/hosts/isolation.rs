@@ -24,7 +24,7 @@ use libtest_mimic::Failed;
 
 use super::network::Hosts;
 use super::{Play, rig};
-use crate::ending;
+use crate::{ending, scale};
 
 /// A cut, and its expected effect.
 #[derive(Clone, Copy)]
@@ -38,7 +38,7 @@ struct Case {
     also_clients: bool,
     /// Whether the cut must lead to a new primary. If false, the primary must stay.
     is_replaced: bool,
-    /// The time limit for new answers, in election timeouts.
+    /// The goal for the time until new answers, in election timeouts.
     within: u32,
 }
 
@@ -168,6 +168,7 @@ impl Case {
             self.name,
             acknowledged.len()
         );
+        scale::report(self.name, course.answered, ELECTION * self.within);
         assert!(again <= CHANGES_MAX, "{again} elections after the heal");
         ending::verify(&rig.cluster_file())?;
         ending::disks(&mut rig, &acknowledged)
@@ -184,7 +185,7 @@ impl Case {
         let captive = Client::open(&only(rig.cluster(), FIRST), ClientId(fastrand::u128(..)));
         let mut asked = captive.submit(message("is anybody there?")).await?;
         // Each client had at most one message under way, so one more answer is to a later one.
-        let answers = ending::more(storm, CLIENTS + 1, ELECTION * self.within);
+        let answers = ending::more(storm, CLIENTS + 1, PATIENCE);
         let (answered, seen) = tokio::join!(answers, self.watch(rig, &mut asked));
         let answered = match answered {
             Ok(answered) => answered,
@@ -215,7 +216,7 @@ impl Case {
         let (cut, before) = (Instant::now(), offices(rig));
         let mut known = None;
         if self.is_alone() {
-            tokio::time::timeout(ELECTION / 2, asked.queued())
+            tokio::time::timeout(PATIENCE, asked.queued())
                 .await
                 .map_err(|_| "the primary takes no request")?;
             // By now the primary has handled all messages that arrived before the cut, and still
@@ -223,7 +224,7 @@ impl Case {
             tokio::time::sleep((ELECTION / 2).saturating_sub(cut.elapsed())).await;
             known = Some(decided(rig).await?);
         }
-        while self.is_replaced && cut.elapsed() < ELECTION * self.within {
+        while self.is_replaced && cut.elapsed() < PATIENCE {
             if offices(rig) > before {
                 return Ok((known, Some(cut.elapsed())));
             }

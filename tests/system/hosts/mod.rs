@@ -6,11 +6,13 @@
 //! standard input closes, so it never outlives its trial.
 //!
 //! `network` creates the hosts, `isolation` cuts single links, `outage` cuts all links, `lossy`
-//! loses packets, `steps` plays the demonstration by views, and `polls` cuts the links of the poll
-//! service. The trials of this file fail if a host has a name (`ip netns`), if the process that
-//! keeps a namespace does not read its input, or if a role does not watch its input.
+//! loses packets, `steps` plays the demonstration by views, `polls` cuts the links of the poll
+//! service, and `joins` adds a node. The trials of this file fail if a host has a name (`ip netns`),
+//! if the process that keeps a namespace does not read its input, or if a role does not watch its
+//! input.
 
 mod isolation;
+mod joins;
 mod lossy;
 mod network;
 mod outage;
@@ -51,10 +53,13 @@ const NEEDS: &[Need] = &[
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[("hosts", role)];
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let plays = isolation::names().chain(lossy::names()).chain(steps::names());
-    let plays = plays.chain(polls::names()).chain(outage::names());
-    let trial = |name: String| {
-        need::trial(&format!("hosts::{name}"), NEEDS, move || {
+    // These report the time until clients have answers again, for `make bench-waits`.
+    let cuts = isolation::names().chain(outage::names()).map(|name| ("cuts::", name));
+    let others = lossy::names().chain(steps::names()).chain(polls::names());
+    let others = others.chain([joins::NAME.to_owned()]);
+    let plays = cuts.chain(others.map(|name| ("", name)));
+    let trial = |(group, name): (&str, String)| {
+        need::trial(&format!("hosts::{group}{name}"), NEEDS, move || {
             let _beside = scale::beside();
             let data = run::data()?;
             Actor::start(&name, data.path())?.finish(PATIENCE)
@@ -95,7 +100,7 @@ fn act(words: &[String]) -> Result<(), Failed> {
     let data = PathBuf::from(data);
     let play = isolation::play(name, &data).or_else(|| lossy::play(name, &data));
     let play = play.or_else(|| steps::play(name, &data)).or_else(|| polls::play(name, &data));
-    let play = play.or_else(|| outage::play(name, &data));
+    let play = play.or_else(|| outage::play(name, &data)).or_else(|| joins::play(name, &data));
     let play = play.or_else(|| (name == IDLE).then(|| Box::pin(idle(data)) as Play));
     let play = play.ok_or_else(|| format!("no play is called {name}"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -19,7 +19,7 @@ use indelible::local::Place;
 use libtest_mimic::Failed;
 
 /// The port of each node on its host.
-const PORT: u16 = 7000;
+pub(super) const PORT: u16 = 7000;
 
 /// The address of this process on the switch.
 const TESTER: &str = "10.0.0.254";

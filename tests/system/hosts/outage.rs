@@ -5,15 +5,16 @@
 //!
 //! The test fails if the address book never closes a stalled connection.
 
+use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use indelible::demo::storm::Storm;
 use libtest_mimic::Failed;
 
-use super::network::Hosts;
+use super::network::{Hosts, PORT};
 use super::{Play, rig};
-use crate::ending;
+use crate::{ending, scale};
 
 const NAME: &str = "an_outage_of_all_links_is_over_when_it_ends";
 
@@ -22,7 +23,7 @@ const ELECTION: Duration = Duration::from_secs(1);
 /// The duration of the outage, just longer than the time until the kernel's sixth repetition.
 const OUTAGE: Duration = Duration::from_secs(13);
 
-/// The time within which messages must be answered again. This covers a reconnection, which is
+/// The goal for the time until messages are answered again. This covers a reconnection, which is
 /// tried about once a second, and an election.
 const OVER: Duration = Duration::from_secs(5);
 
@@ -47,14 +48,22 @@ async fn fail(data: &Path) -> Result<(), Failed> {
     rig.ready(PATIENCE).await?;
     let storm = Storm::start(rig.cluster(), CLIENTS);
     ending::more(&storm, 20 * CLIENTS, PATIENCE).await?;
+    let leader = rig.leader().await.and_then(|node| rig.process_id(node)).ok_or("no leader")?;
+    assert!(outgoing_connections(leader)? > 0, "the leader has connections");
     hosts.cut(|_, _| true)?;
     tokio::time::sleep(OUTAGE).await;
-    let healed = Instant::now();
+    assert_eq!(outgoing_connections(leader)?, 0, "the leader keeps stalled connections");
     assert!(hosts.heal()? > 0, "nothing was cut");
     let took = ending::more(&storm, CLIENTS + 1, PATIENCE).await?;
-    eprintln!("hosts: answered {took:.1?} after an outage of {OUTAGE:?}");
-    assert!(took < OVER, "{:?} after the outage", healed.elapsed());
+    scale::report(NAME, took, OVER);
     let acknowledged = ending::settle(storm, &mut rig, PATIENCE).await?;
     ending::verify(&rig.cluster_file())?;
     ending::disks(&mut rig, &acknowledged)
+}
+
+/// Counts the established connections from the host of this process to other nodes.
+fn outgoing_connections(process: u32) -> Result<usize, Failed> {
+    // In this table, the remote port is followed by the state.
+    let established = format!(":{PORT:04X} 01 ");
+    Ok(fs::read_to_string(format!("/proc/{process}/net/tcp"))?.matches(&established).count())
 }
