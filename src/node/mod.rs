@@ -48,6 +48,8 @@ use transfer::Offered;
 use witness::recover_copy;
 
 pub(crate) use handover::grouped;
+#[cfg(feature = "sim")]
+pub(crate) use {node_message::parcel_in, transfer::Parcel};
 
 pub use changing::Unchanged;
 pub use due::LOG_BYTES;
@@ -243,6 +245,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         match event {
             Event::Message(envelope) => {
                 self.hearing.hear(envelope.from);
+                self.schedule.note_message(&envelope);
                 inputs.push(Input::Message(envelope));
             }
             Event::Request(request) => {

@@ -28,6 +28,15 @@ impl NodeMessage {
     }
 }
 
+/// Decodes the body of a message, if it belongs to a snapshot transfer.
+#[cfg(feature = "sim")]
+pub(crate) fn parcel_in(body: &[u8]) -> Option<Parcel> {
+    match NodeMessage::decode(body)? {
+        NodeMessage::Parcel(parcel) => Some(parcel),
+        NodeMessage::Post(_) => None,
+    }
+}
+
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Forwards a client's request to the leader. The client repeats a lost request.
     pub(super) fn pass_on(&mut self, request: Request, outputs: &mut Vec<Output>) -> Option<Input> {

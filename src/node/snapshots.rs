@@ -4,7 +4,8 @@
 //! This code never waits for the disk, except for buffered writes to the archive. A new snapshot is
 //! a [`Draft`] that goes to the snapshot writer. That thread syncs the archive, then the snapshot,
 //! and reports [`Event::Kept`]. Only then is the log trimmed, and only below the *older* of the two
-//! stored snapshots, minus a margin for replicas that lag.
+//! stored snapshots, minus a margin for replicas that lag. The log also keeps the slots that the
+//! receiver of a transfer still needs, within its size limit.
 //!
 //! [`Event::Kept`]: super::Event::Kept
 
@@ -12,12 +13,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::due::{Due, LOG_BYTES};
+use super::due::{Due, LOG_BYTES, weigh};
 use super::node_message::NodeMessage;
+use super::transfer::receivers::Receivers;
 use super::transfer::{self, Arrived, Offered, Parcel, Transfer};
 use super::witness::Logged;
 use super::{Node, Output};
-use crate::paxos::{Command, Input, NodeId, Observed, Observer, Slot, Wal};
+use crate::paxos::{Command, Envelope, Input, Message, NodeId, Observed, Observer, Slot, Wal};
 use crate::rsm::executor::CHECKPOINT_SLOTS;
 use crate::rsm::{Extent, ShelfError, Snapshot, SnapshotToken, StateMachine};
 use crate::wire::client::{self, Refusal};
@@ -42,9 +44,9 @@ pub struct Pace {
     pub snapshot_slots: u64,
     /// The number of slots to keep in the log below the older snapshot, for nodes that lag.
     pub margin_slots: u64,
-    /// The maximum size of snapshot or archive data in one message to another node, in bytes; it
-    /// must fit into a frame. Buffered archive entries are written to disk when they exceed this
-    /// size.
+    /// The size of snapshot or archive data in one message to another node, in bytes. With one more
+    /// archive entry, it must fit into a frame. Buffered archive entries are written to disk when
+    /// they exceed this size.
     pub chunk_bytes: usize,
     /// The number of slots between two state comparisons of the nodes. All nodes must use the same
     /// number.
@@ -64,6 +66,9 @@ pub(super) struct SnapshotSchedule {
     pub(super) offered: Option<Offered>,
     /// The snapshots that are being written to disk.
     drafted: Vec<Offered>,
+    receivers: Receivers,
+    /// The slot below which the log may be trimmed, unless a receiver needs earlier slots.
+    trim_below: Slot,
     pub(super) transfer: Option<Transfer>,
     /// A complete snapshot from another node that is being written to disk. The field `held` has
     /// the commands that were decided meanwhile.
@@ -77,6 +82,9 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// The number of election timeouts without a chunk before the transfer changes its source.
 const PATIENCE_ELECTIONS: u64 = 2;
+
+/// The number of election timeouts without a request after which a source forgets a receiver.
+const RECEIVER_ELECTIONS: u64 = 8;
 
 impl Pace {
     /// No snapshots: the log keeps everything.
@@ -110,10 +118,19 @@ impl SnapshotSchedule {
             logged: Logged::default(),
             offered: newest,
             drafted: Vec::new(),
+            receivers: Receivers::default(),
+            trim_below: Slot(0),
             transfer: None,
             arrived: None,
             held: Vec::new(),
             now: 0,
+        }
+    }
+
+    /// Notes how far the receiver of a snapshot has fetched the log.
+    pub(super) fn note_message(&mut self, envelope: &Envelope) {
+        if let Message::CatchUpAsk(ask) = &envelope.message {
+            self.receivers.on_catch_up_ask(envelope.from, ask.from, self.now);
         }
     }
 }
@@ -241,10 +258,32 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if let Some(older) = older.map(SnapshotToken::slot) {
             self.first.push(Input::Hold(older));
             if !self.is_witness() {
-                self.first.push(Input::Trim(self.below_margin(older)));
+                self.schedule.trim_below = self.below_margin(older);
+                self.trim();
             }
         }
         Ok(())
+    }
+
+    /// Trims the log as far as the snapshots and the receivers allow. A quarter of the size limit
+    /// stays free for the commands until the next snapshot.
+    fn trim(&mut self) {
+        let SnapshotSchedule { receivers, trim_below, due, .. } = &mut self.schedule;
+        let (state, decided) = (self.replica.state(), self.replica.decided());
+        let fits = |first| weigh(state, first, decided) <= due.log_bytes() / 4 * 3;
+        receivers.retain(|first| first >= *trim_below || fits(first));
+        let needed = receivers.first_needed().unwrap_or(*trim_below);
+        self.first.push(Input::Trim(needed.min(*trim_below)));
+    }
+
+    /// Notes that a part of a message from this peer has arrived. Timeouts that wait for the peer
+    /// restart.
+    pub(crate) fn note_receiving(&mut self, from: NodeId) {
+        self.hearing.hear(from);
+        self.replica.note_receiving(from);
+        if let Some(transfer) = &mut self.schedule.transfer {
+            transfer.note_receiving(from, self.schedule.now);
+        }
     }
 
     /// Advances the time and returns the next request of a transfer. The transfer first recovers
@@ -255,6 +294,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if self.is_witness() {
             self.tick_witness();
         }
+        let timing = self.replica.config().timing;
+        let timeout = timing.election_ticks * RECEIVER_ELECTIONS;
+        if self.schedule.receivers.expire(self.schedule.now, timeout) {
+            self.trim();
+        }
         let SnapshotSchedule { now, transfer, arrived, .. } = &mut self.schedule;
         let Some(transfer) = transfer.as_mut().filter(|_| arrived.is_none()) else {
             return Ok(None);
@@ -264,8 +308,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             transfer.note_regained(self.executor.archive(), *now);
             return Ok(None);
         }
-        let patience = self.replica.config().timing.heartbeat_ticks * 2;
-        let asked = transfer.ask(self.executor.archive(), *now, patience);
+        let asked = transfer.ask(self.executor.archive(), *now, timing.heartbeat_ticks);
         Ok(asked
             .map(|parcel| Input::Transfer(transfer.source(), NodeMessage::Parcel(parcel).encode())))
     }
@@ -297,15 +340,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<Option<Input>, Arc<ShelfError>> {
         // A copy is useless if the witness has trimmed the slots that follow it.
         let is_followed = |newest: &&Offered| newest.slot() >= self.replica.state().trimmed();
-        if let Some(newest) = self.schedule.offered.as_ref().filter(is_followed)
-            && let Some(answer) = transfer::serve(
-                &parcel,
-                newest,
-                self.executor.archive(),
-                self.schedule.pace.chunk_bytes,
-            )
+        let SnapshotSchedule { offered, receivers, pace, now, .. } = &mut self.schedule;
+        receivers.retain(|first| first >= self.replica.state().trimmed());
+        if let Some(newest) = offered.as_ref().filter(is_followed)
+            && let offered = receivers.on_request(from, &parcel, newest, *now)
+            && let Some(answer) =
+                transfer::serve(&parcel, &offered, self.executor.archive(), pace.chunk_bytes)
         {
-            let answer = answer.among(self.replica.state().members_at(newest.slot()));
+            let answer = answer.among(self.replica.state().members_at(offered.slot()));
             return Ok(Some(Input::Transfer(from, NodeMessage::Parcel(answer).encode())));
         }
         let SnapshotSchedule { now, transfer, arrived, .. } = &mut self.schedule;

@@ -11,18 +11,24 @@
 //! receiver recovers the intact entries and continues from there. If the complete data proves
 //! wrong, or if the new source offers less, the excess is cut and not recovered again.
 //!
+//! One request is pending at a time, and it is repeated only if a probe (`paxos::probe`)
+//! shows that it was lost. So a link without loss carries each chunk once, however slow it is.
+//!
 //! Deliberately absent: trust in single chunks, and a deadline for the transfer.
+
+pub(super) mod receivers;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::paxos::probe::Pending;
 use crate::paxos::{Members, NodeId, Slot};
 use crate::rsm::{Archive, Extent, Rolling, Snapshot};
 use crate::wire::{client, codec};
 
 /// A message of a transfer between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Parcel {
+pub(crate) enum Parcel {
     /// Requests an offer of the newest snapshot.
     WantOffer,
     /// Offers the newest snapshot of this node.
@@ -42,7 +48,7 @@ pub(super) enum Parcel {
 
 /// The description of a snapshot that a node offers to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Offer {
+pub(crate) struct Offer {
     /// The first slot that the snapshot does not include.
     slot: Slot,
     /// The length of the snapshot, in bytes.
@@ -75,10 +81,11 @@ pub(super) struct Transfer {
     regained: u64,
     /// The tick of the first request.
     began: u64,
-    /// The tick of the last chunk, or of the start of the transfer.
+    /// The tick at which data last arrived from the source, or at which it became the source.
     heard: u64,
-    /// The tick of the next request. After an answer, it is `rests_until` instead.
-    due: u64,
+    /// The request that waits for its answer.
+    pending: Option<Pending>,
+    /// The earliest tick of the next request.
     rests_until: u64,
 }
 
@@ -89,8 +96,8 @@ pub(super) struct Arrived {
     pub(super) bytes: Bytes,
 }
 
-/// The minimum number of ticks between two requests, unless the timeout is shorter. An idle node
-/// sleeps this long anyway, so a shorter pause would gain nothing there.
+/// The minimum number of ticks between two requests, unless heartbeats are more frequent. An idle
+/// node sleeps this long anyway, so a shorter pause would gain nothing there.
 ///
 /// Measured on 2026-11-27 with `make bench-transfer`: two cores for three nodes and 64 clients, a
 /// million missed messages, no other load. During a transfer, clients reach 0.90 of their rate with
@@ -160,7 +167,13 @@ pub(super) fn serve(
         // A newer snapshot has replaced the requested one.
         Parcel::WantSnapshot(..) => Some(Parcel::Offer(newest.offer)),
         Parcel::WantArchive(from) => {
-            Some(Parcel::ArchiveChunk(*from, archive.page(*from, chunk_bytes)))
+            // A page of large entries can be half empty, and each chunk costs a round trip.
+            let mut entries = archive.page(*from, chunk_bytes);
+            let is_large = |body: &Bytes| (chunk_bytes / 4..chunk_bytes).contains(&body.len());
+            if let Some((last, _)) = entries.last().filter(|(_, body)| is_large(body)) {
+                entries.extend(archive.page(last.next(), 0));
+            }
+            Some(Parcel::ArchiveChunk(*from, entries))
         }
         Parcel::Offer(_)
         | Parcel::SnapshotChunk(..)
@@ -174,8 +187,8 @@ impl Transfer {
     /// archive.
     pub(super) fn new(source: NodeId, applied: Slot, own: Extent, now: u64) -> Transfer {
         let (silent, snapshot) = (Vec::new(), Vec::new());
-        let (regained, offer) = (0, None);
-        let (began, heard, due, rests_until) = (now, now, now, now);
+        let (regained, offer, pending) = (0, None, None);
+        let (began, heard, rests_until) = (now, now, now);
         Transfer {
             source,
             silent,
@@ -186,7 +199,7 @@ impl Transfer {
             regained,
             began,
             heard,
-            due,
+            pending,
             rests_until,
         }
     }
@@ -203,7 +216,14 @@ impl Transfer {
     /// Records that entries of an earlier run extend the archive. Restarts the transfer's times.
     pub(super) fn note_regained(&mut self, archive: &Archive, now: u64) {
         self.regained = archive.extent().entries - self.own.entries;
-        (self.began, self.heard, self.due) = (now, now, now);
+        (self.began, self.heard) = (now, now);
+    }
+
+    /// Notes that a part of a message from this peer has arrived, which may be the pending chunk.
+    pub(super) fn note_receiving(&mut self, from: NodeId, now: u64) {
+        if from == self.source {
+            self.heard = now;
+        }
     }
 
     pub(super) fn progress(&self, archive: &Archive, now: u64) -> client::Transfer {
@@ -239,18 +259,21 @@ impl Transfer {
     fn turn_to(&mut self, source: NodeId, now: u64) {
         self.source = source;
         self.heard = now;
-        self.due = now;
+        self.pending = None;
         // The new source may offer a newer snapshot. Received entries stay valid.
         self.offer = None;
     }
 
-    /// Returns the next request, if it is due.
-    pub(super) fn ask(&mut self, archive: &Archive, now: u64, patience: u64) -> Option<Parcel> {
-        if now < self.due {
+    /// Returns the next request if it is due, or a probe in each `interval` while one is pending.
+    pub(super) fn ask(&mut self, archive: &Archive, now: u64, interval: u64) -> Option<Parcel> {
+        if let Some(pending) = &mut self.pending {
+            return pending.probe(now, interval).map(Parcel::WantArchive);
+        }
+        if now < self.rests_until {
             return None;
         }
-        self.due = now + patience;
-        self.rests_until = now + patience.min(PACE_TICKS);
+        self.pending = Some(Pending::new(now));
+        self.rests_until = now + interval.min(PACE_TICKS);
         Some(match self.offer {
             None => Parcel::WantOffer,
             Some(offer) if (self.snapshot.len() as u64) < offer.bytes => {
@@ -273,6 +296,11 @@ impl Transfer {
         now: u64,
     ) -> Result<Option<Arrived>, Useless> {
         match answer {
+            Parcel::ArchiveChunk(from, _) if self.pending.is_some_and(|it| it.is_lost(from)) => {
+                self.pending = None;
+                return Ok(None);
+            }
+            Parcel::Offer(offer) if self.offer == Some(offer) => return Ok(None),
             Parcel::Offer(offer) => self.take_offer(offer, archive)?,
             Parcel::SnapshotChunk(slot, from, bytes) => {
                 let wanted = self.offer.is_some_and(|offer| offer.slot == slot)
@@ -299,16 +327,13 @@ impl Transfer {
             | Parcel::WantArchive(_)
             | Parcel::OfferAmong(..) => return Ok(None),
         }
-        (self.heard, self.due) = (now, self.rests_until);
+        (self.heard, self.pending) = (now, None);
         self.silent.clear();
         self.whole(archive)
     }
 
     /// Accepts a new offer, which replaces any earlier one.
     fn take_offer(&mut self, offer: Offer, archive: &mut Archive) -> Result<(), Useless> {
-        if self.offer == Some(offer) {
-            return Ok(());
-        }
         if offer.slot <= self.applied || offer.archive.entries < self.own.entries {
             return Err(Useless);
         }
@@ -384,7 +409,7 @@ mod tests {
         most: usize,
     ) -> (Result<Option<Arrived>, Useless>, usize) {
         for asked in 1..=most {
-            let question = transfer.ask(archive, transfer.due, 100).expect("it is due");
+            let question = transfer.ask(archive, transfer.rests_until, 100).expect("it is due");
             let answer =
                 serve(&question, offered, theirs, CHUNK_BYTES).expect("a question is answered");
             let answer = codec::decode(&codec::encode(&answer)).expect("what was encoded");
@@ -435,12 +460,22 @@ mod tests {
         assert!(ended.is_err() && asked == 1);
     }
 
+    /// Fails if a timeout repeats a request, if a lost request is never repeated, or if the answer
+    /// to a probe for an earlier request repeats a later one.
     #[test]
-    fn it_asks_again_only_after_a_while() {
-        let (mut transfer, archive) = begun();
+    fn a_request_is_repeated_only_if_it_was_lost() {
+        let (mut transfer, mut archive) = begun();
+        let (offered, theirs) = source(200);
         assert_eq!(transfer.ask(&archive, 5, 10), Some(Parcel::WantOffer));
         assert_eq!(transfer.ask(&archive, 14, 10), None);
-        assert_eq!(transfer.ask(&archive, 15, 10), Some(Parcel::WantOffer));
+        let probe = transfer.ask(&archive, 15, 10).expect("a probe");
+        assert_eq!(transfer.ask(&archive, 25, 10).as_ref(), Some(&probe));
+        let answer = serve(&probe, &offered, &theirs, CHUNK_BYTES).expect("an answer");
+        assert!(matches!(&answer, Parcel::ArchiveChunk(_, entries) if entries.is_empty()));
+        assert!(transfer.take(answer.clone(), &mut archive, 26).is_ok());
+        assert_eq!(transfer.ask(&archive, 26, 10), Some(Parcel::WantOffer));
+        assert!(transfer.take(answer, &mut archive, 27).is_ok());
+        assert!(matches!(transfer.ask(&archive, 36, 10), Some(Parcel::WantArchive(_))));
     }
 
     /// Fails if the peers that come first take turns among themselves, although they never answer.
@@ -468,12 +503,12 @@ mod tests {
             serve(&asked?, &offered, &theirs, CHUNK_BYTES)
         };
         let offer = answer(transfer.ask(&archive, 5, 100)).expect("an offer");
-        assert!(transfer.take(offer.clone(), &mut archive, 7).is_ok());
+        assert!(transfer.take(offer, &mut archive, 7).is_ok());
         assert_eq!(transfer.ask(&archive, 14, 100), None);
         let slow = answer(transfer.ask(&archive, 15, 100)).expect("a chunk");
         assert!(transfer.take(slow, &mut archive, 80).is_ok());
-        assert!(transfer.ask(&archive, 80, 3).is_some(), "the answer was long in coming");
-        assert!(transfer.take(offer, &mut archive, 80).is_ok());
+        let next = answer(transfer.ask(&archive, 80, 3)).expect("the answer was long in coming");
+        assert!(transfer.take(next, &mut archive, 80).is_ok());
         assert!(transfer.ask(&archive, 83, 3).is_some(), "heartbeats are more frequent");
     }
 

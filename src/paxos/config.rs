@@ -76,7 +76,7 @@ pub struct Limits {
     pub queue_requests: usize,
     /// The maximum size of all waiting requests, in bytes.
     pub queue_bytes: usize,
-    /// The maximum size of the commands in one chunk of learner sync, in bytes.
+    /// The size of a chunk of learner sync, in bytes. It ends with the command that reaches it.
     pub chunk_bytes: usize,
 }
 

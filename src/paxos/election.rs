@@ -10,6 +10,7 @@ pub(super) mod campaigning;
 pub(super) mod scout;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use super::ballot::{Ballot, Incarnation, NodeId};
 use super::config::Config;
@@ -33,10 +34,14 @@ pub(super) struct Election {
 /// The answers to one canvass.
 #[derive(Clone, Debug)]
 struct Tally {
-    round: u64,
+    /// The numbers of the canvass and of its retries. An answer may take longer than a retry.
+    rounds: RangeInclusive<u64>,
     yes: BTreeMap<NodeId, Incarnation>,
     highest: Option<Ballot>,
 }
+
+/// The number of retries of a canvass during which its answers count: about an election timeout.
+const RETRIES_COUNTED: u64 = 3;
 
 impl Election {
     /// The state of a node that starts at time `now` and finds this promise on its disk.
@@ -118,9 +123,11 @@ impl Election {
 
     /// Begins a canvass and returns its number.
     pub(super) fn begin_canvass(&mut self, config: &Config, now: u64) -> u64 {
-        self.wait(config, now);
         self.rounds += 1;
-        let tally = Tally { round: self.rounds, yes: BTreeMap::new(), highest: None };
+        let first = self.canvass.as_ref().map_or(self.rounds, |tally| *tally.rounds.start());
+        self.wait(config, now);
+        let rounds = first.max(self.rounds.saturating_sub(RETRIES_COUNTED))..=self.rounds;
+        let tally = Tally { rounds, yes: BTreeMap::new(), highest: None };
         self.canvass = Some(tally);
         self.rounds
     }
@@ -140,7 +147,7 @@ impl Election {
         promised: Option<Ballot>,
         incarnation: Incarnation,
     ) -> Option<Option<Ballot>> {
-        let tally = self.canvass.as_mut().filter(|tally| tally.round == round)?;
+        let tally = self.canvass.as_mut().filter(|tally| tally.rounds.contains(&round))?;
         tally.yes.insert(from, incarnation);
         tally.highest = tally.highest.max(promised);
         let highest = tally.highest;

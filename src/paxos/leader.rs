@@ -3,12 +3,13 @@
 //! This module holds data only. The actions are in `election::campaigning` and `leading`.
 
 pub(super) mod commander;
+mod flow;
 pub(super) mod handover;
 pub(super) mod intake;
 pub(super) mod leading;
 pub(super) mod pulse;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::ballot::{Ballot, NodeId, Slot};
 use super::command::Command;
@@ -61,8 +62,13 @@ pub(super) struct Lead {
     pub(super) told: Slot,
     /// The time at which undecided commands are sent again.
     pub(super) retry_at: u64,
-    /// The time at which undecided commands were last sent to each node that asked for them.
+    /// The time of the last proposal.
+    pub(super) proposed_at: u64,
+    /// The time at which undecided commands were last sent to each node that asked for them, or
+    /// for which they were large.
     pub(super) resent_at: BTreeMap<NodeId, u64>,
+    /// The peers that lag too far to accept new commands, and so get none.
+    pub(super) lagging: BTreeSet<NodeId>,
     /// The hand-over to a peer, if one is under way.
     pub(super) handover: Option<HandingOver>,
     /// The learners that echo heartbeats, each with the time of its last echo and the number of
@@ -95,12 +101,14 @@ impl Lead {
             pulse: _,
             told,
             retry_at: _,
+            proposed_at: _,
             resent_at,
+            lagging,
             handover: _, // no search has one
             learners: _, // for status
             closing,
         } = self;
-        let resent = resent_at.keys();
+        let resent = (resent_at.keys(), lagging);
         format!("{first} {adopted:?} {commander:?} {intake:?} {told} {resent:?} {closing:?}")
     }
 }

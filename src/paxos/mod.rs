@@ -20,6 +20,7 @@ pub mod members;
 pub mod message;
 pub mod notice;
 pub mod observer;
+pub(crate) mod probe;
 pub mod replica;
 pub mod state_check;
 mod stores;

@@ -10,13 +10,14 @@
 pub(super) mod acceptor;
 mod entering;
 pub(super) mod learner;
+mod receiving;
 pub(super) mod requests;
 pub(super) mod snapshot_coverage;
 pub(super) mod status;
 pub(super) mod trimming;
 pub(super) mod validation;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -31,6 +32,7 @@ use super::message::{
     Accept, CatchUp, CatchUpAsk, Digest, Echo, Envelope, Heartbeat, Message, Prepare, Transfer,
 };
 use super::notice::{Notice, ReadId, Rejection};
+use super::probe::is_probe;
 use super::state_check::StateCheck;
 use super::stores::voting::{self, VotingState};
 use acceptor::Acceptor;
@@ -110,6 +112,8 @@ pub struct Replica {
     pub(super) has_leader: bool,
     /// The time at which a node that has left, or may have left, asks the members again.
     leaving_due: u64,
+    /// The peers from which a part of a message has arrived since the last tick.
+    receiving: BTreeSet<NodeId>,
     steps: u64,
     /// Whether anything was recorded since the last flush. Then the decided mark is recorded, too.
     recorded: bool,
@@ -135,6 +139,7 @@ impl Replica {
             snapshot_coverage: SnapshotCoverage::default(),
             has_leader: false,
             leaving_due: config.timing.election_ticks,
+            receiving: BTreeSet::new(),
             steps: 0,
             recorded: false,
             mark_due: 0,
@@ -213,6 +218,7 @@ impl Replica {
             snapshot_coverage: _, // of witnesses, whose logs are trimmed
             has_leader,
             leaving_due: _,
+            receiving: _,
             steps: _,
             recorded,
             mark_due: _,
@@ -320,7 +326,7 @@ impl Replica {
             }
             self.learner.on_hint(from, heartbeat.decided);
             if self.config.is_learner(self.config.node) {
-                self.echo(from, heartbeat, fx);
+                self.echo(ballot, heartbeat.round, fx);
             }
             self.ask(Some(from), fx);
             return;
@@ -339,25 +345,28 @@ impl Replica {
             return; // This node has just entered the next configuration.
         }
         self.learner.on_hint(from, heartbeat.decided);
-        self.echo(from, heartbeat, fx);
+        self.echo(ballot, heartbeat.round, fx);
         self.ask(Some(from), fx);
     }
 
-    fn echo(&self, to: NodeId, heartbeat: &Heartbeat, fx: &mut Effects) {
+    fn echo(&self, ballot: Ballot, round: u64, fx: &mut Effects) {
         let echo = Echo {
-            ballot: heartbeat.ballot,
-            round: heartbeat.round,
+            ballot,
+            round,
             decided: self.learner.decided(),
             seal: self.acceptor.seal(&self.config),
             digest: self.state_check.newest(),
         };
-        fx.send_early(to, echo);
+        fx.send_early(ballot.node, echo);
     }
 
     fn on_catch_up_ask(&mut self, from: NodeId, ask: &CatchUpAsk, fx: &mut Effects) {
         let chunk = self.learner.serve(&self.acceptor.state, ask.from, &self.config.limits);
         let known = chunk.first.plus(chunk.commands.len() as u64);
         fx.send_early(from, chunk);
+        if !is_probe(ask.from) {
+            self.note_served(from, known, fx);
+        }
         // A member that had not entered this configuration could not promise. Now it can.
         let enters = ask.from < self.config.since() && self.config.since() <= known;
         if enters && self.config.is_member(from) {
@@ -419,6 +428,7 @@ impl Replica {
     }
 
     fn on_reset(&mut self, node: NodeId) {
+        self.learner.lose(node);
         match &mut self.leadership {
             Leadership::None => drop(self.election.lose(&self.config, node, self.now)),
             Leadership::Campaign(_) => (),
@@ -428,6 +438,7 @@ impl Replica {
 
     fn on_tick(&mut self, elapsed: u64, fx: &mut Effects) {
         self.now = self.now.saturating_add(elapsed);
+        self.tick_receiving(fx);
         self.tick_voting(fx);
         self.tick_holding(fx);
         self.tick_leaving(fx);

@@ -180,6 +180,7 @@ impl<W: Wal, M: StateMachine> Drive<W, M> {
                     self.recovery_log.note(&event, self.node.replica().config());
                     events.push(event);
                 }
+                Job::Receiving(from) => self.node.note_receiving(from),
                 Job::Ask(event, reply) => {
                     let event = self.route(event, reply);
                     self.gathering.add(event);

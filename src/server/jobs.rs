@@ -30,6 +30,8 @@ const JOB_BYTES: usize = 1 << 10;
 pub(super) enum Job {
     /// An event from a peer or from this node.
     Event(Event),
+    /// A part of a message from this peer has arrived.
+    Receiving(NodeId),
     /// An event from a client, whose answers go to this queue.
     Ask(Event, ReplyQueue),
     /// A request for a page of the archive from this slot on.
@@ -115,6 +117,10 @@ impl JobQueue {
 impl Sink for JobQueue {
     async fn take(&self, event: Event, bytes: usize) -> bool {
         self.push(Job::Event(event), bytes).await.is_some()
+    }
+
+    async fn note_receiving(&self, from: NodeId) {
+        self.push(Job::Receiving(from), 0).await;
     }
 }
 

@@ -18,6 +18,9 @@
 //! Every fourth seed also changes the members (`changes`). Machines join and leave, while stores
 //! are lost and old machines run on (`roster` has the laws).
 //!
+//! In every fourth seed, the links of one node have little bandwidth. In all seeds, a transfer may
+//! send at most 1.5 times its size, not counting lost messages (`slow_links`).
+//!
 //! Some tests leave nothing to chance: [`explore`] tries every interleaving of a small world, and
 //! `graphs` every way in which five nodes can be connected. `transfers` crashes a node repeatedly
 //! while it receives a snapshot. `pressed` removes one replica after the other while a witness must
@@ -71,6 +74,7 @@ mod roster;
 mod rot;
 mod run;
 mod shelf;
+mod slow_links;
 mod stores;
 mod trace;
 mod transfer_stats;

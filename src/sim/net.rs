@@ -2,19 +2,33 @@
 //!
 //! A link is one direction of a TCP connection, so its messages arrive in order. A *late* duplicate
 //! arrives outside that order, like a retransmission over a new connection.
+//!
+//! A link with a bandwidth transmits one message after the other, so heartbeats wait behind large
+//! messages. It loses a message if its queue is too long.
 
 use fastrand::Rng;
 
+use super::slow_links::Chunks;
 use super::weather;
 use crate::paxos::{Envelope, Message, NodeId};
+use crate::wire::codec;
 
 #[derive(Debug)]
 pub(super) struct Net {
     members: u16,
     weather: weather::Network,
-    /// The maximum delay of a late duplicate.
-    late_ticks: u64,
+    election_ticks: u64,
     links: Vec<Link>,
+    pub(super) chunks: Chunks,
+}
+
+/// The times at which the receiver notices a message.
+#[derive(Debug, Default)]
+pub(super) struct Route {
+    /// The arrival of each copy: one, unless the message is lost or duplicated.
+    pub(super) arrivals: Vec<u64>,
+    /// The times at which the transport reports that a part of the message has arrived.
+    pub(super) partial: Vec<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -26,7 +40,21 @@ struct Link {
     clogged_until: u64,
     /// The arrival time of the last message on the link.
     last: u64,
+    throttle: Option<Throttle>,
 }
+
+/// The limits of a slow link.
+#[derive(Clone, Copy, Debug)]
+struct Throttle {
+    bytes_per_tick: f64,
+    /// The delay that the link adds to that of the weather.
+    delay_ticks: u64,
+    /// The time at which the link has transmitted its queue.
+    idle_at: f64,
+}
+
+/// The maximum time that a message waits in the queue of a slow link, in election timeouts.
+const QUEUE_ELECTIONS: u64 = 16;
 
 /// The maximum delay of duplicates of campaign and voting messages, in election timeouts.
 const HELD_ELECTIONS: u64 = 40;
@@ -34,25 +62,60 @@ const HELD_ELECTIONS: u64 = 40;
 impl Net {
     pub(super) fn new(members: u16, election_ticks: u64, weather: weather::Network) -> Net {
         let links = vec![Link::default(); usize::from(members) * usize::from(members)];
-        Net { members, weather, late_ticks: election_ticks * HELD_ELECTIONS, links }
+        Net { members, weather, election_ticks, links, chunks: Chunks::default() }
     }
 
-    /// Returns the arrival times of all copies of a message: one, unless it is lost or duplicated.
-    pub(super) fn route(&mut self, rng: &mut Rng, departs: u64, envelope: &Envelope) -> Vec<u64> {
-        let Network { loss, duplicates, held, delay_ticks } = self.now();
-        let late_ticks = self.late_ticks;
-        let link = self.link(envelope.from, envelope.to);
-        let mut arrivals = Vec::with_capacity(1);
-        if !link.absent && link.cut_until <= departs && !(loss > 0.0 && rng.f64() < loss) {
-            let delay = 1 + rng.u64(0..delay_ticks);
-            link.last = link.last.max(link.clogged_until).max(departs + delay);
-            arrivals.push(link.last);
+    /// Draws the bandwidth of a seed. In every fourth seed, the links of one node carry 4 to 64 kB
+    /// in an election timeout. A network without faults has no such limit.
+    pub(super) fn with_bandwidth(mut self, seed: u64) -> Net {
+        let rng = &mut Rng::with_seed(seed ^ 0xBA2D_71D7);
+        // Each drawn weather has a duration for cuts, even if it has no cuts.
+        let is_drawn = self.weather.heal_ticks > 0;
+        if is_drawn && rng.u8(0..4) == 0 {
+            let bytes_per_tick = 4000.0 * 16f64.powf(rng.f64()) / self.election_ticks as f64;
+            self.throttle(NodeId(rng.u16(0..self.members)), bytes_per_tick, 0);
         }
+        self
+    }
+
+    /// Limits the bandwidth of each link to and from a node, and adds a delay.
+    pub(super) fn throttle(&mut self, node: NodeId, bytes_per_tick: f64, delay_ticks: u64) {
+        let throttle = Some(Throttle { bytes_per_tick, delay_ticks, idle_at: 0.0 });
+        for peer in (0..self.members).map(NodeId) {
+            self.link(node, peer).throttle = throttle;
+            self.link(peer, node).throttle = throttle;
+        }
+    }
+
+    /// Sends a message over its link.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the message makes a transfer send more than 1.5 times its size.
+    pub(super) fn route(&mut self, rng: &mut Rng, departs: u64, envelope: &Envelope) -> Route {
+        let Network { loss, duplicates, held, delay_ticks } = self.now();
+        let election_ticks = self.election_ticks;
+        let late_ticks = election_ticks * HELD_ELECTIONS;
+        let link = self.link(envelope.from, envelope.to);
+        let mut route = Route::default();
         if link.absent {
-            return arrivals;
+            return route;
+        }
+        if link.cut_until <= departs
+            && !(loss > 0.0 && rng.f64() < loss)
+            && let Some((first, last)) = link.transmit(departs, envelope, election_ticks)
+        {
+            let delay = 1 + rng.u64(0..delay_ticks);
+            let begins = link.last.max(link.clogged_until).max(first + delay);
+            link.last = begins.max(last + delay);
+            let interval = election_ticks / 16;
+            route.partial.extend((begins..link.last).filter(|at| at.is_multiple_of(interval)));
+            route.arrivals.push(link.last);
+            self.chunks.count(envelope);
         }
         if duplicates > 0.0 && rng.f64() < duplicates {
-            arrivals.push(departs + 1 + rng.u64(0..late_ticks / 10));
+            self.chunks.exempt(envelope);
+            route.arrivals.push(departs + 1 + rng.u64(0..late_ticks / 10));
         }
         let is_vote = matches!(
             envelope.message,
@@ -62,9 +125,9 @@ impl Net {
             // Delays cover two orders of magnitude, because slightly late messages do the most
             // harm.
             let late = late_ticks as f64 * 10f64.powf(-2.0 * rng.f64());
-            arrivals.push(departs + 1 + late as u64);
+            route.arrivals.push(departs + 1 + late as u64);
         }
-        arrivals
+        route
     }
 
     /// Returns the delay of a message between a client and a node, or `None` if it is lost.
@@ -162,6 +225,7 @@ impl Net {
         for link in &mut self.links {
             link.cut_until = 0;
             link.clogged_until = 0;
+            link.throttle = None;
         }
         self.weather.loss = 0.0;
         self.weather.duplicates = 0.0;
@@ -186,6 +250,20 @@ impl Net {
                 link.cut_until = until;
             }
         }
+    }
+}
+
+impl Link {
+    /// Returns the arrival times of the first and the last byte of a message, without the delay of
+    /// the weather. Returns `None` if the queue is full.
+    fn transmit(&mut self, departs: u64, envelope: &Envelope, election: u64) -> Option<(u64, u64)> {
+        let Some(throttle) = &mut self.throttle else { return Some((departs, departs)) };
+        let begins = throttle.idle_at.max(departs as f64);
+        if begins as u64 > departs + election * QUEUE_ELECTIONS {
+            return None;
+        }
+        throttle.idle_at = begins + codec::encode(envelope).len() as f64 / throttle.bytes_per_tick;
+        Some((begins as u64 + throttle.delay_ticks, throttle.idle_at as u64 + throttle.delay_ticks))
     }
 }
 

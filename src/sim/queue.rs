@@ -12,6 +12,11 @@ use crate::paxos::{Envelope, NodeId};
 #[derive(Debug)]
 pub(super) enum Happening {
     Deliver(Box<Envelope>),
+    /// A part of a message arrives over a slow link.
+    Receiving {
+        from: NodeId,
+        to: NodeId,
+    },
     /// A client's request arrives at a node.
     Ask(NodeId, Box<Event>),
     /// A node's answer arrives at a client.

@@ -115,7 +115,8 @@ impl World {
             voters: Vec::new(),
             returns: Returns::default(),
             clocks: Clocks::new(seed, machines_max, weather.polling),
-            net: Net::new(machines_max, weather.election_ticks, weather.network.clone()),
+            net: Net::new(machines_max, weather.election_ticks, weather.network.clone())
+                .with_bandwidth(seed),
             kept: Kept::new(weather.network.kept),
             rng: Rng::with_seed(seed ^ 0xC0FFEE),
             now: 0,
@@ -170,6 +171,7 @@ impl World {
         self.report.events += 1;
         match happening {
             Happening::Deliver(envelope) => self.deliver(*envelope),
+            Happening::Receiving { from, to } => self.receiving(from, to),
             Happening::Ask(node, event) => self.asked(self.in_place_of(node), *event),
             Happening::Answer(party, output) => self.answered(party, *output),
             Happening::Misled(party, output) => self.misled(party, &output),
@@ -352,7 +354,7 @@ impl World {
             self.plan(1, Happening::Deliver(Box::new(envelope)));
             return;
         }
-        let arrivals = self.net.route(&mut self.rng, departs, &envelope);
+        let arrivals = self.route(departs, &envelope);
         if arrivals.is_empty() {
             return self.show_lost([&Event::Message(envelope)]);
         }

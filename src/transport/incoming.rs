@@ -4,6 +4,10 @@
 //! are taken, then its end is reported, and then the new one is read. So the messages stay in order
 //! even if a peer reconnects before its old connection is known to be dead.
 
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use serde::de::DeserializeOwned;
@@ -51,6 +55,12 @@ pub trait Sink: Send + Sync {
     /// Takes an event of about `bytes` bytes, and waits while there is no room. Returns `false` if
     /// no more events are wanted.
     fn take(&self, event: Event, bytes: usize) -> impl Future<Output = bool> + Send;
+
+    /// Takes the report that bytes arrive from a peer, while the rest of its message is still on
+    /// the way. A slow link causes these reports; timeouts should count them as signs of life.
+    fn note_receiving(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
 // Keeps the name that release 0.1.0 used.
@@ -248,8 +258,26 @@ async fn hear(
     sink: &impl Sink,
 ) -> Result<(), String> {
     let mut has_skipped = false;
+    // The time since which each read has ended inside a frame, or that of the last report.
+    let mut busy_since: Option<Instant> = None;
     loop {
-        let bytes = match frames.next().await {
+        let read = poll_fn(|context| {
+            let frame = frames.poll_next_unpin(context);
+            if frame.is_pending() {
+                if frames.read_buffer().is_empty() {
+                    busy_since = None;
+                } else if busy_since.get_or_insert_with(Instant::now).elapsed() >= REPORT_INTERVAL {
+                    busy_since = Some(Instant::now());
+                    return Poll::Ready(None);
+                }
+            }
+            frame.map(Some)
+        });
+        let Some(frame) = read.await else {
+            sink.note_receiving(from).await;
+            continue;
+        };
+        let bytes = match frame {
             Some(Ok(bytes)) => bytes,
             Some(Err(error)) if is_malformed(&error) => return Err(error.to_string()),
             Some(Err(_)) | None => return Ok(()),
@@ -270,6 +298,9 @@ async fn hear(
         }
     }
 }
+
+/// The minimum time between two reports that bytes arrive. A fast link completes a frame sooner.
+const REPORT_INTERVAL: Duration = Duration::from_millis(20);
 
 const HELLO_BYTES_MAX: usize = 1024;
 

@@ -8,7 +8,7 @@
 //! source, if a flush appends entries that are already on the shelf, or if `drop_transfer` does not
 //! truncate the archive.
 
-#[allow(dead_code, reason = "for tests of slow links")]
+mod slow_link;
 pub(crate) mod throttle;
 
 use std::path::Path;
@@ -28,6 +28,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         history::trial("transfers::one_outlives_its_source", source_dies),
         history::trial("transfers::one_outlives_its_receiver", receiver_dies),
         history::trial("transfers::one_that_is_given_up_leaves_nothing", given_up),
+        history::trial("transfers::a_slow_link_carries_each_chunk_once", slow_link::catch_up),
     ]
 }
 

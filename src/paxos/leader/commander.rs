@@ -143,6 +143,12 @@ impl Commander {
         missing.map(|sent| Accept { run: sent.run.clone(), watermark: self.watermark })
     }
 
+    /// The size of the commands in [`Commander::missing`], in bytes.
+    pub(crate) fn missing_bytes(&self, node: NodeId) -> usize {
+        let sent = self.kept.iter().chain(&self.in_flight);
+        sent.filter(|sent| !sent.voters.contains_key(&node)).map(|sent| weight(&sent.run)).sum()
+    }
+
     /// Whether a slot above an intentionally empty slot is decided.
     pub(crate) fn has_decided_above_a_hole(&self) -> bool {
         self.holes.first().is_some_and(|(_, to)| self.watermark > *to)

@@ -1,6 +1,6 @@
 //! The actions of a leader: phase 2, heartbeats, reads, and stepping down.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::commander::Commander;
 use super::intake::Next;
@@ -9,7 +9,7 @@ use super::{Closing, Lead, Leadership};
 use crate::paxos::ballot::{NodeId, Slot};
 use crate::paxos::command::Command;
 use crate::paxos::durable::Effects;
-use crate::paxos::message::{Accept, Accepted, Decide, Echo, Heartbeat, Resend};
+use crate::paxos::message::{Accept, Accepted, Decide, Echo, Heartbeat};
 use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
 use crate::paxos::replica::validation::SKIP_MAX;
@@ -47,7 +47,9 @@ impl Replica {
             pulse,
             told: adopted.mark,
             retry_at: self.now,
+            proposed_at: self.now,
             resent_at: BTreeMap::new(),
+            lagging: BTreeSet::new(),
             handover: None,
         }));
         self.learner.on_hint(ahead, adopted.mark);
@@ -83,7 +85,7 @@ impl Replica {
         if lead.told < watermark {
             lead.told = watermark;
             let ballot = lead.ballot;
-            for peer in self.config.peers() {
+            for peer in self.config.peers().filter(|peer| !lead.lagging.contains(peer)) {
                 fx.send_early(peer, Decide { ballot, watermark });
             }
         }
@@ -143,7 +145,8 @@ impl Replica {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         lead.told = lead.told.max(accept.watermark);
         lead.retry_at = self.now + self.config.timing.heartbeat_ticks * 2;
-        for peer in self.config.peers() {
+        lead.proposed_at = self.now;
+        for peer in self.config.peers().filter(|peer| !lead.lagging.contains(peer)) {
             fx.send_early(peer, accept.clone());
         }
         assert_eq!(self.acceptor.promised(), Some(lead.ballot), "a leader's promise is its ballot");
@@ -159,26 +162,13 @@ impl Replica {
             }
         }
         let Leadership::Lead(lead) = &mut self.leadership else { return };
+        lead.lagging.remove(&from);
         if lead.commander.on_accepted(from, accepted) {
             let (ballot, watermark) = (lead.ballot, lead.commander.watermark());
             let heal = lead.commander.has_decided_above_a_hole() && !self.leaves_out_slots();
             self.on_watermark(ballot, watermark, fx);
             if heal {
                 self.heal(fx);
-            }
-        }
-    }
-
-    pub(crate) fn on_resend(&mut self, from: NodeId, resend: &Resend, fx: &mut Effects) {
-        let Leadership::Lead(lead) = &mut self.leadership else { return };
-        // A node asks for earlier commands with each run that it cannot accept. One answer is
-        // enough.
-        let next =
-            lead.resent_at.get(&from).map_or(0, |at| at + self.config.timing.heartbeat_ticks);
-        if lead.ballot == resend.ballot && self.now >= next {
-            lead.resent_at.insert(from, self.now);
-            for accept in lead.commander.missing(from) {
-                fx.send_early(from, accept);
             }
         }
     }
@@ -196,6 +186,10 @@ impl Replica {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         if admission == Admission::Known && echo.ballot == lead.ballot {
             lead.pulse.on_echo(from, echo.round, echo.seal.incarnation);
+            lead.pulse.hear(from, self.now);
+            if echo.decided >= self.learner.decided() {
+                lead.lagging.remove(&from);
+            }
             lead.pulse.note_lag(from, self.learner.decided().since(echo.decided));
             self.state_check.hear(from, echo.digest);
         }
@@ -214,9 +208,7 @@ impl Replica {
         if self.now >= lead.retry_at {
             lead.retry_at = self.now + timing.heartbeat_ticks * 2;
             for peer in self.config.peers() {
-                for accept in lead.commander.missing(peer) {
-                    fx.send_early(peer, accept);
-                }
+                lead.retry(peer, self.now, fx);
             }
         }
         self.send_heartbeat_if_due(fx);

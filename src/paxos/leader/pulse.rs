@@ -1,10 +1,10 @@
 //! The pulse of a leader: its heartbeats, their echoes, and the reads that wait for an echo.
 //!
-//! A leader is *in touch* while a quorum has echoed heartbeats that were **sent** recently. The
-//! arrival time of an echo proves nothing, because another node may have led in between. A read is
-//! answered after a quorum has echoed a heartbeat that was *sent after the read arrived* (Ongaro
-//! 6.4). Before that echo, another leader may have decided something newer. All waiting reads share
-//! one round of heartbeats. No clock is trusted.
+//! A leader is *in touch* while it has recently heard from a quorum that follows it, however long
+//! the round trips are. That serves liveness only, because another node may have led since an echo
+//! was sent. A read is answered after a quorum has echoed a heartbeat that was *sent after the read
+//! arrived* (Ongaro 6.4). Before that echo, another leader may have decided something newer. All
+//! waiting reads share one round of heartbeats. No clock is trusted.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,6 +35,8 @@ pub(crate) struct Pulse {
 struct Echoed {
     round: u64,
     sent_at: u64,
+    /// The time of the peer's last sign of life.
+    heard_at: u64,
     incarnation: Incarnation,
 }
 
@@ -49,7 +51,9 @@ impl Pulse {
         promised: impl IntoIterator<Item = (NodeId, Incarnation)>,
         now: u64,
     ) -> Pulse {
-        let echoed = |(node, incarnation)| (node, Echoed { round: 0, sent_at: now, incarnation });
+        let echoed = |(node, incarnation)| {
+            (node, Echoed { round: 0, sent_at: now, heard_at: now, incarnation })
+        };
         Pulse {
             me,
             quorum,
@@ -86,11 +90,21 @@ impl Pulse {
     /// Records an echo of a round of this ballot.
     pub(crate) fn on_echo(&mut self, from: NodeId, round: u64, incarnation: Incarnation) {
         let began = self.began.iter().find(|(number, _)| *number == round);
-        if let Some((_, sent_at)) = began
-            && self.echoes.get(&from).is_none_or(|echoed| echoed.round < round)
-        {
-            self.echoes.insert(from, Echoed { round, sent_at: *sent_at, incarnation });
+        let (round, sent_at) = began.copied().unwrap_or_default();
+        if self.echoes.get(&from).is_none_or(|echoed| echoed.round < round) {
+            self.echoes.insert(from, Echoed { round, sent_at, heard_at: sent_at, incarnation });
         }
+    }
+
+    /// Notes a sign of life of a peer. It counts only if the peer has followed this ballot.
+    pub(crate) fn hear(&mut self, from: NodeId, now: u64) {
+        self.echoes.entry(from).and_modify(|echoed| echoed.heard_at = now);
+    }
+
+    /// Whether a peer has echoed a heartbeat that was sent after this time. Then everything sent to
+    /// the peer until that time has arrived, or is lost.
+    pub(crate) fn has_echo_after(&self, node: NodeId, time: u64) -> bool {
+        self.echoes.get(&node).is_some_and(|echoed| echoed.sent_at > time)
     }
 
     /// Whether the newest known store of a peer has followed this ballot.
@@ -108,19 +122,19 @@ impl Pulse {
         self.lags.remove(&node);
     }
 
-    /// The number of decided slots that a peer lacks. `None` if the peer has not echoed the last
+    /// The number of decided slots that a peer lacks. `None` if the peer is silent since the last
     /// heartbeat that had `patience` ticks to come back.
     pub(crate) fn lag(&self, node: NodeId, now: u64, patience: u64) -> Option<u64> {
         let latest = now.saturating_sub(patience);
         let due = self.began.iter().rev().find(|(_, sent_at)| *sent_at <= latest);
         let due_at = due.map_or(latest, |(_, sent_at)| *sent_at);
-        let echoed = self.echoes.get(&node).filter(|echoed| echoed.sent_at >= due_at);
+        let echoed = self.echoes.get(&node).filter(|echoed| echoed.heard_at >= due_at);
         echoed.and(self.lags.get(&node)).copied()
     }
 
-    /// Whether a quorum, including this node, echoed a heartbeat sent in the last `reach` ticks.
+    /// Whether a quorum, including this node, was heard in the last `reach` ticks.
     pub(crate) fn is_in_touch(&self, now: u64, reach: u64) -> bool {
-        self.count(|echoed| echoed.sent_at + reach >= now) >= self.quorum
+        self.count(|echoed| echoed.heard_at + reach >= now) >= self.quorum
     }
 
     /// Adds a read that may be answered once every slot below `index` is applied here.
@@ -169,14 +183,17 @@ mod tests {
     }
 
     #[test]
-    fn in_touch_counts_from_when_the_heartbeat_was_sent() {
+    fn in_touch_counts_from_the_last_sign_of_life_of_a_follower() {
         let mut pulse = pulse();
         assert!(pulse.is_in_touch(150, 50), "a finished phase 1 counts");
         assert!(!pulse.is_in_touch(151, 50));
         assert_eq!(pulse.begin(110, 10), 1);
+        pulse.hear(NodeId(2), 140);
+        assert!(!pulse.is_in_touch(151, 50), "node 2 has not followed this ballot");
         pulse.on_echo(NodeId(2), 1, STORE);
-        assert!(pulse.is_in_touch(160, 50), "sent at 110");
-        assert!(!pulse.is_in_touch(161, 50), "whenever the echo came");
+        pulse.hear(NodeId(2), 150);
+        assert!(pulse.is_in_touch(200, 50), "however long the round trip was");
+        assert!(!pulse.is_in_touch(201, 50));
     }
 
     #[test]

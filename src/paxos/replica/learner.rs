@@ -16,6 +16,7 @@ use crate::paxos::durable::{AcceptorState, Effects, Record};
 use crate::paxos::members::Members;
 use crate::paxos::message::{CatchUp, CatchUpAsk};
 use crate::paxos::notice::Notice;
+use crate::paxos::probe::{Pending, is_probe};
 
 /// The decided slots, and the peers that have decided more.
 #[derive(Clone, Debug)]
@@ -23,12 +24,21 @@ pub(crate) struct Learner {
     decided: Slot,
     /// The peers that have decided more than this node, each with its last reported slot.
     ahead: BTreeMap<NodeId, Slot>,
-    /// The peer that was asked last, and the time of the question.
-    asked: Option<(NodeId, u64)>,
+    asked: Option<Asked>,
     /// The slot below which a peer has trimmed values missing here, and the time of its report.
     stranded: Option<(Slot, u64)>,
     /// The last peer that had trimmed the missing values. Others as far ahead get their turn first.
     trimmed_by: Option<NodeId>,
+}
+
+/// A request for missing values that waits for its answer.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    peer: NodeId,
+    first: Slot,
+    pending: Pending,
+    /// The time of the request, or of the peer's last sign of life since then.
+    heard_at: u64,
 }
 
 impl Learner {
@@ -43,7 +53,7 @@ impl Learner {
     #[cfg(feature = "sim")]
     pub(crate) fn search_key(&self, now: u64) -> String {
         let Learner { decided, ahead, asked, stranded, trimmed_by } = self;
-        let lately = asked.map(|(whom, at)| (whom, at == now));
+        let lately = asked.map(|asked| (asked.peer, asked.first, asked.heard_at == now));
         format!("{decided} {ahead:?} {lately:?} {stranded:?} {trimmed_by:?}")
     }
 
@@ -107,8 +117,24 @@ impl Learner {
         }
     }
 
+    /// Notes a sign of life of a peer whose answer may be on its way.
+    pub(crate) fn hear(&mut self, from: NodeId, now: u64) {
+        if let Some(asked) = self.asked.as_mut().filter(|asked| asked.peer == from) {
+            asked.heard_at = now;
+        }
+    }
+
+    /// Stops waiting for a peer that is silent or whose connection broke, so that another one gets
+    /// its turn.
+    pub(crate) fn lose(&mut self, peer: NodeId) {
+        if self.asked.take_if(|asked| asked.peer == peer).is_some() {
+            self.ahead.remove(&peer);
+        }
+    }
+
     /// Asks a peer for missing values: `preferred` if it is ahead, otherwise the one furthest
-    /// ahead. If the peer does not answer within `patience` ticks, asks another peer.
+    /// ahead. While an answer is due, sends probes instead. If the peer is silent for an election
+    /// timeout, asks another peer.
     pub(crate) fn ask(
         &mut self,
         config: &Config,
@@ -116,27 +142,30 @@ impl Learner {
         now: u64,
         fx: &mut Effects,
     ) {
-        let patience = config.timing.heartbeat_ticks * 2;
         self.ahead.retain(|_, decided| *decided > self.decided);
-        if let Some((whom, at)) = self.asked {
-            if now < at + patience {
+        if let Some(Asked { peer, pending, heard_at, .. }) = &mut self.asked {
+            let peer = *peer;
+            if now < *heard_at + config.timing.election_ticks {
+                if let Some(from) = pending.probe(now, config.timing.heartbeat_ticks) {
+                    fx.send_early(peer, CatchUpAsk { from });
+                }
                 return;
             }
-            // A silent peer is forgotten, so that another one gets its turn.
-            self.ahead.remove(&whom);
-            self.asked = None;
+            self.lose(peer);
         }
         let preferred = preferred.filter(|node| self.ahead.contains_key(node));
         let turn =
             |(node, decided): &(&NodeId, &Slot)| (**decided, Some(**node) != self.trimmed_by);
         let furthest = || self.ahead.iter().max_by_key(turn).map(|(node, _)| *node);
-        if let Some(node) = preferred.or_else(furthest) {
-            fx.send_early(node, CatchUpAsk { from: self.decided });
-            self.asked = Some((node, now));
+        if let Some(peer) = preferred.or_else(furthest) {
+            let (first, pending) = (self.decided, Pending::new(now));
+            fx.send_early(peer, CatchUpAsk { from: first });
+            self.asked = Some(Asked { peer, first, pending, heard_at: now });
         }
     }
 
-    /// Takes the decided values below `limit` from a chunk. Returns whether any value was new.
+    /// Takes the decided values below `limit` from a chunk. Returns whether to ask again at once:
+    /// if any value was new, or if the last request was lost.
     pub(crate) fn on_catch_up(
         &mut self,
         state: &mut AcceptorState,
@@ -145,8 +174,11 @@ impl Learner {
         (limit, now): (Slot, u64),
         fx: &mut Effects,
     ) -> bool {
-        if self.asked.is_some_and(|(whom, _)| whom == from) {
-            self.asked = None;
+        self.hear(from, now);
+        let ends = |asked: &Asked| asked.first == chunk.first || asked.pending.is_lost(chunk.first);
+        let ended = self.asked.take_if(|asked| asked.peer == from && ends(asked));
+        if is_probe(chunk.first) {
+            return ended.is_some();
         }
         if chunk.trimmed > self.decided {
             self.stranded = Some((chunk.trimmed, now));
@@ -215,10 +247,10 @@ impl Learner {
             return chunk;
         }
         for (slot, vote) in state.votes(from).take_while(|(slot, _)| *slot < decided) {
-            bytes += vote.command.weight();
-            if slot != next || (bytes > limits.chunk_bytes && !chunk.commands.is_empty()) {
+            if slot != next || bytes >= limits.chunk_bytes.max(1) {
                 break;
             }
+            bytes += vote.command.weight();
             chunk.commands.push(vote.command.clone());
             next = slot.next();
         }

@@ -1,0 +1,134 @@
+//! Measures how a follower behind a slow link catches up, with real processes and default timeouts.
+//!
+//! A follower misses 8 MB of messages, and restarts behind a proxy that limits the bandwidth. It
+//! fetches them from the log, or as a snapshot with its archive. The table compares the time until
+//! it has applied them with the time that the link needs for their bytes; the goal is at most 1.5.
+//! In the last row a client goes on writing at 45% of the bandwidth, and the follower must reach the
+//! end of the growing log. Its writes count as bytes that the link needs time for.
+//!
+//! The follower's own messages do not pass the proxy, so the proxy adds the whole round trip.
+//!
+//! `cargo bench --bench slow_link -- MEGABYTES` selects another size.
+
+#![allow(clippy::print_stdout, reason = "the table is what it is for")]
+
+#[path = "../tests/system/transfers/throttle.rs"]
+mod throttle;
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use indelible::client::{Client, Probe};
+use indelible::local::ports::Ports;
+use indelible::local::{Options, Rig};
+use indelible::paxos::NodeId;
+use indelible::services::chat::Message;
+use throttle::Throttle;
+
+type Outcome<T> = Result<T, Box<dyn Error>>;
+
+const SLOW: NodeId = NodeId(2);
+const MESSAGE_BYTES: u64 = 20_000;
+const TIMEOUT: Duration = Duration::from_secs(900);
+
+/// The flags with which the others trim what the follower has missed.
+const SHORT_LOG: [&str; 2] = ["--snapshot-slots=50", "--margin-slots=0"];
+
+/// One row of the table.
+struct Case {
+    bytes_per_second: u64,
+    round_trip_ms: u64,
+    is_snapshot: bool,
+    /// The share of the bandwidth at which a client writes meanwhile.
+    writes: f64,
+}
+
+fn main() -> Outcome<()> {
+    let megabytes = std::env::args().skip(1).find(|word| word != "--bench");
+    let megabytes: u64 = megabytes.map_or(Ok(8), |word| word.parse())?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    println!(
+        "| kB/s | round trip | from | writes | MB | MB carried | seconds | of the link's time |"
+    );
+    println!("|---:|---:|---|---:|---:|---:|---:|---:|");
+    for (bytes_per_second, round_trip_ms, is_snapshot, writes) in [
+        (1_000_000, 80, false, 0.0),
+        (1_000_000, 80, true, 0.0),
+        (125_000, 200, false, 0.0),
+        (125_000, 200, true, 0.0),
+        (125_000, 200, true, 0.45),
+    ] {
+        let case = Case { bytes_per_second, round_trip_ms, is_snapshot, writes };
+        runtime.block_on(measure(&case, megabytes * 1_000_000 / MESSAGE_BYTES))?;
+    }
+    Ok(())
+}
+
+async fn measure(case: &Case, missed: u64) -> Outcome<()> {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let mut rig = Rig::format(Options {
+        nodes: 3,
+        data: folder.path().to_owned(),
+        keep: false,
+        program: env!("CARGO_BIN_EXE_indelible").into(),
+        allow_faults: false,
+        log: "warn".to_owned(),
+    })?;
+    rig.set_flags(if case.is_snapshot { &SHORT_LOG } else { &[] });
+    rig.start_all()?;
+    rig.ready(TIMEOUT).await?;
+    rig.kill(SLOW);
+    let client = Client::connect(rig.cluster());
+    for _ in 0..missed {
+        write(&client).await?;
+    }
+    let listed: SocketAddr = rig.cluster().nodes[usize::from(SLOW.0)].address.parse()?;
+    let ports = Ports::reserve(1)?;
+    let delay = Duration::from_millis(case.round_trip_ms);
+    let link = Throttle::start(listed.port(), ports.port(0), case.bytes_per_second, delay)?;
+    let direct = SocketAddr::new(link.address().ip(), ports.port(0)).to_string();
+    rig.set_flags_of(SLOW, &[&format!("--listen={direct}")]);
+    rig.start(SLOW)?;
+
+    let (began, mut written) = (Instant::now(), 0);
+    let messages_per_second = case.bytes_per_second as f64 / MESSAGE_BYTES as f64;
+    // Each message takes one slot. With writes, the last two may be on their way.
+    let in_flight = if case.writes > 0.0 { 2 } else { 0 };
+    while applied(&rig, &direct).await.unwrap_or(0) + in_flight < missed + written {
+        if began.elapsed() > TIMEOUT {
+            return Err(format!("the follower does not catch up:\n{}", rig.log(SLOW)).into());
+        }
+        if (written as f64) < began.elapsed().as_secs_f64() * messages_per_second * case.writes {
+            write(&client).await?;
+            written += 1;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let (seconds, messages) = (began.elapsed().as_secs_f64(), (missed + written) as f64);
+    println!(
+        "| {} | {} ms | {} | {:.0}% | {:.1} | {:.1} | {seconds:.1} | {:.2} |",
+        case.bytes_per_second / 1000,
+        case.round_trip_ms,
+        if case.is_snapshot { "snapshot" } else { "log" },
+        case.writes * 100.0,
+        messages * MESSAGE_BYTES as f64 / 1e6,
+        link.carried() as f64 / 1e6,
+        seconds * messages_per_second / messages,
+    );
+    Ok(())
+}
+
+async fn write(client: &Client) -> Outcome<()> {
+    let text = Bytes::from(vec![b'x'; MESSAGE_BYTES as usize]);
+    let message = Message { sender: Bytes::from_static(b"bench"), text };
+    client.submit(message.encode()).await?.reply().await?;
+    Ok(())
+}
+
+/// Returns the number of slots that the node at this address has applied, if it answers.
+async fn applied(rig: &Rig, address: &str) -> Option<u64> {
+    let mut probe = Probe::dial(address, &rig.cluster().identity(), TIMEOUT).await.ok()?;
+    Some(probe.status().await.ok()?.applied.0)
+}
