@@ -39,6 +39,7 @@ test-build: | $(filter released,$(MAKECMDGOALS))
 # With --jobs=2, the simulator takes only the time in which the trials wait.
 seeds: build
 	nice -n 19 $(BINARY) sim --count 20000
+	nice -n 19 $(BINARY) sim --wal --count 5000
 
 # Runs every scenario in DIR like the grader.
 cases: build
@@ -67,6 +68,7 @@ soak: build
 		$(CARGO) test --locked --no-fail-fast || \
 		{ echo "this soak again: make soak INDELIBLE_SEED=$$seed"; exit 1; }
 	$(BINARY) sim --count 1000000
+	$(BINARY) sim --wal --count 1000000
 	$(BINARY) sim --explore full
 	$(BINARY) sim --explore duel
 
