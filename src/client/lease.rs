@@ -63,7 +63,7 @@ impl Keeper {
     }
 
     /// Whether the session has a time to live and has not ended.
-    fn is_kept(&self) -> bool {
+    pub(super) fn is_kept(&self) -> bool {
         !self.ttl.is_zero() && self.lease != Lease::Over
     }
 
@@ -89,7 +89,8 @@ impl Keeper {
             Lease::None | Lease::Over => until,
         };
         self.lease = Lease::Until(held.max(until));
-        let next = said + self.ttl / KEEP_ALIVES;
+        // A lease that is extended postpones the next keep-alive, but not the end of the session.
+        let next = if self.is_ending { said } else { said + self.ttl / KEEP_ALIVES };
         self.due = Some(self.due.map_or(next, |due| due.max(next)));
     }
 
@@ -109,6 +110,11 @@ impl Keeper {
         self.is_ending = true;
         self.due = Some(now);
         self.overdue(now)
+    }
+
+    /// Makes the end of the session due as soon as a request is applied.
+    pub(super) fn end_when_applied(&mut self) {
+        self.is_ending = true;
     }
 
     /// Returns the message that is due now, if any.

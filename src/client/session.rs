@@ -1,9 +1,12 @@
 //! The session: keeps the unanswered requests and chooses the messages to send. This module uses no
-//! socket, and the caller passes the time to every method.
+//! socket and no random numbers, and the caller passes the time to every method. So the simulator
+//! can run it (`stepped`).
 //!
 //! Invariants: requests are always sent in the order of their numbers, and a request is forgotten
 //! only when its reply has arrived or can never come.
 
+#[cfg(feature = "sim")]
+pub(crate) mod stepped;
 #[cfg(test)]
 mod tests;
 
@@ -52,7 +55,7 @@ pub(super) struct Unanswered {
 
 /// The driver's next step after a message, besides sending the session's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Advice {
+pub(crate) enum Advice {
     /// Do nothing.
     Stay,
     /// Do nothing. An expected answer has arrived.
@@ -114,15 +117,21 @@ impl Session {
     }
 
     /// Begins to end the session, and returns the message to send now.
+    ///
+    /// The end waits for the first reply. Until then a node may not know the session and report
+    /// that it has ended, although the first request is under way and will still begin it.
     pub(super) fn end(&mut self, on_ended: oneshot::Sender<()>, now: Instant) -> Option<ToNode> {
-        let said = self.keeper.end(now);
-        if said.is_some() {
-            self.on_ended.push(on_ended);
-        } else {
+        if !self.keeper.is_kept() {
             // The session has no lease to end, or has already ended.
             let _ = on_ended.send(());
+            return None;
         }
-        said
+        self.on_ended.push(on_ended);
+        if self.lease() == Lease::None && !self.requests.is_empty() {
+            self.keeper.end_when_applied();
+            return None;
+        }
+        self.keeper.end(now)
     }
 
     pub(super) fn lease(&self) -> Lease {

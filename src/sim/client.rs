@@ -1,153 +1,163 @@
-//! A simulated client: resends each request until a reply arrives.
+//! A simulated chat client: sends messages and reads through a real session, and records the
+//! results in the history.
 //!
-//! After a crash the client returns with the same id and its saved notes: the number of its last
-//! request, and which requests were answered. The notes may lack the last few answers.
+//! After a crash the client resumes its session from its saved notes: its requests, and the number
+//! up to which they were answered. The notes may lack the last few answers.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use fastrand::Rng;
 
+use super::connection::{Connection, Occasion, Party, Sent};
 use super::history::{History, OpId};
 use super::room::{self, Asked, Seen};
-use crate::node::{Event, Output};
-use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
-use crate::wire::client::{Outcome, Refusal};
+use super::weather::Weather;
+use crate::client::Reply;
+use crate::client::stepped::Delivery;
+use crate::node::Output;
+use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
+use crate::wire::client::Outcome;
 
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) id: ClientId,
-    /// The node that this client takes for the leader.
-    pub(super) target: NodeId,
+    connection: Connection,
     /// The client's requests, from number 1 on.
     requests: Vec<OpId>,
+    /// The number up to which the session has the requests. A crash lowers it.
+    submitted: u64,
     /// The number up to which all requests were answered, as the client remembers it after crashes.
     answered: u64,
+    /// The answered requests above `answered`.
+    early: BTreeSet<u64>,
     /// The number up to which all requests were ever answered.
     known: u64,
-    /// The read that is waiting for its answer, with the id it was sent under.
-    reading: Option<(u64, OpId)>,
+    /// The read that is waiting for its answer.
+    reading: Option<OpId>,
 }
 
 impl Client {
-    pub(super) fn new(id: ClientId) -> Client {
-        let (requests, target) = (Vec::new(), NodeId(0));
-        Client { id, target, requests, answered: 0, known: 0, reading: None }
-    }
-
-    /// Creates another request if the limit of requests in flight allows it.
-    pub(super) fn issue(&mut self, in_flight: u64, now: u64, history: &mut History<Seen>) {
-        let issued = self.requests.len() as u64;
-        if issued < self.answered + in_flight {
-            let asked = Asked::Say(self.id, RequestNumber(issued + 1));
-            let op = history.invoke(self.id, now, asked);
-            self.requests.push(op);
+    pub(super) fn new(index: u16, weather: &Weather) -> Client {
+        let (id, election_ticks) = (ClientId(index.into()), weather.election_ticks);
+        let party = Party { index: index.into(), election_ticks, posts: weather.tenancy.posts };
+        Client {
+            id,
+            connection: Connection::new(party, id, 0),
+            requests: Vec::new(),
+            submitted: 0,
+            answered: 0,
+            early: BTreeSet::new(),
+            known: 0,
+            reading: None,
         }
     }
 
-    /// Starts a read of the room's state, unless an earlier read is still waiting for its answer.
-    pub(super) fn read(&mut self, id: u64, now: u64, history: &mut History<Seen>) -> Option<Event> {
-        if self.reading.is_some() {
-            return None;
+    /// Runs one turn of the client, and returns the messages that it sends.
+    pub(super) fn turn(
+        &mut self,
+        occasion: &Occasion,
+        weather: &Weather,
+        history: &mut History<Seen>,
+        rng: &mut Rng,
+    ) -> Sent {
+        self.connection.wake(occasion, rng);
+        let busy = weather.tenancy.busy;
+        if occasion.faults && (busy >= 1.0 || rng.f64() < busy) {
+            let issued = self.requests.len() as u64;
+            if issued < self.answered + weather.load.in_flight {
+                let asked = Asked::Say(self.id, RequestNumber(issued + 1));
+                self.requests.push(history.invoke(self.id, occasion.now, asked));
+            }
+            if self.reading.is_none() && rng.f64() < weather.load.reads {
+                self.reading = Some(history.invoke(self.id, occasion.now, Asked::Read));
+                self.connection.query(Bytes::new(), occasion);
+            }
         }
-        self.reading = Some((id, history.invoke(self.id, now, Asked::Read)));
-        Some(Event::Query { id, body: Bytes::new() })
+        while self.submitted < self.requests.len() as u64 {
+            self.submitted += 1;
+            let body = room::message(self.id, RequestNumber(self.submitted));
+            self.connection.submit(body.into(), occasion);
+        }
+        self.connection.flush(occasion, rng)
     }
 
     pub(super) fn heard(&self) -> u64 {
         self.known
     }
 
+    /// Whether all requests and reads are answered.
     pub(super) fn is_done(&self) -> bool {
-        self.answered == self.requests.len() as u64
+        self.answered == self.requests.len() as u64 && self.reading.is_none()
     }
 
     pub(super) fn unanswered(&self) -> impl Iterator<Item = Request> {
-        let (client, low_water) = (self.id, RequestNumber(self.answered + 1));
-        (self.answered + 1..=self.requests.len() as u64).map(move |number| Request {
-            client,
-            number: RequestNumber(number),
-            low_water,
-            ttl_ms: 0,
-            time_ms: 0,
-            body: Bytes::from(room::message(client, RequestNumber(number))),
-        })
+        self.connection.unanswered()
     }
 
-    pub(super) fn turn(&mut self, members: u16, rng: &mut Rng) {
-        self.turn_to(NodeId(rng.u16(0..members)));
+    /// Returns the node that this client takes for the leader.
+    pub(super) fn target(&self) -> NodeId {
+        self.connection.target()
     }
 
     pub(super) fn turn_to(&mut self, node: NodeId) {
-        self.target = node;
-        self.reading = None;
+        self.connection.turn_to(node);
     }
 
     /// Simulates a crash and immediate restart of the client, which forgets up to three answers.
     pub(super) fn crash(&mut self, rng: &mut Rng) {
         self.answered = rng.u64(self.answered.saturating_sub(3)..=self.answered);
-        self.reading = None;
+        (self.submitted, self.reading) = (self.answered, None);
+        self.early.clear();
+        self.connection.resume(self.answered);
     }
 
-    /// Handles an answer from a node whose state may be wrong. The client goes on, but the history
-    /// does not record the answer.
-    pub(super) fn on_misled(&mut self, output: &Output) {
-        match output {
-            Output::Reply { number, .. } => self.note_answered(*number),
-            Output::Answer { id, .. } => drop(self.reading.take_if(|(reading, _)| reading == id)),
-            _ => (),
-        }
-    }
-
-    pub(super) fn on_output(&mut self, output: &Output, now: u64, history: &mut History<Seen>) {
-        match output {
-            Output::Reply { number, slot, outcome, .. } => {
-                self.on_reply(*number, *slot, outcome, now, history);
-            }
-            Output::Rejected(_, _, Refusal::NotLeader(Some(leader))) => self.target = *leader,
-            Output::Rejected(_, number, Refusal::UnknownSession) => {
-                panic!("the session of {} was forgotten at request {number}", self.id);
-            }
-            Output::Answer { id, result } => {
-                let Some((_, op)) = self.reading.take_if(|(reading, _)| reading == id) else {
-                    return;
-                };
-                if let Ok(body) = result {
-                    let seen = Seen::decode(body).expect("the room's own words");
-                    history.answer(op, now, seen.slots, seen);
+    /// Handles an output of a node. `history` is `None` if the node's state may be wrong: the
+    /// client goes on, but its results are not recorded.
+    pub(super) fn on_output(
+        &mut self,
+        output: Output,
+        occasion: &Occasion,
+        mut history: Option<&mut History<Seen>>,
+    ) {
+        let mut record = |op: Option<OpId>, slot: Option<_>, body: &[u8]| {
+            let Some(history) = &mut history else { return };
+            let seen = Seen::decode(body).expect("the room's own words");
+            let op = op.expect("an answer to an operation never invoked");
+            history.answer(op, occasion.now, slot.unwrap_or(seen.slots), seen);
+        };
+        // The session drops all copies of a reply but the first, so the copies are checked here.
+        if let Output::Reply { number, slot, outcome, .. } = &output {
+            match outcome {
+                Outcome::Applied(body) => record(self.op(*number), Some(*slot), body),
+                // The low-water mark has passed this reply, which the client once had.
+                Outcome::Forgotten if number.0 <= self.known => (),
+                Outcome::Forgotten | Outcome::UnknownSession => {
+                    panic!("request {number} of {} was not applied: {outcome:?}", self.id)
                 }
             }
-            _ => (),
         }
-    }
-
-    fn on_reply(
-        &mut self,
-        number: RequestNumber,
-        slot: Slot,
-        outcome: &Outcome,
-        now: u64,
-        history: &mut History<Seen>,
-    ) {
-        let index = (number.0 as usize).wrapping_sub(1);
-        let op = *self.requests.get(index).expect("an answer to a request never sent");
-        match outcome {
-            Outcome::Applied(reply) => {
-                let seen = Seen::decode(reply).expect("the room's own words");
-                history.answer(op, now, slot, seen);
-            }
-            // Before its crash, the client told its session that it no longer needs this reply.
-            Outcome::Forgotten if number.0 <= self.known => (),
-            Outcome::Forgotten | Outcome::UnknownSession => {
-                panic!("request {number} of {} was not applied: {outcome:?}", self.id)
+        for delivery in self.connection.hear(output, occasion) {
+            match delivery {
+                Delivery::Reply(number, Reply { slot, body }) => {
+                    if let Some(body) = body {
+                        record(self.op(number), Some(slot), &body);
+                    }
+                    self.note_answered(number);
+                }
+                Delivery::Answer(body) => record(self.reading.take(), None, &body),
+                Delivery::Notice(_) => (),
+                Delivery::Ended => panic!("the session of {} was forgotten", self.id),
             }
         }
-        self.note_answered(number);
     }
 
     fn note_answered(&mut self, number: RequestNumber) {
-        if number.0 == self.answered + 1 {
-            self.answered = number.0;
-            self.known = self.known.max(number.0);
+        self.early.insert(number.0);
+        while self.early.remove(&(self.answered + 1)) {
+            self.answered += 1;
         }
+        self.known = self.known.max(self.answered);
     }
 
     /// Returns the id that the history gave to the request with this number.

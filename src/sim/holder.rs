@@ -1,60 +1,60 @@
 //! A simulated lock holder: a client that takes locks, and whose session ends if the client sends
 //! nothing for too long.
 //!
-//! The holder keeps its session alive, sometimes early and sometimes at the last moment. Sometimes
-//! the holder ends the session and begins another, or dies silently, and another holder takes its
-//! place. A holder can also be *stopped* for a while, like any real process. Messages that arrive
-//! during a stop wait, and afterwards the holder may act before it reads them.
+//! The holder's real session sends the keep-alives, and computes the lease. Some holders run their
+//! session's timers often, and others so rarely that a keep-alive leaves at the last moment.
+//! Sometimes the holder ends the session and begins another, or dies silently, and another holder
+//! takes its place. A holder can also be *stopped* for a while, like any real process. Messages
+//! that arrive during a stop wait, and afterwards the holder may act before it reads them.
 //!
-//! The holder sends its requests to the node that it takes for the leader, or through any other
-//! node, without waiting for earlier answers.
+//! The holder submits its requests without waiting for earlier answers.
+
+mod belief;
+mod promise;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::lease_view::{Belief, Hour, Terms, Waits};
+use super::connection::{Connection, Occasion, Party, Sent};
 use super::lock_workload::Tenancy;
 use super::room;
+use crate::client::stepped::Delivery;
+use crate::client::{Notice, Reply};
 use crate::node::{Event, Output};
-use crate::paxos::{ClientId, NodeId, Slot};
-use crate::services::lock::{Ask, Line, Mode, Question, Word};
+use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
+use crate::services::lock::{Ask, Line, Mode, Question, Said, Word};
+use belief::{Belief, Waits};
+use promise::Promise;
 
 #[derive(Debug)]
 pub(super) struct Holder {
     index: usize,
-    pub(super) belief: Belief,
+    tenancy: Tenancy,
+    connection: Connection,
+    belief: Belief,
+    pub(super) promise: Promise,
     /// The number of sessions that the holder has begun.
     begun: u64,
-    tenancy: Tenancy,
-    terms: Terms,
-    /// The minimum time between two keep-alives, in ticks.
-    pace_ticks: u64,
-    /// The node that the holder takes for the leader.
-    target: NodeId,
-    alive_ids: u64,
-    alive_due: u64,
+    /// The sessions whose end the client library has reported.
+    ended: BTreeSet<ClientId>,
+    ttl_ticks: u64,
+    /// The average time between two turns.
+    turn_ticks: u64,
+    /// The requests that are waiting for their replies.
+    calls: BTreeMap<RequestNumber, Ask>,
     /// The time until which the holder is stopped. Messages that arrive during the stop wait.
     stopped_until: u64,
     waiting: Vec<Output>,
-    /// The read that is waiting for its answer: its id, and whether another request was sent since.
-    reading: Option<(u64, bool)>,
+    /// Set while a read is waiting for its answer: whether a request is concurrent with the read.
+    reading: Option<bool>,
+    /// Whether the holder itself has ended the session.
+    said_end: bool,
     is_dead: bool,
     /// Whether the session neither holds nor awaits a lock, according to the latest answer, and has
     /// no request outstanding.
     has_nothing: bool,
-}
-
-/// The circumstances of a holder's turn.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Occasion {
-    pub(super) hour: Hour,
-    pub(super) members: u16,
-    /// Whether faults still happen. Without faults, the holder gives back its locks and finishes.
-    pub(super) faults: bool,
-    /// Whether the holder may only send keep-alives.
-    pub(super) is_hushed: bool,
-    /// The id for the holder's next read.
-    pub(super) read: u64,
 }
 
 /// The maximum number of unanswered requests of a holder.
@@ -64,21 +64,22 @@ const IN_FLIGHT: usize = 3;
 pub(super) const NAMES: [&[u8]; 3] = [b"a", b"b", b"c"];
 
 impl Holder {
-    pub(super) fn new(index: usize, tenancy: Tenancy, rng: &mut Rng) -> Holder {
-        let terms = Terms { ttl_ticks: 1, fastest: tenancy.fastest };
+    pub(super) fn new(index: usize, party: Party, tenancy: Tenancy, rng: &mut Rng) -> Holder {
         let mut holder = Holder {
             index,
-            belief: Belief::new(room::tenant(index, 0), terms),
-            begun: 0,
             tenancy,
-            terms,
-            pace_ticks: 1,
-            target: NodeId(0),
-            alive_ids: 0,
-            alive_due: 0,
+            connection: Connection::new(party, room::tenant(index, 0), 0),
+            belief: Belief::default(),
+            promise: Promise::default(),
+            begun: 0,
+            ended: BTreeSet::new(),
+            ttl_ticks: 1,
+            turn_ticks: 1,
+            calls: BTreeMap::new(),
             stopped_until: 0,
             waiting: Vec::new(),
             reading: None,
+            said_end: false,
             is_dead: false,
             has_nothing: false,
         };
@@ -88,107 +89,134 @@ impl Holder {
 
     fn begin(&mut self, rng: &mut Rng) {
         let (short, long) = (self.tenancy.ttl_ticks_min as f64, self.tenancy.ttl_ticks_max as f64);
-        let ttl_ticks = (short * (long / short).powf(rng.f64())) as u64;
-        self.terms = Terms { ttl_ticks, ..self.terms };
-        let believed = ttl_ticks / self.terms.fastest;
-        self.pace_ticks = 1 + believed / *rng.choice(&[8, 4, 2]).expect("three");
-        self.belief = Belief::new(room::tenant(self.index, self.begun), self.terms);
+        self.ttl_ticks = (short * (long / short).powf(rng.f64())) as u64;
+        let believed = self.ttl_ticks / self.tenancy.fastest;
+        self.turn_ticks = 1 + believed / *rng.choice(&[16, 8, 4]).expect("three");
+        self.connection.reopen(room::tenant(self.index, self.begun), self.ttl_ticks);
+        (self.belief, self.promise) = (Belief::default(), Promise::new(self.ttl_ticks));
         self.begun += 1;
-        (self.alive_due, self.reading) = (0, None);
-        (self.is_dead, self.has_nothing) = (false, false);
+        (self.calls, self.reading) = (BTreeMap::new(), None);
+        (self.said_end, self.is_dead, self.has_nothing) = (false, false, false);
+    }
+
+    /// Returns the id of the holder's latest session.
+    pub(super) fn session(&self) -> ClientId {
+        self.connection.id()
     }
 
     /// Returns the average time until the holder's next turn, in ticks.
     pub(super) fn turn_ticks(&self) -> u64 {
-        1 + self.pace_ticks / 2
+        self.turn_ticks
     }
 
     /// Lets a stopped holder continue.
     pub(super) fn go_on(&mut self, now: u64) {
         self.stopped_until = self.stopped_until.min(now);
-        self.alive_due = self.alive_due.min(now);
     }
 
-    /// Sends all further requests to `node`.
+    /// Connects to `node`, which gets a keep-alive at the holder's next turn.
     pub(super) fn turn_to(&mut self, node: NodeId) {
-        self.target = node;
-        self.reading = None;
+        self.connection.turn_to(node);
     }
 
     /// Returns the holder's session if it is alive, so that the nodes must not end it.
     pub(super) fn living(&self) -> Option<ClientId> {
-        (!self.is_dead && !self.belief.is_over).then_some(self.belief.id)
+        (!self.is_dead && !self.connection.is_over()).then(|| self.session())
+    }
+
+    /// Whether the client library has reported the end of this session.
+    pub(super) fn has_seen_end(&self, session: ClientId) -> bool {
+        self.ended.contains(&session)
+    }
+
+    /// Whether the session's lease is valid at this time on the parties' clock.
+    fn has_lease(&self, clock: u64) -> bool {
+        !self.said_end && self.connection.lease() > Some(clock)
+    }
+
+    /// Whether the nodes have promised not to end the session yet, even if the holder does not know
+    /// of the promise.
+    pub(super) fn is_promised(&self, clock: u64) -> bool {
+        !self.said_end && self.promise.until() > Some(clock)
+    }
+
+    pub(super) fn believes_to_hold(&self, name: &[u8], clock: u64) -> bool {
+        !self.is_dead && self.belief.held().contains_key(name) && self.has_lease(clock)
     }
 
     /// Whether the holder neither waits for anything nor has a lock to give back.
     pub(super) fn is_done(&self) -> bool {
-        let Belief { is_over, said_end, .. } = self.belief;
-        let is_free = self.has_nothing && !said_end && self.belief.unanswered().next().is_none();
-        self.is_dead || is_over || is_free || !self.belief.is_begun()
+        let is_free = self.has_nothing && !self.said_end && self.calls.is_empty();
+        self.living().is_none() || is_free || !self.connection.is_begun()
     }
 
     pub(super) fn die(&mut self) {
         self.is_dead = true;
     }
 
-    /// Runs one turn of the holder. Returns the messages that it sends, each with its receiver.
-    pub(super) fn turn(&mut self, occasion: &Occasion, rng: &mut Rng) -> Vec<(NodeId, Event)> {
-        let now = occasion.hour.now;
+    /// Runs one turn of the holder, and returns the messages that it sends.
+    pub(super) fn turn(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+        let now = occasion.now;
         if now < self.stopped_until && occasion.faults {
             return Vec::new();
         }
         let is_blind = rng.bool();
         if !is_blind {
-            self.catch_up(occasion.hour);
+            self.catch_up(occasion);
         }
         if occasion.faults {
-            self.fare(now, rng);
+            self.fare(occasion, rng);
         }
-        let mut said = Vec::new();
-        if !self.is_dead && !self.belief.is_over && now >= self.stopped_until {
-            if rng.u8(0..8) == 0 {
-                self.turn_to(NodeId(rng.u16(0..occasion.members)));
+        let mut sent = Vec::new();
+        if self.living().is_some() && now >= self.stopped_until {
+            self.connection.wake(occasion, rng);
+            if !occasion.is_hushed && !self.said_end {
+                self.plan(occasion, rng);
+                self.read(occasion, rng);
             }
-            self.plan(occasion, rng);
-            said = self.say(occasion, rng);
+            sent = self.flush(occasion, rng);
         }
         if is_blind && now >= self.stopped_until {
-            self.catch_up(occasion.hour);
+            self.catch_up(occasion);
         }
-        said
+        sent
     }
 
     /// Picks a random event in the holder's life: a new session, its end, a stop, or death.
-    fn fare(&mut self, now: u64, rng: &mut Rng) {
+    fn fare(&mut self, occasion: &Occasion, rng: &mut Rng) {
         let happens = |rng: &mut Rng, share: f64| share > 0.0 && rng.f64() < share;
-        if self.belief.is_over || self.is_dead {
+        if self.living().is_none() {
             self.begin(rng);
         } else if happens(rng, self.tenancy.dies) {
             self.die();
         } else if happens(rng, self.tenancy.ends) {
-            self.belief.said_end = self.belief.is_begun();
+            if self.connection.is_begun() {
+                self.said_end = true;
+                self.connection.end(occasion);
+            }
         } else if happens(rng, self.tenancy.stops) {
-            self.stopped_until = now + rng.u64(0..self.terms.ttl_ticks * 2);
+            self.stopped_until = occasion.now + rng.u64(0..self.ttl_ticks * 2);
         }
     }
 
-    /// Chooses a new request, if the holder may send one.
+    /// Submits a new request, if the holder has one and may send it.
     fn plan(&mut self, occasion: &Occasion, rng: &mut Rng) {
-        let is_full = self.belief.unanswered().count() >= IN_FLIGHT;
-        if occasion.is_hushed || self.belief.said_end || is_full {
+        if self.calls.len() >= IN_FLIGHT {
             return;
         }
         let ask = if occasion.faults { self.wish(rng) } else { self.wind_up(rng) };
-        if let Some(ask) = ask {
-            self.belief.ask(ask, occasion.hour);
-            self.has_nothing = false;
-            self.reading = self.reading.map(|(id, _)| (id, true));
-        }
+        let Some(ask) = ask else { return };
+        let number = self.connection.submit(room::of_locks(&ask), occasion);
+        self.promise.note_request(number, occasion.clock);
+        self.belief.on_asked(&ask);
+        self.calls.insert(number, ask);
+        self.has_nothing = false;
+        self.reading = self.reading.map(|_| true);
     }
 
     /// Chooses any request at random while faults happen.
     fn wish(&self, rng: &mut Rng) -> Option<Ask> {
-        if !self.belief.is_begun() {
+        if !self.connection.is_begun() {
             return Some(lock(rng));
         }
         if rng.f64() >= self.tenancy.busy {
@@ -218,78 +246,78 @@ impl Holder {
         }
     }
 
-    /// Returns the messages that the holder sends now, each with its receiver.
-    fn say(&mut self, occasion: &Occasion, rng: &mut Rng) -> Vec<(NodeId, Event)> {
-        let (client, now, target) = (self.belief.id, occasion.hour.now, self.target);
-        if self.belief.said_end {
-            let end = (target, Event::End(client));
-            return if occasion.is_hushed { Vec::new() } else { vec![end] };
-        }
-        let mut said = Vec::new();
-        if self.belief.heard().is_some() && now >= self.alive_due {
-            self.alive_ids += 1;
-            self.alive_due = now + 1 + self.pace_ticks / 2;
-            self.belief.keep_alive(self.alive_ids, occasion.hour);
-            said.push((target, Event::KeepAlive { client, id: self.alive_ids }));
-        }
-        if occasion.is_hushed {
-            return said;
-        }
-        let by_any = self.tenancy.posts > 0.0 && rng.f64() < self.tenancy.posts;
-        for request in self.belief.unanswered() {
-            said.push(match by_any {
-                true => (NodeId(rng.u16(0..occasion.members)), Event::Post(request)),
-                false => (target, Event::Request(request)),
-            });
-        }
+    /// Sometimes starts a read of the session's locks, because notices can be lost.
+    fn read(&mut self, occasion: &Occasion, rng: &mut Rng) {
         let is_curious = match occasion.faults {
             true => self.belief.waits.is_some() && rng.u8(0..4) == 0,
-            false => said.is_empty() || rng.bool(),
+            false => !self.has_nothing,
         };
-        if is_curious && self.reading.is_none() && self.belief.heard().is_some() {
-            self.reading = Some((occasion.read, self.belief.unanswered().next().is_some()));
-            let body = Question::Mine { session: client, after: None }.encode();
-            said.push((target, Event::Query { id: occasion.read, body }));
+        if is_curious && self.reading.is_none() && self.connection.lease().is_some() {
+            self.reading = Some(!self.calls.is_empty());
+            let body = Question::Mine { session: self.session(), after: None }.encode();
+            self.connection.query(body, occasion);
         }
-        said
+    }
+
+    /// Returns the session's messages, and tells the oracle when each keep-alive is sent.
+    fn flush(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+        let mut sent = self.connection.flush(occasion, rng);
+        sent.retain(|(_, event)| match event {
+            Event::KeepAlive { id, .. } => {
+                self.promise.note_keep_alive(*id, occasion.clock);
+                true
+            }
+            _ => !occasion.is_hushed,
+        });
+        sent
     }
 
     /// Receives a message, which waits if the holder is stopped.
-    pub(super) fn take(&mut self, output: Output, hour: Hour) {
-        if hour.now < self.stopped_until {
+    pub(super) fn take(&mut self, output: Output, occasion: &Occasion) {
+        if occasion.now < self.stopped_until {
             self.waiting.push(output);
         } else {
-            self.hear(&output, hour);
+            self.hear(output, occasion);
         }
     }
 
     /// Reads the messages that arrived while the holder was stopped.
-    fn catch_up(&mut self, hour: Hour) {
+    fn catch_up(&mut self, occasion: &Occasion) {
         for output in std::mem::take(&mut self.waiting) {
-            self.hear(&output, hour);
+            self.hear(output, occasion);
         }
     }
 
-    fn hear(&mut self, output: &Output, hour: Hour) {
-        if let Output::Answer { id, result } = output {
-            let Some((_, is_old)) = self.reading.take_if(|(reading, _)| reading == id) else {
-                return;
-            };
-            if let Ok(body) = result {
-                self.has_nothing = self.belief.on_mine(body, !is_old);
+    fn hear(&mut self, output: Output, occasion: &Occasion) {
+        let Some(session) = self.living() else { return };
+        let had_lease = self.has_lease(occasion.clock);
+        for delivery in self.connection.hear(output, occasion) {
+            match delivery {
+                Delivery::Reply(number, reply) => self.on_reply(number, reply),
+                Delivery::Answer(body) => {
+                    let is_last = self.reading.take() == Some(false);
+                    self.has_nothing = self.belief.on_mine(&body, is_last);
+                }
+                Delivery::Notice(Notice { slot, body }) => self.belief.on_notice(slot, &body),
+                Delivery::Ended => {
+                    assert!(!had_lease, "lease: session {session} is over, and was not to end yet");
+                    self.ended.insert(session);
+                }
             }
-            return;
         }
-        if room::whose(output) != Some(self.belief.id) || self.is_dead {
-            return;
-        }
-        let before = self.belief.heard();
-        if let Some(leader) = self.belief.on_output(output, hour) {
-            self.target = leader;
-        }
-        if let Some(heard) = self.belief.heard().filter(|heard| Some(*heard) > before) {
-            self.alive_due = self.alive_due.max(heard.now + self.pace_ticks);
-        }
+        let (lease, promise) = (self.connection.lease(), self.promise.until());
+        assert!(
+            lease <= promise,
+            "lease: {session} counts on more than was promised: until {lease:?}, not {promise:?}"
+        );
+    }
+
+    fn on_reply(&mut self, number: RequestNumber, Reply { slot, body }: Reply) {
+        let ask = self.calls.remove(&number).expect("one reply for each request");
+        let Some(body) = body else {
+            panic!("request {number} is forgotten, and its reply never came");
+        };
+        self.belief.on_said(slot, ask, Said::decode(&body).expect("the locks' own words"));
     }
 }
 

@@ -2,15 +2,16 @@
 //! the first node learns of each decision.
 //!
 //! - *Lease*: no session ends while its client believes that the lease is valid, or could still
-//!   come to believe so. An answer from the nodes may still be on its way to the client.
+//!   come to believe so. An answer from the nodes may still be on its way to the client. No request
+//!   is applied after the client library has reported the end of its session.
 //! - *Mutual exclusion*, in simulated time: no session is granted a lock while another session's
 //!   client believes that it holds this lock.
 //! - *At most once*: every copy of a request gets the first reply.
 //! - *No lost waiter*: after the faults have stopped, the sessions of dead holders end, and every
 //!   waiting holder is granted its locks.
 
-use super::holder::{Holder, NAMES, Occasion};
-use super::lease_view::Hour;
+use super::connection::Party;
+use super::holder::{Holder, NAMES};
 use super::lock_checks::{Change, News};
 use super::queue::Happening;
 use super::room;
@@ -25,17 +26,16 @@ use crate::wire::client::Outcome;
 pub(super) const LATE_ELECTIONS: u64 = 40;
 
 impl World {
-    pub(super) fn hour(&self) -> Hour {
-        Hour { now: self.now, leapt: self.leapt }
-    }
-
     /// Creates the lock holders.
     pub(super) fn let_in(&mut self) {
         for index in 0..usize::from(self.weather.tenancy.holders) {
-            let holder = Holder::new(index, self.weather.tenancy, &mut self.rng);
+            let (tenancy, election_ticks) = (self.weather.tenancy, self.weather.election_ticks);
+            let party =
+                Party { index: self.clients.len() + index, election_ticks, posts: tenancy.posts };
+            let holder = Holder::new(index, party, tenancy, &mut self.rng);
             self.holders.push(holder);
             let late = 1 + self.rng.u64(0..self.weather.election_ticks * 4);
-            self.plan(late, Happening::Turn(self.clients.len() + index));
+            self.plan(late, Happening::Turn(party.index));
         }
     }
 
@@ -47,14 +47,7 @@ impl World {
 
     /// Lets a holder act and sends its messages.
     pub(super) fn act(&mut self, index: usize) {
-        let party = self.clients.len() + index;
-        let occasion = Occasion {
-            hour: self.hour(),
-            members: self.count(),
-            faults: self.faults,
-            is_hushed: self.is_hushed(),
-            read: self.report.events * self.parties() as u64 + party as u64,
-        };
+        let occasion = self.occasion();
         let said = self.holders[index].turn(&occasion, &mut self.rng);
         for (node, event) in said {
             self.carry(node, event);
@@ -80,8 +73,8 @@ impl World {
     pub(super) fn note_promise(&mut self, index: usize, output: &Output) {
         let Some(holder) = self.holders.get_mut(index) else { return };
         match output {
-            Output::Alive { client, id } if *client == holder.belief.id => {
-                holder.belief.note_alive(*id);
+            Output::Alive { client, id } if *client == holder.session() => {
+                holder.promise.on_alive(*id)
             }
             Output::Reply { client, number, slot, outcome: Outcome::Applied(reply) } => {
                 let first = self.tenants.reply(*client, *number);
@@ -97,42 +90,46 @@ impl World {
     }
 
     pub(super) fn answer_holder(&mut self, index: usize, output: Output) {
-        let hour = self.hour();
+        let occasion = self.occasion();
         if let Some(holder) = self.holders.get_mut(index) {
-            holder.take(output, hour);
+            holder.take(output, &occasion);
         }
     }
 
     /// Compares a new decision with what the holders believe.
     pub(super) fn judge_beliefs(&mut self, news: &News) {
-        let hour = self.hour();
+        let clock = self.occasion().clock;
         for change in self.tenants.learn(news) {
-            self.judge_change(&change, hour);
+            self.judge_change(&change, clock);
         }
     }
 
-    fn judge_change(&mut self, change: &Change, hour: Hour) {
+    fn judge_change(&mut self, change: &Change, clock: u64) {
         match change {
             Change::Applied(session, number) => {
                 let holder = room::holder(*session).and_then(|at| self.holders.get_mut(at));
-                if let Some(holder) = holder.filter(|holder| holder.belief.id == *session) {
-                    holder.belief.note_applied(*number);
+                let Some(holder) = holder else { return };
+                let law = "is applied after its client was told of the session's end";
+                assert!(
+                    !holder.has_seen_end(*session),
+                    "lease: request {number} of {session} {law}"
+                );
+                if holder.session() == *session {
+                    holder.promise.on_applied(*number);
                 }
             }
             Change::Ended(session) => {
-                for holder in self.holders.iter().filter(|it| it.belief.id == *session) {
+                for holder in self.holders.iter().filter(|it| it.session() == *session) {
                     let law = "is ended while its time to live runs";
-                    assert!(!holder.belief.is_promised(hour), "lease: {session} {law}");
+                    assert!(!holder.is_promised(clock), "lease: {session} {law}");
                 }
             }
             Change::Granted(session, name) => {
-                for holder in self.holders.iter().filter(|it| it.belief.id != *session) {
-                    let believes =
-                        holder.living().is_some() && holder.belief.believes_to_hold(name, hour);
+                for holder in self.holders.iter().filter(|it| it.session() != *session) {
                     assert!(
-                        !believes,
+                        !holder.believes_to_hold(name, clock),
                         "mutual exclusion: {} believes to hold {name:?}, and {session} has it",
-                        holder.belief.id
+                        holder.session()
                     );
                 }
             }

@@ -7,6 +7,9 @@
 //! known to all nodes (`ending`). The history of the clients is judged twice: in the order of the
 //! slots ([`witness`]), and without the slots ([`linear`]).
 //!
+//! Every client, lock holder and voter uses the real session of [`client`](crate::client), with its
+//! retries, low-water mark and lease (`connection`).
+//!
 //! Every second seed also has lock holders (`holder`), which take locks in sessions that end when
 //! their client sends nothing. What the holders believe is compared with the log (`locked`), and
 //! the answers to them with a table that follows from the answers alone (`lock_checks`).
@@ -36,6 +39,7 @@ mod checks;
 mod claims;
 mod client;
 mod clocks;
+mod connection;
 mod disk;
 mod divergence;
 mod dues;
@@ -48,7 +52,6 @@ pub mod history;
 mod holder;
 mod holdings;
 mod late_duplicates;
-mod lease_view;
 #[cfg(test)]
 mod leaving;
 pub mod linear;

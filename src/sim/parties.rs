@@ -1,16 +1,31 @@
 //! Messages between the nodes and their clients, lock holders and voters (together: *parties*).
 
+use super::connection::{self, Occasion};
 use super::divergence;
 use super::queue::Happening;
 use super::room;
 use super::world::World;
-use crate::node::{Event, Output};
+use crate::node::Output;
 use crate::paxos::{ClientId, NodeId};
 
 impl World {
     /// Returns the number of clients, lock holders and voters together.
     pub(super) fn parties(&self) -> usize {
         self.clients.len() + self.holders.len() + self.voters.len()
+    }
+
+    /// Returns the circumstances in which a party acts now.
+    ///
+    /// A lease is safe only if no node's clock runs faster than the client's. So the parties' clock
+    /// runs as fast as the fastest clock of a node may run, and jumps whenever any of them jumps.
+    pub(super) fn occasion(&self) -> Occasion {
+        Occasion {
+            now: self.now,
+            clock: self.now * self.weather.tenancy.fastest + self.leapt,
+            members: self.count(),
+            faults: self.faults,
+            is_hushed: self.is_hushed(),
+        }
     }
 
     fn party(&self, session: ClientId) -> usize {
@@ -61,7 +76,7 @@ impl World {
             let party = match (&output, room::whose(&output)) {
                 (_, Some(session)) => self.party(session),
                 (Output::Answer { id, .. } | Output::Left { id, .. }, None) => {
-                    (*id as usize) % self.parties()
+                    connection::party_of_query(*id)
                 }
                 (_, None) => continue,
             };
@@ -81,9 +96,9 @@ impl World {
 
     pub(super) fn answered(&mut self, party: usize, output: Output) {
         self.report.reads += u64::from(matches!(output, Output::Answer { result: Ok(_), .. }));
-        let first_voter = self.place_of_voter(0);
+        let (first_voter, occasion) = (self.place_of_voter(0), self.occasion());
         match self.clients.get_mut(party) {
-            Some(client) => client.on_output(&output, self.now, &mut self.history),
+            Some(client) => client.on_output(output, &occasion, Some(&mut self.history)),
             None if party < first_voter => {
                 self.answer_holder(party - self.clients.len(), output);
             }
@@ -93,9 +108,10 @@ impl World {
 
     /// Delivers an answer that may be wrong. Only ordinary clients receive it; for holders and
     /// voters it is lost.
-    pub(super) fn misled(&mut self, party: usize, output: &Output) {
+    pub(super) fn misled(&mut self, party: usize, output: Output) {
+        let occasion = self.occasion();
         if let Some(client) = self.clients.get_mut(party) {
-            client.on_misled(output);
+            client.on_output(output, &occasion, None);
         }
     }
 
@@ -112,32 +128,8 @@ impl World {
         if self.is_hushed() {
             return self.plan(wait, Happening::Turn(index));
         }
-        let load = &self.weather.load;
-        let (in_flight, reads) = (load.in_flight, load.reads);
-        let (turns, asks) = (self.rng.u8(0..8) == 0, self.rng.f64() < reads);
-        let (members, now, count) = (self.count(), self.now, self.parties() as u64);
-        let id = self.report.events * count + index as u64;
-        let busy = self.weather.tenancy.busy;
-        let asks_more = self.faults && (busy >= 1.0 || self.rng.f64() < busy);
-        let (client, history) = (&mut self.clients[index], &mut self.history);
-        if turns {
-            client.turn(members, &mut self.rng);
-        }
-        let mut events = Vec::new();
-        if asks_more {
-            client.issue(in_flight, now, history);
-            events.extend(asks.then(|| client.read(id, now, history)).flatten());
-        }
-        let target = client.target;
-        let mut events: Vec<_> = events.into_iter().map(|event| (target, event)).collect();
-        let posts = self.weather.tenancy.posts;
-        let by_any = posts > 0.0 && self.rng.f64() < posts;
-        for request in self.clients[index].unanswered() {
-            events.push(match by_any {
-                true => (NodeId(self.rng.u16(0..members)), Event::Post(request)),
-                false => (target, Event::Request(request)),
-            });
-        }
+        let (occasion, client) = (self.occasion(), &mut self.clients[index]);
+        let events = client.turn(&occasion, &self.weather, &mut self.history, &mut self.rng);
         // The messages travel together, as over one connection, or separately and out of order.
         let is_scattered = self.rng.u8(0..4) == 0;
         let mut delay = self.net.client_delay(&mut self.rng);

@@ -6,12 +6,12 @@
 //! - *Deadlines*: after the faults have stopped, every poll with a deadline closes.
 
 use super::clocks::Clocks;
+use super::connection::{Party, Sent};
 use super::locked::LATE_ELECTIONS;
 use super::queue::Happening;
-use super::voter::{Moment, Voter};
+use super::voter::Voter;
 use super::world::World;
-use crate::node::{Event, Output};
-use crate::paxos::NodeId;
+use crate::node::Output;
 use crate::rsm::StateMachine;
 use crate::services::poll::{Answer, Member, PollId, Question, Word};
 use crate::wire::client::Outcome;
@@ -25,33 +25,26 @@ const SHOWN: usize = 16;
 impl World {
     pub(super) fn let_voters_in(&mut self) {
         for index in 0..usize::from(self.weather.polling.voters) {
-            self.voters.push(Voter::new(index, self.weather.polling));
+            let (polling, election_ticks) = (self.weather.polling, self.weather.election_ticks);
+            let party =
+                Party { index: self.place_of_voter(index), election_ticks, posts: polling.posts };
+            self.voters.push(Voter::new(index, party, polling));
             let late = 1 + self.rng.u64(0..self.weather.election_ticks * 4);
-            self.plan(late, Happening::Turn(self.place_of_voter(index)));
+            self.plan(late, Happening::Turn(party.index));
         }
     }
 
     pub(super) fn turn_voter(&mut self, index: usize) {
         if !self.is_hushed() {
-            let moment = self.moment(index);
-            let said = self.voters[index].turn(&moment, &mut self.rng);
+            let occasion = self.occasion();
+            let said = self.voters[index].turn(&occasion, &mut self.rng);
             self.carry_all(said);
         }
         let wait = 1 + self.rng.u64(0..self.weather.polling.turn_ticks * 2);
         self.plan(wait, Happening::Turn(self.place_of_voter(index)));
     }
 
-    fn moment(&self, index: usize) -> Moment {
-        let place = self.place_of_voter(index);
-        Moment {
-            now: self.now,
-            members: self.count(),
-            faults: self.faults,
-            read: self.report.events * self.parties() as u64 + place as u64,
-        }
-    }
-
-    fn carry_all(&mut self, said: Vec<(NodeId, Event)>) {
+    fn carry_all(&mut self, said: Sent) {
         for (node, event) in said {
             self.carry(node, event);
         }
@@ -80,12 +73,12 @@ impl World {
         if let Output::Answer { result: Ok(body), .. } = &output {
             self.judge_answer(index, body);
         }
-        let (moment, voter) = (self.moment(index), &mut self.voters[index]);
+        let (occasion, voter) = (self.occasion(), &mut self.voters[index]);
         let written = voter.file.len();
-        voter.hear(&output, self.now, &mut self.rng);
+        voter.hear(output, &occasion, &mut self.rng);
         self.judge_file(index, written);
         if !self.is_hushed() {
-            let said = self.voters[index].go_on(&moment, &mut self.rng);
+            let said = self.voters[index].go_on(&occasion, &mut self.rng);
             self.carry_all(said);
         }
     }
@@ -161,7 +154,7 @@ impl World {
     }
 
     fn is_up_to_date(&self, voter: &Voter) -> bool {
-        let has = Member { session: voter.session, confirmed: voter.last() };
+        let has = Member { session: voter.session(), confirmed: voter.last() };
         self.returns.joined().get(&voter.name) == Some(&has)
             && !self.returns.waits_for(&voter.name)
             && self.returns.results(&voter.name).count() == voter.file.len()

@@ -121,17 +121,27 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
 /// Fails if the witness fetches slots without need, or waits for slots that its peers have trimmed.
 #[test]
 fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
-    let mut copies = 0;
+    let mut judged = 0;
     for seed in 0..10 {
         let mut world = well(seed);
+        // The clients finish, and the last snapshots become durable.
+        world.calm();
+        let until = world.now + world.weather.election_ticks * 4;
+        while world.now < until {
+            world.next();
+        }
+        let older = [LOST, AWAY].map(|node| world.machine(node).shelf.kept().expect("read")[1].0);
         world.replace(WITNESS, false);
         world.calm();
         let (trimmed, mark) = held(&world);
         assert!(trimmed > Slot(100), "seed {seed}: the log holds {trimmed}..{mark}");
+        // A copy may be needed if one replica has trimmed beyond the other's older snapshot.
+        let trims = [LOST, AWAY].map(|node| world.disk(node).inspect(AcceptorState::trimmed));
+        let needs_no_copy = trims.iter().max() <= older.iter().min();
         let report = world.judge();
         assert_eq!(report.replaced, 1, "seed {seed}");
-        copies += report.copies;
+        assert!(!needs_no_copy || report.copies == 0, "seed {seed}: {} copies", report.copies);
+        judged += u32::from(needs_no_copy);
     }
-    // The peer that is asked first may have trimmed more than the other, and then a copy is needed.
-    assert!(copies <= 2, "{copies} copies");
+    assert!(judged > 0, "a copy may be needed with every seed");
 }

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use fastrand::Rng;
 
+use super::connection::{Connection, Occasion, Party, Sent};
 use super::polling::Polling;
 use super::room;
-use crate::node::Event;
-use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
+use crate::paxos::{ClientId, NodeId, RequestNumber};
 use crate::services::poll::{Ask, PollId, Question, Tally};
 
 #[derive(Debug)]
@@ -32,9 +32,7 @@ pub(super) struct Voter {
     pub(super) file: Vec<Tally>,
     /// The number of sessions that the voter has begun.
     begun: u64,
-    pub(super) session: ClientId,
-    /// The node that the voter takes for the leader.
-    target: NodeId,
+    connection: Connection,
     mind: Mind,
     /// The time until which the voter is not running.
     away_until: u64,
@@ -44,15 +42,12 @@ pub(super) struct Voter {
 /// The memory of a running voter, which a crash clears.
 #[derive(Debug, Default)]
 struct Mind {
-    /// The requests of this session, from number 1 on, and whether each is answered.
-    asked: Vec<(Ask, bool)>,
     /// The request that is waiting for its reply (`call`), and the query that is waiting for its
     /// answer (`reading`).
-    call: Option<RequestNumber>,
-    reading: Option<(u64, Look)>,
+    call: Option<(RequestNumber, Ask)>,
+    reading: Option<Look>,
     next: Option<Look>,
     is_joined: bool,
-    is_over: bool,
     says_end: bool,
     /// The last poll whose result the voter need not request again.
     seen: PollId,
@@ -77,20 +72,6 @@ enum Look {
     All,
 }
 
-/// The circumstances of a voter's turn.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Moment {
-    pub(super) now: u64,
-    pub(super) members: u16,
-    /// Whether faults still happen and voters may open polls.
-    pub(super) faults: bool,
-    /// The id for the voter's next query.
-    pub(super) read: u64,
-}
-
-/// The messages that a voter sends, each with its receiver.
-type Says = Vec<(NodeId, Event)>;
-
 /// The maximum number of unanswered requests of a voter.
 const UNANSWERED_MAX: usize = 3;
 
@@ -98,21 +79,25 @@ const UNANSWERED_MAX: usize = 3;
 const OPEN_MAX: usize = 4;
 
 impl Voter {
-    pub(super) fn new(index: usize, polling: Polling) -> Voter {
+    pub(super) fn new(index: usize, party: Party, polling: Polling) -> Voter {
         let mut voter = Voter {
             index,
             name: Bytes::from(format!("voter {index}")),
             polling,
             file: Vec::new(),
             begun: 0,
-            session: ClientId(0),
-            target: NodeId(0),
+            connection: Connection::new(party, room::attendance(index, 0), 0),
             mind: Mind::default(),
             away_until: 0,
             is_dead: false,
         };
         voter.start();
         voter
+    }
+
+    /// Returns the id of the voter's latest session.
+    pub(super) fn session(&self) -> ClientId {
+        self.connection.id()
     }
 
     pub(super) fn last(&self) -> PollId {
@@ -126,7 +111,7 @@ impl Voter {
     }
 
     fn begin(&mut self) {
-        self.session = room::attendance(self.index, self.begun);
+        self.connection.reopen(room::attendance(self.index, self.begun), self.polling.ttl_ticks);
         self.begun += 1;
         let Mind { seen, open, last, .. } = std::mem::take(&mut self.mind);
         self.mind = Mind { seen, open, last, next: Some(Look::Results), ..Mind::default() };
@@ -148,65 +133,57 @@ impl Voter {
     }
 
     pub(super) fn turn_to(&mut self, node: NodeId) {
-        self.target = node;
-        self.mind.next = self.mind.reading.take().map(|(_, look)| look).or(self.mind.next);
+        self.connection.turn_to(node);
     }
 
-    pub(super) fn turn(&mut self, moment: &Moment, rng: &mut Rng) -> Says {
-        if self.is_dead || moment.now < self.away_until {
+    /// Runs one turn of the voter, and returns the messages that it sends.
+    pub(super) fn turn(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+        if self.is_dead || occasion.now < self.away_until {
             return Vec::new();
         }
-        if moment.faults {
-            self.fare(moment.now, rng);
-        } else if self.mind.says_end {
-            self.mind.is_over = true;
+        if occasion.faults {
+            self.fare(occasion, rng);
         }
-        if moment.now < self.away_until {
+        if occasion.now < self.away_until {
             return Vec::new();
         }
-        if self.mind.is_over {
+        if self.connection.is_over() || (self.mind.says_end && !occasion.faults) {
             self.begin();
         }
-        if rng.u8(0..8) == 0 {
-            self.turn_to(NodeId(rng.u16(0..moment.members)));
-        }
+        self.connection.wake(occasion, rng);
         if self.mind.says_end {
-            return vec![(self.target, Event::End(self.session))];
+            return self.connection.flush(occasion, rng);
         }
-        if self.waits() && rng.u8(0..8) == 0 && self.unanswered().count() < UNANSWERED_MAX {
+        if self.waits()
+            && rng.u8(0..8) == 0
+            && self.connection.unanswered().count() < UNANSWERED_MAX
+        {
             // The voter stops waiting for an answer and starts again.
             (self.mind.call, self.mind.reading) = (None, None);
+            self.connection.cancel_query();
             self.mind.next = Some(Look::Results);
         }
-        let mut said = Vec::new();
         if !self.waits() {
             if self.mind.next.is_none() && rng.bool() {
                 self.mind.next = Some(Look::Results);
             }
-            self.wish(moment.faults, rng);
-            said = self.go_on(moment, rng);
-        } else if self.mind.call.is_some() {
-            said = self.say(moment, rng);
+            self.wish(occasion.faults, rng);
         }
-        let is_heard = |event: &Event| matches!(event, Event::Request(_) | Event::Post(_));
-        if self.mind.is_joined && !said.iter().any(|(_, event)| is_heard(event)) {
-            let alive = Event::KeepAlive { client: self.session, id: moment.read };
-            said.push((self.target, alive));
-        }
-        said
+        self.go_on(occasion, rng)
     }
 
     /// Picks a random event in the voter's life: a crash, or the end of its session.
-    fn fare(&mut self, now: u64, rng: &mut Rng) {
+    fn fare(&mut self, occasion: &Occasion, rng: &mut Rng) {
         let happens = |rng: &mut Rng, share: f64| share > 0.0 && rng.f64() < share;
         if happens(rng, self.polling.crashes) {
             let away = match rng.bool() {
                 true => self.polling.turn_ticks * 2,
                 false => self.polling.ttl_ticks * 2,
             };
-            self.crash(now + rng.u64(0..away));
-        } else if happens(rng, self.polling.ends) {
-            self.mind.says_end = !self.mind.asked.is_empty();
+            self.crash(occasion.now + rng.u64(0..away));
+        } else if happens(rng, self.polling.ends) && self.connection.is_begun() {
+            self.mind.says_end = true;
+            self.connection.end(occasion);
         }
     }
 
@@ -233,71 +210,44 @@ impl Voter {
         }
     }
 
-    /// Makes the next call if no call is waiting for its answer and there is something to do.
-    pub(super) fn go_on(&mut self, moment: &Moment, rng: &mut Rng) -> Says {
-        if self.is_dead || moment.now < self.away_until || self.waits() || self.mind.is_over {
-            return Vec::new();
+    /// Makes the next call if the voter is free, and returns the messages that it sends.
+    pub(super) fn go_on(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+        let is_running = !self.is_dead && occasion.now >= self.away_until;
+        if is_running && !self.waits() && !self.connection.is_over() {
+            self.call(occasion);
         }
+        self.connection.flush(occasion, rng)
+    }
+
+    /// Makes the next call, if there is something to do.
+    fn call(&mut self, occasion: &Occasion) {
         let (last, mind) = (self.last(), &mut self.mind);
         let answer = mind.open.iter().find_map(|(poll, answer)| Some((*poll, (*answer)?)));
         if let Some(wish) = mind.wish.take() {
-            self.ask(wish);
+            self.ask(wish, occasion);
         } else if !mind.is_joined {
-            self.ask(Ask::Join { name: self.name.clone() });
+            self.ask(Ask::Join { name: self.name.clone() }, occasion);
         } else if mind.next == Some(Look::Results) {
-            self.look(Look::Results, moment.read);
+            self.look(Look::Results, occasion);
         } else if last > mind.confirmed {
-            self.ask(Ask::Confirm { name: self.name.clone(), up_to: last });
+            self.ask(Ask::Confirm { name: self.name.clone(), up_to: last }, occasion);
         } else if let Some(look) = mind.next {
-            self.look(look, moment.read);
+            self.look(look, occasion);
         } else if let Some((poll, yes)) = answer {
-            self.ask(Ask::Vote { poll, yes });
+            self.ask(Ask::Vote { poll, yes }, occasion);
         } else if let Some(poll) = self.mind.to_close.pop() {
-            self.ask(Ask::Close { poll });
+            self.ask(Ask::Close { poll }, occasion);
         }
-        if self.waits() { self.say(moment, rng) } else { Vec::new() }
     }
 
-    fn ask(&mut self, ask: Ask) {
-        self.mind.asked.push((ask, false));
-        self.mind.call = Some(RequestNumber(self.mind.asked.len() as u64));
+    fn ask(&mut self, ask: Ask, occasion: &Occasion) {
+        let number = self.connection.submit(room::of_polls(&ask), occasion);
+        self.mind.call = Some((number, ask));
     }
 
-    fn look(&mut self, look: Look, id: u64) {
-        self.mind.reading = Some((id, look));
-        self.mind.next = None;
-    }
-
-    fn unanswered(&self) -> impl Iterator<Item = Request> {
-        let asked = &self.mind.asked;
-        let first = asked.iter().position(|(_, is_answered)| !is_answered);
-        let low_water = RequestNumber(first.unwrap_or(asked.len()) as u64 + 1);
-        let open = (1..).zip(asked).filter(|(_, (_, is_answered))| !is_answered);
-        open.map(move |(number, (ask, _))| Request {
-            client: self.session,
-            number: RequestNumber(number),
-            low_water,
-            ttl_ms: self.polling.ttl_ticks,
-            time_ms: 0,
-            body: room::of_polls(ask),
-        })
-    }
-
-    /// Returns the messages for all unanswered requests and the current query.
-    fn say(&self, moment: &Moment, rng: &mut Rng) -> Says {
-        let target = self.target;
-        let by_any = self.polling.posts > 0.0 && rng.f64() < self.polling.posts;
-        let mut said: Says = (self.unanswered())
-            .map(|request| match by_any {
-                true => (NodeId(rng.u16(0..moment.members)), Event::Post(request)),
-                false => (target, Event::Request(request)),
-            })
-            .collect();
-        if let Some((id, look)) = self.mind.reading.filter(|(id, _)| *id == moment.read) {
-            let body = room::about_polls(&self.question(look));
-            said.push((target, Event::Query { id, body }));
-        }
-        said
+    fn look(&mut self, look: Look, occasion: &Occasion) {
+        self.connection.query(room::about_polls(&self.question(look)), occasion);
+        (self.mind.reading, self.mind.next) = (Some(look), None);
     }
 
     fn question(&self, look: Look) -> Question {

@@ -29,7 +29,8 @@ fn imports_go_downwards() {
     breaks("layers", "rsm/mod.rs", "use crate::*;");
     breaks("layers", "rsm/mod.rs", "#[path = \"../wal/log.rs\"] mod log;");
     breaks("layers", "novel/mod.rs", "");
-    breaks("layers", "sim/world.rs", "use crate::client::Client;");
+    breaks("layers", "sim/world.rs", "use crate::server::Server;");
+    breaks("layers", "client/session.rs", "use crate::sim::Weather;");
     keeps("layers", "node/mod.rs", "use crate::{paxos::{Slot, Wal}, wal, services::chat};");
     keeps("layers", "paxos/leader.rs", "use super::ballot; // not crate::wal\n");
     keeps("layers", "paxos/mod.rs", "//! ```\n//! use crate::wal;\n//! ```\npub(crate) mod x;");

@@ -17,8 +17,12 @@ struct Rig {
 
 impl Rig {
     fn new() -> Rig {
+        Rig::with_ttl(Duration::ZERO)
+    }
+
+    fn with_ttl(ttl: Duration) -> Rig {
         let notices = broadcast::Sender::new(8);
-        let session = Session::new(ClientId(7), Duration::ZERO, false, notices);
+        let session = Session::new(ClientId(7), ttl, false, notices);
         Rig { session, window: Arc::new(Semaphore::new(8)), now: Instant::now() }
     }
 
@@ -137,4 +141,21 @@ fn news_is_told_from_what_is_known() {
     assert_eq!(rig.hear(queued.clone()), Advice::Onward);
     assert_eq!(rig.hear(queued), Advice::Stay);
     assert_eq!((rig.reply(1, 4), rig.reply(1, 4)), (Advice::Onward, Advice::Stay));
+}
+
+/// Fails if the end can overtake the request that begins the session, or if the end then waits
+/// until the next keep-alive would be due.
+#[test]
+fn the_end_waits_for_the_first_reply() {
+    let mut rig = Rig::with_ttl(Duration::from_secs(60));
+    let _first = rig.submit(1);
+    let (on_ended, mut ended) = oneshot::channel();
+    assert_eq!(rig.session.end(on_ended, rig.now), None);
+    rig.now += Duration::from_secs(1);
+    assert!(!rig.session.introduction(rig.now).contains(&ToNode::End));
+    rig.reply(1, 0);
+    assert_eq!(rig.session.overdue(rig.now), [ToNode::End]);
+    assert!(ended.try_recv().is_err());
+    rig.hear(FromNode::Ended);
+    ended.try_recv().expect("ended");
 }

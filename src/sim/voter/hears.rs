@@ -2,44 +2,33 @@
 
 use fastrand::Rng;
 
-use super::super::room;
+use super::super::connection::Occasion;
 use super::{Look, Voter};
+use crate::client::stepped::Delivery;
 use crate::node::Output;
 use crate::paxos::RequestNumber;
 use crate::services::poll::{Answer, Ask, PollId, Row, Said, Told, Word};
-use crate::wire::client::{Outcome, Refusal};
 
 impl Voter {
-    pub(in crate::sim) fn hear(&mut self, output: &Output, now: u64, rng: &mut Rng) {
+    pub(in crate::sim) fn hear(&mut self, output: Output, occasion: &Occasion, rng: &mut Rng) {
+        let now = occasion.now;
         if self.is_dead || now < self.away_until {
             return;
         }
-        match output {
-            Output::Answer { id, result } => {
-                if let Some((_, look)) = self.mind.reading.take_if(|(reading, _)| reading == id) {
-                    match result {
-                        Ok(body) => self.on_answer(look, body, now, rng),
-                        Err(_) => self.mind.next = Some(look),
-                    }
+        for delivery in self.connection.hear(output, occasion) {
+            match delivery {
+                Delivery::Reply(number, reply) => self.on_reply(number, reply.body.as_deref(), now),
+                Delivery::Answer(body) => {
+                    let look = self.mind.reading.take().expect("one answer for each query");
+                    self.on_answer(look, &body, now, rng);
                 }
+                Delivery::Notice(notice) => self.on_told(&notice.body, now, rng),
+                // A voter that ended its session on purpose stays away for a while.
+                Delivery::Ended if self.mind.says_end => {
+                    self.crash(now + rng.u64(0..self.polling.ttl_ticks));
+                }
+                Delivery::Ended => (),
             }
-            output if room::whose(output) != Some(self.session) => (),
-            Output::Reply { number, outcome, .. } => self.on_reply(*number, outcome, now),
-            Output::Rejected(_, _, Refusal::NotLeader(Some(leader))) => self.target = *leader,
-            Output::Ended(_) | Output::Rejected(_, _, Refusal::UnknownSession) => {
-                self.on_over(now, rng);
-            }
-            Output::Notice { body, .. } => self.on_told(body, now, rng),
-            _ => (),
-        }
-    }
-
-    /// Handles the end of the session. A voter that ended it on purpose stays away for a while.
-    fn on_over(&mut self, now: u64, rng: &mut Rng) {
-        if self.mind.says_end {
-            self.crash(now + rng.u64(0..self.polling.ttl_ticks));
-        } else {
-            self.mind.is_over = true;
         }
     }
 
@@ -93,24 +82,12 @@ impl Voter {
         *given = given.or(answer);
     }
 
-    fn on_reply(&mut self, number: RequestNumber, outcome: &Outcome, now: u64) {
-        let Some((ask, is_answered)) = self.mind.asked.get_mut(number.0 as usize - 1) else {
-            panic!("an answer to a request never sent: {number}");
+    fn on_reply(&mut self, number: RequestNumber, body: Option<&[u8]>, now: u64) {
+        let Some(body) = body else {
+            panic!("request {number} is forgotten, and its reply never came");
         };
-        let said = match outcome {
-            Outcome::Applied(reply) => Said::decode(reply).expect("the polls' own words"),
-            Outcome::Forgotten => {
-                assert!(*is_answered, "request {number} is forgotten, and its reply never came");
-                return;
-            }
-            Outcome::UnknownSession => {
-                self.mind.is_over = true;
-                return;
-            }
-        };
-        *is_answered = true;
-        let ask = ask.clone();
-        if self.mind.call.take_if(|call| *call == number).is_some() {
+        let said = Said::decode(body).expect("the polls' own words");
+        if let Some((_, ask)) = self.mind.call.take_if(|(call, _)| *call == number) {
             self.on_said(ask, &said, now);
         }
     }

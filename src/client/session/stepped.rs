@@ -1,0 +1,147 @@
+//! A session that the simulator drives step by step, without a task, a socket or a real clock.
+//!
+//! [`Stepped`] takes the place of the client's handle: it holds the callers' ends of the session's
+//! channels, and returns what arrives in them. Times are milliseconds on the caller's clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Semaphore, broadcast, oneshot};
+use tokio::time::Instant;
+
+pub(crate) use super::Advice;
+use super::{Session, Unanswered};
+use crate::client::questions::Asked;
+use crate::client::{Answer, IN_FLIGHT_MAX, Lease, Notice, Reply};
+use crate::paxos::{ClientId, Request, RequestNumber};
+use crate::wire::client::{FromNode, ToNode};
+
+/// A session with its callers' channels.
+#[derive(Debug)]
+pub(crate) struct Stepped {
+    session: Session,
+    /// The instant that stands for time 0. Its value has no effect, because the session uses only
+    /// differences between instants.
+    origin: Instant,
+    last: RequestNumber,
+    window: Arc<Semaphore>,
+    replies: Vec<(RequestNumber, oneshot::Receiver<Answer>)>,
+    answer: Option<oneshot::Receiver<Bytes>>,
+    notices: broadcast::Receiver<Notice>,
+}
+
+/// A result that the session hands to its callers.
+#[derive(Debug)]
+pub(crate) enum Delivery {
+    /// The reply to a request.
+    Reply(RequestNumber, Reply),
+    /// The answer to the latest query.
+    Answer(Bytes),
+    Notice(Notice),
+    /// The session has ended, and its unanswered requests have failed.
+    Ended,
+}
+
+impl Stepped {
+    /// Opens a session whose next request gets the number after `after`, like
+    /// [`Client::resume`](crate::client::Client::resume).
+    pub(crate) fn open(id: ClientId, after: u64, ttl_ms: u64, overtakes: bool) -> Stepped {
+        let (notify, notices) = broadcast::channel(1);
+        Stepped {
+            session: Session::new(id, Duration::from_millis(ttl_ms), overtakes, notify),
+            origin: Instant::now(),
+            last: RequestNumber(after),
+            window: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            replies: Vec::new(),
+            answer: None,
+            notices,
+        }
+    }
+
+    fn at(&self, now_ms: u64) -> Instant {
+        self.origin + Duration::from_millis(now_ms)
+    }
+
+    /// Adds a request. Returns its number, and the message to send now.
+    pub(crate) fn submit(&mut self, body: Bytes, now_ms: u64) -> (RequestNumber, Option<ToNode>) {
+        let place = Arc::clone(&self.window).try_acquire_owned().expect("the window has room");
+        let (on_reply, reply) = oneshot::channel();
+        self.last.0 += 1;
+        self.replies.push((self.last, reply));
+        let request = Unanswered { body, on_queued: None, on_reply, place };
+        (self.last, self.session.submit(self.last, request, self.at(now_ms)))
+    }
+
+    /// Adds a query in place of the previous one, and returns the message to send now.
+    pub(crate) fn query(&mut self, body: Bytes, now_ms: u64) -> ToNode {
+        let (on_answer, answer) = oneshot::channel();
+        self.answer = Some(answer);
+        self.session.ask(Asked::Machine(body, on_answer), self.at(now_ms))
+    }
+
+    /// Stops waiting for the answer to the query.
+    pub(crate) fn cancel_query(&mut self) {
+        self.answer = None;
+    }
+
+    /// Begins to end the session, and returns the message to send now.
+    pub(crate) fn end(&mut self, now_ms: u64) -> Option<ToNode> {
+        self.session.end(oneshot::channel().0, self.at(now_ms))
+    }
+
+    /// Returns the messages for a new connection.
+    pub(crate) fn introduction(&mut self, now_ms: u64) -> Vec<ToNode> {
+        self.session.introduction(self.at(now_ms))
+    }
+
+    /// Returns all unanswered requests and queries.
+    pub(crate) fn everything(&mut self, now_ms: u64) -> Vec<ToNode> {
+        self.session.everything(self.at(now_ms))
+    }
+
+    /// Returns the retries and the keep-alive that are due.
+    pub(crate) fn overdue(&mut self, now_ms: u64) -> Vec<ToNode> {
+        self.session.overdue(self.at(now_ms))
+    }
+
+    /// Handles a message. Returns the advice for the driver, and the results for the callers.
+    pub(crate) fn hear(&mut self, message: FromNode, now_ms: u64) -> (Advice, Vec<Delivery>) {
+        let was_over = self.is_over();
+        let advice = self.session.hear(message, self.at(now_ms));
+        let mut results = Vec::new();
+        self.replies.retain_mut(|(number, reply)| {
+            let Ok(result) = reply.try_recv() else { return true };
+            results.extend(result.ok().map(|reply| Delivery::Reply(*number, reply)));
+            false
+        });
+        if let Some(Ok(body)) = self.answer.as_mut().map(oneshot::Receiver::try_recv) {
+            self.answer = None;
+            results.push(Delivery::Answer(body));
+        }
+        if !self.notices.is_empty() {
+            results.extend(self.notices.try_recv().ok().map(Delivery::Notice));
+        }
+        if !was_over && self.is_over() {
+            results.push(Delivery::Ended);
+        }
+        (advice, results)
+    }
+
+    /// Iterates over the unanswered requests, without counting them as sent.
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = Request> {
+        let messages = self.session.requests.keys().filter_map(|it| self.session.request(*it));
+        messages.filter_map(|message| message.request().cloned())
+    }
+
+    /// Returns the time at which the lease expires, if the session has one.
+    pub(crate) fn lease_ms(&self) -> Option<u64> {
+        let Lease::Until(until) = self.session.lease() else { return None };
+        Some((until - self.origin).as_millis() as u64)
+    }
+
+    /// Whether the session knows that it has ended.
+    pub(crate) fn is_over(&self) -> bool {
+        self.session.lease() == Lease::Over
+    }
+}
