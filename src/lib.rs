@@ -94,8 +94,7 @@
 //! | 3 | [`audit`] | what stores say together, proved or refuted offline |
 //! | 4 | [`transport`] | TCP between processes |
 //! | 4 | [`client`] | a session that outlives connections and leaders |
-//! | 4 | [`sim`] | a cluster in one thread, from one seed |
-//! | 5 | [`scenes`] | scripts that drive a cluster by hand, and the book that they make |
+//! | 5 | [`sim`] | a cluster in one thread, from one seed |
 //! | 5 | [`server`] | threads, sockets and the real clock around a node |
 //! | 5 | [`backup`] | the whole content of a cluster in a file, and a new cluster from it |
 //! | 5 | [`local`] | a cluster of child processes on this machine |
@@ -103,10 +102,11 @@
 //! | 5 | [`poll_client`] | a session with the poll service, and the file of its results |
 //! | 6 | [`poll_supervisor`] | keeps primary and backup of the poll service on record |
 //! | 6 | [`monitoring`] | metrics, health, and reports to systemd |
-//! | 6 | [`web`] | web pages: the chat room, running nodes, and scenes that play |
-//! | 7 | [`master`] | the harness that reads commands from standard input |
-//! | 7 | [`demo`] | what a person would do to convince themselves, played and checked |
-//! | 7 | [`cli`] | what people see |
+//! | 6 | [`scenes`] | scripts that drive a cluster by hand, and the book that they make |
+//! | 7 | [`web`] | web pages: the chat room, running nodes, and scenes that play |
+//! | 8 | [`master`] | the harness that reads commands from standard input |
+//! | 8 | [`demo`] | what a person would do to convince themselves, played and checked |
+//! | 8 | [`cli`] | what people see |
 //!
 //! The modules [`cli`], [`demo`], [`master`], [`monitoring`], [`scenes`] and [`web`] need the
 //! feature `cli`; [`sim`] needs `sim`. Both are default features: `default-features = false` leaves

@@ -65,6 +65,8 @@ pub(crate) use present::MemberAnswer;
 pub use present::{Present, View};
 pub use probe::Probe;
 pub use relay::Way;
+#[cfg(feature = "sim")]
+pub(crate) use session::stepped;
 
 use driver::{Driver, DriverRequest};
 use known::Known;

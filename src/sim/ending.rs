@@ -222,7 +222,8 @@ impl World {
             let number = first.map_or(0, |number| number.0);
             lines.push(format!(
                 "client {} waits for {} to answer request {number}",
-                client.id, client.target
+                client.id,
+                client.target()
             ));
         }
         for machine in &self.machines {

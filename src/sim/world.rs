@@ -27,7 +27,7 @@ use super::transfer_stats::Brought;
 use super::voter::Voter;
 use super::weather::Weather;
 use crate::node::{self, Event, Output};
-use crate::paxos::{ClientId, Envelope, Message, Network, NodeId, Pledged, Released};
+use crate::paxos::{Envelope, Message, Network, NodeId, Pledged, Released};
 use crate::wire::codec;
 
 pub(super) struct World {
@@ -109,7 +109,7 @@ impl World {
             haunting: None,
             disks,
             machines,
-            clients: (0..clients).map(|id| Client::new(ClientId(id.into()))).collect(),
+            clients: (0..clients).map(|id| Client::new(id, &weather)).collect(),
             holders: Vec::new(),
             tenants: Tenants::default(),
             voters: Vec::new(),
@@ -174,7 +174,7 @@ impl World {
             Happening::Receiving { from, to } => self.receiving(from, to),
             Happening::Ask(node, event) => self.asked(self.in_place_of(node), *event),
             Happening::Answer(party, output) => self.answered(party, *output),
-            Happening::Misled(party, output) => self.misled(party, &output),
+            Happening::Misled(party, output) => self.misled(party, *output),
             Happening::Tick(node) => self.tick(node),
             Happening::Wake(node) => self.wake(node),
             Happening::Keep(node) => {
