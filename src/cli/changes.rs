@@ -31,7 +31,10 @@ const REMEDIES: [(&str, &str); 10] = [
         "does not answer",
         "Start it first, or bring it back with `indelible replace ID -f FILE --store DIR`",
     ),
-    ("do not answer", "Start them first"),
+    (
+        "do not answer",
+        "Start them first, or bring them back with `indelible replace ID -f FILE --store DIR`",
+    ),
 ];
 
 /// Returns the failure of a change that makes no sense for the present members.

@@ -17,8 +17,10 @@ use crate::paxos::{Ballot, Change, Members, NodeId, Slot};
 /// machine of the removed member be switched off: until then, its disk may hold the only copy of
 /// something that was acknowledged.
 ///
-/// The removed member ends by itself, with status 78. Its id never returns. A machine that is only
-/// repaired needs no removal, and a member whose disk is lost comes back with `indelible replace`.
+/// The removed member ends by itself, with status 78. Its id never returns. Wipe its store then:
+/// together with an old disk image of another member, it could form a majority of the earlier
+/// members. A machine that is only repaired needs no removal, and a member whose disk is lost comes
+/// back with `indelible replace`.
 ///
 /// If the command was interrupted, type it again: it waits for the leader.
 ///
@@ -66,7 +68,14 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
     match leader_above(&present.after(&members), Some(lowest)).await {
         Ok((mut leader, status)) => {
             let leads = leads(&mut leader, &status).await;
-            write_line(&format!("{leads}. Machine {} may be switched off", node.0))
+            write_line(&format!("{leads}. Machine {} may be switched off", node.0))?;
+            // Scripts read the last line of stdout.
+            super::logging::print(&format!(
+                "Wipe the store of node {}, and never start it again: with an old disk image of \
+                 another member, it could form a majority of the earlier members",
+                node.0
+            ));
+            Ok(())
         }
         Err(_) => {
             let line = format!(

@@ -1,19 +1,26 @@
 //! Checks whether the leader can change the members now.
 //!
 //! The core keeps a change safe at any time. These checks keep the cluster able to go on: a
-//! majority of the new members must answer and need no snapshot, or nothing would be decided after
-//! the change.
+//! majority of the new members must answer and have caught up, or nothing would be decided after
+//! the change. No other member can block it: that one may be dead for good.
 //!
 //! They also keep enough copies. A witness lets go of slots that a majority of all members has in
 //! its snapshots. If those members leave while another one still fetches these slots, the only copy
 //! may be on one disk. So as many replicas as may fail must have them, and one more.
 
-use super::Node;
 use super::handover::Obstacle;
+use super::{Node, due};
 use crate::paxos::members::Impossible;
 use crate::paxos::{Change, Members, NodeId, Slot, Wal};
 use crate::rsm::StateMachine;
 use crate::wire::protocol::CHANGING;
+
+/// The number of election timeouts after its start in which a node expects all running members to
+/// connect and report their release.
+const CONNECT_ELECTIONS: u64 = 2;
+
+/// The size of the commands that a node may lack and still count as caught up, in windows.
+const LAG_WINDOWS: u64 = 4;
 
 /// The reason why the members stay as they are.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,16 +40,13 @@ pub enum Unchanged {
     /// A member runs a release that knows no changes.
     #[error("node {} runs an earlier release, which knows no changes: upgrade it first", .0.0)]
     EarlierRelease(NodeId),
-    /// A member has not connected since this node started, so its release is unknown.
-    #[error(
-        "node {} has not answered since node {} started: start it, or remove it first",
-        .0.0, .1.0
-    )]
+    /// This node has just started and a member has not connected yet, so its release is unknown.
+    #[error("node {} has not answered since node {} started: try again in a moment", .0.0, .1.0)]
     Unheard(NodeId, NodeId),
     /// A member's store replaces a lost one and does not vote yet.
     #[error("node {} rejoins: wait for it", .0.0)]
     Rejoins(NodeId),
-    /// The learner cannot vote yet.
+    /// The learner, or a member that the majority needs, cannot vote yet.
     #[error("node {} cannot vote yet: it {}", .0.0, .1)]
     NotReady(NodeId, Obstacle),
     /// A member lacks slots that this node has only in a snapshot, and too few others have them.
@@ -72,17 +76,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if !replica.is_leading() {
             return Err(Unchanged::NotLeading(config.node));
         }
-        // The release of a member that leaves does not matter: it may be gone for good. After the
-        // first change, all members are known to support changes.
-        let stays = |node: &NodeId| *change != Change::Remove(*node);
-        if config.configuration() == 0
-            && let Some(node) = self.speaking.without(config, CHANGING).find(stays)
-        {
-            return Err(match self.speaking.has_heard(node) {
-                true => Unchanged::EarlierRelease(node),
-                false => Unchanged::Unheard(node, config.node),
-            });
-        }
+        self.check_releases(change)?;
         let members = replica.members_after(change)?;
         if let Some((from, to)) = replica.holes().first() {
             return Err(Unchanged::Holes(*from, *to));
@@ -92,26 +86,49 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         match change {
             Change::Learn(_) => return Ok(members),
-            Change::Vote(node) => match replica.lag_of(*node) {
-                None => return Err(Unchanged::NotReady(*node, Obstacle::Silent)),
-                Some(lag) if lag >= config.limits.window_slots => {
-                    return Err(Unchanged::NotReady(*node, Obstacle::Lags(lag)));
-                }
-                Some(_) => (),
-            },
-            Change::Remove(removed) => {
-                let rejoins = |node: &NodeId| node != removed && replica.rejoins(*node);
-                if let Some(node) = config.peers().find(rejoins) {
-                    return Err(Unchanged::Rejoins(node));
-                }
-            }
+            Change::Vote(node) if config.is_learner(*node) => self.check_learner(*node)?,
+            Change::Vote(_) | Change::Remove(_) => (),
         }
         self.check_majority(&members)?;
         Ok(members)
     }
 
-    /// Checks that enough of these members have everything that is decided, or can learn it from
-    /// the log of this node.
+    /// Checks before the first change that no member that stays is known to run release 0.1.0. A
+    /// member that is down may return with that release, and then takes no part until its upgrade.
+    fn check_releases(&self, change: &Change) -> Result<(), Unchanged> {
+        let config = self.replica.config();
+        let is_starting = self.schedule.now < config.timing.election_ticks * CONNECT_ELECTIONS;
+        let matters = |it: &NodeId| config.configuration() == 0 && *change != Change::Remove(*it);
+        for node in self.speaking.without(config, CHANGING).filter(matters) {
+            if self.speaking.has_heard(node) {
+                return Err(Unchanged::EarlierRelease(node));
+            } else if is_starting {
+                return Err(Unchanged::Unheard(node, config.node));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a learner has everything from before it joined, and little less than the rest.
+    fn check_learner(&self, node: NodeId) -> Result<(), Unchanged> {
+        let replica = &self.replica;
+        let lag = replica.lag_of(node).ok_or(Unchanged::NotReady(node, Obstacle::Silent))?;
+        let is_near = lag < replica.config().limits.window_slots && !self.is_long_catch_up(lag);
+        match is_near && replica.has_learner_entered(node) {
+            true => Ok(()),
+            false => Err(Unchanged::NotReady(node, Obstacle::Lags(lag))),
+        }
+    }
+
+    /// Whether the last `lag` decided slots are too many bytes to fetch while the cluster waits.
+    pub(super) fn is_long_catch_up(&self, lag: u64) -> bool {
+        let (replica, decided) = (&self.replica, self.replica.decided());
+        let bytes = due::weigh(replica.state(), Slot(decided.0.saturating_sub(lag)), decided);
+        bytes > replica.config().limits.window_bytes as u64 * LAG_WINDOWS
+    }
+
+    /// Checks that enough of these members have everything that is decided, or can soon learn it
+    /// from the log of this node.
     fn check_majority(&self, members: &Members) -> Result<(), Unchanged> {
         let replica = &self.replica;
         let log = replica.decided().since(replica.state().trimmed());
@@ -119,7 +136,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             true => Some(0),
             false => replica.lag_of(node),
         };
-        let is_able = |node: &NodeId| lag(*node).is_some_and(|lag| lag <= log);
+        let is_near = |lag: u64| lag <= log && !self.is_long_catch_up(lag);
+        let is_able = |node: &NodeId| lag(*node).is_some_and(is_near);
         let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
         let all = able.len() + unable.len();
         let is_witness = |node: &NodeId| members.seat(*node).is_some_and(|seat| seat.is_witness);
@@ -129,8 +147,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if able.len() * 2 > all && (!has_witness || copies > may_fail) {
             return Ok(());
         }
-        match unable.iter().find(|node| lag(**node).is_some()) {
-            Some(node) => Err(Unchanged::Behind(*node)),
+        if let Some(node) = unable.iter().find(|node| replica.rejoins(**node)) {
+            return Err(Unchanged::Rejoins(*node));
+        }
+        match unable.iter().find_map(|node| Some((*node, lag(*node)?))) {
+            Some((node, lag)) if lag > log => Err(Unchanged::Behind(node)),
+            Some((node, lag)) => Err(Unchanged::NotReady(node, Obstacle::Lags(lag))),
             None => Err(Unchanged::NoMajority(members.voters().collect(), unable)),
         }
     }

@@ -79,7 +79,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if !self.speaking.one(node, HANDOVER) {
             return Some(Obstacle::EarlierRelease);
         }
-        (lag >= config.limits.window_slots).then_some(Obstacle::Lags(lag))
+        let is_far = lag >= config.limits.window_slots || self.is_long_catch_up(lag);
+        is_far.then_some(Obstacle::Lags(lag))
     }
 }
 
@@ -120,7 +121,7 @@ mod tests {
     use super::*;
     use crate::paxos::{
         CanvassAnswer, CatchUpAsk, Change, Command, Config, Echo, Envelope, Incarnation, Message,
-        Network, Promise, Record, Rejoin, Released, Seal, Slot, Timing,
+        Network, Promise, Record, Rejoin, Released, Request, Seal, Seat, Slot, Timing,
     };
     use crate::services::chat::Chat;
     use crate::wal::MemoryWal;
@@ -138,13 +139,20 @@ mod tests {
 
     /// Returns node 2 of six members, which leads. Member 3 is a witness.
     fn leading() -> Leader {
+        leading_after(vec![Command::Noop; DECIDED.0 as usize])
+    }
+
+    /// Like `leading`, with these commands below `DECIDED`.
+    fn leading_after(commands: Vec<Command>) -> Leader {
         let mut config = Config::new(NodeId(2), Incarnation(1), 6, Timing::from_election(400));
         config.witnesses.insert(NodeId(3));
         config.recalls = false;
         let incarnation = Incarnation(1);
         let mut records: Vec<Record> =
             config.peers().map(|node| Record::Incarnation { node, incarnation }).collect();
-        let commands = vec![Command::Noop; DECIDED.0 as usize];
+        if let Some(members) = commands.last().and_then(Command::members).cloned() {
+            records.push(Record::Members { at: DECIDED, members });
+        }
         records.extend([Record::Learned { first: Slot(0), commands }, Record::Decided(DECIDED)]);
         let mut wal = MemoryWal::default();
         wal.commit(&records).expect("memory takes all");
@@ -273,11 +281,11 @@ mod tests {
     #[test]
     fn a_replaced_store_has_rejoined_once_it_follows() {
         let mut node = leading();
-        for peer in [0, 1, 3, 4, 5] {
+        for peer in [0, 1, 4] {
             echo(&mut node, peer, NEWEST, 5000);
         }
         let change = Change::Remove(NodeId(0));
-        assert!(node.members_after(&change).is_ok(), "all members answer");
+        assert!(node.members_after(&change).is_ok(), "a majority of the others answers");
         let newer = Incarnation(2);
         hear(&mut node, NodeId(1), Rejoin { incarnation: newer, address: None });
         let refused = node.members_after(&change).expect_err("it cannot vote yet");
@@ -286,6 +294,36 @@ mod tests {
         let seal = Seal { incarnation: newer, known: Vec::new() };
         hear(&mut node, NodeId(1), Echo { ballot, round: 1, decided: DECIDED, seal, digest: None });
         assert!(node.members_after(&change).is_ok(), "it echoes heartbeats, so it may vote");
+    }
+
+    /// Fails if a lag counts only in slots, for a learner's vote, for the majority after a removal
+    /// or for a hand-over. Fails also if a learner votes before it has its own place in the log.
+    #[test]
+    fn few_long_commands_are_a_lag() {
+        let (learner, store) = (NodeId(6), Incarnation(1));
+        let seat =
+            Seat { id: learner, address: "a:1".into(), is_witness: false, votes: false, store };
+        let members = leading().replica().members_after(&Change::Learn(seat)).expect("the next id");
+        let request = crate::paxos::testing::command(1).request().cloned().expect("a request");
+        let long = Command::Request(Request { body: vec![0; 190_000].into(), ..request });
+        let mut commands = vec![Command::Noop; DECIDED.0 as usize - 21];
+        commands.extend(std::iter::repeat_n(long, 20).chain([Command::Members(members)]));
+        let mut node = leading_after(commands);
+        let refusal =
+            |node: &Leader, change| node.members_after(&change).err().map(|it| it.to_string());
+        let lags =
+            |node, slots| Some(format!("node {node} cannot vote yet: it lags by {slots} slots"));
+        for (peer, lag) in [(0, 0), (1, 0), (4, 20)] {
+            echo(&mut node, peer, NEWEST, DECIDED.0 - lag);
+        }
+        assert_eq!(refusal(&node, Change::Remove(NodeId(0))), lags(4, 20));
+        assert_eq!(node.heir(Some(NodeId(4))), Err(NoHeir::Unfit(NodeId(4), Obstacle::Lags(20))));
+        echo(&mut node, 4, NEWEST, DECIDED.0 - 5);
+        assert_eq!(refusal(&node, Change::Remove(NodeId(0))), None);
+        for (lag, expected) in [(20, lags(6, 20)), (2, lags(6, 2)), (0, None)] {
+            echo(&mut node, learner.0, NEWEST, DECIDED.0 - lag);
+            assert_eq!(refusal(&node, Change::Vote(learner)), expected);
+        }
     }
 
     #[test]

@@ -42,19 +42,19 @@ pub enum Error<E> {
         .0.start, .0.end
     )]
     LostSlots(Range<Slot>),
-    /// Another node has recorded more promises and votes of this store than the store holds.
+    /// Another node has recorded more promises and votes of this store than the store holds, or
+    /// the store is an old copy that has decided other commands than the cluster.
     #[error(
-        "this store holds {held} promises and votes, but node {} knows of {told}: the store has \
-         lost some, and must not vote again. Bring the node back with `indelible replace {} -f \
-         FILE --store DIR`, in a folder that does not exist yet",
-        by.0, node.0
+        "{}, and must not vote again. Bring the node back with `indelible replace {} -f FILE \
+         --store DIR`, in a folder that does not exist yet",
+        rollback(*by, *told, *held), node.0
     )]
     Forgot {
         /// The node that the store belongs to.
         node: NodeId,
         /// The peer that has the higher number on record.
         by: NodeId,
-        /// The number of promises and votes that the peer has on record.
+        /// The number of promises and votes that the peer has on record; 0 if the logs differ.
         told: u64,
         /// The number of promises and votes in this store.
         held: u64,
@@ -101,6 +101,21 @@ pub enum Error<E> {
          it"
     )]
     Differs(Box<Difference>),
+}
+
+/// Describes how a peer has shown that this store is outdated.
+fn rollback(NodeId(by): NodeId, told: u64, held: u64) -> String {
+    if told > held {
+        return format!(
+            "this store holds {held} promises and votes, but node {by} knows of {told}: the store \
+             has lost some"
+        );
+    }
+    format!(
+        "this store has decided other commands than node {by}: an old copy of a store has formed a \
+         majority of earlier members. What they acknowledged since is not in the cluster's log \
+         (`indelible inspect --entries STORE` prints it). The store is a fork"
+    )
 }
 
 /// Instructions for bringing back a member whose earlier store is lost.

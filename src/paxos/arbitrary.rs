@@ -219,6 +219,7 @@ impl Mouth {
             | Message::Handover(_)
             | Message::HoldsAmong(_)
             | Message::Removed(_)
+            | Message::ForkCheck(_)
             | Message::Preempted(_)
             | Message::Accepted(_)
             | Message::Resend(_)

@@ -83,7 +83,8 @@ impl Claim {
             | Message::Recollection(_)
             | Message::Rejoin(_)
             | Message::Handover(_)
-            | Message::Removed(_) => None,
+            | Message::Removed(_)
+            | Message::ForkCheck(_) => None,
         }
     }
 

@@ -95,8 +95,8 @@ use bytes::Bytes;
 use super::ballot::NodeId;
 use super::config::Config;
 use super::message::{
-    Accept, Canvass, CanvassAnswer, CatchUp, CatchUpAsk, Decide, Echo, Envelope, Handover,
-    Heartbeat, Message, Recall, Recollection, Rejoin, Removed, Resend,
+    Accept, Canvass, CanvassAnswer, CatchUp, CatchUpAsk, Decide, Echo, Envelope, ForkCheck,
+    Handover, Heartbeat, Message, Recall, Recollection, Rejoin, Removed, Resend,
 };
 use super::notice::Notice;
 use super::observer::{Observed, Observer};
@@ -135,6 +135,7 @@ claims_nothing!(
     Recollection,
     Rejoin,
     Removed,
+    ForkCheck,
 );
 
 /// The effects of a step: records to write, messages to send, and notices for the node around the

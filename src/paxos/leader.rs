@@ -71,9 +71,9 @@ pub(super) struct Lead {
     pub(super) lagging: BTreeSet<NodeId>,
     /// The hand-over to a peer, if one is under way.
     pub(super) handover: Option<HandingOver>,
-    /// The learners that echo heartbeats, each with the time of its last echo and the number of
-    /// slots that it lacked then.
-    pub(super) learners: BTreeMap<NodeId, (u64, u64)>,
+    /// The learners that echo heartbeats, each with the time of its last echo and the slots that
+    /// it lacked then.
+    pub(super) learners: BTreeMap<NodeId, (u64, std::ops::Range<Slot>)>,
     /// The end of the configuration, if it is near. No command may follow the change of members.
     pub(super) closing: Option<Closing>,
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ballot::{Ballot, Incarnation, NodeId, Slot};
-use super::command::Command;
+use super::command::{ClientId, Command, RequestNumber};
 use super::durable::Chain;
 
 /// A message with its sender and receiver.
@@ -329,6 +329,21 @@ pub struct Removed {
     pub since: Slot,
 }
 
+/// Lets the receiver check that its log is the sender's, and not a fork among earlier members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ForkCheck {
+    /// The number of the sender's configuration.
+    pub configuration: u32,
+    /// The first slot of that configuration.
+    pub since: Slot,
+    /// The receiver's newest known store, with the number of promises and votes that it reported.
+    pub pledges: Option<(Incarnation, u64)>,
+    /// The requests that the sender has decided in the receiver's last slots; `None` for a command
+    /// that is no request.
+    pub requests: Vec<(Slot, Option<(ClientId, RequestNumber)>)>,
+}
+
 macro_rules! messages {
     ($($name:ident),* $(,)?) => {
         /// Any message from one node to another. New variants are only added at the end.
@@ -354,7 +369,7 @@ macro_rules! messages {
 messages! {
     Prepare, Promise, Preempted, Accept, Accepted, Resend, Decide, Heartbeat, Echo, Canvass,
     CanvassAnswer, CatchUpAsk, CatchUp, Transfer, Pledged, Recall, Recollection, Rejoin,
-    Testimony, Holds, Handover, HoldsAmong, Removed,
+    Testimony, Holds, Handover, HoldsAmong, Removed, ForkCheck,
 }
 
 impl Run {

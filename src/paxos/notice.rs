@@ -38,7 +38,8 @@ pub enum Notice {
     Forgot {
         /// The peer that remembers more promises and votes.
         by: NodeId,
-        /// The number of promises and votes that the peer remembers.
+        /// The number of promises and votes that the peer remembers. 0 if the loss shows in
+        /// another way: this store has decided other commands than the peer.
         told: u64,
         /// The number of promises and votes in this store.
         held: u64,

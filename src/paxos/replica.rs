@@ -245,11 +245,11 @@ impl Replica {
         if !is_heard {
             return;
         }
-        // A node that joins or has left says no, but both sides learn who lacks decided slots.
+        self.check_sender(from, &envelope.message, fx);
         if let Message::Canvass(canvass) = &envelope.message
-            && self.is_coming_or_going()
+            && !self.may_vote()
         {
-            return self.on_canvass(from, canvass, fx);
+            return self.on_canvass_without_vote(from, canvass, fx);
         }
         if !self.may_vote() && voting::is_for_voters(&envelope.message) {
             return;
@@ -278,6 +278,7 @@ impl Replica {
             Message::Handover(handover) => self.on_handover(from, &handover, fx),
             Message::HoldsAmong(among) => self.on_holds_among(from, &among, fx),
             Message::Removed(removed) => self.on_removed(&removed, fx),
+            Message::ForkCheck(check) => self.on_fork_check(from, &check, fx),
         }
     }
 
@@ -361,6 +362,9 @@ impl Replica {
     }
 
     fn on_catch_up_ask(&mut self, from: NodeId, ask: &CatchUpAsk, fx: &mut Effects) {
+        if ask.from > self.learner.decided() && !is_probe(ask.from) {
+            self.learner.on_hint(from, ask.from);
+        }
         let chunk = self.learner.serve(&self.acceptor.state, ask.from, &self.config.limits);
         let known = chunk.first.plus(chunk.commands.len() as u64);
         fx.send_early(from, chunk);

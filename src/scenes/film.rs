@@ -355,5 +355,6 @@ fn is_routine(message: &Message) -> bool {
             | Message::Recollection(_)
             | Message::Holds(_)
             | Message::HoldsAmong(_)
+            | Message::ForkCheck(_)
     )
 }

@@ -210,5 +210,6 @@ fn about_message(message: &Message) -> (Option<Ballot>, Option<Slot>) {
         Message::Handover(it) => (Some(it.ballot), None),
         Message::HoldsAmong(it) => (None, Some(it.holds.below)),
         Message::Removed(it) => (None, Some(it.since)),
+        Message::ForkCheck(it) => (None, Some(it.since)),
     }
 }

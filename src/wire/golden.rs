@@ -106,7 +106,7 @@ fn messages(album: &mut Album) {
     };
     let accepted_in = Some(BALLOT);
     let promise = Promise { ballot, mark, accepted_in, accepted, pledges, seal: seal() };
-    let all: [Message; 23] = [
+    let all: [Message; 24] = [
         Prepare { ballot, pledges }.into(),
         promise.into(),
         Preempted { refused: ballot, promised: ballot }.into(),
@@ -130,6 +130,13 @@ fn messages(album: &mut Album) {
         Handover { ballot }.into(),
         HoldsAmong { configuration: 3, holds: Holds { below: Slot(9), seal: seal() } }.into(),
         Removed { since: Slot(9) }.into(),
+        ForkCheck {
+            configuration: 3,
+            since: Slot(9),
+            pledges: Some((STORE, 33)),
+            requests: vec![(Slot(6), None), (Slot(7), Some((request().client, request().number)))],
+        }
+        .into(),
     ];
     for message in all {
         let name = format!("message {}", name_of_message(&message));
@@ -162,7 +169,8 @@ fn name_of_message(message: &Message) -> &'static str {
         | Message::Holds(_)
         | Message::Handover(_)
         | Message::HoldsAmong(_)
-        | Message::Removed(_) => message.kind(),
+        | Message::Removed(_)
+        | Message::ForkCheck(_) => message.kind(),
     }
 }
 

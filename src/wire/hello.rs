@@ -6,14 +6,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::protocol::{self, NEWEST};
+use super::protocol::{INTRODUCED, OLDEST};
 use crate::paxos::{ClientId, Incarnation, NodeId};
 
 /// The first bytes of every hello, which reveal a stray connection at once.
 pub const MAGIC: [u8; 8] = *b"INDELIBL";
 
 /// The protocol that [`Hello::new`] names, and that every release supports.
-pub const PROTOCOL: u16 = protocol::OLDEST;
+pub const PROTOCOL: u16 = OLDEST;
 
 /// The first frame of a connection, sent by the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +86,7 @@ impl Hello {
 #[must_use]
 pub fn speaks_only(refused: &str) -> Option<u16> {
     let spoken = refused.strip_prefix("this node speaks protocol ")?.split_once(", not ")?.0;
-    spoken.parse().ok().filter(|spoken| (protocol::OLDEST..NEWEST).contains(spoken))
+    spoken.parse().ok().filter(|spoken| (OLDEST..INTRODUCED).contains(spoken))
 }
 
 /// The beginning of the text that refuses callers of another cluster or service.

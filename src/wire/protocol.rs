@@ -24,7 +24,7 @@
 //!   [`Introduction`](super::introduction::Introduction). Receivers ignore unknown parts.
 
 use super::client::{FromNode, Order, Refusal, ToNode};
-use crate::paxos::{Command, Envelope, Message, PValue};
+use crate::paxos::{Ballot, Command, Envelope, Message, PValue};
 
 /// The oldest protocol that this release supports: that of release 0.1.0.
 pub const OLDEST: u16 = 3;
@@ -51,8 +51,11 @@ pub const LOSING: u16 = 4;
 /// The first protocol in which a node gives a snapshot for a backup.
 pub const BACKUP: u16 = 4;
 
-/// The newest protocol that this release supports.
-pub const NEWEST: u16 = 4;
+/// The first protocol in which nodes check that their logs have not forked.
+const FORK_CHECK: u16 = 5;
+
+/// The newest protocol that this release supports. Protocols 3 and 4 are released, and closed.
+pub const NEWEST: u16 = 5;
 
 /// Something sent between processes that not every release understands.
 pub trait Since {
@@ -75,19 +78,22 @@ impl Since for Envelope {
 impl Since for Message {
     fn since(&self) -> u16 {
         match self {
-            Message::Accept(accept) => newest(&accept.run.commands),
+            Message::Accept(accept) => newest(&accept.run.commands).max(accept.run.ballot.since()),
             Message::CatchUp(chunk) => newest(&chunk.commands),
             Message::Promise(promise) => newest(commands(&promise.accepted)),
-            Message::Testimony(testimony) => newest(commands(&testimony.accepted)),
-            Message::Prepare(_)
-            | Message::Preempted(_)
-            | Message::Accepted(_)
+            Message::Testimony(testimony) => {
+                let promised = testimony.promised.map_or(OLDEST, |it| it.since());
+                newest(commands(&testimony.accepted)).max(promised)
+            }
+            Message::Prepare(prepare) => prepare.ballot.since(),
+            Message::Preempted(preempted) => preempted.promised.since(),
+            Message::Heartbeat(heartbeat) => heartbeat.ballot.since(),
+            Message::CanvassAnswer(answer) => answer.promised.map_or(OLDEST, |it| it.since()),
+            Message::Accepted(_)
             | Message::Resend(_)
             | Message::Decide(_)
-            | Message::Heartbeat(_)
             | Message::Echo(_)
             | Message::Canvass(_)
-            | Message::CanvassAnswer(_)
             | Message::CatchUpAsk(_)
             | Message::Transfer(_)
             | Message::Pledged(_)
@@ -97,7 +103,16 @@ impl Since for Message {
             | Message::Holds(_) => OLDEST,
             Message::Handover(_) => HANDOVER,
             Message::HoldsAmong(_) | Message::Removed(_) => CHANGING,
+            Message::ForkCheck(_) => FORK_CHECK,
         }
+    }
+}
+
+/// A node that knows no changes of members must not see a ballot of later members: it would take
+/// part in it. Without such ballots it is a member that has missed the change, until its upgrade.
+impl Since for Ballot {
+    fn since(&self) -> u16 {
+        if self.configuration() > 0 { CHANGING } else { OLDEST }
     }
 }
 
@@ -175,5 +190,19 @@ impl Since for Refusal {
             }
             Refusal::Denied(_) => DENYING,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::Prepare;
+
+    /// Fails if a node of release 0.1.0 that was down during a change is asked for its promise.
+    #[test]
+    fn ballots_of_later_members_need_the_protocol_of_changes() {
+        let prepare =
+            |number| Message::from(Prepare { ballot: Ballot::lowest(number), pledges: 1 });
+        assert_eq!((prepare(0).since(), prepare(1).since()), (OLDEST, CHANGING));
     }
 }

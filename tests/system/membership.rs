@@ -1,6 +1,8 @@
 //! Tests of the commands that show and change the members: what they print and refuse, and whether
 //! other commands find the members although their cluster file is old.
 
+mod majorities;
+
 use std::fs;
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -17,11 +19,12 @@ use crate::history::{self, PATIENCE, PROGRAM};
 use crate::{replace, run};
 
 pub(crate) fn trials() -> Vec<Trial> {
-    vec![
+    let commands = vec![
         history::trial("membership::a_leader_is_removed_by_command", remove_leader),
         history::trial("membership::a_node_joins_by_command_and_goes_on", join),
         history::trial("membership::what_cannot_be_removed_stays", refusals),
-    ]
+    ];
+    commands.into_iter().chain(majorities::trials()).collect()
 }
 
 const USAGE: i32 = 64;

@@ -65,7 +65,7 @@ impl Replica {
             yes,
             promised: self.acceptor.promised(),
             decided: self.learner.decided(),
-            seal: self.acceptor.seal(&self.config),
+            seal: self.confirmed_seal(),
         };
         fx.send_early(from, answer);
     }

@@ -54,9 +54,16 @@ impl Replica {
         let patience = self.config.timing.heartbeat_ticks * ECHO_PATIENCE;
         if self.config.is_learner(peer) {
             let echoed = lead.learners.get(&peer).filter(|(at, _)| self.now <= at + patience);
-            return echoed.map(|(_, lag)| *lag);
+            return echoed.map(|(_, lacked)| lacked.end.since(lacked.start));
         }
         lead.pulse.lag(peer, self.now, patience)
+    }
+
+    /// Whether a learner has reported to this leader that it has every slot before the present
+    /// members, and so everything that was decided before it joined.
+    pub(crate) fn has_learner_entered(&self, learner: NodeId) -> bool {
+        let Leadership::Lead(lead) = &self.leadership else { return false };
+        lead.learners.get(&learner).is_some_and(|(_, lacked)| lacked.start >= self.config.since())
     }
 
     pub(crate) fn begin_handover(&mut self, heir: NodeId) {

@@ -179,8 +179,7 @@ impl Replica {
         if let Leadership::Lead(lead) = &mut self.leadership
             && !self.config.is_member(from)
         {
-            let lag = self.learner.decided().since(echo.decided);
-            lead.learners.insert(from, (self.now, lag));
+            lead.learners.insert(from, (self.now, echo.decided..self.learner.decided()));
             return;
         }
         let Leadership::Lead(lead) = &mut self.leadership else { return };

@@ -9,6 +9,11 @@
 //! A leader that remains a member campaigns at once, and keeps its waiting requests. A leader that
 //! leaves hands over. A node that has left still answers, since it may be the only one that knows
 //! about the change. The node stops when a member reports that the others have a leader.
+//!
+//! A member that missed a change must learn of it without a leader, and perhaps from nodes that it
+//! does not know: it may be needed for their majority. So a node without a leader keeps reporting
+//! its decided slots to its members, by a canvass or by asking for more. Every node acts on these
+//! reports, whoever sends them and whether it may vote or not.
 
 use super::Replica;
 use crate::paxos::ballot::{Ballot, NodeId, Slot};
@@ -18,7 +23,7 @@ use crate::paxos::election::Election;
 use crate::paxos::leader::intake::Intake;
 use crate::paxos::leader::{Closing, Leadership};
 use crate::paxos::members::{Change, Impossible, Members};
-use crate::paxos::message::{CatchUpAsk, Decide, Handover, Message, Removed};
+use crate::paxos::message::{Canvass, CatchUpAsk, Decide, Handover, Message, Removed};
 use crate::paxos::notice::Notice;
 use crate::paxos::stores::voting::VotingState;
 
@@ -170,10 +175,18 @@ impl Replica {
         }
     }
 
-    /// Whether this node has no vote because it joins, or because it has left.
-    pub(super) fn is_coming_or_going(&self) -> bool {
-        let has_changed = self.config.configuration() > 0;
-        !self.may_vote() && (has_changed || !self.config.is_member(self.config.node))
+    /// Handles a canvass at a node that may not vote. One that joins or has left says no, so that
+    /// the sender, too, learns who lacks decided slots.
+    pub(super) fn on_canvass_without_vote(
+        &mut self,
+        from: NodeId,
+        canvass: &Canvass,
+        fx: &mut Effects,
+    ) {
+        self.learner.on_hint(from, canvass.decided);
+        if self.config.configuration() > 0 || !self.config.is_member(self.config.node) {
+            self.on_canvass(from, canvass, fx);
+        }
     }
 
     /// Whether later members vote in the ballot of this message. Then the node neither promises nor
@@ -232,7 +245,8 @@ impl Replica {
             | Message::Transfer(_)
             | Message::Recall(_)
             | Message::Handover(_)
-            | Message::Removed(_) => true,
+            | Message::Removed(_)
+            | Message::ForkCheck(_) => true,
             Message::Echo(_) => self.config.is_learner(from),
             Message::Prepare(_)
             | Message::Promise(_)
@@ -260,6 +274,7 @@ impl Replica {
             let pause = if self.has_left() { heartbeat_ticks } else { election_ticks };
             self.leaving_due = self.now + pause;
             for member in self.config.peers() {
+                self.send_fork_check(member, self.learner.decided(), fx);
                 fx.send_early(member, CatchUpAsk { from: self.learner.decided() });
             }
         }
@@ -275,8 +290,45 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::paxos::arbitrary::Nowhere;
     use crate::paxos::durable::AcceptorState;
-    use crate::paxos::{Config, Incarnation, Input, Seat, Timing};
+    use crate::paxos::{Config, Envelope, Incarnation, Input, Persister, Seat, Timing};
+
+    /// Lets node 2 start on these records and receive a message from node 3. Returns the messages
+    /// that it then sends to node 3.
+    fn answers(records: Vec<Record>, message: Message) -> Vec<Message> {
+        let (from, to) = (NodeId(3), NodeId(2));
+        let config = Config::new(to, Incarnation(1), 3, Timing::from_election(400));
+        let mut replica = Replica::recover(config, AcceptorState::replay(records));
+        let effects = replica.step(Input::Message(Envelope { from, to, message }));
+        let effects = effects.then(replica.step(Input::Tick { elapsed: 1 }));
+        let sent = Persister::new(Nowhere).persist(effects).expect("cannot fail").into_messages();
+        sent.into_iter().filter(|it| it.to == from).map(|it| it.message).collect()
+    }
+
+    /// Fails if a member that has missed changes ignores a new replica, which canvasses, or a new
+    /// witness, which only asks.
+    #[test]
+    fn a_starting_member_catches_up_from_a_node_that_it_does_not_know() {
+        let decided = Slot(9);
+        for report in [Canvass { round: 1, decided }.into(), CatchUpAsk { from: decided }.into()] {
+            let sent = answers(Vec::new(), report);
+            assert!(sent.contains(&CatchUpAsk { from: Slot(0) }.into()), "{sent:?}");
+        }
+    }
+
+    /// Fails if a store that nobody has admitted gets on record by answering a canvass.
+    #[test]
+    fn an_unconfirmed_store_does_not_name_itself_after_a_change() {
+        let config = Config::new(NodeId(2), Incarnation(1), 5, Timing::from_election(400));
+        let members = Members::first(&config).after(&Change::Remove(NodeId(0))).expect("a member");
+        let canvass = Canvass { round: 1, decided: Slot(9) };
+        let sent = answers(vec![Record::Members { at: Slot(5), members }], canvass.into());
+        let store = |message: &Message| {
+            if let Message::CanvassAnswer(it) = message { Some(it.seal.incarnation) } else { None }
+        };
+        assert_eq!(sent.iter().find_map(store), Some(Incarnation::NONE));
+    }
 
     /// The store of node 1 was replaced, but its old machine runs on. Then node 3 joins.
     ///

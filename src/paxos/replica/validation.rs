@@ -44,6 +44,7 @@ impl Message {
             }
             Message::Transfer(_)
             | Message::Pledged(_)
+            | Message::ForkCheck(_)
             | Message::Recall(_)
             | Message::Recollection(_)
             | Message::Rejoin(_) => true,

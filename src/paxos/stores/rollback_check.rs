@@ -100,7 +100,8 @@ impl Replica {
             pledges: state.pledges(),
             others: self.config.peers().filter_map(known).collect(),
         };
-        for peer in self.config.peers() {
+        // A learner must know the numbers before its answers can confirm a store.
+        for peer in self.config.peers().chain(self.config.learners()) {
             fx.send(peer, pledged.clone());
         }
     }
@@ -174,16 +175,22 @@ impl Replica {
         if self.acceptor.state.is_fit() {
             let life = if earlier.is_some() { !recall.life } else { recall.life };
             let pledges = self.remembered(from, of);
-            let mut seal = self.acceptor.seal(&self.config);
-            if matches!(self.voting, VotingState::Recalling(_)) {
-                // This store may be an old copy, which confirms nothing alone. Or it may be
-                // unadmitted, and peers that read its number would forget the earlier store.
-                seal.incarnation = Incarnation::NONE;
-            }
+            let seal = self.confirmed_seal();
             fx.send_early(from, Recollection { of, life, pledges, seal });
             // Perhaps the node could not promise before this answer.
             self.prepare(from, fx);
         }
+    }
+
+    /// The seal for an answer, which names this node's store only once it has passed the check.
+    /// Until then the store may be an old copy, which confirms nothing alone. Or it may be
+    /// unadmitted, and peers that read its number would forget the earlier store.
+    pub(crate) fn confirmed_seal(&self) -> Seal {
+        let mut seal = self.acceptor.seal(&self.config);
+        if matches!(self.voting, VotingState::Recalling(_)) {
+            seal.incarnation = Incarnation::NONE;
+        }
+        seal
     }
 
     pub(crate) fn on_recollection(

@@ -161,6 +161,7 @@ pub(crate) fn is_for_voters(message: &Message) -> bool {
         | Message::Testimony(_)
         | Message::Holds(_)
         | Message::HoldsAmong(_)
-        | Message::Removed(_) => false,
+        | Message::Removed(_)
+        | Message::ForkCheck(_) => false,
     }
 }

@@ -1,0 +1,157 @@
+//! Stops an old copy of a store that has escaped the rollback check among outdated members.
+//!
+//! An old disk image and the store of a removed member can be a majority of an earlier
+//! configuration. While they are cut off from the rest, they confirm each other and decide slots of
+//! their own: the log *forks*. No protocol can prevent that. But at the first contact with a member
+//! of a later configuration, the fork must end, and no node may learn from it.
+//!
+//! So once the members have changed, a node sends a [`ForkCheck`] to a peer before the two exchange
+//! any decided values. The receiver stops for good if
+//!
+//! - the sender remembers more pledges of its store than the store holds, or
+//! - it has decided a slot of later members without knowing them, or
+//! - it has decided other requests than the sender in its last slots.
+//!
+//! Each of these proves that the receiver's log is not the cluster's. The check is not part of the
+//! safety argument: nodes before protocol 5 do not take part in it.
+
+use super::voting::VotingState;
+use crate::paxos::ballot::{NodeId, Slot};
+use crate::paxos::command::{ClientId, Command, RequestNumber};
+use crate::paxos::durable::Effects;
+use crate::paxos::message::{Canvass, CanvassAnswer, CatchUpAsk, ForkCheck, Message};
+use crate::paxos::notice::Notice;
+use crate::paxos::probe::is_probe;
+use crate::paxos::replica::Replica;
+
+/// The number of slots whose requests are compared.
+const COMPARED_SLOTS: u64 = 64;
+
+impl Replica {
+    /// Sends a check in answer to the messages that can start an exchange of values between nodes
+    /// of different configurations: those that report decided slots, and belong to no ballot.
+    pub(crate) fn check_sender(&self, from: NodeId, message: &Message, fx: &mut Effects) {
+        if let Message::Canvass(Canvass { decided, .. })
+        | Message::CanvassAnswer(CanvassAnswer { decided, .. })
+        | Message::CatchUpAsk(CatchUpAsk { from: decided }) = message
+            && !is_probe(*decided)
+        {
+            self.send_fork_check(from, *decided, fx);
+        }
+    }
+
+    /// Sends a check to a peer, with the requests in the last slots below `reported`.
+    pub(crate) fn send_fork_check(&self, to: NodeId, reported: Slot, fx: &mut Effects) {
+        let (configuration, since) = (self.config.configuration(), self.config.since());
+        if configuration == 0 || !self.config.recalls {
+            return;
+        }
+        // Beyond `since`, the number of the configuration is proof enough.
+        let end = if reported < since { reported.min(self.learner.decided()) } else { Slot(0) };
+        let state = &self.acceptor.state;
+        let last = state.votes(Slot(end.0.saturating_sub(COMPARED_SLOTS)));
+        let last = last.take_while(|(slot, _)| *slot < end);
+        let requests = last.map(|(slot, vote)| (slot, request_of(&vote.command))).collect();
+        let pledges = state.incarnation(to).map(|store| (store, self.remembered(to, store)));
+        fx.send_early(to, ForkCheck { configuration, since, pledges, requests });
+    }
+
+    pub(crate) fn on_fork_check(&mut self, from: NodeId, check: &ForkCheck, fx: &mut Effects) {
+        let (state, decided) = (&self.acceptor.state, self.learner.decided());
+        let is_beyond = self.config.configuration() < check.configuration && check.since <= decided;
+        let differs = |(slot, request): &(Slot, _)| {
+            let own = state.vote(*slot).filter(|_| *slot < decided);
+            own.is_some_and(|own| request_of(&own.command) != *request)
+        };
+        if is_beyond || check.requests.iter().any(differs) {
+            self.voting = VotingState::Gone;
+            fx.notify(Notice::Forgot { by: from, told: 0, held: state.pledges() });
+        } else if let Some((store, pledges)) = check.pledges
+            && store == self.config.incarnation
+        {
+            self.compare(from, pledges, fx);
+        }
+    }
+}
+
+fn request_of(command: &Command) -> Option<(ClientId, RequestNumber)> {
+    command.request().map(|request| (request.client, request.number))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::arbitrary::Nowhere;
+    use crate::paxos::testing::command;
+    use crate::paxos::{
+        AcceptorState, Change, Config, Envelope, Incarnation, Input, Members, Persister, Record,
+        Seat, Timing,
+    };
+
+    const STORE: Incarnation = Incarnation(1);
+    const OLD: NodeId = NodeId(1);
+    const NEW: NodeId = NodeId(3);
+
+    fn config(node: NodeId) -> Config {
+        Config::new(node, STORE, 3, Timing::from_election(400))
+    }
+
+    fn learned(first: u64, numbers: impl IntoIterator<Item = u64>) -> Record {
+        Record::Learned { first: Slot(first), commands: numbers.into_iter().map(command).collect() }
+    }
+
+    /// Node 3, which has joined in slots 10 and 11, has decided 20 slots, and remembers seven
+    /// pledges of node 1.
+    fn current() -> Replica {
+        let address = bytes::Bytes::new();
+        let seat = Seat { id: NEW, address, is_witness: false, votes: false, store: STORE };
+        let mut members = Members::first(&config(NEW));
+        let mut records = vec![learned(0, 0..10)];
+        for (slot, change) in [(10, Change::Learn(seat)), (11, Change::Vote(NEW))] {
+            members = members.after(&change).expect("node 3 joins");
+            let commands = vec![Command::Members(members.clone())];
+            records.push(Record::Members { at: Slot(slot + 1), members: members.clone() });
+            records.push(Record::Learned { first: Slot(slot), commands });
+        }
+        records.push(learned(12, 12..20));
+        records.push(Record::Heard { node: OLD, incarnation: STORE, pledges: 7 });
+        Replica::recover(config(NEW), AcceptorState::replay(records))
+    }
+
+    /// Connects node 3 to a node 1 that has the first five slots, then these requests, and this
+    /// number of pledges. Returns how far node 1 has decided in the end, unless it has stopped.
+    fn after_contact(requests: std::ops::Range<u64>, pledges: u64) -> Option<u64> {
+        let standing = Record::Standing { pledges, votes: true };
+        let state = AcceptorState::replay([learned(0, 0..5), learned(5, requests), standing]);
+        let old = Replica::recover(config(OLD), state);
+        let mut nodes = [old, current()].map(|replica| (replica, Persister::new(Nowhere)));
+        let mut step = |node: NodeId, input| {
+            let (replica, persister) = &mut nodes[usize::from(node == NEW)];
+            let sent = persister.persist(replica.step(input)).expect("cannot fail").into_messages();
+            sent.into_iter().filter(|envelope| [OLD, NEW].contains(&envelope.to))
+        };
+        for _ in 0..5 {
+            let mut sent = std::collections::VecDeque::<Envelope>::new();
+            [OLD, NEW]
+                .into_iter()
+                .for_each(|it| sent.extend(step(it, Input::Tick { elapsed: 500 })));
+            while let Some(envelope) = sent.pop_front() {
+                sent.extend(step(envelope.to, Input::Message(envelope)));
+            }
+        }
+        let [(old, _), (current, _)] = nodes;
+        assert!(!current.is_gone());
+        assert_eq!(current.decided(), Slot(20), "nothing is learnt from a fork");
+        (!old.is_gone()).then_some(old.decided().0)
+    }
+
+    /// Each row fails without its own part of the check.
+    #[test]
+    fn a_fork_stops_at_the_first_contact_and_a_lagging_store_does_not() {
+        assert_eq!(after_contact(5..8, 7), Some(20), "it only lags");
+        assert_eq!(after_contact(5..8, 6), None, "an old copy that has decided nothing yet");
+        assert_eq!(after_contact(100..103, 50), None, "a fork that ends before the change");
+        assert_eq!(after_contact(100..110, 50), None, "a fork that ends after the change");
+        assert_eq!(after_contact(100..200, 50), None, "a fork that is longer than the log");
+    }
+}
