@@ -3,7 +3,8 @@
 //! A new machine first learns, and then becomes a member or a witness. Members and learners are
 //! removed, also the leader and nodes that are down. A machine that has left runs on until another
 //! node reports that the others have a leader, or is switched off then. A lost store is replaced in
-//! a cluster whose members may have changed since its cluster file was written.
+//! a cluster whose members may have changed since its cluster file was written. Nodes of release
+//! 0.1.0 are upgraded one by one meanwhile, and some only after the first change.
 
 use super::disk::Disk;
 use super::machine::{Machine, Running, TRUE_RATE};
@@ -24,15 +25,18 @@ impl World {
         if self.rng.bool() {
             self.switch_off();
         }
+        if let Some(node) = self.rng.choice(self.weather.process.released.clone()) {
+            self.upgrade(NodeId(node));
+        }
         let (older, Some(leader)) = self.leaders() else { return };
+        if self.is_earlier_release(leader) {
+            return;
+        }
         let Some(node) = self.machines[usize::from(leader.0)].node.as_ref() else { return };
         let present = node.replica().config().present();
         let learner = present.seats.iter().find(|seat| !seat.votes).map(|seat| seat.id);
-        // Only nodes that remember its votes reveal an old copy, or a new store in its place.
-        let is_unsound = |disk: &Disk| disk.is_rolled_back() || disk.is_reformatted();
-        let is_sound = !self.disks.iter().any(is_unsound);
         let places = self.weather.members + self.weather.joiners;
-        let has_room = is_sound && present.next_id.0 < places;
+        let has_room = present.next_id.0 < places;
         let change = match learner {
             Some(learner) if self.rng.u8(0..8) > 0 => Change::Vote(learner),
             Some(_) | None if has_room && self.rng.bool() => Change::Learn(Seat {
@@ -52,15 +56,35 @@ impl World {
         };
         let node = self.machines[usize::from(leader.0)].node.as_ref();
         let Some(Ok(members)) = node.map(|node| node.members_after(&change)) else { return };
+        if !self.astray.is_outvoted_among(&members) {
+            return;
+        }
         self.note(leader, "changes members", || format!("{change:?}"));
         if let Change::Learn(seat) = change {
             self.set_up(&seat);
+        }
+        if self.weather.process.restart_ticks > 0 && self.rng.u32(0..2 * members.number) == 0 {
+            self.miss_changes(leader, &present);
         }
         self.arrive(leader, Event::Change(members));
         match older {
             Some(older) => self.interrupt(leader, older),
             None if self.rng.u8(0..8) == 0 => self.depose(),
             None => (),
+        }
+    }
+
+    /// Creates a dangerous situation on purpose: a member stays down until the faults stop, and so
+    /// misses this change and all later ones. A majority without it remains.
+    fn miss_changes(&mut self, leader: NodeId, present: &Members) {
+        let runs = |node: &NodeId| self.machines[usize::from(node.0)].node.is_some();
+        let others: Vec<NodeId> =
+            present.voters().filter(runs).filter(|it| *it != leader).collect();
+        if others.len() >= self.quorum()
+            && let Some(node) = self.rng.choice(others)
+        {
+            let rest = self.weather.storm_ticks.saturating_sub(self.now);
+            self.crash_for(node, "misses the changes", rest + 1);
         }
     }
 
@@ -128,7 +152,7 @@ impl World {
     /// Gives a store that does not vote yet the present members, as the commands `join` and
     /// `replace` do. While faults happen, some stores get only the old cluster file.
     pub(super) fn inform(&mut self, node: NodeId) {
-        if self.weather.joiners == 0 || !self.needs_members(node) {
+        if self.weather.joiners == 0 || self.is_earlier_release(node) || !self.needs_members(node) {
             return;
         }
         let is_in_file = node.0 < self.weather.members;

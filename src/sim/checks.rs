@@ -87,6 +87,11 @@ impl Checks {
         self.roster.had_one_member_since(configuration)
     }
 
+    /// Whether the newest members have had a leader.
+    pub(super) fn is_change_complete(&self) -> bool {
+        self.roster.is_change_complete()
+    }
+
     /// Whether a node may end because it has left the cluster.
     pub(super) fn may_end(&self, node: NodeId) -> bool {
         self.roster.may_end(node)

@@ -64,10 +64,8 @@ impl Client {
         self.connection.wake(occasion, rng);
         let busy = weather.tenancy.busy;
         if occasion.faults && (busy >= 1.0 || rng.f64() < busy) {
-            let issued = self.requests.len() as u64;
-            if issued < self.answered + weather.load.in_flight {
-                let asked = Asked::Say(self.id, RequestNumber(issued + 1));
-                self.requests.push(history.invoke(self.id, occasion.now, asked));
+            if (self.requests.len() as u64) < self.answered + weather.load.in_flight {
+                self.issue(occasion.now, history);
             }
             if self.reading.is_none() && rng.f64() < weather.load.reads {
                 self.reading = Some(history.invoke(self.id, occasion.now, Asked::Read));
@@ -80,6 +78,12 @@ impl Client {
             self.connection.submit(body.into(), occasion);
         }
         self.connection.flush(occasion, rng)
+    }
+
+    /// Creates a request, which the next turn submits.
+    pub(super) fn issue(&mut self, now: u64, history: &mut History<Seen>) {
+        let asked = Asked::Say(self.id, RequestNumber(self.requests.len() as u64 + 1));
+        self.requests.push(history.invoke(self.id, now, asked));
     }
 
     pub(super) fn heard(&self) -> u64 {

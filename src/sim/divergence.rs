@@ -20,7 +20,9 @@ use super::weather::Weather;
 use super::world::World;
 use crate::node::{self, Event, Output};
 use crate::paxos::invariants;
-use crate::paxos::{Ballot, Difference, Digest, Echo, Incarnation, Message, NodeId, Slot};
+use crate::paxos::{
+    Ballot, Config, Difference, Digest, Echo, Incarnation, Members, Message, NodeId, Slot,
+};
 use crate::rsm::{Executor, Flip, Flipped, Rolling, StateMachine};
 use crate::wire::client::Outcome;
 
@@ -31,8 +33,6 @@ pub(super) struct Astray {
     victims: BTreeSet<NodeId>,
     /// The probability of a bit flip after an affected node starts.
     share: f64,
-    /// The size of a majority of the nodes that have a state.
-    majority: usize,
     truth: Executor<Room>,
     /// The results of applying the log since the last call of `news`, if a check needs them.
     news: Option<Vec<News>>,
@@ -78,7 +78,6 @@ impl Astray {
             rng,
             victims: victims.into_iter().map(NodeId).collect(),
             share,
-            majority: usize::from(weather.replicas()) / 2 + 1,
             states: [(Slot(0), hash(&truth))].into(),
             truth,
             news: (weather.tenancy.holders + weather.polling.voters > 0).then(Vec::new),
@@ -104,6 +103,13 @@ impl Astray {
     /// Whether the memory of this node suffers bit flips.
     pub(super) fn may_go_astray(&self, node: NodeId) -> bool {
         self.victims.contains(&node)
+    }
+
+    /// Whether the nodes that suffer bit flips are a minority of these replicas. Otherwise no
+    /// comparison can tell which state is right.
+    pub(super) fn is_outvoted_among(&self, members: &Members) -> bool {
+        let replicas = || members.seats.iter().filter(|seat| seat.votes && !seat.is_witness);
+        replicas().filter(|seat| self.victims.contains(&seat.id)).count() * 2 < replicas().count()
     }
 
     pub(super) fn is_wrong(&self, node: NodeId) -> bool {
@@ -231,20 +237,20 @@ impl Astray {
     /// Checks that a node stops once a majority has reported that the node's state is wrong.
     pub(super) fn goes_on(&self, node: &Running, told: &Told) {
         let Some(slot) = told.wrong else { return };
-        let id = node.replica().config().node;
+        let config = node.replica().config();
+        let (id, majority) = (config.node, config.majority_of_replicas());
         let right = Digest { slot, hash: self.checkpoints[&slot] };
         let of = |digests: &[(NodeId, Digest)]| {
-            let others = digests.iter().filter(|(from, digest)| *from != id && *digest == right);
+            let counts = |from: NodeId| from != id && config.is_member(from);
+            let others = digests.iter().filter(|(from, digest)| counts(*from) && *digest == right);
             others.map(|(from, _)| *from).collect::<BTreeSet<_>>().len()
         };
         if let Some((ballot, digests)) = &told.heartbeat
+            && ballot.configuration() == config.configuration()
             && Some(*ballot) >= node.replica().state().promised()
             && node.replica().state().incarnation(ballot.node) <= Some(ballot.incarnation)
         {
-            assert!(
-                of(digests) < self.majority,
-                "{id} goes on, though its leader told it: {digests:?}"
-            );
+            assert!(of(digests) < majority, "{id} goes on, though its leader told it: {digests:?}");
         }
         let leads = node.replica().tenure().map(|tenure| tenure.ballot);
         if let Some((ballot, echoes)) = self.echoes.get(&id)
@@ -256,18 +262,16 @@ impl Astray {
             let is_newest = |from, store| node.replica().state().incarnation(from) == Some(store);
             let told = echoes.iter().filter(|(from, (store, _))| is_newest(**from, *store));
             let digests: Vec<_> = told.map(|(from, (_, digest))| (*from, *digest)).collect();
-            assert!(
-                of(&digests) < self.majority,
-                "{id} goes on, though echoes told it: {digests:?}"
-            );
+            assert!(of(&digests) < majority, "{id} goes on, though echoes told it: {digests:?}");
         }
     }
 
     /// Checks that a node that stops because of a differing state has a reason to stop.
-    pub(super) fn stops(&self, node: NodeId, difference: &Difference) {
+    pub(super) fn stops(&self, config: &Config, difference: &Difference) {
+        let (node, majority) = (config.node, config.majority_of_replicas());
         assert!(self.ever, "{node} stops, and all states are one: {difference}");
         let alike = difference.alike.len() + 1;
-        assert!(alike < self.majority, "{node} stops, and a majority is like it: {difference}");
+        assert!(alike < majority, "{node} stops, and a majority is like it: {difference}");
         let is_wrong = |digest: &Digest| self.checkpoints.get(&digest.slot) != Some(&digest.hash);
         let own = Digest { slot: difference.to, hash: difference.own };
         let someone = is_wrong(&own) || difference.others.iter().any(|(_, told)| is_wrong(told));
@@ -282,7 +286,8 @@ impl World {
             self.crash(node, "a commit fails");
             return;
         };
-        self.astray.stops(node, difference);
+        let running = self.machines[usize::from(node.0)].node.as_ref().expect("it has just run");
+        self.astray.stops(running.replica().config(), difference);
         self.report.stopped += 1;
         self.note(node, "stops", || difference.to_string());
         let has_wrong_snapshot = self.astray.has_wrong_snapshot(node);

@@ -32,6 +32,21 @@ impl World {
     ///
     /// Panics if the cluster does not recover in time, and shows which node waits for which.
     pub(super) fn calm(&mut self) {
+        self.stop_faults();
+        for node in self.members() {
+            let is_gone = self.machines[usize::from(node.0)].gone.is_some();
+            let disk = self.disk(node);
+            let is_unsound = is_gone || disk.is_rolled_back() || disk.is_reformatted();
+            if is_unsound && self.may_lose(node) {
+                self.replace(node, false);
+            }
+            self.heal(node);
+        }
+        self.report.lost = !self.recovers(World::is_lost);
+    }
+
+    /// Ends the faults of the network and of clients, and plans no new ones.
+    pub(super) fn stop_faults(&mut self) {
         self.faults = false;
         self.net.heal(self.weather.election_ticks);
         self.kept.stop();
@@ -43,25 +58,32 @@ impl World {
             self.crash(NodeId(0), "the first view ends");
         }
         self.ghosts.clear();
-        for node in self.members() {
-            let is_gone = self.machines[usize::from(node.0)].gone.is_some();
-            let disk = self.disk(node);
-            let is_unsound = is_gone || disk.is_rolled_back() || disk.is_reformatted();
-            if is_unsound && self.may_lose(node) {
-                self.replace(node, false);
-            }
-            self.disk(node).spare();
-            let machine = self.machine(node);
-            machine.shelf.spare();
-            machine.set_right();
-            machine.busy_until = 0;
-            self.restart(node);
-            self.inform(node);
-            self.pause(node, 0);
+        if self.weather.joiners > 0 {
+            self.members().for_each(|node| self.upgrade(node));
         }
-        if self.is_lost() {
-            self.report.lost = true;
-            return;
+    }
+
+    /// Ends the faults of a machine, and starts its node.
+    pub(super) fn heal(&mut self, node: NodeId) {
+        self.disk(node).spare();
+        let machine = self.machine(node);
+        machine.shelf.spare();
+        machine.set_right();
+        machine.busy_until = 0;
+        self.restart(node);
+        self.inform(node);
+        self.pause(node, 0);
+    }
+
+    /// Runs until everything is decided and every node knows it. Returns `false` if the cluster
+    /// turns out to be unable to recover.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the cluster does not recover in time.
+    pub(super) fn recovers(&mut self, is_lost: impl Fn(&World) -> bool) -> bool {
+        if is_lost(self) {
+            return false;
         }
         // A connection reset loses messages, which clients send again at their next turn.
         let turns = self.weather.load.request_ticks * 2 * 64;
@@ -77,16 +99,14 @@ impl World {
         while !self.is_well() {
             self.next();
             // Nodes with wrong snapshots never return, so the cluster can be lost here, too.
-            if self.is_lost() {
-                self.report.lost = true;
-                return;
+            if is_lost(self) {
+                return false;
             }
             if self.is_transferring() {
                 end = end.max(last.min(self.now + patience));
             }
             if self.now >= end && self.hangs_on_one_astray() {
-                self.report.lost = true;
-                return;
+                return false;
             }
             assert!(
                 self.now < end,
@@ -94,11 +114,18 @@ impl World {
                 self.standing()
             );
         }
+        true
     }
 
     /// Whether the cluster can never recover: fewer nodes than a quorum can return, or a decided
     /// value is on no disk any more.
     fn is_lost(&self) -> bool {
+        let decided = self.disks.iter().map(|disk| disk.inspect(AcceptorState::mark)).max();
+        self.able_voters().len() < self.quorum() || !self.is_held_below(decided.unwrap_or_default())
+    }
+
+    /// Returns the present members that can start and vote.
+    pub(super) fn able_voters(&self) -> Vec<NodeId> {
         let present = self.present();
         let votes = |node: &NodeId| {
             let disk = self.disk(*node);
@@ -109,20 +136,18 @@ impl World {
             let may_vote = |store| disk.inspect(AcceptorState::is_fit) || disk.store().1 == store;
             !is_gone && is_sound && seat.is_some_and(|seat| may_vote(seat.store))
         };
-        self.members().filter(votes).count() < self.quorum() || !self.all_is_held()
+        self.members().filter(votes).collect()
     }
 
-    /// Whether every slot that some disk knows to be decided is still on the disk of a member or a
-    /// learner that can start. A value can be damaged on one disk while the others that held it are
-    /// lost, or belong to members that have left.
-    fn all_is_held(&self) -> bool {
-        let inspect = |look: fn(&AcceptorState) -> Slot| {
-            self.disks.iter().map(|disk| disk.inspect(look)).collect::<Vec<_>>()
-        };
+    /// Whether every slot below `to` is still on the disk of a member or a learner that can start.
+    /// A value can be damaged on one disk while the others that held it are lost, or belong to
+    /// members that have left.
+    pub(super) fn is_held_below(&self, to: Slot) -> bool {
         let present = self.present();
         let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
-        let from = inspect(AcceptorState::known).into_iter().min().unwrap_or_default();
-        let to = inspect(AcceptorState::mark).into_iter().max().unwrap_or_default();
+        let known =
+            self.members().filter(is_on).map(|it| self.disk(it).inspect(AcceptorState::known));
+        let from = known.min().unwrap_or_default();
         (from.0..to.0).map(Slot).all(|slot| {
             let holds = |it: &AcceptorState| {
                 it.trimmed() > slot || (it.mark() > slot && it.vote(slot).is_some())
@@ -215,7 +240,7 @@ impl World {
     }
 
     /// Describes which client or node waits for which, for a panic message.
-    fn standing(&self) -> String {
+    pub(super) fn standing(&self) -> String {
         let mut lines = Vec::new();
         for client in self.clients.iter().filter(|client| !client.is_done()) {
             let first = client.unanswered().next().map(|request| request.number);

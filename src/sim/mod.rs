@@ -4,8 +4,9 @@
 //! and clients that fail (`faults`, `net`, `disk`). Each seed draws its own kinds and rates of
 //! failure (`weather`). The invariants are checked after every event (`checks`, `divergence`). At
 //! the end the faults stop, and within a bounded time every outstanding request must be decided and
-//! known to all nodes (`ending`). The history of the clients is judged twice: in the order of the
-//! slots ([`witness`]), and without the slots ([`linear`]).
+//! known to all nodes (`ending`), in some runs with all but a majority dead (`bare_majority`). The
+//! history of the clients is judged twice: in the order of the slots ([`witness`]), and without the
+//! slots ([`linear`]).
 //!
 //! Every client, lock holder and voter uses the real session of [`client`](crate::client), with its
 //! retries, low-water mark and lease (`connection`).
@@ -33,6 +34,7 @@
 //! always gives the same run.
 
 mod audited;
+mod bare_majority;
 mod camera;
 mod changes;
 mod checks;

@@ -3,17 +3,36 @@
 
 use super::world::World;
 use crate::node::Event;
-use crate::paxos::{Envelope, NodeId};
-use crate::wire::protocol::{NEWEST, OLDEST, Since};
+use crate::paxos::{Envelope, Message, NodeId};
+use crate::wire::protocol::{CHANGING, NEWEST, OLDEST, Since};
 
 impl World {
     fn protocol(&self, node: NodeId) -> u16 {
         if self.weather.process.released.contains(&node.0) { OLDEST } else { NEWEST }
     }
 
-    /// Whether the receiver knows this kind of message. Older releases are not sent newer kinds.
+    /// Whether the receiver knows this kind of message. Older releases are not sent newer kinds,
+    /// and cannot read the offer of a snapshot that names members.
     pub(super) fn is_known(&self, envelope: &Envelope) -> bool {
-        envelope.is_known_to(self.protocol(envelope.to))
+        let protocol = self.protocol(envelope.to);
+        let names_members = || {
+            matches!(envelope.message, Message::Transfer(_))
+                && self.disk(envelope.from).inspect(|disk| disk.members().is_some())
+        };
+        envelope.is_known_to(protocol) && (protocol >= CHANGING || !names_members())
+    }
+
+    /// Whether a node runs release 0.1.0, which knows no changes of members.
+    pub(super) fn is_earlier_release(&self, node: NodeId) -> bool {
+        self.protocol(node) < CHANGING
+    }
+
+    /// Restarts a node with today's release, unless it runs that already.
+    pub(super) fn upgrade(&mut self, node: NodeId) {
+        if self.is_earlier_release(node) {
+            self.weather.process.released.retain(|it| *it != node.0);
+            self.crash(node, "is upgraded");
+        }
     }
 
     /// Puts the protocol version of each sender in front of these events, as a real connection

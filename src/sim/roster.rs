@@ -154,6 +154,11 @@ impl Roster {
         self.admitted.insert(store, number);
     }
 
+    /// Whether the newest members have had a leader.
+    pub(super) fn is_change_complete(&self) -> bool {
+        self.led + 1 == self.all.len()
+    }
+
     /// Whether a node may end because it has left: the others have had a leader without it.
     pub(super) fn may_end(&self, node: NodeId) -> bool {
         self.all[self.led].members.as_ref().is_some_and(|members| members.has_removed(node))

@@ -50,7 +50,9 @@ pub fn run_filmed(seed: u64, weather: Weather, camera: Camera) -> Result<Report,
 
 fn whole(mut world: World) -> Report {
     world.storm();
-    world.calm();
+    if !world.end_with_bare_majority() {
+        world.calm();
+    }
     world.judge()
 }
 

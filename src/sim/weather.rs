@@ -235,13 +235,10 @@ impl Weather {
         weather
     }
 
-    /// Lets the members change. Some other faults, which need checks of their own, do not happen
-    /// then.
+    /// Lets the members change.
     pub fn change_members(&mut self, rng: &mut Rng) {
         self.joiners = rng.u16(1..=4);
         self.load.change_ticks = self.election_ticks / 8 + length(rng, self.election_ticks * 4);
-        self.process.flips = 0.0;
-        self.process.released.clear();
     }
 
     /// Returns the number of machines that there can be.
