@@ -8,6 +8,8 @@
 //!
 //! The follower's own messages do not pass the proxy, so the proxy adds the whole round trip.
 //!
+//! The rows `backup` fetch the same messages from a single node, with `backup::fetch`.
+//!
 //! `cargo bench --bench slow_link -- MEGABYTES` selects another size.
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
@@ -17,9 +19,11 @@ mod throttle;
 
 use std::error::Error;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use indelible::backup;
 use indelible::client::{Client, Probe};
 use indelible::local::ports::Ports;
 use indelible::local::{Options, Rig};
@@ -63,19 +67,54 @@ fn main() -> Outcome<()> {
         let case = Case { bytes_per_second, round_trip_ms, is_snapshot, writes };
         runtime.block_on(measure(&case, megabytes * 1_000_000 / MESSAGE_BYTES))?;
     }
+    for (bytes_per_second, round_trip_ms) in [(1_000_000, 80), (125_000, 200)] {
+        let messages = megabytes * 1_000_000 / MESSAGE_BYTES;
+        runtime.block_on(back_up(bytes_per_second, round_trip_ms, messages))?;
+    }
+    Ok(())
+}
+
+fn format(nodes: u16, folder: &Path) -> Outcome<Rig> {
+    Ok(Rig::format(Options {
+        nodes,
+        data: folder.to_owned(),
+        keep: false,
+        program: env!("CARGO_BIN_EXE_indelible").into(),
+        allow_faults: false,
+        log: "warn".to_owned(),
+    })?)
+}
+
+async fn back_up(bytes_per_second: u64, round_trip_ms: u64, messages: u64) -> Outcome<()> {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let mut rig = format(1, folder.path())?;
+    rig.start_all()?;
+    rig.ready(TIMEOUT).await?;
+    let client = Client::connect(rig.cluster());
+    for _ in 0..messages {
+        write(&client).await?;
+    }
+    let mut cluster = rig.cluster().clone();
+    let node: SocketAddr = cluster.nodes[0].address.parse()?;
+    let delay = Duration::from_millis(round_trip_ms / 2);
+    let link = Throttle::start(0, node.port(), bytes_per_second, delay)?;
+    cluster.nodes[0].address = link.address().to_string();
+    let began = Instant::now();
+    backup::fetch(&cluster, &folder.path().join("backup")).await?;
+    let (seconds, bytes) = (began.elapsed().as_secs_f64(), (messages * MESSAGE_BYTES) as f64);
+    println!(
+        "| {} | {round_trip_ms} ms | backup | 0% | {:.1} | {:.1} | {seconds:.1} | {:.2} |",
+        bytes_per_second / 1000,
+        bytes / 1e6,
+        link.carried() as f64 / 1e6,
+        seconds * bytes_per_second as f64 / bytes,
+    );
     Ok(())
 }
 
 async fn measure(case: &Case, missed: u64) -> Outcome<()> {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let mut rig = Rig::format(Options {
-        nodes: 3,
-        data: folder.path().to_owned(),
-        keep: false,
-        program: env!("CARGO_BIN_EXE_indelible").into(),
-        allow_faults: false,
-        log: "warn".to_owned(),
-    })?;
+    let mut rig = format(3, folder.path())?;
     rig.set_flags(if case.is_snapshot { &SHORT_LOG } else { &[] });
     rig.start_all()?;
     rig.ready(TIMEOUT).await?;

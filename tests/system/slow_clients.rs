@@ -9,7 +9,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use fastrand::Rng;
-use indelible::cluster::Service;
 use indelible::local::Rig;
 use indelible::local::ports::Ports;
 use indelible::wire::frame::BODY_BYTES_MAX;
@@ -18,8 +17,8 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::history::{self, PROGRAM};
+use crate::pages::Gateway;
 use crate::pages::page::Page;
-use crate::pages::{Gateway, rig};
 use crate::run;
 use crate::transfers::throttle::Throttle;
 
@@ -38,6 +37,17 @@ const DELAY: Duration = Duration::from_millis(100);
 
 /// A time limit far above the time that the link needs.
 const PATIENCE: Duration = Duration::from_secs(90);
+
+/// Starts a cluster of one node. It reports an address at which nobody listens, so that a client
+/// cannot bypass its slow link when it connects again.
+async fn hidden_node(data: &Path) -> Result<(Rig, Ports), Failed> {
+    let (mut rig, unused) = (history::format(1, data)?, Ports::reserve(1)?);
+    let listen = format!("--listen={}", rig.cluster().nodes[0].address);
+    rig.set_flags(&[&listen, &format!("--address=127.0.0.1:{}", unused.port(0))]);
+    rig.start_all()?;
+    rig.ready(PATIENCE).await?;
+    Ok((rig, unused))
+}
 
 /// A slow link to the only node of a cluster, and a cluster file that leads over it.
 struct Remote {
@@ -83,7 +93,7 @@ fn lines(count: usize, bytes: usize) -> String {
 async fn writers() -> Result<(), Failed> {
     let write = async |input: String| {
         let data = run::data()?;
-        let rig = rig(Service::Chat, 1, data.path()).await?;
+        let (rig, _unused) = hidden_node(data.path()).await?;
         let remote = Remote::to(&rig)?;
         let shown = output(&remote.file, &["chat"], &input).await?;
         assert_eq!(shown.lines().count(), input.lines().count());
@@ -99,7 +109,7 @@ async fn writers() -> Result<(), Failed> {
 async fn readers() -> Result<(), Failed> {
     const LINES: usize = 150;
     let data = run::data()?;
-    let rig = rig(Service::Chat, 1, data.path()).await?;
+    let (rig, _unused) = hidden_node(data.path()).await?;
     let history = lines(LINES, 4000);
     let log = output(&rig.cluster_file(), &["chat"], &history).await?;
     let read = async |words: &[&str]| {
@@ -130,7 +140,7 @@ async fn readers() -> Result<(), Failed> {
 async fn page() -> Result<(), Failed> {
     const LINES: usize = 200;
     let data = run::data()?;
-    let (rig, ports) = (rig(Service::Chat, 1, data.path()).await?, Ports::reserve(1)?);
+    let ((rig, _unused), ports) = (hidden_node(data.path()).await?, Ports::reserve(1)?);
     let history = lines(LINES, 8000);
     output(&rig.cluster_file(), &["chat"], &history).await?;
     let _gateway = Gateway::of_files(&[rig.cluster_file()], ports.port(0), &[])?;
