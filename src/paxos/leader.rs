@@ -67,6 +67,8 @@ pub(super) struct Lead {
     /// The time at which undecided commands were last sent to each node that asked for them, or
     /// for which they were large.
     pub(super) resent_at: BTreeMap<NodeId, u64>,
+    /// The time at which large commands are sent again to each peer that should have them by now.
+    pub(super) vote_due: BTreeMap<NodeId, u64>,
     /// The peers that lag too far to accept new commands, and so get none.
     pub(super) lagging: BTreeSet<NodeId>,
     /// The hand-over to a peer, if one is under way.
@@ -103,6 +105,7 @@ impl Lead {
             retry_at: _,
             proposed_at: _,
             resent_at,
+            vote_due: _, // follows from echoes
             lagging,
             handover: _, // no search has one
             learners: _, // for status

@@ -36,7 +36,8 @@ impl Replica {
         // A node asks for earlier commands with each run that it cannot accept. One answer is
         // enough.
         let is_due = lead.resent_at.get(&from).is_none_or(|at| {
-            self.now >= at + self.config.timing.heartbeat_ticks && lead.may_repeat(from, *at)
+            let may_repeat = lead.is_small(from) || lead.has_arrived(from, *at);
+            self.now >= at + self.config.timing.heartbeat_ticks && may_repeat
         });
         if lead.ballot == resend.ballot && is_due {
             lead.resent_at.insert(from, self.now);
@@ -46,22 +47,50 @@ impl Replica {
 }
 
 impl Lead {
-    /// Sends a peer the commands for which its vote is overdue.
+    /// Sends a peer the commands for which its vote is overdue, if they are small.
     pub(super) fn retry(&mut self, peer: NodeId, now: u64, fx: &mut Effects) {
-        let resent_at = self.resent_at.get(&peer).copied().unwrap_or(0);
-        if self.may_repeat(peer, self.proposed_at.max(resent_at)) {
+        if self.is_small(peer) {
             self.send_missing(peer, now, fx);
         }
     }
 
-    /// Whether a peer may get another copy of the commands that were last sent at this time.
-    fn may_repeat(&self, peer: NodeId, sent_at: u64) -> bool {
+    /// Handles an echo. If it shows that large commands should have arrived, their vote is due at
+    /// the given time. The echo comes first, because a vote waits for the disk.
+    pub(super) fn expect_vote(&mut self, peer: NodeId, due: u64) {
+        if self.is_overdue(peer) {
+            self.vote_due.entry(peer).or_insert(due);
+        }
+    }
+
+    /// Sends large commands again to each peer whose vote was due.
+    pub(super) fn retry_large(&mut self, now: u64, fx: &mut Effects) {
+        let due: Vec<_> = self.vote_due.extract_if(.., |_, due| *due <= now).collect();
+        for (peer, _) in due {
+            if self.is_overdue(peer) {
+                self.send_missing(peer, now, fx);
+            }
+        }
+    }
+
+    /// Whether a peer has not voted for large commands of which no copy is on its way.
+    fn is_overdue(&self, peer: NodeId) -> bool {
+        let resent_at = self.resent_at.get(&peer).copied().unwrap_or(0);
+        self.has_arrived(peer, self.proposed_at.max(resent_at)) && !self.is_small(peer)
+    }
+
+    /// Whether a peer that can accept commands has received those sent until this time, unless they
+    /// were lost.
+    fn has_arrived(&self, peer: NodeId, sent_at: u64) -> bool {
+        self.pulse.has_echo_after(peer, sent_at) && !self.lagging.contains(&peer)
+    }
+
+    /// Whether the commands for which a peer has not voted are small.
+    fn is_small(&self, peer: NodeId) -> bool {
         self.commander.missing_bytes(peer) <= SMALL_BYTES
-            || (self.pulse.has_echo_after(peer, sent_at) && !self.lagging.contains(&peer))
     }
 
     fn send_missing(&mut self, peer: NodeId, now: u64, fx: &mut Effects) {
-        if self.commander.missing_bytes(peer) > SMALL_BYTES {
+        if !self.is_small(peer) {
             self.resent_at.insert(peer, now);
         }
         for accept in self.commander.missing(peer) {

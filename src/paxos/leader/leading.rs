@@ -49,6 +49,7 @@ impl Replica {
             retry_at: self.now,
             proposed_at: self.now,
             resent_at: BTreeMap::new(),
+            vote_due: BTreeMap::new(),
             lagging: BTreeSet::new(),
             handover: None,
         }));
@@ -189,6 +190,7 @@ impl Replica {
             if echo.decided >= self.learner.decided() {
                 lead.lagging.remove(&from);
             }
+            lead.expect_vote(from, self.now + self.config.timing.heartbeat_ticks / 2);
             lead.pulse.note_lag(from, self.learner.decided().since(echo.decided));
             self.state_check.hear(from, echo.digest);
         }
@@ -204,6 +206,7 @@ impl Replica {
             return;
         }
         lead.handover.take_if(|handover| self.now >= handover.until);
+        lead.retry_large(self.now, fx);
         if self.now >= lead.retry_at {
             lead.retry_at = self.now + timing.heartbeat_ticks * 2;
             for peer in self.config.peers() {

@@ -282,3 +282,31 @@ fn a_majority_that_needs_the_slow_node_elects_and_decides() {
     assert_eq!((cluster.lag(), cluster.node(leader).replica().view()), (0, view));
     assert!(cluster.carried - before < 6 * BODY_BYTES_MAX as u64);
 }
+
+/// Fails if a large Accept that was lost is never sent again, or if it is sent again twice.
+#[test]
+fn a_lost_large_proposal_is_sent_again_once() {
+    let mut cluster = Cluster::new(MEGABIT, Pace::NEVER, 0);
+    cluster.away = Some(SLOW);
+    cluster.net.isolate(NodeId(1), u64::MAX);
+    cluster.write(NodeId(0), BODY_BYTES_MAX);
+    cluster.away = None;
+    cluster.run(2500);
+    assert!(cluster.has_caught_up());
+    assert!(cluster.carried < 2 * BODY_BYTES_MAX as u64);
+}
+
+/// Fails if a node waits for a peer that has fallen silent, or never repeats a lost request.
+#[test]
+fn a_follower_catches_up_despite_losses_and_a_silent_source() {
+    for pace in [SHORT_LOG, Pace::NEVER] {
+        let mut cluster = Cluster::new(MEGABYTE, pace, 0);
+        cluster.miss(2_000_000, 20_000);
+        cluster.net.set_loss(0.2);
+        cluster.run(1000);
+        assert!(cluster.lag() > 0);
+        cluster.net.isolate(NodeId(0), u64::MAX);
+        cluster.run(20_000);
+        assert_eq!(cluster.lag(), 0);
+    }
+}
