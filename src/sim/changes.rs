@@ -50,8 +50,12 @@ impl World {
                 store: Incarnation(1),
             }),
             Some(_) | None => {
-                let seats = present.seats.iter().map(|seat| seat.id);
-                Change::Remove(self.rng.choice(seats).expect("a cluster has members"))
+                // Half of the removals replace the oldest machine that runs.
+                let seats = || present.seats.iter().map(|seat| seat.id);
+                let oldest = seats().find(|it| self.machines[usize::from(it.0)].node.is_some());
+                let chosen =
+                    oldest.filter(|_| self.rng.bool()).or_else(|| self.rng.choice(seats()));
+                Change::Remove(chosen.expect("a cluster has members"))
             }
         };
         let node = self.machines[usize::from(leader.0)].node.as_ref();

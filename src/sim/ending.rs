@@ -230,13 +230,13 @@ impl World {
         node.transfer().is_some_and(|transfer| self.astray.is_wrong(transfer.from))
     }
 
-    /// Whether fewer nodes than a quorum remain when those that wait for a diverged node's snapshot
-    /// do not count.
+    /// Whether some nodes wait for a diverged node's snapshot, and fewer than a quorum remain.
     fn hangs_on_one_astray(&self) -> bool {
         let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
-        let goes_on =
-            |node: &&Running| node.replica().may_vote() && !self.waits_for_one_astray(node);
-        nodes.filter(goes_on).count() < self.quorum()
+        let (waiting, others): (Vec<_>, Vec<_>) =
+            nodes.partition(|it| self.waits_for_one_astray(it));
+        let voters = others.iter().filter(|node| node.replica().may_vote()).count();
+        !waiting.is_empty() && voters < self.quorum()
     }
 
     /// Describes which client or node waits for which, for a panic message.
