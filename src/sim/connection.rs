@@ -59,6 +59,8 @@ pub(super) struct Connection {
     session: Stepped,
     /// The highest number of a request under this session id.
     highest: RequestNumber,
+    /// Whether the party has asked to end the session.
+    is_ending: bool,
     /// The node that the party takes for the leader.
     target: NodeId,
     /// Whether the session has yet to introduce itself to `target`.
@@ -87,6 +89,7 @@ impl Connection {
             id,
             session: Stepped::open(id, 0, ttl_ticks * tick_ms, party.posts > 0.0),
             highest: RequestNumber(0),
+            is_ending: false,
             target: NodeId(0),
             is_new: false,
             is_refused: false,
@@ -121,6 +124,11 @@ impl Connection {
         self.highest.0 > 0
     }
 
+    /// Whether the party has asked to end the session.
+    pub(super) fn is_ending(&self) -> bool {
+        self.is_ending
+    }
+
     /// Whether the session knows that it has ended.
     pub(super) fn is_over(&self) -> bool {
         self.session.is_over()
@@ -129,6 +137,11 @@ impl Connection {
     /// Returns the time on the parties' clock at which the session's lease expires.
     pub(super) fn lease(&self) -> Option<u64> {
         self.session.lease_ms().map(|until| until.div_ceil(self.tick_ms))
+    }
+
+    /// Whether the party counts on its lease at this time on the parties' clock.
+    pub(super) fn has_lease(&self, clock: u64) -> bool {
+        !self.is_ending && self.lease() > Some(clock)
     }
 
     pub(super) fn unanswered(&self) -> impl Iterator<Item = Request> {
@@ -177,6 +190,7 @@ impl Connection {
     }
 
     pub(super) fn end(&mut self, occasion: &Occasion) {
+        self.is_ending = true;
         self.outbox.extend(self.session.end(occasion.clock * self.tick_ms));
     }
 
@@ -210,7 +224,10 @@ impl Connection {
     /// Passes a node's output to the session, and returns the session's results for its callers.
     pub(super) fn hear(&mut self, output: Output, occasion: &Occasion) -> Vec<Delivery> {
         let Some(message) = self.message(output) else { return Vec::new() };
+        let had_lease = self.has_lease(occasion.clock);
         let (advice, deliveries) = self.session.hear(message, occasion.clock * self.tick_ms);
+        let law = "is over, and was not to end yet";
+        assert!(!(had_lease && self.is_over()), "lease: session {} {law}", self.id);
         match advice {
             Advice::Refused(Some(leader)) if leader != self.target => self.turn_to(leader),
             Advice::Refused(_) | Advice::Again => self.is_refused = true,

@@ -2,6 +2,7 @@
 
 use super::machine::Machine;
 use super::queue::Happening;
+use super::voter::Voter;
 use super::world::World;
 use crate::node::Event;
 use crate::paxos::NodeId;
@@ -168,7 +169,9 @@ impl World {
         let stops = self.rng.u64(0..elections);
         self.machine(leader).stop_clock(now, now + stops);
         self.lure(leader);
-        // Clients whose sessions the old leader does not know turn to it later.
+        // Clients whose sessions the old leader does not know turn to it later. Voters restart to
+        // have such sessions.
+        self.voters.iter_mut().filter(|_| self.rng.bool()).for_each(Voter::start);
         let later = self.rng.u64(0..elections);
         self.plan(later, Happening::Lure(leader));
     }

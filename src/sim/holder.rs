@@ -49,8 +49,6 @@ pub(super) struct Holder {
     waiting: Vec<Output>,
     /// Set while a read is waiting for its answer: whether a request is concurrent with the read.
     reading: Option<bool>,
-    /// Whether the holder itself has ended the session.
-    said_end: bool,
     is_dead: bool,
     /// Whether the session neither holds nor awaits a lock, according to the latest answer, and has
     /// no request outstanding.
@@ -79,7 +77,6 @@ impl Holder {
             stopped_until: 0,
             waiting: Vec::new(),
             reading: None,
-            said_end: false,
             is_dead: false,
             has_nothing: false,
         };
@@ -96,7 +93,7 @@ impl Holder {
         (self.belief, self.promise) = (Belief::default(), Promise::new(self.ttl_ticks));
         self.begun += 1;
         (self.calls, self.reading) = (BTreeMap::new(), None);
-        (self.said_end, self.is_dead, self.has_nothing) = (false, false, false);
+        (self.is_dead, self.has_nothing) = (false, false);
     }
 
     /// Returns the id of the holder's latest session.
@@ -129,24 +126,19 @@ impl Holder {
         self.ended.contains(&session)
     }
 
-    /// Whether the session's lease is valid at this time on the parties' clock.
-    fn has_lease(&self, clock: u64) -> bool {
-        !self.said_end && self.connection.lease() > Some(clock)
-    }
-
     /// Whether the nodes have promised not to end the session yet, even if the holder does not know
     /// of the promise.
     pub(super) fn is_promised(&self, clock: u64) -> bool {
-        !self.said_end && self.promise.until() > Some(clock)
+        !self.connection.is_ending() && self.promise.until() > Some(clock)
     }
 
     pub(super) fn believes_to_hold(&self, name: &[u8], clock: u64) -> bool {
-        !self.is_dead && self.belief.held().contains_key(name) && self.has_lease(clock)
+        !self.is_dead && self.belief.held().contains_key(name) && self.connection.has_lease(clock)
     }
 
     /// Whether the holder neither waits for anything nor has a lock to give back.
     pub(super) fn is_done(&self) -> bool {
-        let is_free = self.has_nothing && !self.said_end && self.calls.is_empty();
+        let is_free = self.has_nothing && !self.connection.is_ending() && self.calls.is_empty();
         self.living().is_none() || is_free || !self.connection.is_begun()
     }
 
@@ -170,7 +162,7 @@ impl Holder {
         let mut sent = Vec::new();
         if self.living().is_some() && now >= self.stopped_until {
             self.connection.wake(occasion, rng);
-            if !occasion.is_hushed && !self.said_end {
+            if !occasion.is_hushed && !self.connection.is_ending() {
                 self.plan(occasion, rng);
                 self.read(occasion, rng);
             }
@@ -191,7 +183,6 @@ impl Holder {
             self.die();
         } else if happens(rng, self.tenancy.ends) {
             if self.connection.is_begun() {
-                self.said_end = true;
                 self.connection.end(occasion);
             }
         } else if happens(rng, self.tenancy.stops) {
@@ -290,7 +281,6 @@ impl Holder {
 
     fn hear(&mut self, output: Output, occasion: &Occasion) {
         let Some(session) = self.living() else { return };
-        let had_lease = self.has_lease(occasion.clock);
         for delivery in self.connection.hear(output, occasion) {
             match delivery {
                 Delivery::Reply(number, reply) => self.on_reply(number, reply),
@@ -300,7 +290,6 @@ impl Holder {
                 }
                 Delivery::Notice(Notice { slot, body }) => self.belief.on_notice(slot, &body),
                 Delivery::Ended => {
-                    assert!(!had_lease, "lease: session {session} is over, and was not to end yet");
                     self.ended.insert(session);
                 }
             }

@@ -4,6 +4,9 @@ use fastrand::Rng;
 
 use super::weather::{Weather, length, share};
 
+/// The maximum speed of a drifting clock, as a multiple of the true speed.
+pub(super) const DRIFT_MAX: u64 = 4;
+
 /// The settings of lock holders, whose sessions end when they send nothing for too long.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Tenancy {
@@ -60,7 +63,7 @@ impl Tenancy {
             holders: rng.u16(1..=4),
             ttl_ticks_min,
             ttl_ticks_max: ttl_ticks_min + length(rng, election_ticks * 28),
-            fastest: if weather.process.drift { 4 } else { 1 },
+            fastest: if weather.process.drift { DRIFT_MAX } else { 1 },
             // Without client requests nothing is decided, unless a leader proposes something.
             busy: if rng.bool() { 1.0 } else { share(rng, 0.3) },
             posts: share(rng, 1.0),

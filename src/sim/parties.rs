@@ -2,6 +2,7 @@
 
 use super::connection::{self, Occasion};
 use super::divergence;
+use super::lock_workload::DRIFT_MAX;
 use super::queue::Happening;
 use super::room;
 use super::world::World;
@@ -19,9 +20,10 @@ impl World {
     /// A lease is safe only if no node's clock runs faster than the client's. So the parties' clock
     /// runs as fast as the fastest clock of a node may run, and jumps whenever any of them jumps.
     pub(super) fn occasion(&self) -> Occasion {
+        let drift = if self.weather.process.drift { DRIFT_MAX } else { 1 };
         Occasion {
             now: self.now,
-            clock: self.now * self.weather.tenancy.fastest + self.leapt,
+            clock: self.now * drift.max(self.weather.tenancy.fastest) + self.leapt,
             members: self.count(),
             faults: self.faults,
             is_hushed: self.is_hushed(),

@@ -48,7 +48,6 @@ struct Mind {
     reading: Option<Look>,
     next: Option<Look>,
     is_joined: bool,
-    says_end: bool,
     /// The last poll whose result the voter need not request again.
     seen: PollId,
     confirmed: PollId,
@@ -105,7 +104,7 @@ impl Voter {
     }
 
     /// Starts the voter's process, which knows only the contents of its file.
-    fn start(&mut self) {
+    pub(super) fn start(&mut self) {
         self.mind = Mind { seen: self.last(), ..Mind::default() };
         self.begin();
     }
@@ -147,11 +146,11 @@ impl Voter {
         if occasion.now < self.away_until {
             return Vec::new();
         }
-        if self.connection.is_over() || (self.mind.says_end && !occasion.faults) {
+        if self.connection.is_over() || (self.connection.is_ending() && !occasion.faults) {
             self.begin();
         }
         self.connection.wake(occasion, rng);
-        if self.mind.says_end {
+        if self.connection.is_ending() {
             return self.connection.flush(occasion, rng);
         }
         if self.waits()
@@ -182,7 +181,6 @@ impl Voter {
             };
             self.crash(occasion.now + rng.u64(0..away));
         } else if happens(rng, self.polling.ends) && self.connection.is_begun() {
-            self.mind.says_end = true;
             self.connection.end(occasion);
         }
     }

@@ -24,7 +24,7 @@ impl Voter {
                 }
                 Delivery::Notice(notice) => self.on_told(&notice.body, now, rng),
                 // A voter that ended its session on purpose stays away for a while.
-                Delivery::Ended if self.mind.says_end => {
+                Delivery::Ended if self.connection.is_ending() => {
                     self.crash(now + rng.u64(0..self.polling.ttl_ticks));
                 }
                 Delivery::Ended => (),
