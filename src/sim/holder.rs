@@ -121,6 +121,11 @@ impl Holder {
         (!self.is_dead && !self.connection.is_over()).then(|| self.session())
     }
 
+    /// Whether this session is the holder's, and the holder wants to keep it.
+    pub(super) fn keeps(&self, session: ClientId) -> bool {
+        self.living() == Some(session) && !self.connection.is_ending()
+    }
+
     /// Whether the client library has reported the end of this session.
     pub(super) fn has_seen_end(&self, session: ClientId) -> bool {
         self.ended.contains(&session)
@@ -156,7 +161,7 @@ impl Holder {
         if !is_blind {
             self.catch_up(occasion);
         }
-        if occasion.faults {
+        if occasion.faults && !occasion.is_hushed {
             self.fare(occasion, rng);
         }
         let mut sent = Vec::new();

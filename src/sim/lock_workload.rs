@@ -59,7 +59,7 @@ impl Tenancy {
         }
         let election_ticks = weather.election_ticks;
         let ttl_ticks_min = election_ticks * 2;
-        Tenancy {
+        let tenancy = Tenancy {
             holders: rng.u16(1..=4),
             ttl_ticks_min,
             ttl_ticks_max: ttl_ticks_min + length(rng, election_ticks * 28),
@@ -71,7 +71,9 @@ impl Tenancy {
             ends: share(rng, 0.1),
             stops: share(rng, 0.2),
             left_behind: share(rng, 1.0),
-            orphans: share(rng, 1.0),
-        }
+            orphans: 0.0,
+        };
+        // An orphaned end needs a session that expires while its holder lives, as during a stop.
+        if rng.bool() { tenancy } else { Tenancy { orphans: 1.0, stops: 0.2, ..tenancy } }
     }
 }

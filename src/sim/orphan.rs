@@ -37,7 +37,7 @@ impl World {
             return;
         }
         let is_end = |command: &Command| {
-            let of = |session| self.holders.iter().any(|it| it.living() == Some(session));
+            let of = |session| self.holders.iter().any(|it| it.keeps(session));
             matches!(command, Command::End(session) if of(*session))
         };
         if !accept.run.commands.iter().any(is_end) || self.rng.f64() >= share {
