@@ -318,7 +318,9 @@ impl Replica {
         if ballot.node != from || !self.admit_owner(ballot, fx) {
             return;
         }
-        self.leaving_due = self.now + self.config.timing.election_ticks;
+        if ballot.configuration() == self.config.configuration() {
+            self.leaving_due = self.now + self.config.timing.election_ticks;
+        }
         if !self.may_vote() {
             if self.acceptor.promised() <= Some(ballot) {
                 // Clients that ask this node learn whom to ask.
@@ -405,9 +407,18 @@ impl Replica {
             Leadership::None | Leadership::Campaign(_) => Slot(u64::MAX),
             Leadership::Lead(lead) => lead.first,
         };
-        if self.learner.decided() < limit {
-            self.learner.ask(&self.config, preferred, self.now, fx);
+        if self.learner.decided() < limit
+            && let Some(peer) = self.learner.ask(&self.config, preferred, self.now, fx)
+        {
+            self.ask_for_values(peer, fx);
         }
+    }
+
+    /// Asks a peer for the values after those decided here. A fork stops before it can answer.
+    fn ask_for_values(&self, peer: NodeId, fx: &mut Effects) {
+        let from = self.learner.decided();
+        self.send_fork_check(peer, from, fx);
+        fx.send_early(peer, CatchUpAsk { from });
     }
 
     /// Whether this node knows every value below its decided mark: not if its log was damaged.

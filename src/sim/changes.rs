@@ -219,13 +219,15 @@ impl World {
         self.weather.joiners == 0 || self.present().seat(node).is_some()
     }
 
-    /// Returns the node that a client asks if its own has left: clients know the present members.
+    /// Returns the node that a client asks if its own is gone for good: a client that cannot
+    /// connect tries the other present members.
     pub(super) fn in_place_of(&self, node: NodeId) -> NodeId {
-        if self.weather.joiners == 0 || self.machines[usize::from(node.0)].gone.is_none() {
+        let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
+        if is_on(&node) {
             return node;
         }
-        let voters: Vec<NodeId> = self.present().voters().collect();
-        if voters.contains(&node) { node } else { voters[usize::from(node.0) % voters.len()] }
+        let voters: Vec<NodeId> = self.present().voters().filter(is_on).collect();
+        voters.get(usize::from(node.0) % voters.len().max(1)).copied().unwrap_or(node)
     }
 
     /// Ends the machine of a node that has left.

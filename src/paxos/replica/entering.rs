@@ -23,7 +23,7 @@ use crate::paxos::election::Election;
 use crate::paxos::leader::intake::Intake;
 use crate::paxos::leader::{Closing, Leadership};
 use crate::paxos::members::{Change, Impossible, Members};
-use crate::paxos::message::{Canvass, CatchUpAsk, Decide, Handover, Message, Removed};
+use crate::paxos::message::{Canvass, Decide, Handover, Message, Removed};
 use crate::paxos::notice::Notice;
 use crate::paxos::stores::voting::VotingState;
 
@@ -273,10 +273,7 @@ impl Replica {
             let Timing { heartbeat_ticks, election_ticks, .. } = self.config.timing;
             let pause = if self.has_left() { heartbeat_ticks } else { election_ticks };
             self.leaving_due = self.now + pause;
-            for member in self.config.peers() {
-                self.send_fork_check(member, self.learner.decided(), fx);
-                fx.send_early(member, CatchUpAsk { from: self.learner.decided() });
-            }
+            self.config.peers().for_each(|member| self.ask_for_values(member, fx));
         }
     }
 
@@ -292,7 +289,7 @@ mod tests {
     use super::*;
     use crate::paxos::arbitrary::Nowhere;
     use crate::paxos::durable::AcceptorState;
-    use crate::paxos::{Config, Envelope, Incarnation, Input, Persister, Seat, Timing};
+    use crate::paxos::{CatchUpAsk, Config, Envelope, Incarnation, Input, Persister, Seat, Timing};
 
     /// Lets node 2 start on these records and receive a message from node 3. Returns the messages
     /// that it then sends to node 3.

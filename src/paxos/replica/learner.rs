@@ -132,16 +132,16 @@ impl Learner {
         }
     }
 
-    /// Asks a peer for missing values: `preferred` if it is ahead, otherwise the one furthest
-    /// ahead. While an answer is due, sends probes instead. If the peer is silent for an election
-    /// timeout, asks another peer.
+    /// Returns the peer to ask for missing values now: `preferred` if it is ahead, otherwise the
+    /// one furthest ahead. While an answer is due, sends probes instead. If the peer is silent for
+    /// an election timeout, another peer gets its turn.
     pub(crate) fn ask(
         &mut self,
         config: &Config,
         preferred: Option<NodeId>,
         now: u64,
         fx: &mut Effects,
-    ) {
+    ) -> Option<NodeId> {
         self.ahead.retain(|_, decided| *decided > self.decided);
         if let Some(Asked { peer, pending, heard_at, .. }) = &mut self.asked {
             let peer = *peer;
@@ -149,7 +149,7 @@ impl Learner {
                 if let Some(from) = pending.probe(now, config.timing.heartbeat_ticks) {
                     fx.send_early(peer, CatchUpAsk { from });
                 }
-                return;
+                return None;
             }
             self.lose(peer);
         }
@@ -157,11 +157,10 @@ impl Learner {
         let turn =
             |(node, decided): &(&NodeId, &Slot)| (**decided, Some(**node) != self.trimmed_by);
         let furthest = || self.ahead.iter().max_by_key(turn).map(|(node, _)| *node);
-        if let Some(peer) = preferred.or_else(furthest) {
-            let (first, pending) = (self.decided, Pending::new(now));
-            fx.send_early(peer, CatchUpAsk { from: first });
-            self.asked = Some(Asked { peer, first, pending, heard_at: now });
-        }
+        let peer = preferred.or_else(furthest)?;
+        let (first, pending) = (self.decided, Pending::new(now));
+        self.asked = Some(Asked { peer, first, pending, heard_at: now });
+        Some(peer)
     }
 
     /// Takes the decided values below `limit` from a chunk. Returns whether to ask again at once:

@@ -19,7 +19,7 @@ use super::voting::VotingState;
 use crate::paxos::ballot::{NodeId, Slot};
 use crate::paxos::command::{ClientId, Command, RequestNumber};
 use crate::paxos::durable::Effects;
-use crate::paxos::message::{Canvass, CanvassAnswer, CatchUpAsk, ForkCheck, Message};
+use crate::paxos::message::{CanvassAnswer, CatchUpAsk, ForkCheck, Message};
 use crate::paxos::notice::Notice;
 use crate::paxos::probe::is_probe;
 use crate::paxos::replica::Replica;
@@ -28,11 +28,10 @@ use crate::paxos::replica::Replica;
 const COMPARED_SLOTS: u64 = 64;
 
 impl Replica {
-    /// Sends a check in answer to the messages that can start an exchange of values between nodes
-    /// of different configurations: those that report decided slots, and belong to no ballot.
+    /// Sends a check to a peer that asks for values. The answer to a canvass gets one, too: a fork
+    /// of exactly this node's length never asks, and is never asked.
     pub(crate) fn check_sender(&self, from: NodeId, message: &Message, fx: &mut Effects) {
-        if let Message::Canvass(Canvass { decided, .. })
-        | Message::CanvassAnswer(CanvassAnswer { decided, .. })
+        if let Message::CanvassAnswer(CanvassAnswer { decided, .. })
         | Message::CatchUpAsk(CatchUpAsk { from: decided }) = message
             && !is_probe(*decided)
         {
@@ -46,8 +45,10 @@ impl Replica {
         if configuration == 0 || !self.config.recalls {
             return;
         }
-        // Beyond `since`, the number of the configuration is proof enough.
-        let end = if reported < since { reported.min(self.learner.decided()) } else { Slot(0) };
+        // Beyond `since`, the number of the configuration is proof enough. A node that has only
+        // heard of its members may itself be the fork.
+        let is_judge = reported < since && since <= self.learner.decided();
+        let end = if is_judge { reported } else { Slot(0) };
         let state = &self.acceptor.state;
         let last = state.votes(Slot(end.0.saturating_sub(COMPARED_SLOTS)));
         let last = last.take_while(|(slot, _)| *slot < end);
@@ -58,12 +59,12 @@ impl Replica {
 
     pub(crate) fn on_fork_check(&mut self, from: NodeId, check: &ForkCheck, fx: &mut Effects) {
         let (state, decided) = (&self.acceptor.state, self.learner.decided());
-        let is_beyond = self.config.configuration() < check.configuration && check.since <= decided;
+        let is_outdated = self.config.configuration() < check.configuration;
         let differs = |(slot, request): &(Slot, _)| {
             let own = state.vote(*slot).filter(|_| *slot < decided);
             own.is_some_and(|own| request_of(&own.command) != *request)
         };
-        if is_beyond || check.requests.iter().any(differs) {
+        if is_outdated && (check.since <= decided || check.requests.iter().any(differs)) {
             self.voting = VotingState::Gone;
             fx.notify(Notice::Forgot { by: from, told: 0, held: state.pledges() });
         } else if let Some((store, pledges)) = check.pledges
@@ -80,12 +81,14 @@ fn request_of(command: &Command) -> Option<(ClientId, RequestNumber)> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
     use crate::paxos::arbitrary::Nowhere;
     use crate::paxos::testing::command;
     use crate::paxos::{
-        AcceptorState, Change, Config, Envelope, Incarnation, Input, Members, Persister, Record,
-        Seat, Timing,
+        AcceptorState, Ballot, Change, Config, Envelope, Heartbeat, Incarnation, Input, Members,
+        Persister, Record, Seat, Timing,
     };
 
     const STORE: Incarnation = Incarnation(1);
@@ -124,20 +127,24 @@ mod tests {
         let standing = Record::Standing { pledges, votes: true };
         let state = AcceptorState::replay([learned(0, 0..5), learned(5, requests), standing]);
         let old = Replica::recover(config(OLD), state);
+        let decided = old.decided();
         let mut nodes = [old, current()].map(|replica| (replica, Persister::new(Nowhere)));
         let mut step = |node: NodeId, input| {
             let (replica, persister) = &mut nodes[usize::from(node == NEW)];
             let sent = persister.persist(replica.step(input)).expect("cannot fail").into_messages();
             sent.into_iter().filter(|envelope| [OLD, NEW].contains(&envelope.to))
         };
+        // Node 1 leads among the old members, and node 3 has just started.
+        let (ballot, digests) = (Ballot::above(None, OLD, STORE), Vec::new());
+        let message = Heartbeat { ballot, round: 1, watermark: decided, decided, digests }.into();
+        let mut sent = VecDeque::from([Envelope { from: OLD, to: NEW, message }]);
         for _ in 0..5 {
-            let mut sent = std::collections::VecDeque::<Envelope>::new();
-            [OLD, NEW]
-                .into_iter()
-                .for_each(|it| sent.extend(step(it, Input::Tick { elapsed: 500 })));
             while let Some(envelope) = sent.pop_front() {
                 sent.extend(step(envelope.to, Input::Message(envelope)));
             }
+            [OLD, NEW]
+                .into_iter()
+                .for_each(|it| sent.extend(step(it, Input::Tick { elapsed: 500 })));
         }
         let [(old, _), (current, _)] = nodes;
         assert!(!current.is_gone());
