@@ -120,11 +120,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
     }
 
-    /// Whether the last `lag` decided slots are too many bytes to fetch while the cluster waits.
+    /// Whether the cluster cannot wait for a node that lacks the last `lag` decided slots: they
+    /// need a snapshot, or are too many bytes.
     pub(super) fn is_long_catch_up(&self, lag: u64) -> bool {
-        let (replica, decided) = (&self.replica, self.replica.decided());
-        let bytes = due::weigh(replica.state(), Slot(decided.0.saturating_sub(lag)), decided);
-        bytes > replica.config().limits.window_bytes as u64 * LAG_WINDOWS
+        let (state, decided) = (self.replica.state(), self.replica.decided());
+        let from = Slot(decided.0.saturating_sub(lag));
+        let bytes_max = self.replica.config().limits.window_bytes as u64 * LAG_WINDOWS;
+        from < state.trimmed() || due::weigh(state, from, decided) > bytes_max
     }
 
     /// Checks that enough of these members have everything that is decided, or can soon learn it
@@ -136,8 +138,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             true => Some(0),
             false => replica.lag_of(node),
         };
-        let is_near = |lag: u64| lag <= log && !self.is_long_catch_up(lag);
-        let is_able = |node: &NodeId| lag(*node).is_some_and(is_near);
+        let is_able = |node: &NodeId| lag(*node).is_some_and(|lag| !self.is_long_catch_up(lag));
         let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
         let all = able.len() + unable.len();
         let is_witness = |node: &NodeId| members.seat(*node).is_some_and(|seat| seat.is_witness);

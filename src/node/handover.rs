@@ -324,6 +324,8 @@ mod tests {
             echo(&mut node, learner.0, NEWEST, DECIDED.0 - lag);
             assert_eq!(refusal(&node, Change::Vote(learner)), expected);
         }
+        drop(node.replica.step(crate::paxos::Input::Trim(Slot(DECIDED.0 - 3))));
+        assert!(node.is_long_catch_up(4) && !node.is_long_catch_up(3), "only in a snapshot");
     }
 
     #[test]

@@ -267,9 +267,11 @@ impl Replica {
 
     /// Asks the members, now and then, if this node has left: they may still need it. A node that
     /// hears of no leader and may not lead also asks. It never canvasses, and nobody calls it if it
-    /// was removed while it was away.
+    /// was removed while it was away. A pending request serves the same purpose, and more of them
+    /// would fill a slow link with copies of its answer.
     pub(super) fn tick_leaving(&mut self, fx: &mut Effects) {
-        if !self.may_lead() && self.now >= self.leaving_due {
+        let is_asking = self.learner.is_asking() && !self.has_left();
+        if !self.may_lead() && !is_asking && self.now >= self.leaving_due {
             let Timing { heartbeat_ticks, election_ticks, .. } = self.config.timing;
             let pause = if self.has_left() { heartbeat_ticks } else { election_ticks };
             self.leaving_due = self.now + pause;

@@ -62,6 +62,11 @@ impl Learner {
         self.decided
     }
 
+    /// Whether a request for values waits for its answer.
+    pub(crate) fn is_asking(&self) -> bool {
+        self.asked.is_some()
+    }
+
     /// Whether any peer is known to have decided more.
     pub(crate) fn is_behind(&self) -> bool {
         self.ahead.values().any(|decided| *decided > self.decided)
