@@ -98,6 +98,10 @@ impl Machine {
         self.inbox.push(event);
     }
 
+    pub(super) fn has_waiting_events(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
     pub(super) fn take_inbox(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.inbox)
     }

@@ -204,9 +204,9 @@ mod tests {
         }
     }
 
-    /// Bugs that the simulation once found. Each seed is the first that finds its bug when the bug
-    /// is put back, under the present weather.
-    const FOUND: [(&str, u64); 10] = [
+    /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the lasting
+    /// checks are the planted bugs in `tests/sabotage`.
+    const FOUND: [(&str, u64); 13] = [
         ("a leader that fills its holes keeps requests that another has decided", 368),
         ("a leader that was deposed says that a session is gone", 1411),
         ("an answer to an earlier life of a node counts, which has forgotten since", 15368),
@@ -217,6 +217,9 @@ mod tests {
         ("a witness asks a node that has left for a snapshot, and nobody else", 198393),
         ("a witness asks two nodes that have left for a snapshot, in turn", 90407),
         ("a learner asks a witness without a copy for a snapshot, and nobody else", 147687),
+        ("a member that missed a change ignores the new member that needs it", 1122),
+        ("the only member waits for the answer of a node that has left", 15088),
+        ("the end of a session overtakes its first request", 27),
     ];
 
     #[test]

@@ -221,6 +221,12 @@ impl World {
         if machine.is_busy(now) {
             machine.keep(event);
         } else {
+            // In the tick in which a node wakes, a message can overtake those that wait for it.
+            if let Event::Message(envelope) = &event
+                && machine.has_waiting_events()
+            {
+                self.net.chunks.exempt(envelope);
+            }
             self.handle(node, vec![event]);
         }
     }

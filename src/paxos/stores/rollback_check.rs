@@ -144,7 +144,9 @@ impl Replica {
         let VotingState::Recalling(recalling) = &self.voting else { return false };
         let is_own = recalling.of == self.config.incarnation;
         let needed = if is_own { self.config.quorum() } else { usize::from(self.config.members) };
-        !recalling.answers.is_empty() && recalling.answers.len() + 1 >= needed
+        // The last other member may have left before it answered.
+        let is_alone = self.config.peers().next().is_none();
+        is_alone || (!recalling.answers.is_empty() && recalling.answers.len() + 1 >= needed)
     }
 
     /// Ends the wait for answers: this node may now vote, or asks about its own store next.
@@ -309,6 +311,17 @@ mod tests {
         assert!(!five.asks(0, &[1]) && !five.asks(1, &[0]), "both may be old copies");
         assert!(five.asks(1, &[2]), "three are a quorum");
         assert!(five.asks(0, &[1]), "the hub of a star needs this vote");
+    }
+
+    /// Fails if the only member waits for an answer, because it started before its peer left.
+    #[test]
+    fn a_node_that_is_left_alone_needs_no_answer() {
+        let mut five = Five::start();
+        let mut members = five.0[0].0.config().present();
+        members.number = 4;
+        members.seats.truncate(1);
+        five.step(NodeId(0), Input::Members(crate::paxos::Slot(0), members));
+        assert!(five.asks(0, &[]));
     }
 
     /// Fails if a node votes on because the leader's answer to its question was lost.
