@@ -120,6 +120,8 @@ impl StateCheck {
 
     /// Notes the newest checkpoint of another node, or that it has none.
     pub(super) fn hear(&mut self, from: NodeId, told: Option<Digest>) {
+        // An older report, from the time as a follower, must not replace this one later.
+        self.ahead.remove(&from);
         let before = match told {
             Some(told) => self.told.insert(from, told),
             None => self.told.remove(&from),

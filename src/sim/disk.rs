@@ -258,7 +258,8 @@ impl Disk {
     /// Damages the stored values while the node is down. Returns a description of the damage.
     pub(super) fn rot(&self, other: &Disk) -> Option<&'static str> {
         let foreign = other.0.borrow().values.clone();
-        self.0.borrow_mut().rot(&foreign)
+        let may_be_torn = other.is_rotten() || other.0.borrow().failed;
+        self.0.borrow_mut().rot((&foreign, may_be_torn))
     }
 
     /// Whether a loss that the node did not notice was *impossible* to notice. Such a loss looks
@@ -350,7 +351,7 @@ impl Platter {
         Err(DiskError::Commit)
     }
 
-    fn rot(&mut self, foreign: &BTreeMap<u64, Vec<u8>>) -> Option<&'static str> {
+    fn rot(&mut self, foreign: (&BTreeMap<u64, Vec<u8>>, bool)) -> Option<&'static str> {
         let (what, rot) = rot::strike(&mut self.rng, &mut self.values, foreign, self.water.next)?;
         self.rot = Some(rot);
         Some(what)

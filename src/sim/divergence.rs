@@ -269,7 +269,9 @@ impl Astray {
     /// Checks that a node that stops because of a differing state has a reason to stop.
     pub(super) fn stops(&self, config: &Config, difference: &Difference) {
         let (node, majority) = (config.node, config.majority_of_replicas());
-        assert!(self.ever, "{node} stops, and all states are one: {difference}");
+        // A bit may flip in the very turn in which the node stops.
+        let may_differ = self.ever || self.may_go_astray(node);
+        assert!(may_differ, "{node} stops, and all states are one: {difference}");
         let alike = difference.alike.len() + 1;
         assert!(alike < majority, "{node} stops, and a majority is like it: {difference}");
         let is_wrong = |digest: &Digest| self.checkpoints.get(&digest.slot) != Some(&digest.hash);

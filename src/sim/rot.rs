@@ -15,11 +15,12 @@ pub(super) struct Rot {
 }
 
 /// Damages these values at random, and returns a description. Values with numbers below
-/// `acknowledged` were certainly acknowledged, and `foreign` are the values of another node.
+/// `acknowledged` were certainly acknowledged, and `foreign` are the values of another node, with
+/// whether some of them may be damaged or torn.
 pub(super) fn strike(
     rng: &mut Rng,
     values: &mut BTreeMap<u64, Vec<u8>>,
-    foreign: &BTreeMap<u64, Vec<u8>>,
+    (foreign, may_be_torn): (&BTreeMap<u64, Vec<u8>>, bool),
     acknowledged: u64,
 ) -> Option<(&'static str, Rot)> {
     let numbers: Vec<u64> = values.keys().copied().collect();
@@ -41,7 +42,7 @@ pub(super) fn strike(
         2 => {
             let moved = foreign.get(&victim)?.clone();
             values.insert(victim, moved);
-            ("a value of another node", victim, false)
+            ("a value of another node", victim, is_last && may_be_torn)
         }
         3 => {
             values.remove(&victim);

@@ -206,7 +206,7 @@ mod tests {
 
     /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the lasting
     /// checks are the planted bugs in `tests/sabotage`.
-    const FOUND: [(&str, u64); 13] = [
+    const FOUND: [(&str, u64); 14] = [
         ("a leader that fills its holes keeps requests that another has decided", 368),
         ("a leader that was deposed says that a session is gone", 1411),
         ("an answer to an earlier life of a node counts, which has forgotten since", 15368),
@@ -220,6 +220,7 @@ mod tests {
         ("a member that missed a change ignores the new member that needs it", 1122),
         ("the only member waits for the answer of a node that has left", 15088),
         ("the end of a session overtakes its first request", 27),
+        ("a new leader replaces the hashes of its followers by older ones", 56903),
     ];
 
     #[test]

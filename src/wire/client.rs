@@ -220,7 +220,8 @@ pub enum FromNode {
         /// The part, or the reason for a refusal.
         result: Result<SnapshotPart, Refusal>,
     },
-    /// The answer to `Members` and to `Change`.
+    /// The answer to `Members` and to `Change`. After a change, a node also sends it unasked, with
+    /// the identifier 0.
     Members {
         /// The identifier from the request.
         id: u64,
