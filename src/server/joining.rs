@@ -175,7 +175,7 @@ pub async fn join(
     let store = Store::format_into(&facts, path, &Identity::new(&name, id, incarnation), options);
     let store = store.inspect_err(|_| {
         tracing::error!(
-            "node {0} is a learner now, but has no store. Repeat `indelible join`, or undo it with \
+            "node {0} is a learner now, but has no store. Repeat the command, or undo it with \
              `indelible remove {0} -f FILE`",
             id.0
         );

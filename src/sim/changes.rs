@@ -270,6 +270,8 @@ mod tests {
         for seed in 0..8 {
             let mut weather = Weather::calm(1 + seed as u16 % 4, 64);
             (weather.joiners, weather.load.change_ticks) = (4, 64);
+            // A witness beside a single member gets no vote, and most orders are in vain then.
+            weather.storm_ticks *= 4;
             let report = run_in(seed, weather);
             assert!(report.changes > 4, "seed {seed}: {report:?}");
         }
