@@ -204,8 +204,8 @@ mod tests {
         }
     }
 
-    /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the lasting
-    /// checks are the planted bugs in `tests/sabotage`.
+    /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the
+    /// lasting checks are the planted bugs in `tests/sabotage`.
     const FOUND: [(&str, u64); 14] = [
         ("a leader that fills its holes keeps requests that another has decided", 368),
         ("a leader that was deposed says that a session is gone", 1411),

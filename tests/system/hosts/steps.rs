@@ -72,7 +72,8 @@ impl Ground for OnHosts {
         let hosts = self.0.as_ref().ok_or_else(|| io::Error::other("no hosts"))?;
         let packets = share.min(PACKETS_LOST_MAX);
         hosts.lose(packets).map_err(|failed| said(&failed))?;
-        Ok(1.0 - (1.0 - share) / (1.0 - packets))
+        // TCP repeats lost packets itself. Clients retry only what the processes drop above it.
+        Ok((1.0 - (1.0 - share) / (1.0 - packets)).max(share / 2.0))
     }
 }
 
