@@ -217,7 +217,7 @@ mod tests {
         ("a witness asks a node that has left for a snapshot, and nobody else", 198393),
         ("a witness asks two nodes that have left for a snapshot, in turn", 90407),
         ("a learner asks a witness without a copy for a snapshot, and nobody else", 147687),
-        ("a member that missed a change ignores the new member that needs it", 1122),
+        ("a member that missed a change ignores the new member that needs it", 256),
         ("the only member waits for the answer of a node that has left", 15088),
         ("the end of a session overtakes its first request", 27),
         ("a new leader replaces the hashes of its followers by older ones", 56903),
