@@ -2,6 +2,7 @@
 
 CARGO ?= cargo
 DIR ?= tests/cases
+BENCH := $(CARGO) bench --locked --features bench
 
 # Where cargo builds; COMMAND says target/release, wherever that is.
 BUILT := $(or $(CARGO_TARGET_DIR),$(CARGO_BUILD_TARGET_DIR),target)/release/indelible
@@ -48,7 +49,7 @@ cases: build
 # Format and lints of everything: library, program, tests and benches; and of the library alone.
 lint:
 	$(CARGO) fmt --check
-	$(CARGO) clippy --locked --all-targets -- -D warnings
+	$(CARGO) clippy --locked --all-targets --all-features -- -D warnings
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 
 # In two minutes, when most is built already.
@@ -57,7 +58,7 @@ quick: lint
 
 check: quick test cases
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --document-private-items
-	$(CARGO) bench --locked --no-run
+	$(BENCH) --no-run
 
 # The same tests with their full counts, on new random cases: the first line prints the seed, and
 # `make soak INDELIBLE_SEED=n` repeats a run. What it finds becomes a test with a name.
@@ -83,17 +84,17 @@ sabotage:
 	@CARGO="$(CARGO)" tests/sabotage/run $(PATCHES)
 
 bench:
-	$(CARGO) bench --locked
+	$(BENCH)
 
 # What a long history costs, a line for each number of messages: make bench-growth SIZES="10000".
 bench-growth:
-	@$(CARGO) bench --locked --bench growth -- $(SIZES)
+	@$(BENCH) --bench growth -- $(SIZES)
 
 # What a transfer costs the others, in so many rounds: make bench-transfer MISSED=300000 ROUNDS=8.
 MISSED ?= 1000000
 ROUNDS ?= 4
 bench-transfer:
-	@$(CARGO) bench --locked --bench transfer -- $(MISSED) $(ROUNDS)
+	@$(BENCH) --bench transfer -- $(MISSED) $(ROUNDS)
 
 # The waits of clients beside their goals: during restarts, changes of members and `allClear`, and (as
 # root) after cut links. These are trials of tests/system, one at a time.
@@ -104,12 +105,12 @@ bench-waits: build
 # Indelible, built as for a package, beside etcd and ZooKeeper (Debian: etcd-server, zookeeper), six
 # minutes; with PART=failover the gap after the death of a leader.
 bench-peers:
-	@$(CARGO) bench --locked --profile packaged --bench peers -- $(PART)
+	@$(BENCH) --profile packaged --bench peers -- $(PART)
 
 # Instruction counts of fixed work (Debian: valgrind) beside benches/instructions.txt, which
 # BASELINE=new writes again.
 bench-check:
-	@$(CARGO) bench --locked --bench instructions -- $(if $(BASELINE),--new)
+	@$(BENCH) --bench instructions -- $(if $(BASELINE),--new)
 
 # The lock service beside etcd (Debian: etcd-server, etcd-client): make rivals [PART=bench|all].
 rivals: build
