@@ -35,7 +35,8 @@
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let (folder, ports) = (tempfile::tempdir()?, indelible::local::ports::Ports::reserve(3)?);
+//! # use indelible::tools::local::ports::Ports;
+//! # let (folder, ports) = (tempfile::tempdir()?, Ports::reserve(3)?);
 //! # let folder = folder.path();
 //! # let addresses = [0, 1, 2].map(|id| format!("127.0.0.1:{}", ports.port(id)));
 //! let cluster = Cluster::from_addresses("counter", &addresses)?;
@@ -115,40 +116,24 @@
 //! Where to begin: [`paxos::durable`] is the rule that all the rest serves; [`node`] is the loop;
 //! [`paxos::replica`] dispatches; [`wal::store`] is what is on the disk.
 
-pub mod audit;
-pub mod backup;
+#[cfg(feature = "cli")]
+pub mod apps;
 #[cfg(feature = "cli")]
 pub mod cli;
 pub mod client;
 pub mod cluster;
-#[cfg(feature = "cli")]
-pub mod demo;
-pub mod disk;
-pub mod local;
-pub mod lock_client;
-#[cfg(feature = "cli")]
-pub mod master;
-#[cfg(feature = "cli")]
-pub mod monitoring;
+mod compat;
 pub mod net;
 pub mod node;
 pub mod paxos;
-pub mod poll_client;
-pub mod poll_supervisor;
 pub mod rsm;
-#[cfg(feature = "cli")]
-pub mod scenes;
 pub mod server;
 pub mod services;
-pub mod shelf;
 #[cfg(feature = "sim")]
 pub mod sim;
+pub mod storage;
 pub mod text;
-pub mod tls;
-pub mod transport;
-pub mod wal;
-#[cfg(feature = "cli")]
-pub mod web;
+pub mod tools;
 pub mod wire;
 
 #[doc(inline)]
@@ -164,6 +149,5 @@ pub use rsm::{Archive, Context, StateMachine};
 #[doc(inline)]
 pub use server::Server;
 
-// Names of release 0.1.0.
 #[doc(hidden)]
-pub use {lock_client as locker, poll_client as poller, poll_supervisor as steward};
+pub use crate::compat::root::*;

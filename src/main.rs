@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use indelible::apps::{demo, master};
 use indelible::cli::{self, DemoArgs, Failure, KillArgs, LockPlayArgs, LostDiskArgs, MasterArgs};
 use indelible::cli::{LiveArgs, PlaceArgs, Play, PollPlayArgs, Status, ViewsArgs};
-use indelible::{demo, master};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -7,9 +7,9 @@
 mod awaited;
 mod batch;
 mod history;
-mod person;
+mod interactive;
 mod piped;
-mod standing;
+mod status_line;
 mod terminal;
 mod views;
 
@@ -18,15 +18,15 @@ use std::io::{self, IsTerminal, Write};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::exit::{Failure, Status};
-use super::lossy::LossArgs;
-use super::remote::RemoteArgs;
+use super::common::exit::{Failure, Status};
+use super::common::message_loss::LossArgs;
+use super::common::remote::RemoteArgs;
 use crate::client::{self, Client, Options, Page};
 use crate::cluster::{Cluster, Service};
-use crate::local::{driver, tied};
+use crate::net::tls;
 use crate::paxos::Slot;
 use crate::services::chat::Message;
-use crate::tls;
+use crate::tools::local::{driver, tied};
 use awaited::Awaited;
 
 /// Talk in the chat room, or print its log.
@@ -123,7 +123,7 @@ pub(super) fn run(mut args: ChatArgs) -> Result<(), Failure> {
         }
         let start = start(&args, &cluster, &client).await?;
         if is_person {
-            person::run(&args, cluster, client, start).await
+            interactive::run(&args, cluster, client, start).await
         } else {
             piped::run(&args, &cluster, client, start).await
         }

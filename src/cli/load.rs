@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::exit::{Failure, Status};
-use super::unanswered;
+use super::common::exit::{Failure, Status};
+use super::common::unanswered;
 use crate::client::{Client, Error, Refused};
 use crate::services::chat::Message;
 use crate::services::lock::{Ask, Mode, Said, Word};

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Command;
 use clap_complete::aot::{Shell, generate};
 
-use super::exit::Failure;
+use super::common::exit::Failure;
 
 /// Print the completions for a shell, which then completes commands and flags with the Tab key.
 ///

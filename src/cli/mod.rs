@@ -1,47 +1,17 @@
 //! The command line: flags, tables, exit statuses, logs. No protocol and no disk logic here.
 
+mod admin;
 #[cfg(test)]
 mod advice;
-mod answer;
-mod args;
-mod audit;
-mod backup;
-mod bench;
-mod certs;
-mod changes;
+mod apps;
 mod chat;
-mod demo;
-mod environment;
-mod exit;
-mod grade;
-mod handover;
-mod harmless;
-mod home;
-mod inspect;
-mod join;
-mod levels;
+mod check;
+mod common;
 mod load;
-mod local;
 mod lock;
-mod logging;
-mod lossy;
 mod manual;
-mod master;
-mod members;
 mod node;
 mod poll;
-mod remote;
-mod remove;
-mod replace;
-mod replay;
-mod revive;
-mod row;
-mod signals;
-mod sim;
-mod status;
-mod unanswered;
-mod verify;
-mod web;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -49,10 +19,14 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 
-pub use demo::{Demo, DemoArgs, KillArgs, LiveArgs, LockPlayArgs, LostDiskArgs, PlaceArgs, Play};
-pub use demo::{PollPlayArgs, ViewsArgs};
-pub use exit::{Failure, Status};
-pub use master::{Master, MasterArgs};
+use common::{environment, exit, levels, logging};
+
+pub use apps::demo::{
+    Demo, DemoArgs, KillArgs, LiveArgs, LockPlayArgs, LostDiskArgs, PlaceArgs, Play,
+};
+pub use apps::demo::{PollPlayArgs, ViewsArgs};
+pub use apps::master::{Master, MasterArgs};
+pub use common::exit::{Failure, Status};
 
 /// Persistent Multi-Paxos nodes with a chat room, locks and polls on top.
 ///
@@ -84,33 +58,33 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     #[command(about = "Run a whole cluster on this machine")]
-    Local(local::LocalArgs),
+    Local(node::local::LocalArgs),
     #[command(about = "Create the store of a member")]
     Format(node::FormatArgs),
     #[command(about = "Run a member")]
     Node(node::NodeArgs),
     #[command(about = "Bring back a member whose store is lost")]
-    Replace(replace::ReplaceArgs),
+    Replace(node::replace::ReplaceArgs),
     #[command(about = "Show the present members, and bring the cluster file up to date")]
-    Members(members::MembersArgs),
+    Members(admin::members::MembersArgs),
     #[command(about = "Add a member to a running cluster, and run it")]
-    Join(join::JoinArgs),
+    Join(node::join::JoinArgs),
     #[command(about = "Remove a member for ever")]
-    Remove(remove::RemoveArgs),
+    Remove(admin::remove::RemoveArgs),
     #[command(about = "Make the certificates of members and clients")]
-    Certs(certs::CertsArgs),
+    Certs(admin::certs::CertsArgs),
     #[command(about = "Show the state of each member")]
-    Status(status::StatusArgs),
+    Status(admin::status::StatusArgs),
     #[command(about = "Make another member the leader")]
-    Handover(handover::HandoverArgs),
+    Handover(admin::handover::HandoverArgs),
     #[command(about = "Write the whole content of a cluster to a file")]
-    Backup(backup::BackupArgs),
+    Backup(admin::backup::BackupArgs),
     #[command(about = "Create the store of a member from a backup")]
-    Restore(backup::RestoreArgs),
+    Restore(admin::backup::RestoreArgs),
     #[command(about = "Talk in the chat room, or print its log")]
     Chat(chat::ChatArgs),
     #[command(about = "Open the chat room to browsers")]
-    Web(web::WebArgs),
+    Web(apps::web::WebArgs),
     #[command(about = "Hold locks while a command runs; list, show, check and break locks")]
     Lock(lock::LockArgs),
     #[command(about = "Release a lock that `lock` without a command has taken")]
@@ -118,23 +92,23 @@ enum Command {
     #[command(about = "Open a poll, answer polls, and show results")]
     Poll(poll::PollArgs),
     #[command(about = "Read the store of a member that does not run")]
-    Inspect(inspect::InspectArgs),
+    Inspect(check::inspect::InspectArgs),
     #[command(about = "Check the stores of a cluster against each other")]
-    Audit(audit::AuditArgs),
+    Audit(check::audit::AuditArgs),
     #[command(about = "Compare the executed logs of members")]
-    Verify(verify::VerifyArgs),
+    Verify(check::verify::VerifyArgs),
     #[command(about = "Measure the rate and latency of a cluster")]
-    Bench(bench::BenchArgs),
+    Bench(apps::bench::BenchArgs),
     #[command(about = "Watch servers fail and recover on this machine")]
-    Demo(demo::DemoArgs),
+    Demo(apps::demo::DemoArgs),
     #[command(about = "Drive a test cluster by commands on standard input")]
-    Master(master::MasterArgs),
+    Master(apps::master::MasterArgs),
     #[command(about = "Run test cases for `master`, as a grader does")]
-    Grade(grade::GradeArgs),
+    Grade(apps::grade::GradeArgs),
     #[command(about = "Run the protocol in a simulator")]
-    Sim(sim::SimArgs),
+    Sim(apps::sim::SimArgs),
     #[command(about = "Make a web page that explains the protocol, step by step")]
-    Replay(replay::ReplayArgs),
+    Replay(apps::replay::ReplayArgs),
     #[command(about = "Print the completions for a shell")]
     Completions(manual::CompletionsArgs),
     // Those who build a package need this.
@@ -196,16 +170,16 @@ fn run(cli: Cli, master: Master<'_>, demo: Demo<'_>) -> Result<(), Failure> {
         logging::init(&cli.log, cli.log_format)?;
     }
     match cli.command {
-        Command::Local(args) => local::run(&args),
+        Command::Local(args) => node::local::run(&args),
         Command::Format(args) => node::format(&args),
         Command::Node(args) => node::run(args),
-        Command::Replace(args) => replace::run(args),
-        Command::Members(args) => members::run(&args),
-        Command::Join(args) => join::run(args),
-        Command::Remove(args) => remove::run(&args),
-        Command::Certs(args) => certs::run(&args),
+        Command::Replace(args) => node::replace::run(args),
+        Command::Members(args) => admin::members::run(&args),
+        Command::Join(args) => node::join::run(args),
+        Command::Remove(args) => admin::remove::run(&args),
+        Command::Certs(args) => admin::certs::run(&args),
         Command::Chat(args) => chat::run(args),
-        Command::Web(args) => web::run(&args),
+        Command::Web(args) => apps::web::run(&args),
         Command::Lock(args) => lock::run(args),
         Command::Unlock(args) => lock::run_unlock(&args),
         Command::Show(args) => lock::run_show(&args),
@@ -214,19 +188,19 @@ fn run(cli: Cli, master: Master<'_>, demo: Demo<'_>) -> Result<(), Failure> {
         Command::Break(args) => lock::run_break(&args),
         Command::Poll(args) => poll::run(args),
         Command::Tied(args) => lock::run_tied(args),
-        Command::Status(args) => status::run(&args),
-        Command::Handover(args) => handover::run(&args),
-        Command::Backup(args) => backup::run(&args),
-        Command::Restore(args) => backup::restore(&args),
-        Command::Bench(args) => bench::run(&args),
-        Command::Inspect(args) => inspect::run(&args),
-        Command::Audit(args) => audit::run(&args),
-        Command::Verify(args) => verify::run(&args),
-        Command::Master(args) => master::run(args, cli.log, master),
-        Command::Demo(args) => demo::run(args, demo),
-        Command::Sim(args) => sim::run(&args),
-        Command::Replay(args) => replay::run(&args),
-        Command::Grade(args) => grade::run(&args),
+        Command::Status(args) => admin::status::run(&args),
+        Command::Handover(args) => admin::handover::run(&args),
+        Command::Backup(args) => admin::backup::run(&args),
+        Command::Restore(args) => admin::backup::restore(&args),
+        Command::Bench(args) => apps::bench::run(&args),
+        Command::Inspect(args) => check::inspect::run(&args),
+        Command::Audit(args) => check::audit::run(&args),
+        Command::Verify(args) => check::verify::run(&args),
+        Command::Master(args) => apps::master::run(args, cli.log, master),
+        Command::Demo(args) => apps::demo::run(args, demo),
+        Command::Sim(args) => apps::sim::run(&args),
+        Command::Replay(args) => apps::replay::run(&args),
+        Command::Grade(args) => apps::grade::run(&args),
         Command::Completions(args) => manual::complete(&args, Cli::command()),
         Command::Man(args) => manual::write(&args, Cli::command()),
     }

@@ -9,14 +9,14 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::cluster_identity::Known;
 use super::directory::Directory;
+use super::discovery::{introduced, with_members};
 use super::holdback::Holdback;
-use super::known::Known;
 use super::link::{Link, LinkError};
-use super::present::{introduced, with_members};
 use super::questions::Asked;
 use super::relay::Relay;
-use super::repeat::{WAIT, wait};
+use super::retry::{WAIT, wait};
 use super::route::Route;
 use super::session::{Advice, Session, Unanswered};
 use super::{Answer, Lease, Notice, Options, Page, Refused, Standing};

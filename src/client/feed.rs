@@ -10,7 +10,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
 use super::Page;
-use super::repeat::{WAIT, wait};
+use super::retry::{WAIT, wait};
 use crate::paxos::Slot;
 use crate::wire::client::{Entry, ToNode};
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::repeat::{WAIT, wait};
+use super::retry::{WAIT, wait};
 use crate::paxos::{RequestNumber, Slot};
 use crate::wire::client::{FromNode, ToNode};
 

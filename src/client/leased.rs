@@ -11,9 +11,9 @@ use tokio::sync::broadcast;
 
 use super::{Client, Notice, Options, Refused, Ticket};
 use crate::cluster::Cluster;
+use crate::net::tls;
 use crate::paxos::{ClientId, Slot};
-use crate::services::word::Word;
-use crate::tls;
+use crate::wire::service_message::Word;
 
 /// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

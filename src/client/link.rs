@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
+use crate::net::tls::{self, Certificate, Failed, ReadHalf, Tls, WriteHalf};
 use crate::paxos::{ClientId, NodeId};
-use crate::tls::{self, Certificate, Failed, ReadHalf, Tls, WriteHalf};
 use crate::wire::client::{FromNode, ToNode};
 use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, is_lasting, speaks_only};

@@ -23,19 +23,19 @@
 //!
 //! **Architecture invariant:** this module depends on no ballot, disk or service.
 
+mod cluster_identity;
 mod directory;
+mod discovery;
 mod driver;
 mod feed;
 mod holdback;
-mod known;
 mod lease;
 pub mod leased;
 mod link;
-mod present;
 mod probe;
 mod questions;
 mod relay;
-mod repeat;
+mod retry;
 mod route;
 mod session;
 #[cfg(test)]
@@ -51,25 +51,25 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
+use crate::net::tls;
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
-use crate::tls;
 use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
 
 #[cfg(feature = "cli")]
 pub(crate) use directory::{current, keep_members};
+pub(crate) use discovery::MemberAnswer;
+pub use discovery::{Present, View};
 pub use lease::Lease;
 pub use link::LinkError;
-pub(crate) use present::MemberAnswer;
-pub use present::{Present, View};
 pub use probe::Probe;
 pub use relay::Way;
 #[cfg(feature = "sim")]
 pub(crate) use session::stepped;
 
+use cluster_identity::Known;
 use driver::{Driver, DriverRequest};
-use known::Known;
 use questions::Asked;
 
 /// The maximum number of unanswered requests of a client. Further requests wait.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::repeat::{Pace, Repeat};
+use super::retry::{Pace, Repeat};
 use crate::paxos::ClientId;
 use crate::wire::client::ToNode;
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::feed::{Feed, Taken};
 use super::lease::{Keeper, Lease};
 use super::questions::{Asked, Questions};
-use super::repeat::{Pace, Repeat};
+use super::retry::{Pace, Repeat};
 use super::{Answer, Error, Notice, Page, Reply};
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};

@@ -229,7 +229,7 @@ async fn what_the_leader_refuses_is_soon_sent_again() {
         let (refused, why) = (Instant::now(), Refusal::NotLeader(Some(NodeId(0))));
         scene.say(&FromNode::Rejected { number: RequestNumber(number), why }).await;
         assert_eq!(scene.request().await, number);
-        if refused.elapsed() < repeat::WAIT.0 / 2 {
+        if refused.elapsed() < retry::WAIT.0 / 2 {
             break;
         }
         assert!(start.elapsed() < PATIENCE, "each retry waits for the timeout");

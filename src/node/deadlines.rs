@@ -65,7 +65,7 @@ mod tests {
         RequestNumber, Timing,
     };
     use crate::rsm::{Archive, Context};
-    use crate::wal::MemoryWal;
+    use crate::storage::wal::MemoryWal;
 
     /// A state machine with one deadline, which its last command sets. A wake-up clears the
     /// deadline unless the machine is stubborn.

@@ -123,8 +123,8 @@ mod tests {
         CanvassAnswer, CatchUpAsk, Change, Command, Config, Echo, Envelope, Incarnation, Message,
         Network, Promise, Record, Rejoin, Released, Request, Seal, Seat, Slot, Timing,
     };
-    use crate::services::chat::Chat;
-    use crate::wal::MemoryWal;
+    use crate::rsm::machine::Stateless;
+    use crate::storage::wal::MemoryWal;
     use crate::wire::protocol::{NEWEST, OLDEST};
 
     struct Nobody;
@@ -133,7 +133,7 @@ mod tests {
         fn send(&mut self, _released: Released) {}
     }
 
-    type Leader = Node<MemoryWal, Chat>;
+    type Leader = Node<MemoryWal, Stateless>;
 
     const DECIDED: Slot = Slot(5000);
 
@@ -157,7 +157,8 @@ mod tests {
         let mut wal = MemoryWal::default();
         wal.commit(&records).expect("memory takes all");
         let peers: Vec<NodeId> = config.peers().collect();
-        let mut node = Node::open(config, wal, RecoveredFiles::default(), Chat).expect("it opens");
+        let mut node =
+            Node::open(config, wal, RecoveredFiles::default(), Stateless).expect("it opens");
         handle(&mut node, Event::Tick { elapsed: 2000 });
         let (yes, decided) = (true, DECIDED);
         for peer in &peers {

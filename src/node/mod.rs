@@ -9,20 +9,21 @@
 //! **Architecture invariant:** synchronous, without clocks or sockets. The simulator runs this
 //! code.
 
-mod changing;
 mod deadlines;
-mod due;
 mod event;
 mod handover;
-mod hearing;
+mod last_contact;
 mod leases;
 mod leasing;
+mod log_limit;
+mod membership;
 mod node_message;
+mod peer_versions;
 mod recovery;
 mod snapshots;
-mod speaking;
 mod status;
 mod storage;
+pub mod trace;
 mod transfer;
 mod witness;
 
@@ -38,12 +39,12 @@ use crate::paxos::{
 use crate::rsm::{Executor, Outcome, ShelfError, SlotEffect, StateMachine};
 use crate::wire::client::{self, Refusal};
 use deadlines::Deadlines;
-use hearing::Hearing;
+use last_contact::Hearing;
 use leasing::Leasing;
 use node_message::NodeMessage;
+use peer_versions::Speaking;
 use recovery::{check_missing, recover};
 use snapshots::SnapshotSchedule;
-use speaking::Speaking;
 use transfer::Offered;
 use witness::recover_copy;
 
@@ -51,18 +52,17 @@ pub(crate) use handover::grouped;
 #[cfg(feature = "sim")]
 pub(crate) use {node_message::parcel_in, transfer::Parcel};
 
-pub use changing::Unchanged;
-pub use due::LOG_BYTES;
 pub use event::{Event, Output};
 pub use handover::{NoHeir, Obstacle};
+pub use log_limit::LOG_BYTES;
+pub use membership::Unchanged;
 pub use recovery::{Error, RecoveredFiles, replay};
 pub use snapshots::{Draft, Pace};
 pub use storage::Storage;
 pub use witness::copied;
 
-// The name of `RecoveredFiles` in release 0.1.0.
 #[doc(hidden)]
-pub use recovery::RecoveredFiles as Beside;
+pub use crate::compat::node::*;
 
 /// A node: protocol, disk and state machine.
 #[derive(Clone, Debug)]

@@ -222,8 +222,8 @@ mod tests {
     use crate::node::Node;
     use crate::paxos::{Command, Digest, Incarnation, Record, Timing, Wal};
     use crate::rsm::Sessions;
-    use crate::services::chat::Chat;
-    use crate::wal::MemoryWal;
+    use crate::rsm::machine::Stateless;
+    use crate::storage::wal::MemoryWal;
 
     fn beside(applied: u64) -> RecoveredFiles {
         let snapshot = Snapshot {
@@ -243,12 +243,12 @@ mod tests {
     fn a_snapshot_must_reach_up_to_where_the_log_begins() {
         let state = AcceptorState::default();
         let state = state.clone().then(state.trim(Slot(10)));
-        let found = |applied| replay::<_, ()>(&state, beside(applied), Chat);
+        let found = |applied| replay::<_, ()>(&state, beside(applied), Stateless);
         let digest = found(10).map(|executor| executor.digest());
         assert_eq!(digest.ok(), Some(Digest { slot: Slot(10), hash: 10 }));
         assert!(found(12).is_ok(), "ahead of the log");
         assert!(matches!(found(9), Err(Error::NoSnapshot(Slot(10)))));
-        let nothing = replay::<_, ()>(&state, RecoveredFiles::default(), Chat);
+        let nothing = replay::<_, ()>(&state, RecoveredFiles::default(), Stateless);
         assert!(matches!(nothing, Err(Error::NoSnapshot(Slot(10)))));
     }
 
@@ -262,7 +262,7 @@ mod tests {
             wal.commit(&[learned(0), learned(3)]).expect("memory takes all");
             let timing = Timing::from_election(400);
             let config = Config::new(NodeId(0), Incarnation(1), members, timing);
-            Node::open(config, wal, RecoveredFiles::default(), Chat)
+            Node::open(config, wal, RecoveredFiles::default(), Stateless)
         };
         let refused = opened(1).map(drop).expect_err("nobody has them").to_string();
         assert!(refused.starts_with("the slots 1..3 of the log are damaged"), "{refused}");

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::due::{Due, LOG_BYTES, weigh};
+use super::log_limit::{Due, LOG_BYTES, weigh};
 use super::node_message::NodeMessage;
 use super::transfer::receivers::Receivers;
 use super::transfer::{self, Arrived, Offered, Parcel, Transfer};

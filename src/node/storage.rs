@@ -10,8 +10,8 @@ use super::{Error, Pace, RecoveredFiles};
 use crate::cluster::Cluster;
 use crate::paxos::NodeId;
 use crate::rsm::{Shelf, SnapshotStore};
-use crate::shelf::{DiskShelf, ReadShelf};
-use crate::wal::{self, Contents, Identity, Store};
+use crate::storage::archive::{DiskShelf, ReadShelf};
+use crate::storage::wal::{self, Contents, Identity, Store};
 
 /// The persistent data of a node.
 #[derive(Debug)]

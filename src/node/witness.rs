@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Node;
-use super::due;
+use super::log_limit;
 use super::recovery::{Error, Recovered, RecoveredFiles};
 use super::snapshots::SnapshotSchedule;
 use super::transfer::Offered;
@@ -156,7 +156,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let mut logged = self.schedule.logged;
         if logged.from != Some(state.trimmed()) {
             logged.from = Some(state.trimmed());
-            logged.bytes = due::weigh(state, state.trimmed(), decided);
+            logged.bytes = log_limit::weigh(state, state.trimmed(), decided);
         }
         if logged.held != held.min(decided) {
             logged.held = held.min(decided);

@@ -5,9 +5,9 @@
 pub(super) mod commander;
 mod flow;
 pub(super) mod handover;
+pub(super) mod heartbeat;
 pub(super) mod intake;
 pub(super) mod leading;
-pub(super) mod pulse;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +17,8 @@ use super::election::scout::Scout;
 use super::members::Members;
 use commander::Commander;
 use handover::HandingOver;
+use heartbeat::Pulse;
 use intake::Intake;
-use pulse::Pulse;
 
 /// The role of a replica, in addition to accepting and learning.
 #[derive(Clone, Debug)]

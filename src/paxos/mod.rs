@@ -39,11 +39,8 @@ pub use replica::status::Tenure;
 pub use replica::{Input, Replica};
 pub use state_check::Difference;
 
-// Names of release 0.1.0.
 #[doc(hidden)]
-pub use state_check as concord;
-#[doc(hidden)]
-pub use {observer as tap, observer::Observed as Heard, observer::Observer as Tap};
+pub use crate::compat::paxos::*;
 
 /// Sample values for tests in the whole crate.
 #[cfg(test)]

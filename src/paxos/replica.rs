@@ -8,9 +8,9 @@
 //! `election::campaigning` adds canvass and phase 1; `leader::leading` adds phase 2.
 
 pub(super) mod acceptor;
-mod entering;
 pub(super) mod learner;
 mod receiving;
+mod reconfiguration;
 pub(super) mod requests;
 pub(super) mod snapshot_coverage;
 pub(super) mod status;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::shelf::{Extent, MemoryShelf, Shelf, ShelfError};
+use super::archive_store::{Extent, MemoryShelf, Shelf, ShelfError};
 use crate::paxos::Slot;
 
 /// An append-only list of entries in ascending order, at most one per slot.

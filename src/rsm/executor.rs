@@ -8,10 +8,10 @@
 use bytes::Bytes;
 
 use super::archive::Archive;
+use super::archive_store::{Extent, ShelfError};
 use super::hash::Rolling;
 use super::machine::{Context, Notice, StateMachine};
 use super::sessions::{Outcome, Sessions};
-use super::shelf::{Extent, ShelfError};
 use super::snapshot::Snapshot;
 use crate::paxos::{ClientId, Command, Digest, RequestNumber, Slot};
 

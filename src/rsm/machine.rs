@@ -121,3 +121,24 @@ impl<'a> Context<'a> {
         self.notices
     }
 }
+
+/// A state machine without state, for tests of the layers below the services.
+#[cfg(test)]
+pub(crate) struct Stateless;
+
+#[cfg(test)]
+impl StateMachine for Stateless {
+    fn apply(&mut self, _context: &mut Context<'_>, _command: &[u8]) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn query(&self, _query: &[u8], _archive: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn restore(&mut self, _snapshot: &[u8]) {}
+}

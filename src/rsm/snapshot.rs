@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::archive_store::Extent;
 use super::sessions::Sessions;
-use super::shelf::Extent;
 use crate::paxos::{Digest, Slot};
 
 /// The state of an executor at a slot.

@@ -11,40 +11,17 @@
 //! **Architecture invariant:** waiting and changing are separate. `select` waits and changes
 //! nothing; the node's thread changes state and waits for nothing but the disk.
 
-mod bulk_sender;
-mod callers;
-mod calls;
-mod changes;
-mod clients;
-mod complaints;
-mod connections;
-mod drive;
-mod figures;
-mod gathering;
-mod handover;
-mod jobs;
-pub(crate) mod joining;
-mod log_file;
-mod log_writer;
-mod measuring;
+mod connection;
+mod event_loop;
+pub(crate) mod membership;
+#[cfg(feature = "cli")]
+pub mod monitoring;
 mod options;
-mod peer_network;
-mod peers;
-mod places;
-mod progress;
-mod recovery_log;
-mod replacement;
-mod reply_queue;
-mod snapshot_writer;
-mod status_log;
-#[cfg(test)]
-mod strangers;
-mod subscription;
+mod output;
+mod stats;
 #[cfg(test)]
 mod tests;
-#[cfg(all(test, feature = "cli"))]
-mod tls_strangers;
-mod trace_file;
+pub mod transport;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,32 +36,33 @@ use crate::cluster::Cluster;
 use crate::node::{self, Node, Storage};
 use crate::paxos::{Config, Timing, Wal};
 use crate::rsm::{Guard, Shelf, SnapshotStore, StateMachine};
-use crate::shelf::DiskShelf;
-use crate::transport::book::AddressBook;
-use crate::transport::incoming::Identity;
-use crate::transport::listener;
-use crate::wal::{self, Store};
+use crate::storage::archive::DiskShelf;
+use crate::storage::wal::{self, Store};
 use crate::wire::drop::{Dropper, Loss};
 use crate::wire::introduction::Members;
-use bulk_sender::BulkSender;
-use complaints::Complaints;
-use connections::Connections;
-use drive::Drive;
-use jobs::{Job, JobQueue};
-use log_file::LogFile;
-use log_writer::LogWriter;
-use measuring::Measuring;
-use peers::Peers;
-use places::Places;
-use progress::Progress;
-use trace_file::TraceFile;
+use connection::accept::accept_all;
+use connection::bulk_sender::BulkSender;
+use connection::limits::Places;
+use connection::refusals::Complaints;
+use connection::registry::Connections;
+use event_loop::Drive;
+use event_loop::jobs::{Job, JobQueue};
+use event_loop::peers::Peers;
+use event_loop::progress::Progress;
+use output::log_file::LogFile;
+use output::log_writer::LogWriter;
+use output::trace_file::TraceFile;
+use stats::recorder::Measuring;
+use transport::address_book::AddressBook;
+use transport::incoming::Identity;
+use transport::listener;
 
-pub use figures::{Callers, Commits, Counts, Figures, Histogram, Meter};
-pub use joining::{ChangeError, JoinError, Newcomer, change_members, join};
-pub use log_file::{Error as LogFileError, LineOf};
+pub use connection::limits::raise_file_limit;
+pub use membership::joining::{ChangeError, JoinError, Newcomer, change_members, join};
+pub use membership::replacement::format_replacement;
 pub use options::{CLIENTS_PER_ADDRESS, Options, Server};
-pub use places::raise_file_limit;
-pub use replacement::format_replacement;
+pub use output::log_file::{Error as LogFileError, LineOf};
+pub use stats::{Callers, Commits, Counts, Figures, Histogram, Meter};
 
 /// The maximum number of client connections at a time. Peers need no limit: each has only one.
 pub const CLIENTS_MAX: usize = 4096;
@@ -253,9 +231,9 @@ where
     };
     let book = open_book(cluster, &identity, &node).of_service(service).with_tls(tls);
     let book = Arc::new(book.restored_with(node.wal().restored()));
-    let (jobs, news, inbox) = jobs::queue(meter.is_some());
-    let snapshot_writer = snapshot_writer::start(shelf, jobs.clone())?;
-    let (publisher, progress) = progress::channel(node.applied());
+    let (jobs, news, inbox) = event_loop::jobs::queue(meter.is_some());
+    let snapshot_writer = event_loop::snapshot_writer::start(shelf, jobs.clone())?;
+    let (publisher, progress) = event_loop::progress::channel(node.applied());
     let present = config.present().seats.into_iter().map(|seat| seat.id);
     let peers = Peers::new(present, identity.clone(), options.loss, Arc::clone(&book));
     let peers = Arc::new(peers);
@@ -290,9 +268,12 @@ where
         guard,
     };
     let _asks_for_a_vote = config.is_learner(config.node).then(|| {
-        AbortOnDropHandle::new(tokio::spawn(joining::ask_for_vote(shared.clone(), cluster.clone())))
+        AbortOnDropHandle::new(tokio::spawn(membership::joining::ask_for_vote(
+            shared.clone(),
+            cluster.clone(),
+        )))
     });
-    let stop = handover::then_hand_over(stop, &shared, cluster.election);
+    let stop = membership::leadership_transfer::then_hand_over(stop, &shared, cluster.election);
     if let Some(meter) = meter {
         meter.watch_callers(&shared.places, &shared.complaints);
     }
@@ -313,7 +294,7 @@ async fn attend<E: std::error::Error>(
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error<E>> {
     let refusal = tokio::select! {
-        () = calls::accept_all(listener, shared.clone()) => unreachable!("accepting never ends"),
+        () = accept_all(listener, shared.clone()) => unreachable!("accepting never ends"),
         outcome = &mut end => return Ok(outcome.unwrap_or(Ok(()))?),
         error = log_writer.refuses() => Some(Error::LogFile(error)),
         () = shared.book.is_replaced() => {
@@ -362,7 +343,7 @@ fn open_trace<W: Wal, M: StateMachine>(
 ) -> Result<Option<TraceFile>, LogFileError> {
     let Some(path) = &options.trace else { return Ok(None) };
     if at_once {
-        node.listen(trace_file::write_at_once(path)?);
+        node.listen(output::trace_file::write_at_once(path)?);
         return Ok(None);
     }
     let trace = TraceFile::open(path)?;
@@ -379,7 +360,7 @@ fn open_log_file<W: Wal, M: StateMachine>(
     let Some((path, line_of)) = &options.log_file else { return Ok(None) };
     let mut log = LogFile::open(path, *line_of)?;
     while log.is_ahead() && log.next() < node.applied() {
-        let (next, entries) = node.entries(log.next(), drive::PAGE_BYTES);
+        let (next, entries) = node.entries(log.next(), event_loop::PAGE_BYTES);
         log.take(next, &entries)?;
     }
     if log.next() > node.applied() {

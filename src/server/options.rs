@@ -8,16 +8,16 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
-use super::figures::Meter;
-use super::log_file::LineOf;
+use super::output::log_file::LineOf;
+use super::stats::Meter;
 use super::{Error, serve};
 use crate::cluster::{Cluster, Member};
+use crate::net::tls::Tls;
 use crate::node::{Pace, Storage};
 use crate::paxos::{Incarnation, NodeId, Slot, Wal};
 use crate::rsm::{Shelf, SnapshotStore, StateMachine};
-use crate::tls::Tls;
-use crate::transport::listener;
-use crate::wal::Store;
+use crate::server::transport::listener;
+use crate::storage::wal::Store;
 use crate::wire::drop::Loss;
 
 /// The default limit on connected clients from one address.
@@ -135,7 +135,7 @@ impl<'c> Server<'c> {
 
     /// Encrypts connections with this certificate, and accepts only members and clients that have
     /// one of the same cluster. Clients in this process need it, too: see
-    /// [`install`](crate::tls::install).
+    /// [`install`](crate::net::tls::install).
     #[must_use]
     pub fn tls(self, tls: Option<Tls>) -> Server<'c> {
         Server { tls, ..self }

@@ -13,9 +13,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::printed::{self, is_harmful, print, print_plainly};
 use crate::paxos::Slot;
 use crate::rsm::{Archive, Context, Guard, StateMachine};
+use crate::text::escape::{self, is_harmful, print, print_plainly};
 use crate::wire::client::Entry;
 use crate::wire::codec;
 use crate::wire::frame::BODY_BYTES_MAX;
@@ -104,7 +104,7 @@ impl Message {
             Some(colon) => (&said[..colon], &said[colon + 2..]),
             None => (said.strip_suffix(b":")?, &b""[..]),
         };
-        let bytes = |text| Bytes::from(printed::read(text));
+        let bytes = |text| Bytes::from(escape::read(text));
         Some((slot, Message { sender: bytes(sender), text: bytes(text) }))
     }
 

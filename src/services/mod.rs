@@ -7,5 +7,6 @@ pub mod chat;
 pub mod hosted;
 pub mod lock;
 pub mod poll;
-pub mod printed;
-pub mod word;
+
+#[doc(hidden)]
+pub use crate::compat::services::*;

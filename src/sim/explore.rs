@@ -51,9 +51,9 @@
 //! for each commit, no heartbeats, retransmission, reads, deliberate holes, trimming or replaced
 //! stores, and at most one change of members. The seeded simulation covers these features.
 
-mod atlas;
-mod laws;
-mod moment;
+mod global_invariants;
+mod interner;
+mod node_state;
 mod search;
 mod seen;
 mod state;

@@ -33,66 +33,22 @@
 //! **Architecture invariant:** no real clock, thread, disk, socket or hash map. The same seed
 //! always gives the same run.
 
-mod audited;
-mod bare_majority;
-mod camera;
-mod changes;
-mod checks;
-mod claims;
-mod client;
-mod clocks;
-mod connection;
-mod disk;
-mod divergence;
-mod dues;
-mod ending;
+pub mod checks;
 pub mod explore;
-mod faults;
-#[cfg(test)]
-mod graphs;
-pub mod history;
-mod holder;
-mod holdings;
-mod late_duplicates;
-#[cfg(test)]
-mod leaving;
-pub mod linear;
-mod lock_checks;
-mod lock_workload;
-mod locked;
-mod machine;
-mod net;
-mod orphan;
-mod parties;
-mod poll_archive;
-mod poll_checks;
-mod polled;
-mod polling;
-#[cfg(test)]
-mod pressed;
-mod queue;
-mod rebirth;
-mod releases;
+pub mod faults;
+mod lock;
+mod poll;
 mod report;
-mod room;
-mod roster;
-mod rot;
 mod run;
-mod shelf;
-mod slow_links;
-mod stores;
-mod trace;
-mod transfer_stats;
 #[cfg(test)]
-mod transfers;
-mod voter;
-mod votes;
-pub mod weather;
-pub mod witness;
+mod tests;
 mod world;
 
-pub use camera::{Camera, Shot};
+pub use faults::scenario::Weather;
 pub use report::Report;
+pub use report::observer::{Camera, Shot};
+pub use report::trace::{Ears, HEADING, Line, Sink, Tracer};
 pub use run::{Findings, Total, run, run_filmed, run_in, run_many, run_told};
-pub use trace::{Ears, HEADING, Line, Sink, Tracer};
-pub use weather::Weather;
+
+#[doc(hidden)]
+pub use crate::compat::sim::*;

@@ -2,10 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::camera::Camera;
+use super::faults::scenario::Weather;
 use super::report::Report;
-use super::trace::Ears;
-use super::weather::Weather;
+use super::report::observer::Camera;
+use super::report::trace::Ears;
 use super::world::World;
 
 /// Runs the simulation under the weather that the seed draws.
@@ -159,8 +159,8 @@ mod tests {
     use std::collections::BTreeMap;
     use std::rc::Rc;
 
-    use super::super::trace::Sink;
-    use super::super::weather::Polling;
+    use super::super::faults::scenario::Polling;
+    use super::super::report::trace::Sink;
     use super::*;
 
     #[test]

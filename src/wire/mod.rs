@@ -12,6 +12,7 @@ pub mod frame;
 pub mod hello;
 pub mod introduction;
 pub mod protocol;
+pub mod service_message;
 
 #[cfg(test)]
 mod golden;

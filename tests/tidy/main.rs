@@ -11,6 +11,7 @@ mod paths;
 mod planted;
 mod rules;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use rules::{File, RULES};
@@ -35,7 +36,7 @@ fn every_source_file_is_tidy() {
 
 #[test]
 fn the_web_page_shows_texts_as_texts() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/web/page");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/apps/web/page");
     let files = std::fs::read_dir(&folder).expect("the parts of the page");
     let files: Vec<PathBuf> = files.map(|file| file.expect("a file").path()).collect();
     assert!(files.len() > 3, "the page was not found in {}", folder.display());
@@ -43,6 +44,27 @@ fn the_web_page_shows_texts_as_texts() {
         let source = std::fs::read_to_string(&path).expect("a part of the page is UTF-8");
         assert_eq!(rules::markup(&source), [], "{}", path.display());
     }
+}
+
+/// Fails if a file that logs has moved without a `LOG_TARGET`: a filter such as
+/// `indelible::transport=debug` would match nothing, silently.
+#[test]
+fn released_log_targets_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut targets = BTreeSet::new();
+    for path in sources(&root) {
+        let source = std::fs::read_to_string(&path).expect("a source file is UTF-8");
+        let name = path.strip_prefix(&root).expect("below src").to_string_lossy();
+        let module = name.trim_end_matches(".rs").trim_end_matches("/mod").replace('/', "::");
+        let declared = source.split_once("const LOG_TARGET: &str = \"");
+        let declared = declared.and_then(|(_, rest)| rest.split('"').next());
+        if source.contains("tracing::") {
+            targets.insert(declared.map_or(format!("indelible::{module}"), str::to_owned));
+        }
+    }
+    let released = include_str!("../released/2b1fd2b/log_targets.txt").lines();
+    let lost: Vec<&str> = released.filter(|target| !targets.contains(*target)).collect();
+    assert_eq!(lost, [""; 0], "no file logs under these targets");
 }
 
 /// Fails if property tests use other cases in each run. `.cargo/config.toml` sets their seed.

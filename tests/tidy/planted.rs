@@ -20,18 +20,27 @@ fn keeps(rule: &str, name: &str, source: &str) {
 
 #[test]
 fn imports_go_downwards() {
-    breaks("layers", "paxos/leader.rs", "use crate::wal::Log;");
-    breaks("layers", "paxos/leader.rs", "use super::super::wal;");
-    breaks("layers", "wire/codec.rs", "use crate::{paxos::Slot, disk};");
-    breaks("layers", "wire/codec.rs", "fn f() -> crate::disk::Lock { x }");
+    breaks("layers", "paxos/leader.rs", "use crate::storage::wal::Store;");
+    breaks("layers", "paxos/leader.rs", "use super::super::storage;");
+    breaks("layers", "wire/codec.rs", "use crate::{paxos::Slot, rsm};");
+    breaks("layers", "wire/codec.rs", "fn f() -> crate::rsm::Archive { x }");
     breaks("layers", "node/mod.rs", "#[cfg(test)] mod tests { use super::super::server; }");
     breaks("layers", "rsm/mod.rs", "use crate as root;");
     breaks("layers", "rsm/mod.rs", "use crate::*;");
     breaks("layers", "rsm/mod.rs", "#[path = \"../wal/log.rs\"] mod log;");
     breaks("layers", "novel/mod.rs", "");
-    breaks("layers", "sim/world.rs", "use crate::server::Server;");
+    breaks("layers", "server/mod.rs", "use crate::services::chat;");
+    breaks("layers", "storage/disk/sync.rs", "use crate::storage::wal::Store;");
+    breaks("layers", "storage/wal/store.rs", "use super::super::archive;");
+    breaks("layers", "services/lock/machine/mod.rs", "use crate::node::Node;");
+    breaks("layers", "services/lock/machine/mod.rs", "use super::client::LockClient;");
+    breaks("layers", "node/mod.rs", "use crate::wal::Store;");
+    breaks("layers", "node/mod.rs", "use crate::compat::rsm::Turn;");
+    keeps("layers", "rsm/mod.rs", "pub use crate::compat::rsm::*;");
+    keeps("layers", "storage/wal/store.rs", "use crate::storage::disk;");
+    keeps("layers", "services/lock/client/mod.rs", "use crate::{client, services::lock::Ask};");
     breaks("layers", "client/session.rs", "use crate::sim::Weather;");
-    keeps("layers", "node/mod.rs", "use crate::{paxos::{Slot, Wal}, wal, services::chat};");
+    keeps("layers", "node/mod.rs", "use crate::{paxos::{Slot, Wal}, storage::wal, rsm};");
     keeps("layers", "paxos/leader.rs", "use super::ballot; // not crate::wal\n");
     keeps("layers", "paxos/mod.rs", "//! ```\n//! use crate::wal;\n//! ```\npub(crate) mod x;");
     keeps("layers", "main.rs", "use crate::x; fn main() { indelible::cli::main() }");
@@ -42,28 +51,28 @@ fn crates_have_one_home() {
     breaks("owners", "node/mod.rs", "use sled::Db;");
     breaks("owners", "node/mod.rs", "fn f(db: ::std::x, y: sled::Db) {}");
     breaks("owners", "wire/frame.rs", "bincode::serialize(&x)");
-    keeps("owners", "wal/log.rs", "use sled::Db;");
+    keeps("owners", "storage/wal/log.rs", "use sled::Db;");
     keeps("owners", "wire/codec.rs", "use bincode::Options;");
     keeps("owners", "node/mod.rs", "/// As sled::Db does.\nuse crate::wal::sled::Log; x(\"sled\")");
 }
 
 #[test]
 fn unsafe_has_one_home() {
-    breaks("unsafe", "wal/log.rs", "unsafe { x() }");
-    breaks("unsafe", "disk/sync.rs", "unsafe { x() }");
-    breaks("unsafe", "wal/mod.rs", "#![allow(unsafe_code)]");
-    keeps("unsafe", "disk/hook.rs", "unsafe { x() }");
-    keeps("unsafe", "disk/mod.rs", "#[allow(unsafe_code)] mod hook;");
+    breaks("unsafe", "storage/wal/log.rs", "unsafe { x() }");
+    breaks("unsafe", "storage/disk/sync.rs", "unsafe { x() }");
+    breaks("unsafe", "storage/wal/mod.rs", "#![allow(unsafe_code)]");
+    keeps("unsafe", "storage/disk/hook.rs", "unsafe { x() }");
+    keeps("unsafe", "storage/disk/mod.rs", "#[allow(unsafe_code)] mod hook;");
     keeps("unsafe", "lib.rs", "#![deny(unsafe_code)] // unsafe\n");
 }
 
 #[test]
 fn only_disk_syncs() {
-    breaks("syncs", "wal/log.rs", "file.sync_data()?;");
+    breaks("syncs", "storage/wal/log.rs", "file.sync_data()?;");
     breaks("syncs", "rsm/archive.rs", "File::sync_all(&file)");
-    breaks("syncs", "wal/log.rs", "use rustix::fs::fdatasync;");
-    keeps("syncs", "wal/log.rs", "disk::sync_data(&file)?; // not file.sync_data()\n");
-    keeps("syncs", "disk/sync.rs", "file.sync_data()?;");
+    breaks("syncs", "storage/wal/log.rs", "use rustix::fs::fdatasync;");
+    keeps("syncs", "storage/wal/log.rs", "disk::sync_data(&file)?; // not file.sync_data()\n");
+    keeps("syncs", "storage/disk/sync.rs", "file.sync_data()?;");
 }
 
 #[test]
@@ -80,6 +89,8 @@ fn the_core_touches_nothing() {
     breaks("pure", "paxos/leader.rs", "use std::{fs, net};");
     breaks("pure", "services/chat.rs", "async fn f() {}");
     breaks("pure", "sim/world.rs", "tokio::spawn(x)");
+    breaks("pure", "services/poll/machine/mod.rs", "async fn f() {}");
+    keeps("pure", "services/poll/client/mod.rs", "async fn f() {}");
     keeps("pure", "paxos/leader.rs", "use std::collections::BTreeMap; // std::fs\n");
     keeps("pure", "server/mod.rs", "use std::fs;");
 }
@@ -90,6 +101,14 @@ fn no_order_by_chance() {
     breaks("hash", "paxos/learner.rs", "let x: HashSet<Slot>;");
     keeps("hash", "paxos/learner.rs", "//! No HashMap.\nlet x: BTreeSet<Slot>;");
     keeps("hash", "server/mod.rs", "use std::collections::HashMap;");
+}
+
+#[test]
+fn a_moved_file_logs_under_its_released_target() {
+    let file = |call: &str| format!("const LOG_TARGET: &str = \"indelible::wal\"; {call}");
+    breaks("log target", "storage/wal/mod.rs", &file("tracing::warn!(slot, \"torn\");"));
+    keeps("log target", "storage/wal/mod.rs", &file("tracing::warn!(target: LOG_TARGET, slot);"));
+    keeps("log target", "client/mod.rs", "tracing::warn!(slot);");
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub(crate) struct Violation {
 /// A rule with its name.
 pub(crate) type Rule = (&'static str, fn(&File) -> Vec<Violation>);
 
-pub(crate) const RULES: [Rule; 9] = [
+pub(crate) const RULES: [Rule; 10] = [
     ("layers", layers),
     ("owners", owners),
     ("unsafe", unsafe_code),
@@ -32,43 +32,51 @@ pub(crate) const RULES: [Rule; 9] = [
     ("clocks", clocks),
     ("pure", pure),
     ("hash", hash_order),
+    ("log target", log_target),
     ("unfinished", unfinished),
     ("shape", shape),
 ];
 
-/// The layer of each module. A module may import only from modules with a lower number.
-const LAYERS: [(&str, u8); 30] = [
+/// The layer of each top module, and of the modules within those that have layers of their own. A
+/// module may import its siblings only if they have a lower number.
+const LAYERS: [(&str, u8); 29] = [
     ("paxos", 0),
     ("text", 0),
+    ("cluster", 1),
     ("rsm", 1),
     ("wire", 1),
-    ("disk", 1),
-    ("cluster", 1),
-    ("net", 1),
-    ("services", 2),
-    ("wal", 2),
-    ("shelf", 2),
-    ("tls", 2),
+    ("net", 2),
+    ("net/dns", 0),
+    ("net/tls", 1),
+    ("storage", 2),
+    ("storage/disk", 0),
+    ("storage/archive", 1),
+    ("storage/wal", 1),
+    ("client", 3),
     ("node", 3),
-    ("transport", 4),
-    ("client", 4),
-    ("audit", 3),
-    ("sim", 5),
-    ("server", 5),
-    ("local", 5),
-    ("backup", 5),
-    ("lock_client", 5),
-    ("poll_client", 5),
-    ("poll_supervisor", 6),
-    ("monitoring", 6),
-    ("scenes", 6),
-    ("web", 7),
-    ("master", 8),
+    ("server", 4),
+    ("services", 4),
+    ("tools", 5),
+    ("tools/audit", 0),
+    ("tools/local", 0),
+    ("tools/verify", 0),
+    ("tools/backup", 1),
+    ("tools/load", 1),
+    ("sim", 6),
+    ("apps", 7),
+    ("apps/master", 0),
+    ("apps/replay", 0),
+    ("apps/web", 1),
+    ("apps/demo", 2),
     ("cli", 8),
-    ("demo", 8),
-    ("main", 9),
-    ("lib", 10),
 ];
+
+/// The parts of services that run outside the replicas, and so may use sockets, files and clocks.
+const SERVICE_CLIENTS: [&str; 3] =
+    ["services/lock/client", "services/poll/client", "services/poll/supervisor"];
+
+/// The highest layer that the state machine of a service may import.
+const MACHINE_LAYER: u8 = 1;
 
 const COLUMNS_MAX: usize = 100;
 
@@ -84,13 +92,14 @@ impl File {
         if matches!(path, "lib" | "main") { Vec::new() } else { path.split('/').collect() }
     }
 
-    /// Returns the top-level module, which determines the layer.
-    fn top(&self) -> &str {
-        self.name.split('/').next().unwrap_or_default().trim_end_matches(".rs")
+    /// Returns whether the file is one of these modules, or below one.
+    fn is_in(&self, modules: &[&str]) -> bool {
+        is_below(&self.module().join("/"), modules)
     }
 
-    fn is_in(&self, modules: &[&str]) -> bool {
-        modules.contains(&self.top())
+    /// Returns whether the file belongs to the replicated part of a service.
+    fn is_state_machine(&self) -> bool {
+        self.is_in(&["services"]) && !self.is_in(&SERVICE_CLIENTS)
     }
 
     fn text(&self, at: usize) -> &str {
@@ -122,27 +131,49 @@ fn layer(module: &str) -> Option<u8> {
     LAYERS.iter().find(|(name, _)| *name == module).map(|(_, layer)| *layer)
 }
 
-/// Allows only imports from lower layers. `lib.rs` and `main.rs` may import everything.
+fn is_below(module: &str, parents: &[&str]) -> bool {
+    let rest = |parent: &&str| module.strip_prefix(*parent);
+    parents.iter().filter_map(rest).any(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Allows only imports from lower layers. `lib.rs`, `main.rs` and `compat.rs` may import anything.
 fn layers(file: &File) -> Vec<Violation> {
-    let top = file.top();
-    let Some(own) = layer(top) else {
-        return vec![wrong(1, format!("`{top}` has no layer"))];
-    };
-    if matches!(top, "lib" | "main") {
+    let home = file.module();
+    if home.is_empty() || home == ["compat"] {
         return Vec::new();
+    }
+    if layer(home[0]).is_none() {
+        return vec![wrong(1, format!("`{}` has no layer", home[0]))];
     }
     let tricks = file.forbid(&["path"], "a module stands where its name says", |i| {
         file.before(i, 1) == "[" && file.before(i, 2) == "#"
     });
-    let upward = paths(&file.module(), &file.tokens).into_iter().filter_map(|path| {
-        let Some(target) = path.segments.first() else {
-            return Some(wrong(path.line, "the crate's root under another name"));
-        };
-        let fine = target == top || layer(target).is_some_and(|below| below < own);
-        let why = || format!("`{top}` may not import `{target}`");
-        (!fine).then(|| wrong(path.line, why()))
+    let upward = paths(&home, &file.tokens).into_iter().filter_map(|path| {
+        let target: Vec<&str> = path.segments.iter().map(String::as_str).collect();
+        let why = || format!("`{}` may not import `crate::{}`", home.join("::"), target.join("::"));
+        (!may_import(file, &target, path.line)).then(|| wrong(path.line, why()))
     });
     upward.chain(tricks).collect()
+}
+
+fn may_import(file: &File, target: &[&str], line: usize) -> bool {
+    let home = file.module();
+    let layer_at = |path: &[&str], depth: usize| layer(&path.get(..depth)?.join("/"));
+    match target {
+        [] => false,
+        // Earlier names are exported, and never used.
+        ["compat", ..] => file.source.lines().nth(line - 1).is_some_and(|line| {
+            line.starts_with("pub use crate::compat::") && line.ends_with("::*;")
+        }),
+        [top, ..] if *top != home[0] => layer(top).is_some_and(|below| {
+            Some(below) < layer(home[0]) && (below <= MACHINE_LAYER || !file.is_state_machine())
+        }),
+        _ if file.is_state_machine() => !is_below(&target.join("/"), &SERVICE_CLIENTS),
+        _ => match (layer_at(&home, 2), layer_at(target, 2)) {
+            (Some(own), Some(other)) => home[1] == target[1] || other < own,
+            _ => true,
+        },
+    }
 }
 
 /// Restricts some crates to a single module or file.
@@ -150,7 +181,7 @@ fn owners(file: &File) -> Vec<Violation> {
     // `a::sled` and `a.sled` are names within this crate. The crate `sled` begins a path.
     let heads = |i: usize| !matches!(file.before(i, 1), "::" | "." | "mod" | "fn");
     let mut found = Vec::new();
-    if !file.is_in(&["wal"]) {
+    if !file.is_in(&["storage/wal"]) {
         found.extend(file.forbid(&["sled"], "only `wal` names sled", heads));
     }
     if file.name != "wire/codec.rs" {
@@ -161,10 +192,10 @@ fn owners(file: &File) -> Vec<Violation> {
 
 fn unsafe_code(file: &File) -> Vec<Violation> {
     let mut found = Vec::new();
-    if file.name != "disk/hook.rs" {
+    if file.name != "storage/disk/hook.rs" {
         found.extend(file.forbid(&["unsafe"], "only in `disk/hook.rs`", |_| true));
     }
-    if !file.is_in(&["disk"]) {
+    if !file.is_in(&["storage/disk"]) {
         found.extend(file.forbid(&["unsafe_code"], "may be allowed in `disk` only", |i| {
             matches!(file.before(i, 2), "allow" | "expect" | "warn")
         }));
@@ -183,7 +214,7 @@ fn syncs(file: &File) -> Vec<Violation> {
         "sync_file_range",
         "posix_fadvise",
     ];
-    if file.is_in(&["disk"]) {
+    if file.is_in(&["storage/disk"]) {
         return Vec::new();
     }
     file.forbid(&CALLS, "only `disk` syncs", |i| {
@@ -192,7 +223,7 @@ fn syncs(file: &File) -> Vec<Violation> {
 }
 
 fn clocks(file: &File) -> Vec<Violation> {
-    if !file.is_in(&["paxos", "rsm", "services", "node", "sim"]) {
+    if !file.is_in(&["paxos", "rsm", "node", "sim"]) && !file.is_state_machine() {
         return Vec::new();
     }
     file.forbid(&["Instant", "SystemTime", "UNIX_EPOCH"], "time comes as an input here", |_| true)
@@ -200,7 +231,7 @@ fn clocks(file: &File) -> Vec<Violation> {
 
 /// The core, the services and the simulator must not use IO, threads or async code.
 fn pure(file: &File) -> Vec<Violation> {
-    if !file.is_in(&["paxos", "services", "sim"]) {
+    if !file.is_in(&["paxos", "sim"]) && !file.is_state_machine() {
         return Vec::new();
     }
     let why = "no IO, thread or async here";
@@ -216,11 +247,23 @@ fn pure(file: &File) -> Vec<Violation> {
 }
 
 fn hash_order(file: &File) -> Vec<Violation> {
-    if !file.is_in(&["paxos", "rsm", "services", "sim"]) {
+    if !file.is_in(&["paxos", "rsm", "sim"]) && !file.is_state_machine() {
         return Vec::new();
     }
     let words = ["HashMap", "HashSet", "RandomState", "DefaultHasher"];
     file.forbid(&words, "its order differs from run to run", |_| true)
+}
+
+/// A file with a `LOG_TARGET` logs under the path that it had in a release, because operators have
+/// that path in their filters. A line without the target would escape those filters.
+fn log_target(file: &File) -> Vec<Violation> {
+    if !file.source.contains("const LOG_TARGET") {
+        return Vec::new();
+    }
+    let levels = ["trace", "debug", "info", "warn", "error"];
+    file.forbid(&levels, "begin with `target: LOG_TARGET`", |i| {
+        file.text(i + 1) == "!" && file.text(i + 3) != "target"
+    })
 }
 
 fn unfinished(file: &File) -> Vec<Violation> {

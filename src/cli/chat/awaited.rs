@@ -14,12 +14,12 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::ChatArgs;
 use super::piped::tell;
-use super::standing::clock;
-use crate::cli::exit::Failure;
-use crate::cli::harmless::harmless;
-use crate::cli::unanswered;
+use super::status_line::clock;
+use crate::cli::common::exit::Failure;
+use crate::cli::common::unanswered;
 use crate::client::{Client, Error, Refused, Ticket};
 use crate::paxos::Slot;
+use crate::text::terminal::harmless;
 
 /// Time without an answer after which `chat` reports it.
 const QUIET: Duration = Duration::from_secs(2);

@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use serde_json::json;
 
 use super::ChatArgs;
-use crate::cli::exit::{Failure, Status};
+use crate::cli::common::exit::{Failure, Status};
 use crate::cli::load::{self, Amount, Load, Tally, Work};
 use crate::cluster::Cluster;
 

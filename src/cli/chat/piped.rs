@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use super::awaited::Awaited;
 use super::history;
 use super::{ChatArgs, Start};
-use crate::cli::exit::{Failure, Status};
+use crate::cli::common::exit::{Failure, Status};
 use crate::client::{Client, Error, Page};
 use crate::cluster::Cluster;
 use crate::text::{ReadError, Reader};

@@ -20,9 +20,9 @@ use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use super::super::exit::{Failure, Status};
 use super::descendants;
 use super::signals::{PASSED_ON, heeded, status_of};
+use crate::cli::common::exit::{Failure, Status};
 
 /// The running program, even if its file was replaced or removed.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -98,7 +98,7 @@ fn ended(keeper: WaitStatus, seen: &[i32]) -> Result<(), Failure> {
     }
     let mut line = format!("the lock is lost: its keeper was killed by signal {signal}");
     if !out_of_reach.is_empty() {
-        line.push_str(&format!("; {}", super::tell::out_of_reach(&out_of_reach)));
+        line.push_str(&format!("; {}", super::output::out_of_reach(&out_of_reach)));
     }
     Err(Failure::new(Status::LockLost, line))
 }

@@ -18,16 +18,16 @@ use rustix::process::{self, Pid, Signal, WaitStatus, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::super::exit::Failure;
 use super::descendants::{self, Running};
 use super::front::{FRONT_VARIABLE, KEEPER, OWN_PROGRAM};
+use super::output::Tell;
 use super::own_wait::HOLDERS_VARIABLE;
+use super::printer::Voice;
 use super::signals::{Signals, status_of};
-use super::tell::Tell;
-use super::voice::Voice;
+use crate::cli::common::exit::Failure;
 use crate::client::Lease;
-use crate::lock_client::LockClient;
 use crate::paxos::Slot;
+use crate::services::lock::client::LockClient;
 use crate::services::lock::{Answer, Question, Told};
 
 /// The variable with the token, for the command.

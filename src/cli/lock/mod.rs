@@ -5,16 +5,16 @@
 //! the session. The command starts through `tied`. The module `others` has `unlock`, `ls`, `show`,
 //! `check` and `break`, and `tell` formats all output.
 
+mod commands;
 mod descendants;
 mod front;
 mod keeper;
-mod others;
+mod output;
 mod own_wait;
+mod printer;
 mod script;
 mod signals;
-mod tell;
 mod tied;
-mod voice;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -25,24 +25,24 @@ use clap::Subcommand;
 use rustix::process::Pid;
 use tokio::time::Instant;
 
-use super::exit::{Failure, Status};
-use super::lossy::LossArgs;
-use super::remote::RemoteArgs;
-use super::unanswered;
+use super::common::exit::{Failure, Status};
+use super::common::message_loss::LossArgs;
+use super::common::remote::RemoteArgs;
+use super::common::unanswered;
 use crate::client::{Lease, Way};
 use crate::cluster::{Cluster, Service};
-use crate::lock_client::{Error, LockClient, Outcome, Terms, Want};
 use crate::paxos::{NodeId, Slot};
+use crate::services::lock::client::{Error, LockClient, Outcome, Terms, Want};
 use crate::services::lock::names;
 
-pub(super) use others::{
+pub(super) use commands::{
     BreakArgs, CheckArgs, LsArgs, ShowArgs, UnlockArgs, run_break, run_check, run_ls, run_show,
     run_unlock,
 };
+use output::Tell;
+pub(super) use output::{logged, text, time};
 pub(super) use signals::interrupted;
 use signals::{PASSED_ON, Signals, status_of};
-use tell::Tell;
-pub(super) use tell::{logged, text, time};
 pub(super) use tied::{TiedArgs, run_tied};
 
 /// Hold locks while a command runs; list, show, check and break locks.

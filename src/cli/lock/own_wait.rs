@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use super::super::harmless::harmless;
-use super::tell::{by_line, print_aside};
-use crate::lock_client::{Error, LockClient, Questions};
+use super::output::{by_line, print_aside};
 use crate::paxos::ClientId;
+use crate::services::lock::client::{Error, LockClient, Questions};
 use crate::services::lock::{Answer, By, Hold, Question};
+use crate::text::terminal::harmless;
 
 /// The variable with the sessions of all `lock` commands above a command.
 pub(super) const HOLDERS_VARIABLE: &str = "INDELIBLE_LOCK_HOLDERS";

@@ -8,16 +8,16 @@ use std::path::Path;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::super::exit::{Failure, Status};
-use super::super::harmless::harmless;
 use super::SessionArgs;
-use super::tell::{self, Tell, by_line, by_object, cycle_line, edge_object, refusal_line};
+use super::output::{self, Tell, by_line, by_object, cycle_line, edge_object, refusal_line};
+use crate::cli::common::exit::{Failure, Status};
 use crate::client::Ticket;
 use crate::cluster::Cluster;
-use crate::lock_client::{Error, LockClient};
 use crate::paxos::Slot;
+use crate::services::lock::client::{Error, LockClient};
 use crate::services::lock::{Ask, Mode, Said, names};
 use crate::text;
+use crate::text::terminal::harmless;
 
 /// A line of the script.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ async fn answer(
         locker.await_reply(ticket).await.map_err(|error| tell.failed(&error, false))?;
     let verb = if order.lock { "lock" } else { "unlock" };
     let (word, line, more) = in_words(&said).ok_or_else(|| tell.failed(&Error::Foreign, false))?;
-    let mut object = json!({ "order": verb, "lock": tell::text(&order.name), "slot": slot.0 });
+    let mut object = json!({ "order": verb, "lock": output::text(&order.name), "slot": slot.0 });
     object["result"] = word.into();
     if let (Some(object), Some(more)) = (object.as_object_mut(), more.as_object()) {
         object.extend(more.clone());

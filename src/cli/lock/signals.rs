@@ -10,7 +10,7 @@ use std::task::Poll;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::super::exit::Failure;
+use crate::cli::common::exit::Failure;
 
 /// Signals that end a process.
 const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];

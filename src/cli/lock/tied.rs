@@ -8,9 +8,9 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
-use super::super::exit::{Failure, Status};
 use super::descendants;
-use crate::local::tied;
+use crate::cli::common::exit::{Failure, Status};
+use crate::tools::local::tied;
 
 /// Run a command that ends when its parent ends.
 #[derive(clap::Args)]

@@ -3,11 +3,11 @@
 use tokio::net::TcpListener;
 
 use super::{RunArgs, check_log_file};
-use crate::cli::exit::{Failure, Status};
-use crate::cli::revive::Own;
-use crate::server::joining::{self, preflight};
-use crate::tls;
-use crate::transport::listener::listen;
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::node::revive::Own;
+use crate::net::tls;
+use crate::server::membership::joining::{self, preflight};
+use crate::server::transport::listener::listen;
 
 impl RunArgs {
     /// Fails wherever [`serve`](super::serve) would, except for the store. Returns the open port of

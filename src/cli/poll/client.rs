@@ -17,17 +17,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::super::exit::{Failure, Status};
-use super::super::harmless::harmless;
-use super::super::lock::interrupted;
 use super::TalkArgs;
 use super::keys::Keys;
+use super::output::{own, refusal_line, result};
 use super::screen::Screen;
 use super::status::no_quorum;
-use super::tell::{own, refusal_line, result};
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::lock::interrupted;
 use crate::cluster::Cluster;
-use crate::poll_client::{Error, Kept, PollClient, ResultError, Results, Terms, Vote};
+use crate::services::poll::client::{Error, Kept, PollClient, ResultError, Results, Terms, Vote};
 use crate::services::poll::{Office, PollId, Row, Told};
+use crate::text::terminal::harmless;
 
 /// Join under a name, answer polls, and keep the results in a file.
 ///
@@ -77,7 +77,7 @@ const LOOK: Duration = Duration::from_secs(1);
 pub(super) fn run(args: &ClientArgs) -> Result<(), Failure> {
     let (cluster, terms) = (args.talk.cluster()?, args.talk.terms()?);
     let results = Results::open(&args.results)?;
-    let runtime = super::super::runtime()?;
+    let runtime = crate::cli::runtime()?;
     let done = runtime.block_on(async {
         let mut voter = Voter::new(args, cluster, terms, results);
         tokio::select! {

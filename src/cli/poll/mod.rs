@@ -5,26 +5,26 @@
 //! `tell` formats all output.
 
 mod client;
+mod commands;
 mod keys;
-mod others;
+mod output;
 mod screen;
 mod status;
-mod tell;
 
 use std::time::Duration;
 
 use clap::Subcommand;
 
-use super::exit::{Failure, Status};
-use super::harmless::harmless;
+use super::common::exit::{Failure, Status};
+use super::common::message_loss::LossArgs;
+use super::common::remote::RemoteArgs;
+use super::common::unanswered;
 use super::lock::SESSION;
-use super::lossy::LossArgs;
-use super::remote::RemoteArgs;
-use super::unanswered;
 use crate::cluster::{Cluster, Service};
-use crate::poll_client::{Error, PollClient, Terms};
+use crate::services::poll::client::{Error, PollClient, Terms};
+use crate::text::terminal::harmless;
 
-pub(super) use tell::logged;
+pub(super) use output::logged;
 
 /// Open a poll, answer polls, and show results.
 ///
@@ -44,13 +44,13 @@ pub(super) struct PollArgs {
 #[derive(Subcommand)]
 enum PollCommand {
     #[command(about = "Ask all joined clients a question")]
-    Open(others::OpenArgs),
+    Open(commands::OpenArgs),
     #[command(about = "Close a poll now")]
-    Close(others::CloseArgs),
+    Close(commands::CloseArgs),
     #[command(about = "Show a poll, with its result")]
-    Show(others::ShowArgs),
+    Show(commands::ShowArgs),
     #[command(about = "List all polls, or the clients that have joined")]
-    Ls(others::LsArgs),
+    Ls(commands::LsArgs),
     #[command(about = "Show the primary, the backup, and the clients of each")]
     Status(status::StatusArgs),
     #[command(about = "Join, answer polls, and keep the results in a file")]
@@ -132,10 +132,10 @@ impl From<Error> for Failure {
 
 pub(super) fn run(args: PollArgs) -> Result<(), Failure> {
     match args.command {
-        PollCommand::Open(args) => others::open(&args),
-        PollCommand::Close(args) => others::close(&args),
-        PollCommand::Show(args) => others::show(&args),
-        PollCommand::Ls(args) => others::list(&args),
+        PollCommand::Open(args) => commands::open(&args),
+        PollCommand::Close(args) => commands::close(&args),
+        PollCommand::Show(args) => commands::show(&args),
+        PollCommand::Ls(args) => commands::list(&args),
         PollCommand::Status(args) => status::run(&args),
         PollCommand::Client(args) => client::run(&args),
     }

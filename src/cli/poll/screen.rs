@@ -3,9 +3,9 @@
 
 use std::io::Write;
 
-use super::super::exit::Failure;
-use super::super::row::fit;
-use super::tell::{own, standing};
+use super::output::{own, standing};
+use crate::cli::common::exit::Failure;
+use crate::cli::common::row::fit;
 use crate::services::poll::Row;
 
 /// The output of a client.

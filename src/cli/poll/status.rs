@@ -10,18 +10,18 @@ use comfy_table::presets::NOTHING;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::super::exit::Failure;
-use super::super::harmless::harmless;
-use super::super::lock::text;
-use super::super::write_line;
 use super::TalkArgs;
-use super::tell::{row_line, row_object};
+use super::output::{row_line, row_object};
+use crate::cli::common::exit::Failure;
+use crate::cli::lock::text;
+use crate::cli::write_line;
 use crate::client::{LinkError, Present, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::ClientId;
-use crate::poll_client::{Error, PollClient};
-use crate::poll_supervisor::{MISSED, clock, heartbeat};
+use crate::services::poll::client::{Error, PollClient};
+use crate::services::poll::supervisor::{MISSED, clock, heartbeat};
 use crate::services::poll::{Office, Row};
+use crate::text::terminal::harmless;
 use crate::wire::client::{NodeStatus, Role};
 
 /// Show the primary, the backup, the open polls, and the clients of each member.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::commander::Commander;
+use super::heartbeat::Pulse;
 use super::intake::Next;
-use super::pulse::Pulse;
 use super::{Closing, Lead, Leadership};
 use crate::paxos::ballot::{NodeId, Slot};
 use crate::paxos::command::Command;

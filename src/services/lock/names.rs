@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 
-use super::table::Table;
-use super::words::{Ask, Mode, Word};
+use super::machine::table::Table;
+use super::messages::{Ask, Mode, Word};
 
 /// Removes blanks around a name, including Unicode blanks such as the no-break space.
 #[must_use]
@@ -23,7 +23,7 @@ pub fn list(names: &[u8]) -> Vec<Bytes> {
 
 /// Cleans the lock names in a client's command. Only clients of earlier releases send blanks around
 /// them.
-pub(super) fn admit(command: &Bytes, held: &Table) -> Bytes {
+pub(crate) fn admit(command: &Bytes, held: &Table) -> Bytes {
     let known = |name: &Bytes| match held.hold(name) {
         Some(_) => name.clone(),
         None => Bytes::copy_from_slice(cut(name)),

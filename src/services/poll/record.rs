@@ -8,7 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::words::Told;
+use super::messages::Told;
 use crate::paxos::ClientId;
 
 /// The id of a poll: 1, 2, 3, ... in the order of opening.
@@ -134,7 +134,7 @@ impl Poll {
     }
 
     /// The notice that announces the open poll to the names it asks.
-    pub(super) fn asked_of_all(&self) -> Told {
+    pub(crate) fn asked_of_all(&self) -> Told {
         let (poll, question, closes_ms) = (self.id, self.question.clone(), self.closes_ms);
         Told::Asked { poll, question, asked: self.asked(), closes_ms }
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::atlas::{Atlas, Call, LetterId, MomentId};
-use super::laws;
+use super::global_invariants;
+use super::interner::{Atlas, Call, LetterId, MomentId};
 use super::seen::{Seen, fingerprint};
 use super::state::{Event, Left, State};
 use super::{Counts, NODES_MAX, Trial, World};
@@ -183,7 +183,7 @@ impl Search {
         let told = &self.atlas.facts(state.nodes[node]).decided;
         for (slot, (known, told)) in known.iter().zip(told).enumerate() {
             let detail = || format!("n{node} has {told} in slot {slot}, where {known} was decided");
-            laws::hold(known == told, "R1", detail)?;
+            global_invariants::hold(known == told, "R1", detail)?;
         }
         if told.len() <= known.len() {
             return Ok(state.decided);
@@ -195,9 +195,9 @@ impl Search {
             let is_later = closing.is_some_and(|closing| closing < slot);
             let voters = &images[..images.len() - usize::from(is_later)];
             let slot = Slot(slot as u64);
-            laws::rests_on_a_quorum(voters, voters.len() / 2 + 1, slot, command)?;
+            global_invariants::rests_on_a_quorum(voters, voters.len() / 2 + 1, slot, command)?;
         }
-        laws::each_request_once(told)?;
+        global_invariants::each_request_once(told)?;
         let told = told.clone();
         self.counts.decided = self.counts.decided.max(told.len() as u64);
         Ok(self.decisions.number(told))
@@ -213,7 +213,7 @@ impl Search {
         let nodes = state.nodes[..members].iter().copied().map(u64::from);
         if self.constellations.insert(fingerprint(nodes)) {
             let images = images(&self.atlas, &self.world, &state.nodes);
-            laws::no_vote_after_leaving(images[members - 1])?;
+            global_invariants::no_vote_after_leaving(images[members - 1])?;
             invariants::a4(&images, Slot(0))?;
             invariants::a5(&images, self.quorum(), Slot(0))?;
         }

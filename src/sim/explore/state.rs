@@ -1,6 +1,6 @@
 //! A state of a small world, and the events that can follow it.
 
-use super::atlas::{Atlas, Call, LetterId, MomentId, Outcome, Yes};
+use super::interner::{Atlas, Call, LetterId, MomentId, Outcome, Yes};
 use super::seen::fingerprint;
 use super::{NODES_MAX, World};
 use crate::paxos::{NodeId, Slot};

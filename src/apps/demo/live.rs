@@ -1,0 +1,397 @@
+//! The live view: five nodes run, and a web page shows their disks and messages, and breaks them.
+//!
+//! `links` decides which messages get lost, and `news` describes the cluster in a sentence.
+
+mod links;
+mod news;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use super::follower::Follower;
+use super::storm::Storm;
+use super::{Error, Options, proof, stage};
+use crate::apps::replay::recorder::{DOWN, Recorder};
+use crate::apps::web::guard::Guard;
+use crate::apps::web::live::{self, Feed, NodeState, Press, State};
+use crate::apps::web::site;
+use crate::paxos::{NodeId, Slot};
+use crate::tools::local::{self, Rig};
+use crate::wire::client::Order;
+use links::Links;
+
+const LOG_TARGET: &str = "indelible::demo::live";
+
+const NODES: u16 = 5;
+
+const CLIENTS: usize = 4;
+
+/// The pause between two looks at the traces.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// The time after which a traced event is in its file.
+const WRITTEN_US: u64 = 5_000;
+
+/// More moments than this in one look are summed up.
+const MOMENTS_MAX: usize = 200;
+
+/// The cluster, and what the page knows of it.
+struct Live<'o> {
+    options: &'o Options,
+    rig: Rig,
+    storm: Storm,
+    feed: Arc<Feed>,
+    recorder: Recorder,
+    /// The trace of each node.
+    traces: Vec<Follower>,
+    starts: u32,
+    up: BTreeSet<NodeId>,
+    paused: BTreeSet<NodeId>,
+    links: Links,
+    /// The leader that was ordered to kill itself.
+    doomed: Option<NodeId>,
+    rate: u32,
+    /// The decided slots at the last look.
+    seen: (Instant, Slot),
+}
+
+/// Runs the nodes and their page until a signal ends this process. Call this on the main thread,
+/// inside a `LocalSet`.
+///
+/// # Errors
+///
+/// If the port is in use, or the cluster cannot be created.
+pub async fn play(
+    options: &Options,
+    listen: SocketAddr,
+    out: &mut impl Write,
+) -> Result<(), Error> {
+    let listener = TcpListener::bind(listen).map_err(|error| Error::Listen(listen, error))?;
+    let address = listener.local_addr()?;
+    let mut signals = [
+        signal(SignalKind::interrupt())?,
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::hangup())?,
+    ];
+    let [interrupt, terminate, hangup] = &mut signals;
+    let (feed, ending) = (Arc::new(Feed::default()), CancellationToken::new());
+    let (sender, mut presses) = mpsc::unbounded_channel();
+    let site = serve(listener, address, Arc::clone(&feed), sender, ending.clone())?;
+    let mut live = Live::open(options, feed)?;
+    writeln!(out, "Five nodes run. Watch them and break them: http://{address}/")?;
+    let file = live.rig.cluster_file();
+    writeln!(out, "Talk with them: indelible chat -f {} --name ann", file.display())?;
+    writeln!(out, "Ctrl-C ends them and removes their files.")?;
+    out.flush()?;
+    let mut look = tokio::time::interval(LOOK);
+    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = interrupt.recv() => break,
+            _ = terminate.recv() => break,
+            _ = hangup.recv() => break,
+            Some(press) = presses.recv() => live.obey(press).await?,
+            _ = look.tick() => live.look().await,
+        }
+    }
+    drop(live);
+    ending.cancel();
+    // A panic of the server is already logged.
+    let _ = site.join();
+    Ok(())
+}
+
+/// Serves the page from a thread of its own, because this thread waits for processes.
+fn serve(
+    listener: TcpListener,
+    address: SocketAddr,
+    feed: Arc<Feed>,
+    presses: mpsc::UnboundedSender<Press>,
+    ending: CancellationToken,
+) -> io::Result<JoinHandle<()>> {
+    listener.set_nonblocking(true)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    thread::Builder::new().name("site".to_owned()).spawn(move || {
+        let served = runtime.block_on(async {
+            let listener = tokio::net::TcpListener::from_std(listener)?;
+            let routes = live::routes(Arc::clone(&feed));
+            site::serve(listener, Guard::new(&[], &[]), routes, ending, move |tab| {
+                live::attend(tab, address.ip(), Arc::clone(&feed), presses.clone())
+            })
+            .await
+        });
+        if let Err(error) = served {
+            tracing::warn!(target: LOG_TARGET, "the page ends: {error}");
+        }
+    })
+}
+
+impl<'o> Live<'o> {
+    fn open(options: &'o Options, feed: Arc<Feed>) -> Result<Live<'o>, Error> {
+        let rig = Rig::format(local::Options { allow_faults: true, ..options.rig(NODES) })?;
+        let storm = Storm::start(rig.cluster(), CLIENTS);
+        let rate = 1;
+        storm.set_rate(rate);
+        let trace = |node| Follower::new(rig.folder().join(format!("{node}.trace")), !options.keep);
+        let mut live = Live {
+            options,
+            traces: (0..NODES).map(trace).collect(),
+            rig,
+            storm,
+            feed,
+            recorder: Recorder::new(&[DOWN; NODES as usize]),
+            starts: 0,
+            up: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            links: Links::default(),
+            doomed: None,
+            rate,
+            seen: (Instant::now(), Slot(0)),
+        };
+        live.start_all()?;
+        Ok(live)
+    }
+
+    fn start_all(&mut self) -> Result<(), Error> {
+        stage::replicas(&self.rig).into_iter().try_for_each(|node| self.start(node, Rig::start))
+    }
+
+    /// Starts a node that is down, with a new trace.
+    fn start(
+        &mut self,
+        node: NodeId,
+        start: impl FnOnce(&mut Rig, NodeId) -> Result<(), local::Error>,
+    ) -> Result<(), Error> {
+        if self.up.contains(&node) {
+            return Ok(());
+        }
+        self.starts += 1;
+        let path = self.rig.folder().join(format!("{}-{}.trace", node.0, self.starts));
+        let flags = [format!("--trace={}", path.display()), "--trace-at-once".to_owned()];
+        self.rig.set_flags_of(node, &flags.each_ref().map(String::as_str));
+        let frees = !self.options.keep;
+        let old =
+            std::mem::replace(&mut self.traces[usize::from(node.0)], Follower::new(path, frees));
+        if frees {
+            // The first trace of a node was never written.
+            let _ = fs::remove_file(old.path());
+        }
+        start(&mut self.rig, node)?;
+        self.up.insert(node);
+        self.links.on_start(node);
+        Ok(())
+    }
+
+    /// Carries out an order from the page.
+    async fn obey(&mut self, press: Press) -> Result<(), Error> {
+        let node = |id: u16| Some(NodeId(id)).filter(|_| id < NODES);
+        let all = stage::replicas(&self.rig);
+        match press {
+            Press::Kill(id) => self.kill(&Vec::from_iter(node(id)), "You kill"),
+            Press::KillLeader => self.kill(&Vec::from_iter(self.recorder.leader()), "You kill"),
+            Press::KillAll => self.kill(&all, "You kill"),
+            Press::Start(id) => {
+                if let Some(node) = node(id) {
+                    self.start(node, Rig::start)?;
+                }
+            }
+            Press::StartAll => self.start_all()?,
+            Press::Pause(id) => self.pause(node(id), true),
+            Press::Resume(id) => self.pause(node(id), false),
+            Press::CutOff(id) => self.cut(node(id), true),
+            Press::Connect(id) => self.cut(node(id), false),
+            Press::Wipe(id) => {
+                if let Some(node) = node(id) {
+                    self.kill(&[node], "You wipe the disk of");
+                    self.rig.wipe(node)?;
+                    self.start(node, Rig::replace)?;
+                }
+            }
+            Press::KillInMidWrite => {
+                self.doomed = self.order_leader(Order::Bomb(1)).await;
+            }
+            Press::Skip => {
+                if let Some(leader) = self.order_leader(Order::Skip(1)).await {
+                    let name = leader.0;
+                    self.note(format!("You order node {name} to leave the next slot empty."));
+                }
+            }
+            Press::Lose(is_lossy) => {
+                self.links.lose(is_lossy, &self.up);
+                let what = if is_lossy { "lose 1 message in 10" } else { "lose no more messages" };
+                self.note(format!("All nodes {what}."));
+            }
+            Press::Rate(rate) => self.set_rate(rate.min(1000)),
+            Press::Check => {
+                self.kill(&all, "You kill");
+                self.check();
+                self.start_all()?;
+            }
+        }
+        self.show_state();
+        Ok(())
+    }
+
+    /// Kills nodes at once. The page gets everything that they did before.
+    fn kill(&mut self, nodes: &[NodeId], what: &str) {
+        let nodes: Vec<NodeId> = nodes.iter().copied().filter(|it| self.up.contains(it)).collect();
+        self.rig.kill_all(&nodes);
+        self.hear(now_us());
+        self.recorder.kill(now_us(), &nodes, what);
+        nodes.iter().for_each(|node| self.forget(*node));
+    }
+
+    fn forget(&mut self, node: NodeId) {
+        self.up.remove(&node);
+        self.paused.remove(&node);
+        self.links.on_end(node);
+    }
+
+    fn pause(&mut self, node: Option<NodeId>, is_paused: bool) {
+        let Some(node) = node.filter(|node| self.up.contains(node)) else { return };
+        let (what, does) = match is_paused {
+            true => (self.paused.insert(node), "stands still"),
+            false => (self.paused.remove(&node), "goes on"),
+        };
+        if !what {
+            return;
+        }
+        if is_paused {
+            self.rig.stop(node);
+        }
+        self.hear(now_us());
+        self.recorder.pause(now_us(), node, is_paused, format!("Node {} {does}.", node.0));
+        if !is_paused {
+            self.rig.resume(node);
+        }
+    }
+
+    fn cut(&mut self, node: Option<NodeId>, is_cut: bool) {
+        let Some(node) = node else { return };
+        self.links.cut(node, is_cut, &self.up);
+        self.hear(now_us());
+        let unreachable = self.links.unreachable(&stage::replicas(&self.rig));
+        let does = if is_cut { "is cut off from the others" } else { "reaches the others again" };
+        self.recorder.cut(now_us(), unreachable, format!("Node {} {does}.", node.0));
+    }
+
+    fn set_rate(&mut self, rate: u32) {
+        self.rate = rate;
+        self.storm.set_rate(rate);
+    }
+
+    /// Orders something that happens at the leader's next proposal. So somebody must talk.
+    async fn order_leader(&mut self, order: Order) -> Option<NodeId> {
+        let leader = self.recorder.leader().filter(|leader| !self.paused.contains(leader))?;
+        self.set_rate(self.rate.max(1));
+        self.rig.order(leader, order).await.ok().map(|()| leader)
+    }
+
+    /// Reads the disks of the killed nodes.
+    fn check(&mut self) {
+        self.show_state();
+        let acknowledged = self.storm.acknowledgements();
+        let count = acknowledged.len();
+        match proof::prove(&self.options.program, &self.rig, &acknowledged) {
+            Ok(audited) => {
+                let text = format!(
+                    "Nothing is lost: each of the {count} acknowledged lines stands at its slot on \
+                     a majority of the disks."
+                );
+                let details = format!("$ indelible {}\n{}", audited.command, audited.said);
+                self.feed.prove(&text, &details);
+            }
+            Err(error) => self.feed.prove("The check fails.", &error.to_string()),
+        }
+    }
+
+    fn note(&mut self, sentence: String) {
+        self.hear(now_us());
+        self.recorder.note(now_us(), sentence);
+    }
+
+    /// Gives the recorder all events up to this time, in their order.
+    fn hear(&mut self, until_us: u64) {
+        let mut events = Vec::new();
+        for (node, trace) in (0..).map(NodeId).zip(&mut self.traces) {
+            if let Err(error) = trace.read() {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "the trace of node {} ends here: {error}", node.0
+                );
+                *trace = Follower::new(trace.path().with_extension("ended"), false);
+            }
+            while let Some((us, line)) = trace.events.pop_front_if(|(us, _)| *us <= until_us) {
+                events.push((us, node, line));
+            }
+        }
+        events.sort_by_key(|(us, _, _)| *us);
+        for (us, node, line) in events {
+            self.recorder.hear(us, node, &line);
+        }
+    }
+
+    /// Shows what has happened since the last look.
+    async fn look(&mut self) {
+        let until_us = now_us() - WRITTEN_US;
+        self.hear(until_us);
+        for node in self.up.clone() {
+            if let Some(status) = self.rig.ended(node) {
+                self.hear(now_us());
+                let log = self.rig.log(node);
+                let last = log.lines().last().unwrap_or_default();
+                let sentence = match (status.code(), self.doomed.take_if(|it| *it == node)) {
+                    (None, Some(_)) => format!(
+                        "Node {} is killed in mid-write. Its proposal has left, and its own disk \
+                         may not have it.",
+                        node.0
+                    ),
+                    (Some(code), _) => format!("Node {} ended with status {code}: {last}", node.0),
+                    (None, None) => format!("Somebody killed node {}.", node.0),
+                };
+                self.recorder.end(now_us(), &[node], sentence);
+                self.forget(node);
+            }
+        }
+        self.links.inform(&mut self.rig, &self.up, &self.paused).await;
+        let mut moments = self.recorder.take(until_us);
+        let (before, seen) = self.seen;
+        let decided = self.recorder.decided();
+        if moments.len() > MOMENTS_MAX {
+            let rate = decided.since(seen) as f64 / before.elapsed().as_secs_f64();
+            let text = format!("{rate:.0} slots a second: too fast to draw each.");
+            moments = self.recorder.sum_up(until_us, text);
+        }
+        self.seen = (Instant::now(), decided);
+        self.feed.add(&moments);
+        self.show_state();
+    }
+
+    fn show_state(&self) {
+        let state = |node: NodeId| NodeState {
+            is_up: self.up.contains(&node),
+            is_paused: self.paused.contains(&node),
+            is_cut: self.links.are_cut(node),
+        };
+        let nodes: Vec<NodeState> = (0..NODES).map(NodeId).map(state).collect();
+        let (news, is_bad) = news::of(&nodes, self.recorder.leader());
+        let (rate, is_lossy) = (self.rate, self.links.is_lossy());
+        self.feed.set(State { nodes, rate, is_lossy, news, is_bad });
+    }
+}
+
+/// The system clock, which the traces use, too.
+fn now_us() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    since.as_micros() as u64
+}

@@ -1,0 +1,58 @@
+//! The sentence about the cluster, above the live view.
+
+use crate::apps::web::live::NodeState;
+use crate::paxos::NodeId;
+
+/// Returns the sentence, and whether the cluster can decide nothing.
+pub(super) fn of(nodes: &[NodeState], leader: Option<NodeId>) -> (String, bool) {
+    let (all, majority) = (nodes.len(), nodes.len() / 2 + 1);
+    let runs = |node: &&NodeState| node.is_up && !node.is_paused;
+    let running = nodes.iter().filter(runs).count();
+    let is_bad = nodes.iter().filter(runs).filter(|node| !node.is_cut).count() < majority;
+    let is_there = |leader: &NodeId| {
+        nodes.get(usize::from(leader.0)).is_some_and(|node| !node.is_paused && !node.is_cut)
+    };
+    let news = match leader.filter(is_there) {
+        _ if running < majority => {
+            let run = if running == 1 { "runs" } else { "run" };
+            let until = format!("Nothing can be decided until {majority} run.");
+            format!("{running} of {all} nodes {run}. {until}")
+        }
+        _ if is_bad => "No majority of the nodes is connected. Nothing can be decided.".to_owned(),
+        Some(leader) => format!("Node {} leads. {running} of {all} nodes run.", leader.0),
+        None => format!("Nobody leads yet. {running} of {all} nodes run."),
+    };
+    (news, is_bad)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a paused or unreachable node counts for the majority, or as the leader.
+    #[test]
+    fn only_nodes_that_run_and_are_connected_decide() {
+        let up = NodeState { is_up: true, ..NodeState::default() };
+        let paused = NodeState { is_paused: true, ..up };
+        let cut = NodeState { is_cut: true, ..up };
+        let leader = Some(NodeId(0));
+        let cases = [
+            ([up; 3], "Node 0 leads. 3 of 3 nodes run.", false),
+            ([cut, up, up], "Nobody leads yet. 3 of 3 nodes run.", false),
+            ([paused, up, up], "Nobody leads yet. 2 of 3 nodes run.", false),
+            (
+                [up, cut, cut],
+                "No majority of the nodes is connected. Nothing can be decided.",
+                true,
+            ),
+            (
+                [up, paused, NodeState::default()],
+                "1 of 3 nodes runs. Nothing can be decided until 2 run.",
+                true,
+            ),
+        ];
+        for (nodes, news, is_bad) in cases {
+            assert_eq!(of(&nodes, leader), (news.to_owned(), is_bad));
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Demonstrations: experiments that a careful user would make, played and checked.
+//!
+//! Each play starts a cluster of real processes, describes its steps in plain sentences, and ends
+//! with a proof that could fail.
+
+mod executed;
+mod follower;
+pub mod kill;
+pub mod live;
+pub mod locks;
+pub mod lost_disk;
+pub mod polls;
+mod program;
+pub mod proof;
+mod stage;
+pub mod storm;
+pub mod views;
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use crate::tools::local;
+
+/// The options of a play.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The parent directory of the run's folder.
+    pub data: PathBuf,
+    /// Whether to keep the folder.
+    pub keep: bool,
+    /// The path of this crate's binary.
+    pub program: PathBuf,
+}
+
+impl Options {
+    /// Returns the options of a rig with this number of nodes.
+    fn rig(&self, nodes: u16) -> local::Options {
+        local::Options {
+            nodes,
+            data: self.data.clone(),
+            keep: self.keep,
+            program: self.program.clone(),
+            allow_faults: false,
+            log: "info".to_owned(),
+        }
+    }
+}
+
+/// The reason why a play failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The cluster could not be created.
+    #[error(transparent)]
+    Rig(#[from] local::Error),
+    /// The operating system refused something.
+    #[error("{0}")]
+    System(#[from] io::Error),
+    /// The page cannot have this address.
+    #[error("{0}: {1}: choose another address with --listen")]
+    Listen(SocketAddr, io::Error),
+    /// A property that the play checks does not hold.
+    #[error("the proof fails: {0}")]
+    Refuted(String),
+    /// No step has this name.
+    #[error("there is no step {0}. The steps are {names}", names = views::names_of_all())]
+    NoStep(String),
+}
+
+fn refuted(why: impl Into<String>) -> Error {
+    Error::Refuted(why.into())
+}

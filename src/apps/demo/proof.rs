@@ -1,0 +1,124 @@
+//! The proof: a comparison of the disks with the clients' acknowledgements.
+//!
+//! A separate process, `indelible audit`, reads the ledgers when no server runs any more. This
+//! module checks what only the clients of a play know: all messages differ, and each client's
+//! messages are in the order in which it sent them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use super::storm::Acknowledgement;
+use super::{Error, program, refuted, stage};
+use crate::paxos::NodeId;
+use crate::tools::local::Rig;
+
+/// The file in the run's folder that lists the acknowledged messages for the audit.
+const ACKNOWLEDGED: &str = "acknowledged.log";
+
+/// An audit command and its output.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audited {
+    /// The words of the command, without the program.
+    pub command: String,
+    /// The standard output of the command.
+    pub said: String,
+}
+
+/// Audits all stores of a stopped cluster, and compares them with the acknowledged messages.
+///
+/// # Errors
+///
+/// A description of the first violation; or an error if a store cannot be read.
+pub fn prove(
+    program: &Path,
+    rig: &Rig,
+    acknowledged: &[Acknowledgement],
+) -> Result<Audited, Error> {
+    in_order(acknowledged).map_err(Error::Refuted)?;
+    let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
+    fs::write(rig.folder().join(ACKNOWLEDGED), lines)?;
+    let nodes = stage::replicas(rig);
+    let stores: Vec<String> = nodes.iter().map(|node| store(rig, *node)).collect();
+    let flags = ["audit", "-f", "cluster.toml", "--acks", ACKNOWLEDGED];
+    let args: Vec<&str> = flags.into_iter().chain(stores.iter().map(String::as_str)).collect();
+    let said = program::run(program, rig.folder(), &args)?;
+    if !said.ok {
+        return Err(refuted(format!("audit says {}\n{}", said.err, said.out)));
+    }
+    for store in &stores {
+        let entries = program::run(program, rig.folder(), ["inspect", store, "--entries"])?;
+        if !entries.ok {
+            return Err(refuted(format!("a ledger cannot be read: {}", entries.err)));
+        }
+        once(&entries.out).map_err(Error::Refuted)?;
+    }
+    Ok(Audited { command: args.join(" "), said: said.out })
+}
+
+/// Returns the name of a store in the run's folder.
+pub(super) fn store(rig: &Rig, node: NodeId) -> String {
+    let path = rig.store(node);
+    path.strip_prefix(rig.folder()).unwrap_or(&path).display().to_string()
+}
+
+/// Checks that each slot was acknowledged once, and that each client's messages are in order.
+fn in_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
+    let mut slots: BTreeMap<u64, &Acknowledgement> = BTreeMap::new();
+    let mut last: BTreeMap<usize, &Acknowledgement> = BTreeMap::new();
+    for it in acknowledged {
+        let line = it.line();
+        if let Some(other) = slots.insert(it.slot, it) {
+            return Err(format!("\"{line}\" and \"{}\" share a slot", other.line()));
+        }
+        if let Some(before) = last.insert(it.client, it)
+            && before.slot >= it.slot
+        {
+            return Err(format!("\"{line}\" stands before \"{}\"", before.line()));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no message is in two slots. All messages of a play are different. Lines of people
+/// who talk meanwhile may be equal.
+fn once(entries: &str) -> Result<(), String> {
+    let mut texts = BTreeSet::new();
+    let is_own = |text: &str| {
+        let words = text.split_once(": message ");
+        words.is_some_and(|(client, number)| {
+            client.parse::<usize>().is_ok() && number.parse::<u64>().is_ok()
+        })
+    };
+    let said = entries.lines().filter_map(|line| line.split_once(' '));
+    let said = said.filter(|(_, text)| is_own(text));
+    for (_, text) in said {
+        if !texts.insert(text) {
+            return Err(format!("\"{text}\" stands in two slots of one ledger"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn acknowledged(client: usize, number: u64, slot: u64) -> Acknowledgement {
+        Acknowledgement { client, number, slot }
+    }
+
+    #[test]
+    fn the_proof_can_fail_in_each_of_its_parts() {
+        let acks = [acknowledged(0, 0, 0), acknowledged(0, 1, 1)];
+        assert_eq!(in_order(&acks), Ok(()));
+        let swapped = [acks[1].clone(), acks[0].clone()];
+        assert!(in_order(&swapped).is_err_and(|why| why.contains("stands before")));
+        let shared = [acks[0].clone(), acknowledged(1, 0, 0)];
+        assert!(in_order(&shared).is_err_and(|why| why.contains("share a slot")));
+        assert_eq!(once("0 0: message 0\n1 0: message 1\n"), Ok(()));
+        assert_eq!(once("0 ann: hello\n1 ann: hello\n"), Ok(()));
+        let doubled = once("0 0: message 0\n1 0: message 0\n");
+        assert!(doubled.is_err_and(|why| why.contains("two slots")));
+    }
+}

@@ -1,0 +1,229 @@
+//! The master's room: nodes, clients, and the effect of each command on them.
+//!
+//! **Hand-over.** A message is handed over when it is in the leader's queue. From then on no later
+//! message overtakes it unless a node fails. Messages of one client always keep their order. So the
+//! master waits for the hand-over only before something else happens: another client's message, or
+//! a crash. The wait lasts one failover at most, and is skipped while no majority lives.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::parse::Command;
+use super::{Options, streams};
+use crate::cluster::{Cluster, ELECTION_DEFAULT, MEMBERS_MAX};
+use crate::paxos::NodeId;
+use crate::tools::local::driven::{self, Driven};
+use crate::tools::local::{self, Pause, Rig, Verdict};
+use crate::wire::client::Order;
+
+/// The time limit for a message to reach the leader's queue, and for a command to find a leader.
+/// The limit is given in election timeouts, and covers a failover with a margin.
+const FAILOVER_ELECTIONS: u32 = 4;
+
+/// The number of servers for each default election timeout: with more servers, the timeout grows in
+/// proportion. The reason is that a leader sends to all servers several times in each timeout, and
+/// all of them share this machine.
+const SERVERS: u16 = 16;
+
+/// The time within which a node must answer after its start.
+const START: Duration = Duration::from_secs(10);
+
+/// The interval between two orders to a leader to fill its holes.
+const REMIND: Duration = Duration::from_millis(50);
+
+/// The time within which a node must die of a bomb without a fuse.
+const DEATH: Duration = Duration::from_secs(1);
+
+/// The nodes and clients of a run.
+#[derive(Debug)]
+pub(super) struct Room {
+    clients: Vec<Driven>,
+    /// The client whose last message may not be in the leader's queue yet.
+    handing_over: Option<usize>,
+    rig: Rig,
+}
+
+/// The reason why a master gives up.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The cluster cannot be created, or a node cannot be started.
+    #[error(transparent)]
+    Rig(#[from] local::Error),
+    /// A client has ended unexpectedly.
+    #[error("a client is lost: {0}")]
+    Client(io::Error),
+    /// Writing to standard output failed.
+    #[error("standard output: {0}")]
+    Output(io::Error),
+    /// The operating system refused something.
+    #[error("{0}")]
+    System(io::Error),
+}
+
+impl Room {
+    /// Starts nodes and clients, and waits until all are ready. Returns `None` if there are more
+    /// nodes than a cluster may have.
+    pub(super) async fn start(
+        options: &Options,
+        nodes: u16,
+        clients: usize,
+    ) -> Result<Option<Room>, Error> {
+        if usize::from(nodes) > MEMBERS_MAX {
+            return Ok(None);
+        }
+        let options = local::Options {
+            nodes,
+            data: options.data.clone(),
+            keep: options.keep,
+            program: options.program.clone(),
+            allow_faults: true,
+            log: options.log.clone(),
+        };
+        let election = ELECTION_DEFAULT * u32::from((nodes / SERVERS).max(1));
+        let mut rig = Rig::format_as(options, |cluster| Cluster { election, ..cluster })?;
+        rig.start_all()?;
+        let driven = (0..clients).map(|client| rig.start_client(&client.to_string()));
+        let clients = driven.collect::<Result<Vec<_>, _>>()?;
+        let mut room = Room { clients, handing_over: None, rig };
+        room.rig.ready(START).await?;
+        for client in &mut room.clients {
+            client.sync().await.map_err(Error::Client)?;
+        }
+        Ok(Some(room))
+    }
+
+    /// Executes a command. Commands that make no sense now are ignored.
+    pub(super) async fn obey(&mut self, command: Command) -> Result<(), Error> {
+        if !matches!(&command, Command::Send { client, .. } if Some(*client) == self.handing_over) {
+            self.hand_over().await?;
+        }
+        match command {
+            // Only the first `start` counts.
+            Command::Start { .. } => Ok(()),
+            Command::Send { client, text } => self.send(client, text).await,
+            Command::Crash(node) => {
+                self.rig.kill(NodeId(node));
+                Ok(())
+            }
+            Command::Restart(node) => self.restart(NodeId(node)).await,
+            Command::AllClear => self.all_clear().await,
+            Command::Bomb(fuse) => self.bomb(fuse).await,
+            Command::Skip(count) => self.skip(count).await,
+            Command::Print(client) => self.print(client).await,
+        }
+    }
+
+    async fn send(&mut self, client: usize, text: Vec<u8>) -> Result<(), Error> {
+        let Some(driven) = self.clients.get_mut(client) else { return Ok(()) };
+        driven.send(Bytes::from(text)).await.map_err(Error::Client)?;
+        self.handing_over = Some(client);
+        Ok(())
+    }
+
+    /// Waits until the last message is in the leader's queue. Returns at once without a majority.
+    async fn hand_over(&mut self) -> Result<(), Error> {
+        let failover = self.failover();
+        if let Some(client) = self.handing_over.take()
+            && self.rig.has_majority()
+        {
+            self.clients[client].hand_over(failover).await.map_err(Error::Client)?;
+        }
+        Ok(())
+    }
+
+    fn failover(&self) -> Duration {
+        self.rig.cluster().election * FAILOVER_ELECTIONS
+    }
+
+    async fn restart(&mut self, node: NodeId) -> Result<(), Error> {
+        if self.rig.cluster().member(node).is_none() || self.rig.is_alive(node) {
+            return Ok(());
+        }
+        self.rig.start(node)?;
+        // A server that does not start counts as dead. The server's log has the reason.
+        let _ = self.rig.answers(node, START).await;
+        Ok(())
+    }
+
+    async fn bomb(&mut self, fuse: u64) -> Result<(), Error> {
+        let Some(leader) = self.rig.leader().await else { return Ok(()) };
+        // An error is expected: the leader dies of the order, or no longer leads.
+        let _ = self.rig.order(leader, Order::Bomb(fuse)).await;
+        if fuse == 0 {
+            let until = Instant::now() + DEATH;
+            let mut pause = Pause::default();
+            while self.rig.is_alive(leader) && Instant::now() < until {
+                pause.wait().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Orders the leader to leave slots empty. Waits for a leader, as a message would.
+    async fn skip(&mut self, count: u64) -> Result<(), Error> {
+        let until = Instant::now() + self.failover();
+        let mut pause = Pause::default();
+        while self.rig.has_majority() && Instant::now() < until {
+            if let Some(leader) = self.rig.leader().await
+                && self.rig.order(leader, Order::Skip(count)).await.is_ok()
+            {
+                return Ok(());
+            }
+            pause.wait().await;
+        }
+        Ok(())
+    }
+
+    async fn print(&mut self, client: usize) -> Result<(), Error> {
+        let Some(driven) = self.clients.get_mut(client) else { return Ok(()) };
+        driven.ask_log().await.map_err(Error::Client)?;
+        loop {
+            let (lines, is_last) = driven.log_piece().await.map_err(Error::Client)?;
+            streams::print(&lines).map_err(Error::Output)?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits until the system is idle, and every client has received all decided messages.
+    async fn all_clear(&mut self) -> Result<(), Error> {
+        let mut pause = Pause::default();
+        let mut reminded: Option<Instant> = None;
+        loop {
+            let states = self.client_states().await?;
+            let has_majority = self.rig.has_majority();
+            match self.rig.judge().await {
+                Verdict::Idle(applied) => {
+                    let is_clear = |client: &driven::State| {
+                        client.seen >= applied && (client.pending == 0 || !has_majority)
+                    };
+                    // A node that died meanwhile may have been the leader, or necessary.
+                    if states.iter().all(is_clear) && self.rig.has_majority() == has_majority {
+                        return Ok(());
+                    }
+                }
+                Verdict::Holes(leader) => {
+                    if reminded.is_none_or(|at| at.elapsed() >= REMIND) {
+                        // An error means that the node no longer leads. The next round sees that.
+                        let _ = self.rig.order(leader, Order::Heal).await;
+                        reminded = Some(Instant::now());
+                    }
+                }
+                Verdict::Busy(_) => (),
+            }
+            pause.wait().await;
+        }
+    }
+
+    async fn client_states(&mut self) -> Result<Vec<driven::State>, Error> {
+        let mut states = Vec::with_capacity(self.clients.len());
+        for client in &mut self.clients {
+            states.push(client.sync().await.map_err(Error::Client)?);
+        }
+        Ok(states)
+    }
+}

@@ -1,0 +1,124 @@
+//! The master's inputs from outside: commands on standard input, signals, and the loss of the
+//! reader of its standard output.
+
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::thread;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use crate::text::{ReadError, Reader, Unreadable};
+use crate::tools::local::driven::TEXT_BYTES_MAX;
+
+/// The maximum number of lines read ahead of the current command.
+const LINES_MAX: usize = 64;
+
+/// The maximum length of a line in bytes: `sendMessage`, a client, the longest text, blanks.
+const LINE_BYTES_MAX: usize = TEXT_BYTES_MAX + 1024;
+
+/// The interval between two checks that somebody still reads standard output.
+const LOOK: Duration = Duration::from_millis(100);
+
+pub(super) type Line = (usize, Result<Vec<u8>, Unreadable>);
+
+/// Returns the lines of standard input until the input ends.
+///
+/// A separate thread reads them, because only a blocking read works for a terminal, a pipe and a
+/// file alike. Nobody joins that thread when the process ends.
+///
+/// # Errors
+///
+/// If the thread cannot be started.
+pub(super) fn lines() -> io::Result<mpsc::Receiver<Line>> {
+    let (hand_on, received) = mpsc::channel(LINES_MAX);
+    let read = move || {
+        let mut lines = Reader::new(io::stdin(), LINE_BYTES_MAX);
+        while let Some(line) = lines.next() {
+            let line = match line {
+                Ok(line) => (lines.last_line(), Ok(line)),
+                Err(ReadError::Line(unreadable)) => (unreadable.line, Err(unreadable)),
+                // A read error ends the input. Earlier lines are still executed.
+                Err(ReadError::Input(_)) => return,
+            };
+            if hand_on.blocking_send(line).is_err() {
+                return;
+            }
+        }
+    };
+    thread::Builder::new().name("stdin".to_owned()).spawn(read)?;
+    Ok(received)
+}
+
+/// Reports on standard error which command was not executed, with its line number.
+pub(super) fn report(line: usize, why: &str) {
+    // Errors are ignored: if standard error is closed, nobody reads it.
+    let _ = writeln!(io::stderr(), "indelible: standard input: line {line}: {why}");
+}
+
+/// Prints lines, which must include their line ends, and waits until they are written.
+///
+/// # Errors
+///
+/// If nobody reads standard output.
+pub(super) fn print(lines: &[u8]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(lines)?;
+    out.flush()
+}
+
+/// Resolves when nobody reads the standard output of this process any more.
+pub(super) async fn nobody_reads() {
+    while !is_abandoned(io::stdout()) {
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Returns a future that resolves when a signal asks this process to end.
+///
+/// # Errors
+///
+/// If no signal handler can be installed.
+pub(super) fn asked_to_end() -> io::Result<impl Future<Output = ()>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hang_up = signal(SignalKind::hangup())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => (),
+            _ = terminate.recv() => (),
+            _ = hang_up.recv() => (),
+        }
+    })
+}
+
+/// Returns whether the other end of a pipe or socket is closed. Always false for a file.
+fn is_abandoned(stream: impl AsFd) -> bool {
+    let mut streams = [PollFd::new(&stream, PollFlags::empty())];
+    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
+    let gone = PollFlags::ERR | PollFlags::HUP | PollFlags::NVAL;
+    // A failed poll counts as "not closed"; the next poll may succeed.
+    poll(&mut streams, Some(&now)).is_ok() && streams[0].revents().intersects(gone)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pipe_is_abandoned_when_its_reader_goes() {
+        let (reader, mut writer) = io::pipe().expect("a pipe");
+        assert!(!is_abandoned(&writer));
+        writer.write_all(&[0; 1000]).expect("room in the pipe");
+        assert!(!is_abandoned(&writer), "unread is not abandoned");
+        drop(reader);
+        assert!(is_abandoned(&writer));
+    }
+
+    #[test]
+    fn a_file_is_never_abandoned() {
+        assert!(!is_abandoned(tempfile::tempfile().expect("a file")));
+    }
+}

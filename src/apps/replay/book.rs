@@ -1,0 +1,159 @@
+//! The book: all scenes, in the order in which to read them.
+//!
+//! Each scene has the name of its script in `tests/golden/scripts`.
+
+use std::io;
+
+use serde_json::json;
+
+use super::Script;
+
+/// Scenes about one topic.
+#[derive(Clone, Copy, Debug)]
+pub struct Chapter {
+    /// The title of the chapter.
+    pub title: &'static str,
+    /// The scenes, in reading order.
+    pub scenes: &'static [Scene],
+}
+
+/// A scene of the book.
+#[derive(Clone, Copy, Debug)]
+pub struct Scene {
+    /// The name of the script.
+    pub name: &'static str,
+    /// The title: a question, or what the scene shows.
+    pub title: &'static str,
+    /// The script itself.
+    pub script: &'static str,
+}
+
+macro_rules! scene {
+    ($name:literal, $title:literal) => {
+        Scene {
+            name: $name,
+            title: $title,
+            script: include_str!(concat!("../../../tests/golden/scripts/", $name)),
+        }
+    };
+}
+
+/// All chapters of the book.
+pub const BOOK: &[Chapter] = &[
+    Chapter {
+        title: "Start here",
+        scenes: &[
+            scene!("39_what_a_majority_is_for", "What is a majority for?"),
+            scene!("40_what_a_ballot_is_for", "What is a ballot for?"),
+            scene!("41_a_vote_waits_for_the_disk", "Why does a vote wait for the disk?"),
+        ],
+    },
+    Chapter {
+        title: "A leader at work",
+        scenes: &[
+            scene!("01_first_election", "The first election"),
+            scene!("02_pipelined_runs", "The next command does not wait"),
+            scene!("03_group_commit", "Many commands share one wait for the disk"),
+            scene!("04_a_run_goes_missing", "A message gets lost"),
+            scene!("28_a_window_that_is_full", "Too many commands at once"),
+        ],
+    },
+    Chapter {
+        title: "Clients",
+        scenes: &[
+            scene!("13_a_request_comes_twice", "A client asks twice"),
+            scene!("14_a_gap_in_a_session", "A request is missing"),
+            scene!("17_a_read_waits_for_its_round", "A read must not see the past"),
+            scene!("18_a_deposed_leader_is_asked", "A read at a leader of yesterday"),
+        ],
+    },
+    Chapter {
+        title: "The leader fails",
+        scenes: &[
+            scene!("05_successor_by_reset", "The leader crashes"),
+            scene!("06_successor_by_silence", "The leader falls silent"),
+            scene!("07_two_dead_in_a_row", "Leader and successor crash together"),
+            scene!("08_canvass_refused", "One broken link, and no new election"),
+            scene!("19_out_of_touch", "A leader without followers steps down"),
+            scene!("20_preempted", "A leader meets a higher promise"),
+            scene!("25_promises_to_the_dead", "A promise arrives after a crash"),
+            scene!("26_a_campaign_is_given_up", "A promise arrives too late"),
+            scene!("42_a_leader_hands_over", "A leader hands over before it stops"),
+        ],
+    },
+    Chapter {
+        title: "What a new leader finds",
+        scenes: &[
+            scene!("09_phase_1_adopts", "It may be decided, so it stays"),
+            scene!("11_leftovers_of_older_ballots", "Only the highest ballot counts"),
+            scene!("10_holes_become_noops", "An empty slot before a full one"),
+            scene!("12_a_promise_lists_from_the_mark", "What a promise reports"),
+            scene!("16_a_campaigner_catches_up", "First learn, then lead"),
+            scene!("24_a_vote_for_what_is_decided", "A vote for what is decided already"),
+        ],
+    },
+    Chapter {
+        title: "Crashes and disks",
+        scenes: &[
+            scene!("21_crash_before_the_commit", "The leader forgets its own vote"),
+            scene!("22_a_torn_commit", "The power fails in the middle of a write"),
+            scene!("27_all_die", "All nodes crash at once"),
+            scene!("38_a_state_that_differs", "A bit flips in memory"),
+        ],
+    },
+    Chapter {
+        title: "Catching up",
+        scenes: &[
+            scene!("15_catch_up_in_chunks", "A node was away"),
+            scene!("36_a_log_is_trimmed", "The log gets shorter"),
+            scene!("37_stranded", "Too far behind for the log"),
+        ],
+    },
+    Chapter {
+        title: "Members come and go",
+        scenes: &[
+            scene!("43_members_join", "A machine joins"),
+            scene!("44_the_leader_is_removed", "The leader leaves for ever"),
+            scene!("45_closed_and_the_leader_dies", "The leader dies in the middle of a change"),
+            scene!("46_a_member_that_was_away", "A member was away during a change"),
+            scene!("47_only_a_decided_change_counts", "Two changes for one slot"),
+            scene!("48_no_promise_without_the_past", "First learn, then promise"),
+            scene!("49_nothing_behind_a_change", "Nothing may stand behind a change"),
+            scene!("50_the_only_one_who_knows", "The only one who knows wants to leave"),
+            scene!("51_the_second_member_wakes_the_first", "One becomes two, and the one dies"),
+        ],
+    },
+    Chapter {
+        title: "Slots left empty on purpose",
+        scenes: &[
+            scene!("23_a_deliberate_hole", "How an empty slot is filled"),
+            scene!("29_the_first_view_leaves_a_slot_out", "The first leader leaves slot 0 out"),
+            scene!("30_slots_left_out_side_by_side", "Three empty slots"),
+            scene!("31_a_slot_left_out_at_the_end", "An empty slot needs a full one behind it"),
+            scene!("32_the_primary_dies_behind_a_hole", "The leader crashes behind a hole"),
+            scene!("33_a_run_goes_missing_above_a_hole", "A lost message behind a hole"),
+            scene!("34_a_window_behind_a_hole", "A hole stops the leader in the end"),
+            scene!("35_a_leader_heals_too_late", "Somebody else has filled the hole"),
+        ],
+    },
+];
+
+/// Runs all scenes, and returns what happens in them as JSON, one object a line. A line with a
+/// title begins each chapter and each scene.
+///
+/// # Errors
+///
+/// If a script is wrong, which a test excludes.
+pub fn lines() -> io::Result<String> {
+    let mut lines = String::new();
+    for chapter in BOOK {
+        lines += &format!("{}\n", json!({ "chapter": chapter.title }));
+        for scene in chapter.scenes {
+            lines += &format!("{}\n", json!({ "scene": scene.name, "title": scene.title }));
+            for moment in Script::play(scene.script)?.1 {
+                lines += &format!("{}\n", serde_json::to_string(&moment)?);
+            }
+        }
+    }
+    Ok(lines)
+}

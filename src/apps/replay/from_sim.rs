@@ -1,0 +1,360 @@
+//! The film of a run: puts on a tape what the simulator shows.
+//!
+//! The simulator has a clock, and most of its events are routine. So the film leaves out heartbeats
+//! and idle time, and what happens at almost the same time at several nodes is one step. An effect
+//! never shares the step of its cause.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use super::moment::{Moment, What};
+use super::narration::{self, Clause};
+use super::timeline::{AtNode, Letter, Tape};
+use crate::node::Event;
+use crate::paxos::{
+    AcceptorState, ClientId, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Record,
+    Replica, RequestNumber,
+};
+use crate::sim::{Line, Shot, Weather};
+
+/// The film ends after this number of steps.
+pub const STEPS: u64 = 300;
+
+/// The maximum time between the events of a step, in milliseconds.
+pub const STEP_MS: u64 = 20;
+
+/// Records the shots of a run.
+#[derive(Debug)]
+pub struct Film {
+    tape: Tape,
+    /// The number of steps to leave out at the beginning.
+    skips: u64,
+    /// The first and the last step of the film, as soon as they are known.
+    first: Option<u64>,
+    end: Option<u64>,
+    turn: Option<Turn>,
+    /// The messages that are under way.
+    flying: Vec<Letter>,
+    /// The nodes that have acted in the present step, its time, and its first message.
+    acted: BTreeSet<NodeId>,
+    began_ms: u64,
+    first_letter: u64,
+    /// The time of each step.
+    times: BTreeMap<u64, u64>,
+    /// The requests that each node is known to have.
+    requests: BTreeSet<(NodeId, ClientId, RequestNumber)>,
+}
+
+/// A turn of a node: the events that it handles, and its acts.
+#[derive(Debug)]
+struct Turn {
+    at_ms: u64,
+    node: NodeId,
+    inputs: Vec<Input>,
+    deeds: Vec<Deed>,
+}
+
+#[derive(Debug)]
+enum Deed {
+    Records(Record),
+    Syncs,
+    Sends(Envelope),
+}
+
+impl Film {
+    /// Begins a film of a new cluster. It leaves out this number of steps.
+    #[must_use]
+    pub fn new(members: u16, skips: u64) -> Film {
+        let mut tape = Tape::default();
+        tape.cluster(members);
+        Film {
+            tape,
+            skips,
+            first: (skips == 0).then_some(0),
+            end: None,
+            turn: None,
+            flying: Vec::new(),
+            acted: BTreeSet::new(),
+            began_ms: 0,
+            first_letter: 0,
+            times: BTreeMap::new(),
+            requests: BTreeSet::new(),
+        }
+    }
+
+    /// Begins a film of a run in this weather. Machines that join later are down at first.
+    #[must_use]
+    pub fn of_run(weather: &Weather, skips: u64) -> Film {
+        let mut film = Film::new(weather.machines(), skips);
+        (weather.members..weather.machines()).for_each(|node| film.tape.absent(NodeId(node)));
+        film
+    }
+
+    /// Records a shot.
+    pub fn see(&mut self, shot: &Shot<'_>) {
+        match shot {
+            Shot::Note(line, disk) => self.note(line, disk),
+            Shot::Turn(at_ms, node, events) => {
+                let inputs = events.iter().filter_map(input).collect();
+                let (at_ms, node) = (*at_ms, *node);
+                self.turn = Some(Turn { at_ms, node, inputs, deeds: Vec::new() });
+            }
+            Shot::Observed(observed) => {
+                if let Some(turn) = &mut self.turn {
+                    turn.deeds.extend(deed(turn.node, *observed));
+                }
+            }
+            Shot::Done(_, replica, disk) => self.play(*replica, disk),
+            Shot::Lost(envelope) => {
+                if let Some(letter) = self.take(envelope) {
+                    self.tape.stay();
+                    self.tape.lose(&letter);
+                }
+            }
+        }
+    }
+
+    /// Whether the film has all its steps. The run may go on.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// Returns the number of steps of the whole run up to now.
+    #[must_use]
+    pub fn steps(&self) -> u64 {
+        self.tape.last()
+    }
+
+    /// Ends the film, perhaps in the middle of a turn, and returns its moments.
+    pub fn finish(&mut self) -> Vec<Moment> {
+        if let Some(node) = self.turn.as_ref().map(|turn| turn.node) {
+            self.play(None, &AcceptorState::default());
+            self.tape.write(node);
+        }
+        let end = self.end.unwrap_or(u64::MAX);
+        let mut moments = self.tape.finish();
+        moments.retain(|moment| moment.t <= end);
+        for Moment { t, what, .. } in &mut moments {
+            if let (What::Sentence(text), Some(at_ms)) = (what, self.times.get(t)) {
+                *text = format!("{at_ms} ms: {text}");
+            }
+        }
+        moments
+    }
+
+    /// Begins a turn of a node. It shares the present step if the node has done nothing there, and
+    /// if the step has not sent what the node gets.
+    fn begin(&mut self, at_ms: u64, node: NodeId, letters: &[Letter]) {
+        let is_cause = |(id, _): &Letter| *id >= self.first_letter;
+        let is_late = at_ms > self.began_ms + STEP_MS;
+        let is_new = self.times.is_empty() || self.acted.contains(&node);
+        if is_new || is_late || letters.iter().any(is_cause) {
+            self.cut();
+            self.tape.begin_wave();
+            self.acted.clear();
+            (self.began_ms, self.first_letter) = (at_ms, self.tape.next_letter());
+            self.times.insert(self.tape.last() + 1, at_ms);
+        } else {
+            self.tape.begin_turn();
+        }
+        self.acted.insert(node);
+    }
+
+    /// Begins or ends the film between two steps, if it is time.
+    fn cut(&mut self) {
+        let last = self.tape.last();
+        match self.first {
+            None if last >= self.skips => {
+                self.tape.begin_here();
+                self.flying.clear();
+                self.first = Some(self.tape.last());
+            }
+            Some(first) if self.end.is_none() && last >= first + STEPS => self.end = Some(last),
+            _ => {}
+        }
+    }
+
+    /// Replays a turn on the tape, unless it is routine.
+    fn play(&mut self, replica: Option<&Replica>, disk: &AcceptorState) {
+        let Some(Turn { at_ms, node, mut inputs, deeds }) = self.turn.take() else { return };
+        let (role, decided) = self.tape.known(node);
+        let leads = replica.is_some_and(Replica::is_leading);
+        let received = narration::received(&inputs);
+        inputs.retain(|input| match input {
+            Input::Message(envelope) => !is_routine(&envelope.message),
+            Input::Propose { request, .. } => {
+                leads && self.requests.insert((node, request.client, request.number))
+            }
+            _ => true,
+        });
+        let is_message = |input: &Input| matches!(input, Input::Message(_));
+        let is_told = |deed: &Deed| match deed {
+            Deed::Records(record) => narration::writes(std::slice::from_ref(record)).is_some(),
+            Deed::Syncs => false,
+            Deed::Sends(_) => true,
+        };
+        let is_changed = replica.is_some_and(|replica| {
+            super::show::role(replica) != role || replica.decided() != decided
+        });
+        if !is_changed && !inputs.iter().any(is_message) && !deeds.iter().any(is_told) {
+            self.tape.stay();
+            self.acted.insert(node);
+            self.replay(node, deeds);
+            return;
+        }
+        let messages = inputs.iter().filter_map(|input| match input {
+            Input::Message(envelope) => Some(envelope),
+            _ => None,
+        });
+        let letters: Vec<Letter> = messages.filter_map(|envelope| self.take(envelope)).collect();
+        if !is_changed && deeds.is_empty() {
+            // Who only gets messages need not begin a step.
+            self.acted.remove(&node);
+        }
+        self.begin(at_ms, node, &letters);
+        letters.iter().for_each(|letter| self.tape.arrive(letter));
+        self.tape.inputs(node, &inputs);
+        if let Some(replica) = replica {
+            self.tape.role(node, replica);
+        }
+        self.replay(node, deeds);
+        if let Some(replica) = replica {
+            let votes = disk.votes(decided).take_while(|(slot, _)| *slot < replica.decided());
+            let notices = votes.map(|(slot, vote)| Notice::Decided(slot, vote.command.clone()));
+            let notices: Vec<Notice> = notices.collect();
+            self.tape.notices(node, replica, &notices, narration::has_vote(&inputs));
+        }
+        let received = narration::received(&inputs).or(received);
+        self.tape.end_turn(node, received.or(Some(Clause("wait", String::new()))));
+    }
+
+    fn replay(&mut self, node: NodeId, deeds: Vec<Deed>) {
+        let mut messages = Vec::new();
+        for deed in deeds {
+            let observed = match &deed {
+                Deed::Records(record) => Observed::Recorded(record),
+                Deed::Syncs => Observed::Synced,
+                Deed::Sends(envelope) => {
+                    messages.push(envelope.clone());
+                    continue;
+                }
+            };
+            self.send(node, mem::take(&mut messages));
+            AtNode(&mut self.tape, node).hear(observed);
+        }
+        self.send(node, messages);
+    }
+
+    fn send(&mut self, node: NodeId, messages: Vec<Envelope>) {
+        self.flying.extend(self.tape.send(node, messages));
+    }
+
+    /// Takes a message that arrives or gets lost. A late copy of a message has no arrow.
+    fn take(&mut self, envelope: &Envelope) -> Option<Letter> {
+        let at = self.flying.iter().position(|(_, flying)| flying == envelope)?;
+        Some(self.flying.remove(at))
+    }
+
+    fn note(&mut self, line: &Line, disk: &AcceptorState) {
+        let Some(node) = line.node else { return };
+        let is_down = self.tape.known(node).0 == "down";
+        match line.what {
+            // All nodes start at the beginning. The first step shows this.
+            "starts" if self.tape.last() == 0 => self.tape.start(node, disk),
+            "starts" => {
+                self.begin(line.at, node, &[]);
+                self.tape.start(node, disk);
+            }
+            "ends" | "ends for good" | "has left" if !is_down => {
+                self.begin(line.at, node, &[]);
+                self.tape.crash(node);
+                self.tape.rest(node, disk);
+                if let Some(sentence) = end(line) {
+                    self.tape.happens(sentence.to_owned());
+                }
+            }
+            "loses its store" => {
+                self.begin(line.at, node, &[]);
+                self.tape.lose_disk(node);
+            }
+            _ => {
+                if let Some(sentence) = fault(node, line) {
+                    self.begin(line.at, node, &[]);
+                    self.tape.happens(sentence);
+                }
+            }
+        }
+    }
+}
+
+/// Returns what a reader must know about the end of a node.
+fn end(line: &Line) -> Option<&'static str> {
+    match (line.what, &*line.note) {
+        ("ends for good", _) => {
+            Some("It stays away: the others know of votes that its disk lacks.")
+        }
+        ("has left", _) => Some("It is no member any more."),
+        (_, "is rolled back") => Some("Somebody puts an earlier copy of its disk in place."),
+        _ => None,
+    }
+}
+
+/// Returns a sentence for a fault that no moment shows.
+fn fault(node: NodeId, Line { what, note, .. }: &Line) -> Option<String> {
+    let name = narration::nodes(&[node]);
+    Some(match *what {
+        "cut" => format!("Links fail: {note} ms."),
+        "clog" => format!("A link holds back all its messages {note} ms."),
+        "deposed" => format!("Faults separate {name}, which leads, from the others: {note} ms."),
+        "pauses" => format!("{} stands still {note} ms.", narration::capital(&name)),
+        "clock jumps" => format!("The clock of {name} jumps ahead {note} ms."),
+        "clock stops" => format!("The clock of {name} stops {note} ms."),
+        "rot" => format!("The disk of {name} is damaged: {note}."),
+        "stays away" => format!("{} does not start: {note}.", narration::capital(&name)),
+        "stops" => format!("{} has another state than the others.", narration::capital(&name)),
+        _ => return None,
+    })
+}
+
+/// Returns what the page shows of an event. Time and reads are routine.
+fn input(event: &Event) -> Option<Input> {
+    Some(match event {
+        Event::Message(envelope) => Input::Message(envelope.clone()),
+        Event::Request(request) => {
+            Input::Propose { request: request.clone(), applied: RequestNumber(0) }
+        }
+        Event::Skip(count) => Input::Skip(*count),
+        Event::Heal => Input::Heal,
+        Event::Handover(heir) => Input::Handover(*heir),
+        Event::Change(members) => Input::Change(members.clone()),
+        _ => return None,
+    })
+}
+
+/// Returns what the page shows of a node's act, except for routine messages.
+fn deed(node: NodeId, observed: Observed<'_>) -> Option<Deed> {
+    match observed {
+        Observed::Recorded(record) => Some(Deed::Records(record.clone())),
+        Observed::Synced => Some(Deed::Syncs),
+        Observed::Sent(envelope) if envelope.to != node && !is_routine(&envelope.message) => {
+            Some(Deed::Sends(envelope.clone()))
+        }
+        _ => None,
+    }
+}
+
+/// Whether nodes exchange this message all the time.
+fn is_routine(message: &Message) -> bool {
+    matches!(
+        message,
+        Message::Heartbeat(_)
+            | Message::Echo(_)
+            | Message::Pledged(_)
+            | Message::Recall(_)
+            | Message::Recollection(_)
+            | Message::Holds(_)
+            | Message::HoldsAmong(_)
+            | Message::ForkCheck(_)
+    )
+}

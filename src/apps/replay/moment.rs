@@ -1,0 +1,179 @@
+//! Moments: what happens in a run, one fact each. The page reads them as JSON, one a line, and
+//! `src/web/page/model.js` builds from them what each disk holds.
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use serde::Serialize;
+
+use super::{narration, show};
+use crate::paxos::durable::Vote;
+use crate::paxos::{AcceptorState, Ballot, Envelope, Message, NodeId, Record, Slot};
+
+/// A fact about a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Moment {
+    /// The number of the step. Everything in a step happens at the same time.
+    pub t: u64,
+    /// The node of the event, unless the event concerns the whole cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub n: Option<NodeId>,
+    /// The event.
+    #[serde(flatten)]
+    pub what: What,
+}
+
+/// The event of a moment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum What {
+    /// A new cluster of this number of nodes replaces the previous one.
+    Cluster(u16),
+    /// The node starts, and finds this on its disk.
+    Started(Contents),
+    /// The node crashes. What it was writing may be lost.
+    Killed {},
+    /// The node cannot reach these nodes.
+    Cut(Vec<NodeId>),
+    /// The node writes these changes to its disk. They are safe only after `Synced`.
+    Wrote(Contents),
+    /// The disk has confirmed everything that the node wrote.
+    Synced {},
+    /// The node sends a message.
+    Sent(Sent),
+    /// The message with this number arrives at the node.
+    Got(u64),
+    /// The message with this number is lost.
+    Lost(u64),
+    /// The node has a new role, in the words of the command `status`.
+    Role(&'static str),
+    /// The node knows that every slot below this one is decided.
+    Decided(Slot),
+    /// The step sums up many events.
+    Brief {},
+    /// The state of all nodes. It replaces everything before it.
+    Frame(Vec<State>),
+    /// The time of the step, in microseconds since the beginning of the run.
+    At(u64),
+    /// A comment of the script. It explains the steps that follow.
+    Note(String),
+    /// The description of this step, in words.
+    Sentence(String),
+}
+
+/// A message on its way.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Sent {
+    /// The number of the message in this run.
+    pub id: u64,
+    /// The receiver.
+    pub to: NodeId,
+    /// The text beside the arrow.
+    pub label: String,
+    /// The ballot of the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ballot: Option<String>,
+}
+
+/// The state of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct State {
+    /// The role of the node.
+    pub role: &'static str,
+    /// The node knows that every slot below this one is decided.
+    pub decided: Slot,
+    /// The nodes that it cannot reach.
+    pub cut: Vec<NodeId>,
+    /// Its disk. Of a long log, only the end.
+    pub disk: Contents,
+    /// The changes that the disk has not confirmed. A node that is down has perhaps lost them.
+    pub writing: Option<Contents>,
+}
+
+/// The contents of a disk, or the changes to them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Contents {
+    /// The highest promised ballot.
+    pub promised: Option<String>,
+    /// The disk knows that every slot below this one is decided.
+    pub mark: Slot,
+    /// A snapshot replaces every slot below this one.
+    pub trimmed: Slot,
+    /// The slots with their values. Among changes: only those that change.
+    pub cells: Vec<Cell>,
+}
+
+/// A slot, the ballot in which its value was accepted, and the value. There is no ballot if the
+/// node got the value from a peer as a decided one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Cell(pub Slot, pub Option<String>, pub String);
+
+impl Sent {
+    pub(super) fn of(id: u64, envelope: &Envelope) -> Sent {
+        let ballot = match &envelope.message {
+            Message::Prepare(m) => Some(m.ballot),
+            Message::Promise(m) => Some(m.ballot),
+            Message::Preempted(m) => Some(m.promised),
+            Message::Accept(m) => Some(m.run.ballot),
+            Message::Accepted(m) => Some(m.ballot),
+            Message::Resend(m) => Some(m.ballot),
+            Message::Decide(m) => Some(m.ballot),
+            Message::Heartbeat(m) => Some(m.ballot),
+            Message::Echo(m) => Some(m.ballot),
+            _ => None,
+        };
+        let (label, ballot) =
+            (narration::label(&envelope.message), ballot.map(|it| it.to_string()));
+        Sent { id, to: envelope.to, label, ballot }
+    }
+}
+
+impl Contents {
+    /// Returns everything that a disk holds.
+    #[must_use]
+    pub fn of(state: &AcceptorState) -> Contents {
+        let cells = state.votes(Slot(0)).map(|(slot, vote)| cell(slot, vote)).collect();
+        Contents { cells, ..Contents::without_cells(state) }
+    }
+
+    /// Applies records to a state, and returns what they change. Returns `None` if they change
+    /// nothing that the page shows.
+    pub(super) fn change(state: &mut AcceptorState, records: Vec<Record>) -> Option<Contents> {
+        let slots: BTreeSet<Slot> = records.iter().flat_map(slots).collect();
+        let held: Vec<Option<Vote>> = slots.iter().map(|slot| state.vote(*slot).cloned()).collect();
+        let before = Contents::without_cells(state);
+        *state = mem::take(state).then(records);
+        let changed = slots.into_iter().zip(held).filter_map(|(slot, held)| {
+            let vote = state.vote(slot)?;
+            (Some(vote) != held.as_ref()).then(|| cell(slot, vote))
+        });
+        let cells: Vec<Cell> = changed.collect();
+        let after = Contents::without_cells(state);
+        (after != before || !cells.is_empty()).then_some(Contents { cells, ..after })
+    }
+
+    fn without_cells(state: &AcceptorState) -> Contents {
+        Contents {
+            promised: state.promised().as_ref().map(Ballot::to_string),
+            mark: state.mark(),
+            trimmed: state.trimmed(),
+            cells: Vec::new(),
+        }
+    }
+}
+
+fn cell(slot: Slot, vote: &Vote) -> Cell {
+    Cell(slot, vote.ballot.as_ref().map(Ballot::to_string), show::command(&vote.command))
+}
+
+/// Returns the slots to which a record may write a value.
+fn slots(record: &Record) -> Vec<Slot> {
+    match record {
+        Record::Accepted(run) => run.iter().map(|(slot, _)| slot).collect(),
+        Record::Learned { first, commands } => {
+            (0..commands.len() as u64).map(|at| first.plus(at)).collect()
+        }
+        Record::Imported { accepted, .. } => accepted.iter().map(|pvalue| pvalue.slot).collect(),
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,405 @@
+//! Sentences for the events of a step: who does what, in plain English.
+
+use std::collections::BTreeSet;
+
+use super::moment::Cell;
+use super::show;
+use super::timeline::Letter;
+use crate::paxos::{Envelope, Input, Message, NodeId, Notice, PValue, Record, Rejection, Slot};
+
+/// A clause about a node: a verb in its plural form, and the rest of the sentence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Clause(pub(super) &'static str, pub(super) String);
+
+/// Returns a sentence for each clause. Only the first one names the nodes.
+pub(super) fn sentences(who: &[NodeId], clauses: &[Clause]) -> String {
+    let mut subject = capital(&nodes(who));
+    let mut out = Vec::new();
+    for Clause(verb, rest) in clauses {
+        let verb = if who.len() == 1 { singular(verb) } else { (*verb).to_owned() };
+        let end = if rest.ends_with('?') { "" } else { "." };
+        let space = if rest.is_empty() { "" } else { " " };
+        out.push(format!("{subject} {verb}{space}{rest}{end}"));
+        subject = if who.len() == 1 { "It".to_owned() } else { "They".to_owned() };
+    }
+    out.join(" ")
+}
+
+/// Returns the sentences for the acts of some nodes. Nodes that do the same share a sentence.
+pub(super) fn all(deeds: impl IntoIterator<Item = (NodeId, Vec<Clause>)>) -> Vec<String> {
+    let mut groups: Vec<(Vec<NodeId>, Vec<Clause>)> = Vec::new();
+    for (node, clauses) in deeds {
+        match groups.iter_mut().find(|(_, known)| *known == clauses) {
+            Some((nodes, _)) => nodes.push(node),
+            None => groups.push((vec![node], clauses)),
+        }
+    }
+    groups.iter().map(|(nodes, clauses)| sentences(nodes, clauses)).collect()
+}
+
+fn singular(verb: &str) -> String {
+    match verb {
+        "have" => "has".to_owned(),
+        _ if verb.ends_with("sh") || verb.ends_with("ch") => format!("{verb}es"),
+        _ => format!("{verb}s"),
+    }
+}
+
+pub(super) fn capital(text: &str) -> String {
+    let mut chars = text.chars();
+    chars.next().map_or_else(String::new, |first| first.to_uppercase().chain(chars).collect())
+}
+
+/// Joins words: `a`, `a and b`, `a, b and c`.
+pub(super) fn list(words: &[String]) -> String {
+    match words {
+        [] => String::new(),
+        [one] => one.clone(),
+        [rest @ .., last] => format!("{} and {last}", rest.join(", ")),
+    }
+}
+
+/// Returns `node 0` or `nodes 0 and 2`. Names each node once, also one that gets a message twice.
+pub(super) fn nodes(nodes: &[NodeId]) -> String {
+    let nodes: BTreeSet<NodeId> = nodes.iter().copied().collect();
+    let numbers: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
+    format!("node{} {}", if nodes.len() == 1 { "" } else { "s" }, list(&numbers))
+}
+
+/// Returns `slot 0`, `slots 0 to 2` or `slots 0, 3 and 5`, for slots in ascending order.
+fn slots(slots: &[Slot]) -> String {
+    match slots {
+        [one] => format!("slot {one}"),
+        [first, .., last] if last.since(*first) == slots.len() as u64 - 1 => {
+            format!("slots {first} {} {last}", if slots.len() == 2 { "and" } else { "to" })
+        }
+        _ => format!("slots {}", list(&slots.iter().map(Slot::to_string).collect::<Vec<_>>())),
+    }
+}
+
+/// Returns values with their slots: `a1 and b1 in slots 0 and 1`.
+fn placed(cells: &[Cell]) -> String {
+    let values: Vec<String> = cells.iter().map(|cell| cell.2.clone()).collect();
+    let places: Vec<Slot> = cells.iter().map(|cell| cell.0).collect();
+    format!("{} in {}", list(&values), slots(&places))
+}
+
+/// Returns a sentence for decided slots: `Slots 0 and 1 are decided: a1 and b1.`
+pub(super) fn decided(cells: &[Cell]) -> String {
+    let places: Vec<Slot> = cells.iter().map(|cell| cell.0).collect();
+    let values: Vec<String> = cells.iter().map(|cell| cell.2.clone()).collect();
+    let are = if cells.len() == 1 { "is" } else { "are" };
+    format!("{} {are} decided: {}.", capital(&slots(&places)), list(&values))
+}
+
+/// Returns sentences for undecided votes: `The disk of node 0 has a1 in slot 0, from ballot 0.0.`
+pub(super) fn votes(votes: Vec<(Cell, Vec<NodeId>)>) -> Vec<String> {
+    let mut groups: Vec<(Vec<NodeId>, Vec<Cell>)> = Vec::new();
+    for (cell, holders) in votes {
+        let same = |(known, cells): &&mut (Vec<NodeId>, Vec<Cell>)| {
+            *known == holders && cells[0].1 == cell.1
+        };
+        match groups.iter_mut().find(same) {
+            Some((_, cells)) => cells.push(cell),
+            None => groups.push((holders, vec![cell])),
+        }
+    }
+    let one = |(holders, cells): &(Vec<NodeId>, Vec<Cell>)| {
+        let is_one = holders.len() == 1;
+        let (disk, has) = if is_one { ("disk", "has") } else { ("disks", "have") };
+        let ballot = cells[0].1.as_deref().unwrap_or_default();
+        format!("The {disk} of {} {has} {}, from ballot {ballot}.", nodes(holders), placed(cells))
+    };
+    groups.iter().map(one).collect()
+}
+
+/// Returns clauses for what reaches a node, except for messages.
+pub(super) fn inputs(inputs: &[Input]) -> Vec<Clause> {
+    let mut requests = Vec::new();
+    let mut clauses = Vec::new();
+    for input in inputs {
+        clauses.push(match input {
+            Input::Propose { request, .. } => {
+                requests.push(show::name(request));
+                continue;
+            }
+            Input::Read(_) => Clause("get", "a read from a client".to_owned()),
+            Input::Reset(peer) => Clause("lose", format!("the connection to {}", nodes(&[*peer]))),
+            Input::Tick { elapsed: 0 } => continue,
+            Input::Tick { elapsed: 1 } => Clause("wait", "1 tick".to_owned()),
+            Input::Tick { elapsed } => Clause("wait", format!("{elapsed} ticks")),
+            Input::Skip(1) => Clause("leave", "a slot empty, as it was ordered to".to_owned()),
+            Input::Skip(count) => {
+                Clause("leave", format!("{count} slots empty, as it was ordered to"))
+            }
+            Input::Heal => Clause("begin", "to fill the empty slots".to_owned()),
+            Input::Handover(heir) => {
+                Clause("get", format!("the order to hand over to {}", nodes(&[*heir])))
+            }
+            Input::Change(members) => {
+                Clause("get", format!("the order to change the members to {members}"))
+            }
+            Input::Trim(below) => Clause("trim", format!("the log below slot {below}")),
+            Input::Install(below) => {
+                Clause("install", format!("a snapshot of everything below slot {below}"))
+            }
+            _ => continue,
+        });
+    }
+    if !requests.is_empty() {
+        let from = if requests.len() == 1 { "a client" } else { "clients" };
+        clauses.insert(0, Clause("get", format!("{} from {from}", list(&requests))));
+    }
+    clauses
+}
+
+/// Whether a vote is among the inputs.
+pub(super) fn has_vote(inputs: &[Input]) -> bool {
+    let is_vote = |input: &Input| match input {
+        Input::Message(envelope) => matches!(envelope.message, Message::Accepted(_)),
+        _ => false,
+    };
+    inputs.iter().any(is_vote)
+}
+
+/// Returns a clause for the messages that reach a node: `get Echo from nodes 1 and 2`.
+pub(super) fn received(inputs: &[Input]) -> Option<Clause> {
+    let mut kinds: Vec<(&str, Vec<NodeId>)> = Vec::new();
+    for input in inputs {
+        let Input::Message(Envelope { from, message, .. }) = input else { continue };
+        match kinds.iter_mut().find(|(kind, _)| *kind == message.kind()) {
+            Some((_, senders)) => senders.push(*from),
+            None => kinds.push((message.kind(), vec![*from])),
+        }
+    }
+    let one = |(kind, from): &(&str, Vec<NodeId>)| format!("{kind} from {}", nodes(from));
+    let all: Vec<String> = kinds.iter().map(one).collect();
+    (!all.is_empty()).then(|| Clause("get", list(&all)))
+}
+
+/// Returns clauses for a change of roles.
+pub(super) fn role(before: &str, after: &str, ballot: &str) -> Vec<Clause> {
+    match (before, after) {
+        (_, "leads") => vec![
+            Clause("have", "promises of a majority".to_owned()),
+            Clause("lead", format!("in ballot {ballot} now")),
+        ],
+        (_, "campaigns") => vec![Clause("start", format!("a campaign for ballot {ballot}"))],
+        ("leads", _) => vec![Clause("step", "down".to_owned())],
+        ("campaigns", _) => vec![Clause("give", "up the campaign".to_owned())],
+        _ => Vec::new(),
+    }
+}
+
+/// Returns clauses for the messages that a node sends. Receivers of the same message are listed
+/// together. Of several votes for one leader only the last counts, as it covers the others.
+pub(super) fn sent(messages: &[Envelope]) -> Vec<Clause> {
+    let mut groups: Vec<(&Message, Vec<NodeId>)> = Vec::new();
+    for Envelope { message, to, .. } in messages {
+        let is_vote = |message: &Message| matches!(message, Message::Accepted(_));
+        let same = groups.iter_mut().find(|(known, _)| {
+            is_vote(known) && is_vote(message) || clauses(known, "") == clauses(message, "")
+        });
+        match same {
+            Some((known, receivers)) => {
+                *known = message;
+                receivers.push(*to);
+            }
+            None => groups.push((message, vec![*to])),
+        }
+    }
+    groups.into_iter().flat_map(|(message, to)| clauses(message, &nodes(&to))).collect()
+}
+
+fn clauses(message: &Message, to: &str) -> Vec<Clause> {
+    let (verb, rest) = match message {
+        Message::Canvass(_) => ("ask", format!("{to}: would you follow me?")),
+        Message::CanvassAnswer(m) => {
+            ("answer", format!("{to}: {}", if m.yes { "yes" } else { "no" }))
+        }
+        Message::Prepare(m) => ("ask", format!("{to} to promise ballot {}", m.ballot)),
+        Message::Promise(m) => {
+            let promise = format!("{to} to accept nothing below ballot {}", m.ballot);
+            let report = match &*m.accepted {
+                [] => Clause("have", "no vote to report".to_owned()),
+                votes => Clause("report", reported(votes)),
+            };
+            return vec![Clause("promise", promise), report];
+        }
+        Message::Preempted(m) => {
+            ("refuse", format!("ballot {}, because ballot {} is promised", m.refused, m.promised))
+        }
+        Message::Accept(m) => {
+            let cells = m.run.iter().map(|(slot, it)| Cell(slot, None, show::command(it)));
+            let cells: Vec<Cell> = cells.collect();
+            ("ask", format!("{to} to accept {}, ballot {}", placed(&cells), m.run.ballot))
+        }
+        Message::Accepted(m) if m.up_to.since(m.from) == 1 => {
+            ("vote", format!("for {} in ballot {}", slots(&[m.from]), m.ballot))
+        }
+        Message::Accepted(m) => {
+            let last = Slot(m.up_to.0.saturating_sub(1));
+            ("vote", format!("for everything up to slot {last} in ballot {}", m.ballot))
+        }
+        Message::Decide(m) => {
+            let below = m.watermark;
+            ("inform", format!("{to} that everything proposed below slot {below} is decided"))
+        }
+        Message::Heartbeat(_) => ("send", format!("{to} a heartbeat")),
+        Message::Echo(_) => ("answer", format!("the heartbeat of {to}")),
+        Message::Resend(_) => {
+            let repeat = Clause("ask", format!("{to} to repeat it"));
+            return vec![Clause("lack", "an earlier command".to_owned()), repeat];
+        }
+        Message::CatchUpAsk(m) => {
+            ("ask", format!("{to} for the decided commands from slot {} on", m.from))
+        }
+        Message::CatchUp(m) if m.commands.is_empty() => {
+            ("inform", format!("{to} that the slots below {} are trimmed", m.trimmed))
+        }
+        Message::CatchUp(m) => {
+            let commands: Vec<String> = m.commands.iter().map(show::command).collect();
+            ("send", format!("{to} what is decided: {}", list(&commands)))
+        }
+        Message::Rejoin(_) => ("ask", format!("{to} to admit the new disk")),
+        Message::Testimony(_) => ("report", format!("to {to} every promise and vote")),
+        Message::Transfer(_) => ("send", format!("{to} a message about a snapshot")),
+        Message::Handover(_) => ("ask", format!("{to} to take over")),
+        Message::Removed(_) => ("inform", format!("{to} that it is no member any more")),
+        other => ("send", format!("{to} the message {}", other.kind())),
+    };
+    vec![Clause(verb, rest)]
+}
+
+fn reported(votes: &[PValue]) -> String {
+    let one = |PValue { ballot, slot, command }: &PValue| {
+        format!("{} in slot {slot} from ballot {ballot}", show::command(command))
+    };
+    list(&votes.iter().map(one).collect::<Vec<_>>())
+}
+
+/// Returns the text beside the arrow of a message.
+pub(super) fn label(message: &Message) -> String {
+    match message {
+        Message::Prepare(m) => format!("Prepare {}", m.ballot),
+        Message::Accept(m) => {
+            let commands: Vec<String> = m.run.commands.iter().map(show::command).collect();
+            format!("Accept {}", commands.join(" "))
+        }
+        Message::CanvassAnswer(m) => if m.yes { "yes" } else { "no" }.to_owned(),
+        Message::Canvass(_) => "Canvass?".to_owned(),
+        other => other.kind().to_owned(),
+    }
+}
+
+/// Returns a clause for the records that a node writes, if one of them matters to a reader.
+pub(super) fn writes(records: &[Record]) -> Option<Clause> {
+    let mut votes = Vec::new();
+    let mut others = Vec::new();
+    for record in records {
+        match record {
+            Record::Promised(ballot) => others.push(format!("the promise of ballot {ballot}")),
+            Record::Accepted(run) => {
+                let cells = run.iter().map(|(slot, it)| Cell(slot, None, show::command(it)));
+                votes.extend(cells);
+            }
+            Record::Learned { commands, .. } => {
+                let commands: Vec<String> = commands.iter().map(show::command).collect();
+                others.push(format!("{}, as decided", list(&commands)));
+            }
+            _ => {}
+        }
+    }
+    if !votes.is_empty() {
+        let votes = placed(&votes);
+        others.push(format!("a vote for {votes}"));
+    }
+    (!others.is_empty()).then(|| Clause("write", list(&others)))
+}
+
+/// Returns a clause for newly decided slots. `is_counted` is true if the node has just got votes.
+pub(super) fn decisions(notices: &[Notice], is_counted: bool) -> Option<Clause> {
+    let decided = notices.iter().filter_map(|notice| match notice {
+        Notice::Decided(slot, _) => Some(*slot),
+        _ => None,
+    });
+    let decided: Vec<Slot> = decided.collect();
+    let are = if decided.len() == 1 { "is" } else { "are" };
+    let decision = || format!("{} {are} decided", slots(&decided));
+    let clause = || match is_counted {
+        true => Clause("count", format!("the votes of a majority: {}", decision())),
+        false => Clause("learn", format!("that {}", decision())),
+    };
+    (!decided.is_empty()).then(clause)
+}
+
+/// Returns clauses for everything else that the core reports to its node.
+pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Clause> {
+    let mut clauses = Vec::new();
+    for notice in notices {
+        clauses.push(match notice {
+            Notice::Rejected(client, number, why) => {
+                let request = format!("{}{number}", show::letter(*client));
+                Clause("refuse", format!("{request}{}", because(node, why)))
+            }
+            Notice::ReadReady(_, index) => {
+                Clause("answer", format!("the read, which sees everything below slot {index}"))
+            }
+            Notice::ReadRejected(_, why) => {
+                Clause("refuse", format!("the read{}", because(node, why)))
+            }
+            Notice::Stranded(peer) => {
+                Clause("need", format!("a snapshot: {} has trimmed the slots", nodes(&[*peer])))
+            }
+            Notice::Differs(it) => {
+                let others: Vec<NodeId> = it.others.iter().map(|(node, _)| *node).collect();
+                Clause("find", format!("another state at {}", nodes(&others)))
+            }
+            Notice::Members(at, members) => {
+                Clause("know", format!("that {members} are the members from slot {at} on"))
+            }
+            Notice::Removed(_) => Clause("stop", "because it is no member any more".to_owned()),
+            Notice::Stop(_) => Clause("have", "to stop: a majority has another state".to_owned()),
+            _ => continue,
+        });
+    }
+    clauses
+}
+
+fn because(node: NodeId, why: &Rejection) -> String {
+    match why {
+        Rejection::NotLeader(Some(leader)) if *leader == node => ", because it is not ready".into(),
+        Rejection::NotLeader(Some(leader)) => format!(", because {} leads", nodes(&[*leader])),
+        Rejection::NotLeader(None) => ", because it does not lead".into(),
+        Rejection::Busy => ", because it is busy".into(),
+        Rejection::Gap(number) => format!(", because request {number} of this client is missing"),
+    }
+}
+
+/// Returns a sentence for messages that the network loses or delays.
+pub(super) fn network(verb: &str, letters: &[Letter]) -> String {
+    let mut groups: Vec<(&str, NodeId, Vec<NodeId>)> = Vec::new();
+    for (_, Envelope { from, to, message }) in letters {
+        let kind = message.kind();
+        match groups.iter_mut().find(|(known, sender, _)| *known == kind && sender == from) {
+            Some((_, _, receivers)) => receivers.push(*to),
+            None => groups.push((kind, *from, vec![*to])),
+        }
+    }
+    let one = |(kind, from, to): &(&str, NodeId, Vec<NodeId>)| {
+        format!("{kind} from {} to {}", nodes(&[*from]), nodes(to))
+    };
+    format!("The network {verb} {}.", list(&groups.iter().map(one).collect::<Vec<_>>()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a node is named again for each of its messages.
+    #[test]
+    fn each_node_is_named_once() {
+        assert_eq!(nodes(&[2, 2].map(NodeId)), "node 2");
+        assert_eq!(nodes(&[0, 1, 3, 0, 1, 3].map(NodeId)), "nodes 0, 1 and 3");
+    }
+}

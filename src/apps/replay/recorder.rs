@@ -1,0 +1,454 @@
+//! The recorder: makes steps for the page of what running nodes do.
+//!
+//! A trace lists the events of one node, with their times. The recorder takes the events of all
+//! nodes in the order of their times. What several nodes do within a short time is one step, unless
+//! one of them causes the other. Where a node waits for its disk, its next step begins.
+//!
+//! A leader reports a decision to the others before its own disk confirms the vote, and its trace
+//! names the decided slots after that. The decision belongs to the step of the report.
+
+#[cfg(test)]
+mod tests;
+
+use super::actions::{self, Deed, Told};
+use super::in_flight::{Letter, Letters, Seen};
+use super::moment::{Moment, Sent, State, What};
+use super::narration::{self, Clause};
+use super::steps::{STEP_US, Steps};
+use super::traced_disk::{TracedDisk, is_told};
+use crate::node::trace::{Line, Started, Written};
+use crate::paxos::{NodeId, Slot};
+use crate::tools::audit::trace;
+
+/// The longest pause within a turn of a node. The answer to a message takes longer.
+const TURN_US: u64 = 200;
+
+/// The longest wait for the slots that a leader has reported as decided. A commit is faster.
+const COUNT_US: u64 = 100_000;
+
+/// The role of a node whose process has ended.
+pub const DOWN: &str = "down";
+
+/// Makes steps of the events of running nodes.
+#[derive(Debug)]
+pub struct Recorder {
+    nodes: Vec<Node>,
+    letters: Letters,
+    steps: Steps,
+}
+
+#[derive(Debug)]
+struct Node {
+    role: &'static str,
+    is_paused: bool,
+    decided: Slot,
+    disk: TracedDisk,
+    cut: Vec<NodeId>,
+    turn: Option<Turn>,
+    /// The last report of a decision, until the next proposal.
+    report: Option<Report>,
+    seen: Seen,
+}
+
+/// A part of a node's turn: everything before its disk confirms a commit, or after that.
+#[derive(Clone, Copy, Debug)]
+struct Turn {
+    t: u64,
+    last_us: u64,
+    is_synced: bool,
+}
+
+/// A leader's report to the others that slots are decided.
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    t: u64,
+    /// Whether the trace has named a slot since.
+    is_named: bool,
+}
+
+/// The events that a recorder takes.
+impl Recorder {
+    /// Returns a recorder for nodes with these roles: [`DOWN`] until the node starts, or the reason
+    /// why nothing is known of it.
+    #[must_use]
+    pub fn new(roles: &[&'static str]) -> Recorder {
+        let node = |role: &&'static str| Node {
+            role,
+            is_paused: false,
+            decided: Slot(0),
+            disk: TracedDisk::default(),
+            cut: Vec::new(),
+            turn: None,
+            report: None,
+            seen: Seen::Never,
+        };
+        let nodes = roles.iter().map(node).collect();
+        Recorder { nodes, letters: Letters::default(), steps: Steps::default() }
+    }
+
+    /// Records a line of a node's trace, with its time in microseconds.
+    pub fn hear(&mut self, us: u64, node: NodeId, line: &Line) {
+        if usize::from(node.0) >= self.nodes.len() {
+            return;
+        }
+        self.node(node).seen = Seen::At(us);
+        match line {
+            Line::Started(started) => self.start(us, node, started),
+            Line::Recorded(_, written) => self.record(us, node, written),
+            Line::Synced(_) => self.sync(us, node),
+            Line::Sent(sent) if sent.to != node => self.send(us, node, sent, false),
+            Line::Lost(lost) => self.send(us, node, lost, true),
+            Line::Decided(slot) => self.decide(us, node, *slot, slot.next()),
+            Line::Executed(first, end) => self.decide(us, node, *first, *end),
+            Line::Installed(below) => {
+                let text = format!("a snapshot of everything below slot {below}");
+                let t = self.act(us, node, Deed::Does(Clause("install", text)));
+                self.know(t, node, *below);
+            }
+            Line::Sent(_) | Line::Applied(_) | Line::At(_) => {}
+        }
+    }
+
+    /// Records that somebody ends these nodes at once. `what` begins the sentence: `You kill`.
+    pub fn kill(&mut self, us: u64, nodes: &[NodeId], what: &str) {
+        self.end(us, nodes, format!("{what} {}.", narration::nodes(nodes)));
+    }
+
+    /// Records that the processes of these nodes have ended. The sentence explains it.
+    pub fn end(&mut self, us: u64, nodes: &[NodeId], sentence: String) {
+        let is_up = |node: &&NodeId| self.nodes[usize::from(node.0)].role != DOWN;
+        let nodes: Vec<NodeId> = nodes.iter().filter(is_up).copied().collect();
+        if nodes.is_empty() {
+            return;
+        }
+        nodes.iter().for_each(|node| self.write(*node));
+        let t = self.begin_step(us);
+        for node in nodes {
+            if let Some(marks) = self.node(node).disk.show_marks() {
+                self.push(t, node, What::Wrote(marks));
+                self.push(t, node, What::Synced {});
+            }
+            self.push(t, node, What::Killed {});
+            for letter in self.letters.lose(node) {
+                self.push(t, node, What::Lost(letter));
+            }
+            let known = self.node(node);
+            (known.role, known.is_paused, known.turn, known.report) = (DOWN, false, None, None);
+        }
+        self.steps.note(sentence);
+    }
+
+    /// Records that a node stands still, or goes on.
+    pub fn pause(&mut self, us: u64, node: NodeId, is_paused: bool, sentence: String) {
+        let t = self.begin_step(us);
+        let known = self.node(node);
+        known.is_paused = is_paused;
+        let role = known.shown_role();
+        self.push(t, node, What::Role(role));
+        self.steps.note(sentence);
+    }
+
+    /// Records which nodes a node cannot reach, for each node.
+    pub fn cut(&mut self, us: u64, unreachable: Vec<Vec<NodeId>>, sentence: String) {
+        let t = self.begin_step(us);
+        for (node, others) in (0..).map(NodeId).zip(unreachable) {
+            self.push(t, node, What::Cut(others.clone()));
+            self.node(node).cut = others;
+        }
+        self.steps.note(sentence);
+    }
+
+    /// Records something that no moment shows.
+    pub fn note(&mut self, us: u64, sentence: String) {
+        self.begin_step(us);
+        self.steps.note(sentence);
+    }
+
+    fn start(&mut self, us: u64, node: NodeId, started: &Started) {
+        self.end(us, &[node], format!("{} ends.", narration::capital(&narration::nodes(&[node]))));
+        let does = Clause("start", "with what is on disk".to_owned());
+        let t = self.act(us, node, Deed::Does(does));
+        let known = self.node(node);
+        known.disk.restart(started);
+        (known.role, known.decided) = ("follows", started.mark);
+        let contents = known.disk.contents();
+        self.push(t, node, What::Started(contents));
+        self.know(t, node, started.applied);
+    }
+
+    fn record(&mut self, us: u64, node: NodeId, written: &Written) {
+        let mut lost = Vec::new();
+        match written {
+            Written::Accepted { first, end, .. } => self.letters.prove(node, *first, *end),
+            Written::Learned { first, end } => {
+                lost = self.letters.overtake(node, *first, *end, us);
+            }
+            _ => {}
+        }
+        if is_told(written) {
+            // A record after a sync belongs to a new turn.
+            let known = self.node(node);
+            known.turn = known.turn.filter(|turn| !turn.is_synced);
+            let t = self.begin_turn(us, node);
+            for letter in lost {
+                self.push(t, node, What::Lost(letter));
+            }
+        }
+        self.node(node).disk.record(written);
+    }
+
+    fn sync(&mut self, us: u64, node: NodeId) {
+        self.write(node);
+        if !self.node(node).disk.is_shown() {
+            self.node(node).disk.sync();
+            return;
+        }
+        let t = self.join_step(us, node, false);
+        self.node(node).turn = Some(Turn { t, last_us: us, is_synced: true });
+        self.node(node).disk.sync();
+        self.push(t, node, What::Synced {});
+        self.steps.act(t, node, Deed::Does(Clause("have", "it on disk".to_owned())));
+    }
+
+    fn send(&mut self, us: u64, node: NodeId, sent: &trace::Sent, is_lost: bool) {
+        let voted = sent.claim.as_ref().and_then(|claim| claim.voted);
+        if let Some(voted) = voted {
+            self.letters.prove(node, voted.from, voted.end);
+        }
+        self.change_role(us, node, sent);
+        if is_routine(&sent.kind) {
+            return;
+        }
+        let message = Told::of(sent, self.node(node).disk.promised());
+        let (id, to, label) = (self.letters.number(), sent.to, message.label());
+        let ballot = message.ballot.map(|ballot| ballot.to_string());
+        let proposed = message.slots.filter(|_| sent.kind == "Accept");
+        let t = self.act(us, node, Deed::Sends { message, to: vec![to] });
+        self.push(t, node, What::Sent(Sent { id, to, label, ballot }));
+        match &*sent.kind {
+            "Accept" => self.node(node).report = None,
+            "Decide" => {
+                let report = &mut self.node(node).report;
+                // The same report goes to all others, perhaps in several steps.
+                *report = report.filter(|it| !it.is_named).or(Some(Report { t, is_named: false }));
+            }
+            "Resend" => self.letters.prove_newest(node, to, us),
+            _ => {}
+        }
+        let Some(receiver) = self.nodes.get(usize::from(to.0)) else { return };
+        let (seen, is_down) = (receiver.seen, receiver.role == DOWN);
+        let proposed = proposed.filter(|_| matches!(seen, Seen::At(_)));
+        let letter = Letter { id, from: node, to, t, us, proposed };
+        for lost in self.letters.repeat(&letter, seen) {
+            self.push(t, to, What::Lost(lost));
+        }
+        if is_lost || is_down || self.node(node).cut.contains(&to) {
+            self.push(t, to, What::Lost(id));
+        } else {
+            self.letters.send(letter);
+        }
+    }
+
+    /// The kinds of its messages show the role of a node.
+    fn change_role(&mut self, us: u64, node: NodeId, sent: &trace::Sent) {
+        let before = self.node(node).role;
+        let role = match &*sent.kind {
+            "Canvass" => "canvasses",
+            "Prepare" => "campaigns",
+            "Accept" | "Decide" | "Heartbeat" => "leads",
+            "Accepted" | "Echo" | "Promise" => "follows",
+            _ => before,
+        };
+        if role == before {
+            return;
+        }
+        let t = self.begin_turn(us, node);
+        let promised = self.node(node).disk.promised();
+        for clause in actions::change(node, (before, role), promised) {
+            self.act(us, node, Deed::Does(clause));
+        }
+        self.node(node).role = role;
+        self.push(t, node, What::Role(role));
+    }
+
+    fn decide(&mut self, us: u64, node: NodeId, first: Slot, end: Slot) {
+        let leads = self.node(node).role == "leads";
+        let deed = Deed::Decides { first, end, leads };
+        let report = self.node(node).report.as_mut().filter(|_| leads);
+        let t = match report {
+            Some(report) => {
+                report.is_named = true;
+                let t = report.t;
+                self.steps.act(t, node, deed);
+                t
+            }
+            None => self.act(us, node, deed),
+        };
+        self.know(t, node, end);
+    }
+
+    /// The node knows that every slot below this one is decided.
+    fn know(&mut self, t: u64, node: NodeId, below: Slot) {
+        let known = self.node(node);
+        if below > known.decided {
+            known.decided = below;
+            self.steps.decide(t, node, below);
+        }
+    }
+}
+
+/// Steps and turns.
+impl Recorder {
+    /// Returns the moments of all steps that have ended before this time.
+    pub fn take(&mut self, now_us: u64) -> Vec<Moment> {
+        let mut moments = Vec::new();
+        while let Some((t, end_us)) = self.steps.first()
+            && end_us.saturating_add(STEP_US) < now_us
+        {
+            let is_unnamed = |report: Report| report.t == t && !report.is_named;
+            let waits = self.nodes.iter().any(|node| node.report.is_some_and(is_unnamed));
+            if waits && now_us < end_us.saturating_add(COUNT_US) {
+                break;
+            }
+            for node in self.ids() {
+                if self.node(node).turn.is_some_and(|turn| turn.t == t) {
+                    self.write(node);
+                }
+                self.node(node).report.take_if(|report| report.t == t);
+            }
+            moments.extend(self.steps.take_first());
+        }
+        moments
+    }
+
+    /// Replaces all steps that were not taken by one step, which shows the state of all nodes.
+    pub fn sum_up(&mut self, us: u64, sentence: String) -> Vec<Moment> {
+        self.steps.drop_all();
+        self.letters.clear();
+        let t = self.begin_step(us);
+        self.steps.push(t, None, What::Brief {});
+        self.steps.note(sentence);
+        self.take(u64::MAX)
+    }
+
+    /// Returns the end of the decided slots that any node knows.
+    #[must_use]
+    pub fn decided(&self) -> Slot {
+        self.nodes.iter().map(|node| node.decided).max().unwrap_or_default()
+    }
+
+    /// Returns the node that leads, as far as the traces show it.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        let leads = |node: &&NodeId| self.nodes[usize::from(node.0)].role == "leads";
+        let leaders = self.ids();
+        // A leader that was replaced may not know it yet.
+        leaders
+            .iter()
+            .filter(leads)
+            .copied()
+            .max_by_key(|node| self.nodes[usize::from(node.0)].disk.promised())
+    }
+
+    fn ids(&self) -> Vec<NodeId> {
+        (0..self.nodes.len() as u16).map(NodeId).collect()
+    }
+
+    fn node(&mut self, node: NodeId) -> &mut Node {
+        &mut self.nodes[usize::from(node.0)]
+    }
+
+    /// Records an act of a node in its present turn or in a new one. Returns the step.
+    fn act(&mut self, us: u64, node: NodeId, deed: Deed) -> u64 {
+        let t = self.begin_turn(us, node);
+        self.steps.act(t, node, deed);
+        t
+    }
+
+    /// Goes on with the turn of a node, or begins one and delivers its messages. Returns the step.
+    fn begin_turn(&mut self, us: u64, node: NodeId) -> u64 {
+        if let Some(turn) = &mut self.nodes[usize::from(node.0)].turn
+            && us <= turn.last_us + TURN_US
+            && self.steps.go_on(turn.t, us)
+        {
+            turn.last_us = us;
+            return turn.t;
+        }
+        let is_caused = self.letters.has_cause(node, self.steps.last(), us);
+        let t = self.join_step(us, node, is_caused);
+        self.node(node).turn = Some(Turn { t, last_us: us, is_synced: false });
+        for letter in self.letters.reach(node, t, us) {
+            self.push(t, node, What::Got(letter));
+        }
+        t
+    }
+
+    /// Returns the last step, or a new one if this node cannot act in it.
+    fn join_step(&mut self, us: u64, node: NodeId, is_caused: bool) -> u64 {
+        let last = if is_caused { None } else { self.steps.join(us, node) };
+        last.unwrap_or_else(|| self.begin_step(us))
+    }
+
+    fn begin_step(&mut self, us: u64) -> u64 {
+        let is_frame_due = self.steps.is_frame_due();
+        if is_frame_due {
+            // Nothing may change an earlier step after the frame.
+            for node in self.ids() {
+                self.write(node);
+                let known = self.node(node);
+                (known.turn, known.report) = (None, None);
+            }
+        }
+        let frame = is_frame_due.then(|| self.nodes.iter().map(Node::state).collect());
+        let t = self.steps.begin(us, frame);
+        let nodes = &self.nodes;
+        for (node, what) in self.letters.settle(us, |node| nodes[usize::from(node.0)].seen) {
+            self.steps.push(t, Some(node), what);
+        }
+        t
+    }
+
+    /// Shows what a node is writing, in the step in which it began.
+    fn write(&mut self, node: NodeId) {
+        let known = &mut self.nodes[usize::from(node.0)];
+        let Some(Turn { t, .. }) = known.turn else { return };
+        if !known.disk.has_news() {
+            return;
+        }
+        // After a crash, the page keeps only what the disk has confirmed.
+        let marks = known.disk.show_marks();
+        let Some((change, records)) = known.disk.show() else { return };
+        let records = records.to_vec();
+        if let Some(marks) = marks {
+            self.push(t, node, What::Wrote(marks));
+            self.push(t, node, What::Synced {});
+        }
+        self.push(t, node, What::Wrote(change));
+        self.steps.act(t, node, Deed::Writes(records));
+    }
+
+    fn push(&mut self, t: u64, node: NodeId, what: What) {
+        self.steps.push(t, Some(node), what);
+    }
+}
+
+impl Node {
+    fn shown_role(&self) -> &'static str {
+        if self.is_paused { "paused" } else { self.role }
+    }
+
+    fn state(&self) -> State {
+        State {
+            role: self.shown_role(),
+            decided: self.decided,
+            cut: self.cut.clone(),
+            disk: self.disk.contents(),
+            writing: self.disk.writing(),
+        }
+    }
+}
+
+/// Whether nodes exchange this message all the time.
+fn is_routine(kind: &str) -> bool {
+    matches!(kind, "Heartbeat" | "Echo" | "Pledged" | "Recall" | "Recollection" | "Holds")
+}

@@ -1,0 +1,434 @@
+//! A cluster in memory that does nothing by itself: messages and time advance only on command.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::fmt::Write as _;
+use std::rc::Rc;
+
+use super::narration::{self, Clause};
+use super::script::Filter;
+use super::show;
+use super::timeline::{AtNode, Letter, Tape};
+use crate::paxos::invariants::{self, Proposed};
+use crate::paxos::{
+    AcceptorState, ClientId, Command, Config, Digest, Effects, Envelope, Incarnation, Input,
+    Limits, Message, NodeId, Notice, Persister, Record, Replica, Request, RequestNumber, Slot,
+    Timing, Wal,
+};
+
+/// A power cut during the next commit, after this number of its records was written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cut {
+    pub(super) written: usize,
+}
+
+/// The error of a commit during which the power was cut.
+#[derive(Debug, thiserror::Error)]
+#[error("power cut")]
+pub(super) struct PowerCut;
+
+/// The content of a node's disk. Clones share the same disk.
+#[derive(Clone, Debug, Default)]
+struct Disk(Rc<RefCell<Platter>>);
+
+#[derive(Debug, Default)]
+struct Platter {
+    records: Vec<Record>,
+    doomed: Option<Cut>,
+}
+
+impl Wal for Disk {
+    type Error = PowerCut;
+
+    fn commit(&mut self, records: &[Record]) -> Result<(), PowerCut> {
+        let mut platter = self.0.borrow_mut();
+        let cut = platter.doomed.take();
+        let written = cut.map_or(records.len(), |cut| cut.written.min(records.len()));
+        platter.records.extend_from_slice(&records[..written]);
+        if cut.is_some() { Err(PowerCut) } else { Ok(()) }
+    }
+
+    fn load(&mut self) -> Result<AcceptorState, PowerCut> {
+        Ok(self.image())
+    }
+}
+
+impl Disk {
+    fn image(&self) -> AcceptorState {
+        AcceptorState::replay(self.0.borrow().records.iter().cloned())
+    }
+
+    fn length(&self) -> usize {
+        self.0.borrow().records.len()
+    }
+}
+
+/// A running node: the core, its persister, and the last applied request of each client.
+#[derive(Debug)]
+struct Live {
+    replica: Replica,
+    persister: Persister<Disk>,
+    applied: BTreeMap<ClientId, RequestNumber>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Rig {
+    pub(super) limits: Limits,
+    /// The slots that the primary of the first view leaves empty.
+    pub(super) skip_slots: BTreeSet<Slot>,
+    /// Whether a starting node asks its peers if its store was rolled back.
+    pub(super) recalls: bool,
+    /// The groups of a partition: nodes reach only members of their own group. Without groups, all
+    /// nodes reach each other.
+    groups: Vec<Vec<NodeId>>,
+    /// The record for the web page.
+    pub(super) tape: Tape,
+    /// The number of members before any of them changed. The other machines may join.
+    founders: usize,
+    disks: Vec<Disk>,
+    live: Vec<Option<Live>>,
+    flying: Vec<Letter>,
+    shelf: Vec<Letter>,
+    /// The history for the invariants: proposals, decisions, and the last state of each disk.
+    proposed: Proposed,
+    decided: BTreeMap<Slot, Command>,
+    images: Vec<AcceptorState>,
+}
+
+impl Rig {
+    pub(super) fn new(members: usize) -> Rig {
+        Rig { founders: members, ..Rig::default() }.with_machines(members)
+    }
+
+    /// Adds machines that do not run yet, and that have no vote.
+    pub(super) fn with_joiners(self, joiners: usize) -> Rig {
+        let machines = self.founders + joiners;
+        self.with_machines(machines)
+    }
+
+    fn with_machines(mut self, machines: usize) -> Rig {
+        for node in self.disks.len()..machines {
+            let disk = Disk::default();
+            if node >= self.founders {
+                let unfit = Record::Standing { pledges: 0, votes: false };
+                disk.0.borrow_mut().records.push(unfit);
+            }
+            self.images.push(disk.image());
+            self.disks.push(disk);
+            self.live.push(None);
+        }
+        self
+    }
+
+    pub(super) fn start(&mut self) -> Result<String, Box<dyn Error>> {
+        self.tape.cluster(self.disks.len() as u16);
+        for node in self.nodes() {
+            if usize::from(node.0) < self.founders {
+                self.restart(node)?;
+            } else {
+                self.tape.absent(node);
+            }
+        }
+        Ok(String::new())
+    }
+
+    pub(super) fn restart(&mut self, node: NodeId) -> Result<String, Box<dyn Error>> {
+        let index = usize::from(node.0);
+        let members = self.founders as u16;
+        // Without jitter and with 80 ticks, the times in scripts are easy to predict.
+        let timing = Timing { jitter_ticks: 0, ..Timing::from_election(80) };
+        let mut config = Config::new(node, Incarnation(1), members, timing);
+        config.limits = self.limits;
+        config.skip_slots = self.skip_slots.clone();
+        config.recalls = self.recalls;
+        let mut disk = self.disks[index].clone();
+        let state = disk.load()?;
+        let mut applied = BTreeMap::new();
+        for (_, vote) in state.votes(Slot(0)).take_while(|(slot, _)| *slot < state.mark()) {
+            note_applied(&mut applied, &vote.command);
+        }
+        self.tape.start(node, &state);
+        let replica = Replica::recover(config, state);
+        self.live[index] = Some(Live { replica, persister: Persister::new(disk), applied });
+        Ok(if self.disks[index].length() == 0 { String::new() } else { self.disk(node) })
+    }
+
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
+        (0..self.disks.len() as u16).map(NodeId).collect()
+    }
+
+    pub(super) fn living(&self) -> Vec<NodeId> {
+        self.nodes().into_iter().filter(|node| self.replica(*node).is_some()).collect()
+    }
+
+    pub(super) fn replica(&self, node: NodeId) -> Option<&Replica> {
+        self.live[usize::from(node.0)].as_ref().map(|live| &live.replica)
+    }
+
+    /// Returns a request as it reaches a node, with the last one that its session has applied.
+    pub(super) fn proposal(&self, at: NodeId, request: Request) -> Input {
+        let live = self.live[usize::from(at.0)].as_ref();
+        let applied = live.and_then(|live| live.applied.get(&request.client).copied());
+        Input::Propose { request, applied: applied.unwrap_or(RequestNumber(0)) }
+    }
+
+    /// Runs one turn of a node's loop, including the messages that the node sends to itself.
+    pub(super) fn turn(&mut self, node: NodeId, inputs: Vec<Input>) -> String {
+        let index = usize::from(node.0);
+        let mut out = show::inputs(node, &inputs);
+        if self.live[index].is_none() {
+            return format!("{node}  is down\n");
+        }
+        self.tape.begin_turn();
+        self.tape.inputs(node, &inputs);
+        let received = narration::received(&inputs);
+        let mut inputs = inputs;
+        while let Some(live) = self.live[index].as_mut() {
+            let is_vote = narration::has_vote(&inputs);
+            let mut effects = step_all(&mut live.replica, inputs);
+            self.tape.role(node, &live.replica);
+            let early = live.persister.release_early(&mut effects).into_messages();
+            out += &show::sent("early", &early);
+            let early = self.tape.send(node, early);
+            let (disk, before) = (self.disks[index].clone(), self.disks[index].length());
+            let outcome = live.persister.persist_heard(effects, &mut AtNode(&mut self.tape, node));
+            out += &show::records(&disk.0.borrow().records[before..]);
+            let Ok(mut released) = outcome else {
+                self.fly(early);
+                return out + &self.crash(node);
+            };
+            let own = released.take_loopback(node);
+            let notices = released.take_notices();
+            live.apply(&notices);
+            self.tape.notices(node, &live.replica, &notices, is_vote);
+            let sealed = released.into_messages();
+            out += &show::sent("sent", &sealed);
+            out += &show::notices(&notices);
+            let sealed = self.tape.send(node, sealed);
+            self.fly(early);
+            self.fly(sealed);
+            if own.is_empty() {
+                break;
+            }
+            out += &show::own(&own);
+            inputs = own.into_iter().map(Input::Message).collect();
+        }
+        self.tape.end_turn(node, received);
+        out
+    }
+
+    /// Reports a hash of the applied state to a node.
+    pub(super) fn checkpoint(&mut self, node: NodeId, digest: Digest) {
+        if let Some(live) = self.live[usize::from(node.0)].as_mut() {
+            live.replica.note_applied(live.replica.decided(), [digest]);
+            let reached = format!("slot {} with the state {:x}", digest.slot, digest.hash);
+            self.tape.does(node, vec![Clause("reach", reached)]);
+        }
+    }
+
+    /// Sends messages. Messages that cross a partition are lost.
+    fn fly(&mut self, letters: Vec<Letter>) {
+        for letter in letters {
+            let (_, Envelope { from, to, message }) = &letter;
+            if let Message::Accept(accept) = message {
+                let fresh = invariants::l1(&mut self.proposed, &accept.run);
+                fresh.expect("one command for a ballot and a slot");
+                let images: Vec<AcceptorState> = self.disks.iter().map(Disk::image).collect();
+                let images: Vec<&AcceptorState> = images.iter().collect();
+                let lawful = invariants::l2(&images, self.quorum(), &accept.run);
+                lawful.expect("a later leader proposes what was decided");
+            }
+            if self.is_joined(*from, *to) {
+                self.flying.push(letter);
+            } else {
+                self.tape.lose(&letter);
+            }
+        }
+    }
+
+    fn is_joined(&self, one: NodeId, other: NodeId) -> bool {
+        let joined = |group: &Vec<NodeId>| group.contains(&one) && group.contains(&other);
+        self.groups.is_empty() || self.groups.iter().any(joined)
+    }
+
+    /// Drops all messages between groups from now on. Without groups, all nodes reach each other.
+    pub(super) fn partition(&mut self, groups: Vec<Vec<NodeId>>) {
+        self.groups = groups;
+        let nodes = self.nodes();
+        let lacks = |node: NodeId| -> Vec<NodeId> {
+            let others = nodes.iter().copied();
+            others.filter(|other| *other != node && !self.is_joined(node, *other)).collect()
+        };
+        let unreachable = nodes.iter().map(|node| (*node, lacks(*node))).collect();
+        self.tape.cut(unreachable);
+    }
+
+    /// Delivers all selected messages that are under way now, in one turn for each receiver.
+    /// Messages that they cause stay under way.
+    pub(super) fn deliver(&mut self, filter: &Filter) -> String {
+        let wave = self.take(filter);
+        self.tape.begin_wave();
+        let mut out = String::new();
+        for node in self.nodes() {
+            let mine: Vec<&Letter> = wave.iter().filter(|(_, letter)| letter.to == node).collect();
+            if !mine.is_empty() {
+                self.tape.begin_turn();
+                mine.iter().for_each(|letter| self.tape.arrive(letter));
+                let inputs = mine.into_iter().map(|(_, letter)| Input::Message(letter.clone()));
+                out += &self.turn(node, inputs.collect());
+            }
+        }
+        out
+    }
+
+    /// Delivers messages until none is under way.
+    pub(super) fn settle(&mut self) -> String {
+        let all = Filter::default();
+        let mut out = String::new();
+        for _ in 0..100 {
+            if self.flying.is_empty() {
+                return out;
+            }
+            out += &self.deliver(&all);
+        }
+        panic!("a hundred waves, and still no rest");
+    }
+
+    pub(super) fn lose(&mut self, filter: &Filter) -> String {
+        let lost = self.take(filter);
+        lost.iter().for_each(|letter| self.tape.lose(letter));
+        if !lost.is_empty() {
+            self.tape.happens(narration::network("loses", &lost));
+        }
+        show::listed("lost", &lost)
+    }
+
+    pub(super) fn hold(&mut self, filter: &Filter) -> String {
+        let held = self.take(filter);
+        let out = show::listed("held", &held);
+        if !held.is_empty() {
+            self.tape.happens(narration::network("delays", &held));
+        }
+        self.shelf.extend(held);
+        out
+    }
+
+    /// Sends the held messages again, behind all others. The messages stay held.
+    pub(super) fn replay(&mut self) -> String {
+        if !self.shelf.is_empty() {
+            self.tape.happens(narration::network("delivers only now", &self.shelf));
+        }
+        self.flying.extend(self.shelf.iter().cloned());
+        show::listed("again", &self.shelf)
+    }
+
+    pub(super) fn flying(&self) -> String {
+        show::listed("flies", &self.flying)
+    }
+
+    fn take(&mut self, filter: &Filter) -> Vec<Letter> {
+        let taken = |(_, letter): &mut Letter| filter.takes(letter);
+        self.flying.extract_if(.., taken).collect()
+    }
+
+    pub(super) fn doom(&mut self, node: NodeId, cut: Cut) {
+        self.disks[usize::from(node.0)].0.borrow_mut().doomed = Some(cut);
+    }
+
+    pub(super) fn crash(&mut self, node: NodeId) -> String {
+        self.live[usize::from(node.0)] = None;
+        self.tape.crash(node);
+        format!("{node}  crashes\n")
+    }
+
+    pub(super) fn status(&self) -> String {
+        let mut out = String::new();
+        for node in self.nodes() {
+            match self.replica(node) {
+                Some(replica) => out += &show::status(replica),
+                None => writeln!(out, "{node}  down").expect("a string takes all"),
+            }
+        }
+        out
+    }
+
+    pub(super) fn disk(&self, node: NodeId) -> String {
+        show::disk(node, &self.disks[usize::from(node.0)].image())
+    }
+
+    fn quorum(&self) -> usize {
+        self.disks.len() / 2 + 1
+    }
+
+    /// Checks all invariants over the disks and the running nodes.
+    pub(super) fn check(&mut self) -> Result<(), invariants::Broken> {
+        let images: Vec<AcceptorState> = self.disks.iter().map(Disk::image).collect();
+        for (before, after) in self.images.iter().zip(&images) {
+            invariants::a1(before.promised(), after.promised())?;
+            invariants::a2(after, Slot(0))?;
+            invariants::a3(before, after)?;
+        }
+        let all: Vec<&AcceptorState> = images.iter().collect();
+        invariants::a4(&all, Slot(0))?;
+        invariants::a5(&all, self.quorum(), Slot(0))?;
+        for live in self.live.iter().flatten() {
+            invariants::r1(&mut self.decided, &live.replica, Slot(0))?;
+            invariants::r2(&live.replica, Slot(0))?;
+            invariants::r5(&live.replica, 100)?;
+        }
+        self.images = images;
+        Ok(())
+    }
+}
+
+impl Live {
+    fn apply(&mut self, notices: &[Notice]) {
+        for notice in notices {
+            if let Notice::Decided(_, command) = notice {
+                note_applied(&mut self.applied, command);
+            }
+        }
+        self.replica.note_applied(self.replica.decided(), None);
+    }
+}
+
+fn note_applied(applied: &mut BTreeMap<ClientId, RequestNumber>, command: &Command) {
+    if let Command::Request(request) = command {
+        applied.insert(request.client, request.number);
+    }
+}
+
+fn step_all(replica: &mut Replica, inputs: Vec<Input>) -> Effects {
+    let (first, rest) = {
+        let mut steps = inputs.into_iter().chain([Input::Flush]);
+        (steps.next().expect("a flush at least"), steps)
+    };
+    let mut joined = replica.step(first);
+    for input in rest {
+        joined = joined.then(replica.step(input));
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if R5 ignores how far a leader is ahead of the decided slots, or if it counts the
+    /// slots that a leader left empty on purpose.
+    #[test]
+    fn a_leader_beyond_its_window() {
+        let mut rig = Rig::new(1);
+        rig.start().expect("starts");
+        rig.turn(NodeId(0), vec![Input::Tick { elapsed: 20 }]);
+        rig.turn(NodeId(0), vec![Input::Skip(5000)]);
+        let propose = rig.proposal(NodeId(0), show::request("a1").expect("a request"));
+        rig.turn(NodeId(0), vec![propose]);
+        let replica = rig.replica(NodeId(0)).expect("alive");
+        assert!(replica.is_leading() && replica.decided() == Slot(0));
+        assert_eq!(invariants::r5(replica, 5000), Ok(()));
+        let broken = invariants::r5(replica, 0).expect_err("beyond the window");
+        assert_eq!(broken.invariant, "R5");
+    }
+}

@@ -1,0 +1,100 @@
+//! A run of the simulator as a scene of its own.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use serde_json::json;
+
+use super::from_sim::{Film, STEP_MS, STEPS};
+use super::moment::{Moment, What};
+use crate::sim::{self, Shot, Weather};
+
+/// Runs the simulator with this seed, and returns what happens as JSON, one object a line.
+///
+/// # Errors
+///
+/// If a moment cannot be written as JSON, which does not happen.
+pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
+    let weather = Weather::draw(seed, nodes);
+    let title = format!("Seed {seed}, {} nodes", weather.members);
+    let mut lines = format!("{}\n", json!({ "chapter": "A run of the simulator" }));
+    lines += &format!("{}\n", json!({ "scene": format!("seed-{seed}"), "title": title }));
+    for moment in moments(seed, &weather) {
+        lines += &format!("{}\n", serde_json::to_string(&moment)?);
+    }
+    Ok(lines)
+}
+
+/// Returns the first steps of a run. If the run fails, returns its last steps, and the broken rule
+/// as the last note. The caller must keep the message of the panic from stderr.
+#[must_use]
+pub fn moments(seed: u64, weather: &Weather) -> Vec<Moment> {
+    let (mut moments, steps, failed) = film(seed, weather, 0);
+    let skipped = steps.saturating_sub(STEPS);
+    if failed.is_some() && skipped > 0 {
+        moments = film(seed, weather, skipped).0;
+    }
+    let (first, last) = (moments.first().map_or(0, |it| it.t), moments.last().map_or(0, |it| it.t));
+    let part = match (&failed, skipped) {
+        (None, 0) => "The page shows the whole run.".to_owned(),
+        (None, _) => format!("The page shows the first {} of {steps} steps.", last - first),
+        (Some(_), 0) => "The run fails. The page shows all of it.".to_owned(),
+        (Some(_), _) => format!("The run fails. The page shows the last {STEPS} of {steps} steps."),
+    };
+    let note = format!(
+        "This is a run of the simulator with seed {seed}. {part} It leaves out heartbeats, reads \
+         and idle time, and joins events within {STEP_MS} ms that do not depend on each other. A \
+         small letter names a client, a capital letter names one that takes locks or votes."
+    );
+    moments.insert(0, Moment { t: first, n: None, what: What::Note(note) });
+    if let Some(why) = failed {
+        let note = format!("The run ends here, because it breaks a rule: {why}");
+        moments.push(Moment { t: last + 1, n: None, what: What::Note(note) });
+    }
+    moments
+}
+
+/// Returns the moments of a run without its first steps, the number of all its steps, and the
+/// reason if it fails.
+fn film(seed: u64, weather: &Weather, skips: u64) -> (Vec<Moment>, u64, Option<String>) {
+    let film = Arc::new(Mutex::new(Film::of_run(weather, skips)));
+    let seen = Arc::clone(&film);
+    let see = move |shot: Shot<'_>| {
+        seen.lock().unwrap_or_else(PoisonError::into_inner).see(&shot);
+    };
+    let camera = Arc::new(Mutex::new(see));
+    let failed = sim::run_filmed(seed, weather.clone(), camera).err();
+    let mut film = film.lock().unwrap_or_else(PoisonError::into_inner);
+    (film.finish(), film.steps(), failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the page of a failing run shows its beginning, or does not end with the broken
+    /// rule. The disks confirm some writes that they lose.
+    #[test]
+    fn a_run_that_fails_ends_with_the_broken_rule() {
+        let mut weather = Weather::calm(3, 64);
+        weather.disk.lies = 0.004;
+        let text = |moment: Option<&Moment>| match moment.map(|moment| &moment.what) {
+            Some(What::Note(text)) => text.clone(),
+            other => format!("no note: {other:?}"),
+        };
+        let mut late = 0;
+        for seed in 0..8 {
+            let moments = moments(seed, &weather);
+            let (first, last) = (text(moments.first()), text(moments.last()));
+            if first.contains("The run fails") {
+                assert!(last.contains("it breaks a rule: "), "seed {seed}: {last}");
+            }
+            if first.contains("the last 300 of") {
+                late += 1;
+                let steps = moments[moments.len() - 1].t - moments[0].t;
+                assert!((STEPS - 10..STEPS + 10).contains(&steps), "seed {seed}: {steps} steps");
+            }
+        }
+        assert!(late > 0, "no run fails late");
+    }
+}

@@ -1,0 +1,149 @@
+//! The steps of running nodes that may still change.
+//!
+//! From time to time a step begins with a *frame*, which is the state of all nodes. So a reader can
+//! forget what is older ([`Recording`](super::recording::Recording)).
+
+use std::collections::VecDeque;
+
+use super::actions::{self, Deed};
+use super::moment::{Moment, State, What};
+use super::narration;
+use crate::paxos::{NodeId, Slot};
+
+/// The maximum time between the events of a step, in microseconds.
+pub(super) const STEP_US: u64 = 2_000;
+
+/// The number of steps from one frame to the next.
+const FRAME_STEPS: u64 = 400;
+
+/// The open steps, in order.
+#[derive(Debug, Default)]
+pub(super) struct Steps {
+    open: VecDeque<Step>,
+    last: u64,
+    /// The step of the last frame.
+    framed: Option<u64>,
+    begin_us: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Step {
+    t: u64,
+    begin_us: u64,
+    end_us: u64,
+    moments: Vec<Moment>,
+    deeds: Vec<(NodeId, Vec<Deed>)>,
+    events: Vec<String>,
+}
+
+impl Steps {
+    /// Returns the number of the newest step.
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Whether the next step must begin with a frame.
+    pub(super) fn is_frame_due(&self) -> bool {
+        self.framed.is_none_or(|t| self.last >= t + FRAME_STEPS)
+    }
+
+    /// Begins a step, and returns its number.
+    pub(super) fn begin(&mut self, us: u64, frame: Option<Vec<State>>) -> u64 {
+        self.last += 1;
+        let (t, begin_us) = (self.last, *self.begin_us.get_or_insert(us));
+        if frame.is_some() {
+            self.framed = Some(t);
+        }
+        let whats =
+            frame.map(What::Frame).into_iter().chain([What::At(us.saturating_sub(begin_us))]);
+        let moments = whats.map(|what| Moment { t, n: None, what }).collect();
+        let (deeds, events) = (Vec::new(), Vec::new());
+        self.open.push_back(Step { t, begin_us: us, end_us: us, moments, deeds, events });
+        t
+    }
+
+    /// Returns the newest step if this node can act in it at this time.
+    pub(super) fn join(&mut self, us: u64, node: NodeId) -> Option<u64> {
+        let step = self.open.back_mut()?;
+        let has_acted = step.deeds.iter().any(|(known, _)| *known == node);
+        if has_acted || !step.events.is_empty() || us > step.begin_us + STEP_US {
+            return None;
+        }
+        step.end_us = step.end_us.max(us);
+        Some(step.t)
+    }
+
+    /// Returns whether a step may still change. It lasts until this time at least.
+    pub(super) fn go_on(&mut self, t: u64, us: u64) -> bool {
+        let step = self.find(t);
+        step.map(|step| step.end_us = step.end_us.max(us)).is_some()
+    }
+
+    /// Adds a moment to a step.
+    pub(super) fn push(&mut self, t: u64, n: Option<NodeId>, what: What) {
+        if let Some(step) = self.find(t) {
+            step.moments.push(Moment { t, n, what });
+        }
+    }
+
+    /// The node knows in this step that every slot below this one is decided.
+    pub(super) fn decide(&mut self, t: u64, node: NodeId, below: Slot) {
+        let Some(step) = self.find(t) else { return };
+        let decided = step.moments.iter_mut().find_map(|moment| match &mut moment.what {
+            What::Decided(slot) if moment.n == Some(node) => Some(slot),
+            _ => None,
+        });
+        match decided {
+            Some(slot) => *slot = below,
+            None => self.push(t, Some(node), What::Decided(below)),
+        }
+    }
+
+    /// Adds an act of a node to a step.
+    pub(super) fn act(&mut self, t: u64, node: NodeId, deed: Deed) {
+        let Some(step) = self.find(t) else { return };
+        match step.deeds.iter_mut().find(|(known, _)| *known == node) {
+            Some((_, known)) => actions::add(known, deed),
+            None => step.deeds.push((node, vec![deed])),
+        }
+    }
+
+    /// Adds a sentence to the newest step.
+    pub(super) fn note(&mut self, sentence: String) {
+        if let Some(step) = self.open.back_mut() {
+            step.events.push(sentence);
+        }
+    }
+
+    /// Returns the number of the oldest open step, and the time of its end.
+    pub(super) fn first(&self) -> Option<(u64, u64)> {
+        self.open.front().map(|step| (step.t, step.end_us))
+    }
+
+    /// Removes the oldest step. It cannot change any more.
+    pub(super) fn take_first(&mut self) -> Vec<Moment> {
+        self.open.pop_front().map(Step::finish).unwrap_or_default()
+    }
+
+    /// Drops all open steps. The next one begins with a frame.
+    pub(super) fn drop_all(&mut self) {
+        self.open.clear();
+        self.framed = None;
+    }
+
+    fn find(&mut self, t: u64) -> Option<&mut Step> {
+        self.open.iter_mut().rfind(|step| step.t == t)
+    }
+}
+
+impl Step {
+    fn finish(mut self) -> Vec<Moment> {
+        self.deeds.sort_by_key(|(node, _)| *node);
+        let deeds = self.deeds.iter().map(|(node, deeds)| (*node, actions::clauses(deeds)));
+        let texts = narration::all(deeds).into_iter().chain(self.events);
+        let text = texts.collect::<Vec<_>>().join(" ");
+        let mut moments = self.moments;
+        moments.push(Moment { t: self.t, n: None, what: What::Sentence(text) });
+        moments
+    }
+}

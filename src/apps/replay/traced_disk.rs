@@ -1,0 +1,188 @@
+//! The disk of a running node, as far as its trace shows it.
+//!
+//! A trace names the slots of each record, but not their values.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use super::moment::{Cell, Contents};
+use crate::node::trace::{Started, Written};
+use crate::paxos::{Ballot, Incarnation, Slot};
+
+/// The number of slots that the page needs at most. Of a long log, it shows the end.
+const SLOTS_SHOWN: u64 = 40;
+
+/// A disk with what is being written to it.
+#[derive(Debug, Default)]
+pub(super) struct TracedDisk {
+    store: Option<Incarnation>,
+    marks: Marks,
+    cells: BTreeMap<Slot, Option<Ballot>>,
+    /// The records that the disk has not confirmed.
+    waiting: Vec<Written>,
+    /// The marks after these records, and the slots that they change.
+    next: Marks,
+    changed: Vec<(Slot, Option<Ballot>)>,
+    /// Whether the page knows of these records, and the marks that it knows.
+    is_shown: bool,
+    shown: Marks,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Marks {
+    promised: Option<Ballot>,
+    mark: Slot,
+    trimmed: Slot,
+}
+
+/// Whether a record matters to a reader: a promise, a vote, or a decided value.
+pub(super) fn is_told(written: &Written) -> bool {
+    matches!(
+        written,
+        Written::Promised(_)
+            | Written::Accepted { .. }
+            | Written::Learned { .. }
+            | Written::Imported { .. }
+    )
+}
+
+impl TracedDisk {
+    /// The node writes a record.
+    pub(super) fn record(&mut self, written: &Written) {
+        self.changed.extend(self.next.apply(&self.cells, written));
+        self.waiting.push(written.clone());
+    }
+
+    /// Whether the page must know of what is being written.
+    pub(super) fn has_news(&self) -> bool {
+        !self.is_shown && self.waiting.iter().any(is_told)
+    }
+
+    /// Returns what is being written, once for each commit, and only if it matters to a reader.
+    pub(super) fn show(&mut self) -> Option<(Contents, &[Written])> {
+        if !self.has_news() {
+            return None;
+        }
+        (self.is_shown, self.shown) = (true, self.next);
+        Some((self.next.with(self.changed.iter().copied()), &self.waiting))
+    }
+
+    /// The disk confirms everything that was written.
+    pub(super) fn sync(&mut self) {
+        self.marks = self.next;
+        self.cells.extend(self.changed.drain(..));
+        self.cells = self.cells.split_off(&self.marks.trimmed);
+        self.waiting.clear();
+        self.is_shown = false;
+    }
+
+    /// Returns the marks if they have changed without the page.
+    pub(super) fn show_marks(&mut self) -> Option<Contents> {
+        let is_new = !self.is_shown && self.marks != self.shown;
+        is_new.then(|| {
+            self.shown = self.marks;
+            self.marks.with([])
+        })
+    }
+
+    /// The node starts from this state. It shows which of the unconfirmed records have survived.
+    pub(super) fn restart(&mut self, started: &Started) {
+        let Started { incarnation, promised, chain, mark, .. } = *started;
+        if self.store == Some(incarnation) {
+            let has_survived = |written: &Written| match written {
+                Written::Accepted { ballot, end, .. } => {
+                    chain.is_some_and(|it| (it.ballot, it.end) >= (*ballot, *end)) || *end <= mark
+                }
+                Written::Learned { end, .. } => *end <= mark,
+                _ => true,
+            };
+            for written in mem::take(&mut self.waiting).iter().filter(|it| has_survived(it)) {
+                let changed = self.marks.apply(&self.cells, written);
+                self.cells.extend(changed);
+            }
+        } else {
+            // The trace does not name the ballots of older slots.
+            let known = Slot(mark.0.saturating_sub(SLOTS_SHOWN)).0..mark.0;
+            let voted = chain.map_or(0..0, |chain| chain.from.max(mark).0..chain.end.0);
+            let voted = voted.map(|slot| (Slot(slot), chain.map(|chain| chain.ballot)));
+            let cells = known.map(|slot| (Slot(slot), None)).chain(voted).collect();
+            *self = TracedDisk { store: Some(incarnation), cells, ..TracedDisk::default() };
+        }
+        (self.marks.promised, self.marks.mark) = (promised, mark);
+        self.cells = self.cells.split_off(&self.marks.trimmed);
+        (self.next, self.shown) = (self.marks, self.marks);
+        (self.changed, self.is_shown) = (Vec::new(), false);
+    }
+
+    /// Returns the end of what the disk holds.
+    pub(super) fn contents(&self) -> Contents {
+        let end = self.cells.last_key_value().map_or(0, |(slot, _)| slot.0 + 1);
+        let cells = self.cells.range(Slot(end.saturating_sub(SLOTS_SHOWN))..);
+        self.marks.with(cells.map(|(slot, ballot)| (*slot, *ballot)))
+    }
+
+    /// Whether the page knows of what is being written.
+    pub(super) fn is_shown(&self) -> bool {
+        self.is_shown
+    }
+
+    /// Returns what is being written, if the page knows of it.
+    pub(super) fn writing(&self) -> Option<Contents> {
+        self.is_shown.then(|| self.next.with(self.changed.iter().copied()))
+    }
+
+    /// Returns the highest ballot that the node has promised, perhaps not yet on its disk.
+    pub(super) fn promised(&self) -> Option<Ballot> {
+        self.next.promised
+    }
+}
+
+impl Marks {
+    /// Applies a record, and returns the slots that it changes, like `AcceptorState`.
+    fn apply(
+        &mut self,
+        held: &BTreeMap<Slot, Option<Ballot>>,
+        written: &Written,
+    ) -> Vec<(Slot, Option<Ballot>)> {
+        let from = |first: Slot, end: Slot| (first.0..end.0).map(Slot);
+        match written {
+            Written::Promised(ballot) => self.promised = self.promised.max(Some(*ballot)),
+            Written::Accepted { ballot, first, end, .. } => {
+                self.promised = self.promised.max(Some(*ballot));
+                return from(self.mark.max(*first), *end).map(|it| (it, Some(*ballot))).collect();
+            }
+            Written::Learned { first, end } => {
+                let is_new = |slot: &Slot| *slot >= self.mark || !held.contains_key(slot);
+                let cells = from(*first, *end).filter(is_new).map(|slot| (slot, None)).collect();
+                self.mark = self.mark.max(*end);
+                return cells;
+            }
+            Written::Decided(mark) => self.mark = self.mark.max(*mark),
+            Written::Members { promised, .. } => {
+                self.promised = self.promised.max(Some(*promised));
+            }
+            Written::Trimmed { below, mark, promised, .. } => {
+                self.trimmed = self.trimmed.max(*below);
+                self.mark = self.mark.max(*mark);
+                self.promised = self.promised.max(*promised);
+            }
+            Written::Imported { promised, chain, .. } => {
+                self.promised = self.promised.max(*promised);
+                let voted = chain.map(|chain| (chain.from.max(self.mark), chain.end, chain.ballot));
+                let cells =
+                    |(first, end, ballot)| from(first, end).map(move |it| (it, Some(ballot)));
+                return voted.into_iter().flat_map(cells).collect();
+            }
+            _ => {}
+        }
+        Vec::new()
+    }
+
+    fn with(self, cells: impl IntoIterator<Item = (Slot, Option<Ballot>)>) -> Contents {
+        let text = |ballot: Option<Ballot>| ballot.as_ref().map(Ballot::to_string);
+        let cell = |(slot, ballot)| Cell(slot, text(ballot), String::new());
+        let (mark, trimmed) = (self.mark, self.trimmed);
+        let cells = cells.into_iter().map(cell).collect();
+        Contents { promised: text(self.promised), mark, trimmed, cells }
+    }
+}

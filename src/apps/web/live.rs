@@ -1,0 +1,249 @@
+//! The page of the live view: sends the steps of running nodes to all tabs, and takes their orders.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::Router;
+use axum::extract::ws::{Message, WebSocket};
+use axum::response::Html;
+use axum::routing::get;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::sync::{broadcast, mpsc};
+
+use super::site::{self, File, Tab};
+use super::{PAGE, STYLE};
+use crate::apps::replay::Moment;
+use crate::apps::replay::recording::Recording;
+
+const SCRIPT: &str = concat!(
+    include_str!("page/model.js"),
+    include_str!("page/draw.js"),
+    include_str!("page/player.js"),
+    include_str!("page/live.js")
+);
+
+/// The title of the page.
+const TITLE: &str = "Five nodes, live";
+
+/// The number of messages that a tab may be behind. A tab that is slower connects again.
+const BEHIND_MAX: usize = 100;
+
+/// An order from the page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Press {
+    /// Kills this node.
+    Kill(u16),
+    /// Starts this node.
+    Start(u16),
+    /// Stops this node for a while.
+    Pause(u16),
+    /// Resumes this node.
+    Resume(u16),
+    /// Cuts all links of this node.
+    CutOff(u16),
+    /// Mends all links of this node.
+    Connect(u16),
+    /// Removes the disk of this node, and starts the node on an empty one.
+    Wipe(u16),
+    /// Kills the leader.
+    KillLeader,
+    /// Kills the leader after its next proposal has left.
+    KillInMidWrite,
+    /// Kills all nodes.
+    KillAll,
+    /// Starts all nodes that are down.
+    StartAll,
+    /// Makes the leader leave a slot empty.
+    Skip,
+    /// Whether all nodes lose a part of their messages.
+    Lose(bool),
+    /// The number of lines that the clients send in a second.
+    Rate(u32),
+    /// Kills all nodes, reads their disks, and starts them again.
+    Check,
+}
+
+/// The present state of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct State {
+    /// The nodes.
+    pub nodes: Vec<NodeState>,
+    /// The number of lines that the clients send in a second.
+    pub rate: u32,
+    /// Whether messages get lost on purpose.
+    pub is_lossy: bool,
+    /// A sentence about the cluster.
+    pub news: String,
+    /// Whether the cluster can decide nothing.
+    pub is_bad: bool,
+}
+
+/// The present state of a node's process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct NodeState {
+    /// Whether the process lives.
+    pub is_up: bool,
+    /// Whether the process is stopped for a while.
+    pub is_paused: bool,
+    /// Whether its links are cut.
+    pub is_cut: bool,
+}
+
+/// Everything that the tabs show.
+#[derive(Debug)]
+pub struct Feed {
+    shown: Mutex<Shown>,
+    news: broadcast::Sender<Arc<str>>,
+}
+
+#[derive(Debug, Default)]
+struct Shown {
+    recording: Recording,
+    state: State,
+}
+
+impl Default for Feed {
+    fn default() -> Feed {
+        Feed { shown: Mutex::default(), news: broadcast::channel(BEHIND_MAX).0 }
+    }
+}
+
+impl Feed {
+    /// Shows new steps.
+    pub fn add(&self, moments: &[Moment]) {
+        if !moments.is_empty() {
+            let mut shown = self.shown();
+            let more = shown.recording.add(moments);
+            self.send(&json!({ "more": more }));
+        }
+    }
+
+    /// Shows the state of the cluster, if it has changed.
+    pub fn set(&self, state: State) {
+        let mut shown = self.shown();
+        if shown.state != state {
+            self.send(&json!({ "state": state }));
+            shown.state = state;
+        }
+    }
+
+    /// Shows a verdict about the disks.
+    pub fn prove(&self, text: &str, details: &str) {
+        self.send(&json!({ "proof": { "text": text, "details": details } }));
+    }
+
+    fn send(&self, news: &serde_json::Value) {
+        // Without a tab, nobody needs it.
+        let _ = self.news.send(news.to_string().into());
+    }
+
+    fn shown(&self) -> MutexGuard<'_, Shown> {
+        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the run as a page in one file.
+    fn page(&self) -> String {
+        let lines = self.shown().recording.lines();
+        super::page(TITLE, &format!("{}{lines}", head()))
+    }
+}
+
+fn head() -> String {
+    let (chapter, scene) =
+        (json!({ "chapter": "Live" }), json!({ "scene": "live", "title": TITLE }));
+    format!("{chapter}\n{scene}\n")
+}
+
+/// Returns the files of the page.
+pub fn routes(feed: Arc<Feed>) -> Router {
+    let style = ("<style>{style}</style>", r#"<link rel="stylesheet" href="/ink.css">"#);
+    let script = (
+        r#"<script type="module">{script}</script>"#,
+        r#"<script type="module" src="/live.js"></script>"#,
+    );
+    let run = head() + &json!({ "t": 0, "frame": [] }).to_string();
+    let page = PAGE
+        .replace("{policy}", "default-src 'self'")
+        .replace("{title}", TITLE)
+        .replace(style.0, style.1)
+        .replace(script.0, script.1)
+        .replace("{run}", &run);
+    let files = [
+        File { path: "/ink.css", kind: "text/css; charset=utf-8", text: STYLE },
+        File { path: "/live.js", kind: "text/javascript; charset=utf-8", text: SCRIPT },
+    ];
+    site::files(&files)
+        .route("/", get(move || async move { Html(page) }))
+        .route("/run.html", get(move || async move { Html(feed.page()) }))
+}
+
+/// Whether a browser at this address runs on the machine of the nodes, which listens at `own`.
+fn is_here(browser: IpAddr, own: IpAddr) -> bool {
+    browser.to_canonical().is_loopback() || browser.to_canonical() == own.to_canonical()
+}
+
+/// Serves a tab until it closes. Only a browser on this machine may press buttons.
+pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::UnboundedSender<Press>) {
+    let Tab { mut socket, from, ending } = tab;
+    let may_press = is_here(from.ip(), own);
+    let (first, mut news) = {
+        let shown = feed.shown();
+        let mut state = json!(shown.state);
+        state["may_press"] = may_press.into();
+        let first = json!({ "state": state, "all": shown.recording.lines() });
+        (first.to_string(), feed.news.subscribe())
+    };
+    if !say(&mut socket, &first).await {
+        return;
+    }
+    loop {
+        tokio::select! {
+            () = ending.cancelled() => return,
+            news = news.recv() => {
+                let Ok(news) = news else { return };
+                if !say(&mut socket, &news).await {
+                    return;
+                }
+            }
+            message = socket.recv() => {
+                let Some(Ok(message)) = message else { return };
+                if let Message::Text(text) = message
+                    && may_press
+                    && let Ok(press) = serde_json::from_str(&text)
+                {
+                    // The demonstration may be about to end.
+                    let _ = presses.send(press);
+                }
+            }
+        }
+    }
+}
+
+async fn say(socket: &mut WebSocket, text: &str) -> bool {
+    socket.send(Message::Text(text.into())).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a person at another machine can press buttons, or if one at this machine cannot.
+    #[test]
+    fn only_a_browser_on_this_machine_may_press() {
+        let cases = [
+            ("127.0.0.1", "0.0.0.0", true),
+            ("::1", "::", true),
+            ("::ffff:127.0.0.1", "::", true),
+            ("10.0.0.1", "10.0.0.1", true),
+            ("10.0.0.2", "10.0.0.1", false),
+            ("10.0.0.1", "0.0.0.0", false),
+            ("::ffff:10.0.0.2", "::", false),
+        ];
+        for (browser, own, expected) in cases {
+            let parse = |text: &str| text.parse().expect(text);
+            assert_eq!(is_here(parse(browser), parse(own)), expected, "{browser} at {own}");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! The locks that are held, for all tabs together.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::board::Board;
+use super::frames::{HeldLock, Silent, shown};
+use crate::cluster::Cluster;
+use crate::services::lock::client::{LockClient, Terms};
+use crate::services::lock::{Answer, Question};
+
+/// The time between two questions.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// The maximum number of locks that pages show.
+const SHOWN_MAX: usize = 50;
+
+/// Asks for the locks until no tab and no gateway listens.
+pub(super) async fn watch(
+    cluster: Cluster,
+    publish: watch::Sender<Board<Vec<HeldLock>>>,
+    publish_silent: Arc<watch::Sender<Board<Silent>>>,
+) {
+    // A session that only asks needs no lease.
+    let client = LockClient::open(&cluster, Terms { ttl: Duration::ZERO, ..Terms::default() });
+    let question = Question::List { after: None, prefix: Bytes::new() };
+    while !publish.is_closed() {
+        let answer = client.question(&question).await;
+        let locks = answer.is_err();
+        publish_silent.send_if_modified(|it| it.set(Silent { locks, ..**it }));
+        if let Ok(Answer::List { locks, .. }) = answer {
+            let held = locks.into_iter().take(SHOWN_MAX).map(|(name, hold, waiting)| HeldLock {
+                name: shown(&name),
+                token: hold.token.0,
+                holder: shown(&hold.label),
+                since: hold.since_ms,
+                waiting,
+            });
+            let held = held.collect();
+            publish.send_if_modified(|shown| shown.set(held));
+        }
+        sleep(LOOK).await;
+    }
+}

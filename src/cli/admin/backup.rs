@@ -1,0 +1,270 @@
+//! `indelible backup` and `indelible restore`: a cluster in a file, and a new cluster from it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::cli::common::args::ClusterArgs;
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::{logging, unanswered};
+use crate::cli::node::{BallastArgs, check_is_new, member};
+use crate::cluster::{Cluster, Service};
+use crate::node;
+use crate::paxos::Slot;
+use crate::services::hosted::Hosted;
+use crate::storage::wal;
+use crate::text::terminal::harmless;
+use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError};
+
+/// Write the whole content of a cluster to a file.
+///
+/// The file holds everything that was acknowledged before the command began: the chat lines, the
+/// locks or the polls, and the sessions. The cluster goes on meanwhile. If a member fails, another
+/// continues. `indelible restore` makes a new cluster from the file.
+///
+/// If a majority of the stores is lost, --from-store makes the backup from those that are left. It
+/// holds what they know to be decided, and the accepted commands that a new leader would adopt.
+/// Without a majority of the stores, it warns that acknowledged writes may be missing. See
+/// docs/lost-majority.md.
+///
+/// The file gets its name when it is complete and on the disk. An existing file is never
+/// overwritten.
+///
+/// If the cluster uses certificates, the client needs a name that the cluster file lists in
+/// `admins`.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible backup -f room.toml --to room-1217.backup
+  indelible backup --check room-1217.backup
+  indelible backup --from-store store-2 --to last.backup    # after a majority is lost")]
+pub(crate) struct BackupArgs {
+    #[command(flatten)]
+    cluster: RemoteArgs,
+    /// File to write. It must not exist yet
+    #[arg(
+        long,
+        env = "INDELIBLE_BACKUP_TO",
+        value_name = "FILE",
+        required_unless_present = "check"
+    )]
+    to: Option<PathBuf>,
+    /// Read these stores, on which no node runs, in place of a running cluster. They stay
+    /// unchanged. This needs no cluster file
+    #[arg(long, env = "INDELIBLE_FROM_STORE", value_name = "DIR", num_args = 1..)]
+    #[arg(conflicts_with = "check")]
+    from_store: Vec<PathBuf>,
+    /// Read a backup from the beginning to the end instead, and report what it holds or where it is
+    /// damaged. This needs no cluster
+    #[arg(long, env = "INDELIBLE_CHECK", value_name = "FILE", conflicts_with = "to")]
+    check: Option<PathBuf>,
+}
+
+/// Create the store of a member from a backup, as the beginning of a new cluster.
+///
+/// Run this once for each member, in place of `format`, with the same backup. Then start the
+/// members with `node`. The new cluster goes on where the backup ends. It needs a cluster file with
+/// another name than the old one had, and may have other members.
+///
+/// Members that were restored from different backups, or created with `format`, refuse each other.
+///
+/// A cluster of locks also needs --first-slot, since the tokens of locks must never return. Without
+/// the flag, the command suggests a number. Use one number for all members of the new cluster.
+///
+/// To bring back a single member, use `replace`: its cluster has newer data than any backup.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Example:
+  indelible restore room-1217.backup -f room2.toml --id 0 --store /var/lib/indelible/0")]
+pub(crate) struct RestoreArgs {
+    /// File that `indelible backup` has written
+    #[arg(value_name = "BACKUP")]
+    backup: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Id of the member, as in the new cluster file
+    #[arg(long, env = "INDELIBLE_ID")]
+    id: u16,
+    /// Folder of the store. It must not exist yet
+    #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
+    store: PathBuf,
+    /// First slot of the new log, the same for all members. By default, it is the next one after
+    /// the backup
+    #[arg(long, env = "INDELIBLE_FIRST_SLOT", value_name = "SLOT")]
+    #[arg(value_parser = clap::value_parser!(u64).range(..SLOT_MAX))]
+    first_slot: Option<u64>,
+    #[command(flatten)]
+    ballast: BallastArgs,
+}
+
+/// A limit for the first slot, far above the slots of any cluster and far below the last one.
+const SLOT_MAX: u64 = 1 << 60;
+
+pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
+    let (Some(target), None) = (&args.to, &args.check) else {
+        return args.check.as_deref().map_or(Ok(()), check);
+    };
+    if !args.from_store.is_empty() {
+        return from_stores(&args.from_store, args.cluster.offline(), target);
+    }
+    let cluster = args.cluster.cluster()?;
+    let start = Instant::now();
+    let fetched = crate::cli::runtime()?.block_on(fetch(&cluster, target))?;
+    crate::cli::write_line(&format!(
+        "{}: {}, all below slot {}, {} entries, {}, from node {} in {:.1} s",
+        target.display(),
+        harmless(cluster.name.as_bytes()),
+        fetched.below,
+        fetched.entries,
+        size(fetched.bytes),
+        fetched.from.0,
+        start.elapsed().as_secs_f64()
+    ))
+}
+
+/// Writes a backup. A signal that ends the command first removes the unfinished file.
+async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Failure> {
+    let on = |kind| signal(kind).map_err(|error| Failure::system(&error));
+    let (mut interrupt, mut terminate) =
+        (on(SignalKind::interrupt())?, on(SignalKind::terminate())?);
+    let ended_by = |kind: SignalKind| Err(Failure::silent(128 + kind.as_raw_value() as u8));
+    tokio::select! {
+        fetched = backup::fetch(cluster, target) => Ok(fetched?),
+        _ = interrupt.recv() => ended_by(SignalKind::interrupt()),
+        _ = terminate.recv() => ended_by(SignalKind::terminate()),
+    }
+}
+
+/// Writes a backup from stopped stores, and prints what it holds.
+fn from_stores(paths: &[PathBuf], flags: &ClusterArgs, target: &Path) -> Result<(), Failure> {
+    let mut stores = Stores::read(paths)?;
+    let (name, service) = (harmless(stores.name().as_bytes()), stores.service());
+    if flags.is_given() {
+        stores = stores.of_cluster(&flags.given(service)?)?;
+    }
+    check_service(&stores, flags.service())?;
+    let recovered = stores.back_up(|| Hosted::of(service), target)?;
+    crate::cli::write_line(&format!(
+        "{}: {name} ({}), {} slots decided and {} accepted, {} entries, {}",
+        target.display(),
+        service.name(),
+        recovered.decided,
+        recovered.accepted,
+        recovered.entries,
+        size(recovered.bytes)
+    ))?;
+    if let Some(why) = recovered.incomplete {
+        let why = harmless(why.as_bytes());
+        logging::print(&format!("indelible: warning: acknowledged writes may be missing: {why}"));
+    }
+    Ok(())
+}
+
+/// Refuses stores that this program would replay with the wrong state machine.
+fn check_service(stores: &Stores, given: Option<Service>) -> Result<(), Failure> {
+    let line = match given {
+        Some(given) if given != stores.service() => {
+            format!(
+                "the stores are of the {} service, not {}",
+                stores.service().name(),
+                given.name()
+            )
+        }
+        None if stores.suggest_another_service() => {
+            "the stores hold commands that are no chat messages. If they belong to a service of \
+             your own, only its program can make the backup: see docs/service.md. If they belong \
+             to a room, add --service chat"
+                .to_owned()
+        }
+        Some(_) | None => return Ok(()),
+    };
+    Err(Failure::new(Status::Config, line))
+}
+
+/// Reads a whole backup, and prints what it holds.
+fn check(path: &Path) -> Result<(), Failure> {
+    let mut reader = Reader::open(path)?;
+    while reader.page()?.is_some() {}
+    let (header, bytes) = (reader.header(), reader.bytes());
+    let made = UNIX_EPOCH.checked_add(Duration::from_millis(header.made_ms));
+    let made = made.unwrap_or(UNIX_EPOCH);
+    crate::cli::write_line(&format!(
+        "{}: {} ({}), all below slot {}, {} entries, {}, made at {}",
+        path.display(),
+        harmless(header.cluster.as_bytes()),
+        harmless(header.service.as_bytes()),
+        header.snapshot.applied,
+        header.snapshot.archive.entries,
+        size(bytes),
+        humantime::format_rfc3339_seconds(made)
+    ))
+}
+
+pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
+    let cluster = args.cluster.cluster()?;
+    check_is_new(&args.cluster)?;
+    let node = member(&cluster, args.id)?;
+    let (options, first) = (args.ballast.options()?, args.first_slot.map(Slot));
+    let begin = backup::restore(&args.backup, &cluster, node, &args.store, options, first)?;
+    crate::cli::write_line(&format!(
+        "{}: node {} of {}, begins at slot {begin}",
+        args.store.display(),
+        node.0,
+        harmless(cluster.name.as_bytes())
+    ))
+}
+
+/// Returns a size as people read it.
+fn size(bytes: u64) -> String {
+    match bytes {
+        10_000_000.. => format!("{} MB", bytes / 1_000_000),
+        _ => format!("{} kB", bytes.div_ceil(1000)),
+    }
+}
+
+impl From<StoresError> for Failure {
+    fn from(error: StoresError) -> Failure {
+        let status = match error {
+            StoresError::Store(error) => return Failure::from(error),
+            StoresError::Backup(error) => return Failure::from(error),
+            StoresError::Missing(_) => Status::Missing,
+            StoresError::Mismatch(_) => Status::Config,
+            StoresError::Damaged { .. }
+            | StoresError::Gap { .. }
+            | StoresError::Unreadable { .. } => Status::Disk,
+        };
+        Failure::new(status, harmless(error.to_string().as_bytes()))
+    }
+}
+
+impl From<backup::Error> for Failure {
+    fn from(error: backup::Error) -> Failure {
+        let status = match error {
+            backup::Error::Store(error) => return Failure::from(error),
+            backup::Error::Shelf(error) => {
+                return Failure::from(node::Error::<wal::Error>::Shelf(Arc::new(error)));
+            }
+            backup::Error::Unanswered { what, errors } => {
+                return unanswered::by_members(&errors, &what);
+            }
+            backup::Error::Refused(refusal) => {
+                return unanswered::by_reason(&refusal.to_string());
+            }
+            backup::Error::Io { ref error, .. } if error.kind() == std::io::ErrorKind::NotFound => {
+                Status::Missing
+            }
+            backup::Error::Io { .. }
+            | backup::Error::Foreign(_)
+            | backup::Error::Damaged { .. } => Status::Disk,
+            backup::Error::Exists(_) => Status::Exists,
+            backup::Error::Newer { .. } | backup::Error::Misfit(_) => Status::Config,
+            backup::Error::Denied(_) => Status::NotOwner,
+            backup::Error::Differs(_) => Status::Internal,
+            backup::Error::FirstSlot(_) => Status::Usage,
+        };
+        Failure::new(status, harmless(error.to_string().as_bytes()))
+    }
+}

@@ -1,0 +1,289 @@
+//! `indelible members`: the present members of a cluster, and its file as it should be.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::unanswered;
+use crate::client::{LinkError, Present, Probe};
+use crate::cluster::{self, Cluster, Member};
+use crate::paxos::Members;
+use crate::storage::disk;
+use crate::text;
+
+/// Show the present members of a cluster, and bring its file up to date.
+///
+/// Members come with `indelible join` and go with `indelible remove`. Clients and members learn of
+/// that by themselves, as long as their cluster file lists one member that still answers. So write
+/// the present members into the files after a change.
+///
+/// --write FILE changes the members, their addresses, and the number of the last change
+/// (`configuration`). Comments, the rights in `[tls]` and all other settings stay. If FILE does not
+/// exist, it becomes a copy of the cluster file with the present members.
+///
+/// A learner follows the log, but does not vote yet. It is not written into the file.
+///
+/// Exit status 69 if no majority answers. Nobody knows then whether these are the newest members,
+/// and nothing is written.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible members -f room.toml
+  indelible members -f room.toml --write room.toml")]
+pub(crate) struct MembersArgs {
+    #[command(flatten)]
+    cluster: RemoteArgs,
+    /// Cluster file to bring up to date, or to create
+    #[arg(long, env = "INDELIBLE_WRITE", value_name = "FILE", conflicts_with = "json")]
+    write: Option<PathBuf>,
+    /// Print the result as one JSON object
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+/// The time that a member may take for an answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
+    let cluster = args.cluster.cluster()?;
+    let (present, silent) = crate::cli::runtime()?.block_on(look(&cluster))?;
+    let (members, answered) =
+        (present.cluster.nodes.len(), present.cluster.nodes.len() - silent.len());
+    let failure = (answered < present.cluster.quorum()).then(|| {
+        let what = format!("{answered} of {members} members answered");
+        unanswered::by_members(&silent, &what)
+    });
+    match (&args.write, failure) {
+        (Some(_), Some(failure)) => Err(failure),
+        (Some(path), None) => crate::cli::write_line(&write(path, args.cluster.file(), &present)?),
+        (None, failure) => {
+            let text = if args.json {
+                to_json(&present).to_string()
+            } else {
+                to_table(&present) + &difference(args.cluster.file(), &present)
+            };
+            crate::cli::write_line(&text)?;
+            failure.map_or(Ok(()), Err)
+        }
+    }
+}
+
+/// Returns the present members at the addresses where they answer, and why others do not.
+async fn look(cluster: &Cluster) -> Result<(Present, Vec<LinkError>), Failure> {
+    let admitted = Probe::check_admission(cluster).await;
+    admitted.map_err(|error| unanswered::by_reason(&error.to_string()))?;
+    let mut present = Present::ask(cluster, PATIENCE).await;
+    let known = present.cluster.clone();
+    let find = |member| Probe::find(&known, member, PATIENCE);
+    let (voters, learners) = tokio::join!(
+        join_all(known.nodes.iter().map(find)),
+        join_all(present.learners.iter().map(find))
+    );
+    let mut silent = Vec::new();
+    for (member, found) in present.cluster.nodes.iter_mut().zip(voters) {
+        match found {
+            Ok(probe) => probe.address().clone_into(&mut member.address),
+            Err(error) => silent.push(error),
+        }
+    }
+    for (member, found) in present.learners.iter_mut().zip(learners) {
+        if let Ok(probe) = found {
+            probe.address().clone_into(&mut member.address);
+        }
+    }
+    Ok((present, silent))
+}
+
+fn role(present: &Present, member: &Member) -> &'static str {
+    match present.cluster.member(member.id) {
+        None => "learner",
+        Some(member) if member.witness => "witness",
+        Some(_) => "member",
+    }
+}
+
+fn to_table(present: &Present) -> String {
+    let mut table = Table::new();
+    table.load_style(NOTHING);
+    table.set_header(["NODE", "ADDRESS", "ROLE"]);
+    for member in present.all() {
+        let role = role(present, &member);
+        table.add_row([&member.id.0.to_string(), &member.address, role]);
+    }
+    let since = match &present.log {
+        Some((since, Members { number: number @ 1.., .. })) => {
+            format!("configuration {number}, from slot {since} on")
+        }
+        Some(_) | None => "the members have never changed".to_owned(),
+    };
+    format!("{}\n{since}", table.trim_fmt())
+}
+
+fn to_json(present: &Present) -> Value {
+    let one = |member: &Member| {
+        json!({
+            "node": member.id.0,
+            "address": member.address,
+            "role": role(present, member),
+        })
+    };
+    json!({
+        "configuration": present.configuration(),
+        "since": present.log.as_ref().map_or(0, |(since, _)| since.0),
+        "members": present.all().iter().map(one).collect::<Vec<_>>(),
+    })
+}
+
+/// Returns a line if the cluster file lists other members.
+fn difference(file: Option<&Path>, present: &Present) -> String {
+    let Some(path) = file else { return String::new() };
+    let is_old = Cluster::read(path).is_ok_and(|listed| listed.nodes != present.cluster.nodes);
+    let path = path.display();
+    if is_old {
+        format!("\n{path} lists others: `--write {path}` brings it up to date")
+    } else {
+        String::new()
+    }
+}
+
+/// Writes the present members into a cluster file. A new file begins as a copy of `source`. Returns
+/// what has happened.
+fn write(path: &Path, source: Option<&Path>, present: &Present) -> Result<String, Failure> {
+    let failed = |error| Failure::from(cluster::Error::Io { path: path.to_owned(), error });
+    let config = |line| Failure::new(Status::Config, line);
+    let shown = path.display();
+    let bytes = match if path.exists() { Some(path) } else { source } {
+        Some(old) => {
+            let (found, wanted) = (Cluster::read(old)?.identity(), present.cluster.identity());
+            if found != wanted {
+                let old = old.display();
+                let line =
+                    format!("{old} describes {found:?}, not {wanted:?}: choose another file");
+                return Err(config(line));
+            }
+            fs::read(old).map_err(failed)?
+        }
+        None => present.cluster.to_toml().into(),
+    };
+    let before = text::decode(&bytes).map_err(|error| config(format!("{shown}: {error}")))?;
+    let after = cluster::revise(&before, &present.cluster, present.configuration());
+    let mut after = after.map_err(|reason| config(format!("{shown}: {reason}")))?;
+    let ids: Vec<_> = present.cluster.nodes.iter().map(|member| member.id.0.to_string()).collect();
+    let members = format!("members {}", ids.join(", "));
+    if path.exists() && before == after {
+        return Ok(format!("{shown} is up to date: {members}"));
+    }
+    if bytes.windows(2).any(|pair| pair == b"\r\n") {
+        after = after.replace('\n', "\r\n");
+    }
+    replace(path, &after).map_err(failed)?;
+    Ok(format!("{shown} has the {members} now"))
+}
+
+/// Replaces the content of a file. Whoever could read the old file can read the new one, and a link
+/// stays a link.
+fn replace(path: &Path, content: &str) -> io::Result<()> {
+    let Ok(old) = fs::metadata(path) else {
+        disk::sync::replace(path, content.as_bytes())?;
+        return fs::set_permissions(path, Permissions::from_mode(0o644));
+    };
+    let path = fs::canonicalize(path)?;
+    if old.permissions().readonly() {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    disk::sync::replace(&path, content.as_bytes())?;
+    let new = fs::metadata(&path)?;
+    if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
+        chown(&path, Some(old.uid()), Some(old.gid()))?;
+    }
+    fs::set_permissions(&path, old.permissions())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::{Config, Incarnation, NodeId, Seat, Slot, Timing};
+
+    /// A cluster whose file lists nodes 0 to 2, after node 0 has left and two have joined.
+    fn present(file: &Path) -> Present {
+        let addresses = ["a:1", "b:1", "c:1"].map(str::to_owned);
+        let listed = Cluster::from_addresses("room", &addresses).expect("a cluster");
+        listed.write(file).expect("a file");
+        let member = |id, address: &str, witness| Member {
+            id: NodeId(id),
+            address: address.to_owned(),
+            witness,
+        };
+        let nodes = vec![member(1, "b:1", false), member(2, "c:1", false), member(3, "d:1", true)];
+        let seat = |id| Seat {
+            id: NodeId(id),
+            address: "a:1".into(),
+            is_witness: id == 3,
+            votes: id != 4,
+            store: Incarnation(1),
+        };
+        let seats = [1, 2, 3, 4].map(seat).to_vec();
+        let config = Config::new(NodeId(0), Incarnation(1), 5, Timing::from_election(400));
+        let members = Members { number: 4, seats, ..Members::first(&config) };
+        Present {
+            cluster: Cluster { nodes, ..listed },
+            learners: vec![member(4, "e:1", false)],
+            log: Some((Slot(9), members)),
+        }
+    }
+
+    /// Fails if a learner looks like a member, if it is written into the file, or if nobody learns
+    /// that the file is old.
+    #[test]
+    fn the_members_are_shown_and_written() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = folder.path().join("room.toml");
+        let present = present(&file);
+        let table = to_table(&present);
+        let rows: Vec<Vec<&str>> =
+            table.lines().map(|line| line.split_whitespace().collect()).collect();
+        assert_eq!(
+            rows[1..4],
+            [["1", "b:1", "member"], ["2", "c:1", "member"], ["3", "d:1", "witness"]]
+        );
+        assert_eq!(rows[4], ["4", "e:1", "learner"]);
+        assert_eq!(table.lines().last(), Some("configuration 4, from slot 9 on"));
+        let json = to_json(&present);
+        assert_eq!((&json["since"], &json["members"][3]["role"]), (&json!(9), &json!("learner")));
+
+        assert!(difference(Some(&file), &present).contains("lists others"));
+        let written = write(&file, None, &present).expect("written");
+        assert!(written.ends_with("room.toml has the members 1, 2, 3 now"), "{written}");
+        assert_eq!(difference(Some(&file), &present), "");
+        let again = write(&file, None, &present).expect("written");
+        assert!(again.contains("is up to date"), "{again}");
+        assert_eq!(Cluster::configuration_in(&file).expect("a file"), Some(4));
+        let other = folder.path().join("copy.toml");
+        write(&other, Some(&file), &present).expect("a new file");
+        assert_eq!(fs::read(&other).expect("read"), fs::read(&file).expect("read"));
+    }
+
+    /// Fails if such a file is overwritten.
+    #[test]
+    fn the_file_of_another_cluster_stays() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [file, hall] = ["room.toml", "hall.toml"].map(|name| folder.path().join(name));
+        let present = present(&file);
+        fs::write(&hall, "cluster = \"hall\"\n[[node]]\nid = 0\naddress = \"a:1\"\n")
+            .expect("a file");
+        let refused = write(&hall, Some(&file), &present).expect_err("refused");
+        assert!(refused.is(Status::Config) && refused.to_string().contains("describes \"hall\""));
+        fs::write(&hall, "dear diary").expect("a file");
+        assert!(write(&hall, Some(&file), &present).is_err());
+        assert_eq!(fs::read(&hall).expect("read"), b"dear diary");
+    }
+}

@@ -1,0 +1,9 @@
+//! Commands that administer a cluster: status, reconfiguration, certificates and backups.
+
+pub(super) mod backup;
+pub(super) mod certs;
+pub(super) mod handover;
+pub(super) mod members;
+pub(super) mod reconfiguration;
+pub(super) mod remove;
+pub(super) mod status;

@@ -1,0 +1,94 @@
+//! `indelible remove`: takes a member out of its cluster for ever.
+
+use std::time::Duration;
+
+use super::handover::{leader_above, leads};
+use super::reconfiguration;
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::unanswered;
+use crate::cli::write_line;
+use crate::client::{Present, Probe};
+use crate::cluster::Cluster;
+use crate::paxos::{Ballot, Change, Members, NodeId, Slot};
+
+/// Remove a member from a cluster for ever.
+///
+/// The other members decide this in the log, like everything else, and go on without it. A leader
+/// can be removed, too: it hands over first. The last line names the new leader. Only then may the
+/// machine of the removed member be switched off: until then, its disk may hold the only copy of
+/// something that was acknowledged.
+///
+/// The removed member ends by itself, with status 78. Its id never returns. Wipe its store then:
+/// together with an old disk image of another member, it could form a majority of the earlier
+/// members. A machine that is only repaired needs no removal, and a member whose disk is lost comes
+/// back with `indelible replace`.
+///
+/// If the command was interrupted, type it again: it waits for the leader.
+///
+/// Exit status 69 if the members cannot change now, for example because no majority of the others
+/// answers, and 77 if the client lacks the right. Then nothing has changed.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Example:
+  indelible remove 0 -f room.toml")]
+pub(crate) struct RemoveArgs {
+    #[command(flatten)]
+    cluster: RemoteArgs,
+    /// Id of the member, as `indelible members` shows it
+    #[arg(env = "INDELIBLE_ID")]
+    id: u16,
+}
+
+/// The time that a member may take for an answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+pub(crate) fn run(args: &RemoveArgs) -> Result<(), Failure> {
+    let cluster = args.cluster.cluster()?;
+    crate::cli::runtime()?.block_on(remove(&cluster, NodeId(args.id)))
+}
+
+async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
+    let admitted = Probe::check_admission(cluster).await;
+    admitted.map_err(|error| unanswered::by_reason(&error.to_string()))?;
+    let present = Present::ask(cluster, PATIENCE).await;
+    let Some((_, members)) = &present.log else {
+        return Err(reconfiguration::no_answer(cluster));
+    };
+    let members = if members.has_removed(node) {
+        write_line(&format!("node {} is no member any more: members {members}", node.0))?;
+        members.clone()
+    } else {
+        let change = Change::Remove(node);
+        members.after(&change).map_err(|why| reconfiguration::impossible(&why))?;
+        let (since, members) = reconfiguration::make(&present.cluster, &change).await?;
+        write_line(&done(node, since, &members))?;
+        members
+    };
+    // Phase 1 of the new leader shows that a majority of the others has everything on disk.
+    let lowest = Ballot::lowest(members.number);
+    match leader_above(&present.after(&members), Some(lowest)).await {
+        Ok((mut leader, status)) => {
+            let leads = leads(&mut leader, &status).await;
+            write_line(&format!("{leads}. Machine {} may be switched off", node.0))?;
+            // Scripts read the last line of stdout.
+            crate::cli::common::logging::print(&format!(
+                "Wipe the store of node {}, and never start it again: with an old disk image of \
+                 another member, it could form a majority of the earlier members",
+                node.0
+            ));
+            Ok(())
+        }
+        Err(_) => {
+            let line = format!(
+                "the others have no leader yet: leave machine {} on, and type the command again",
+                node.0
+            );
+            Err(Failure::new(Status::Unavailable, line))
+        }
+    }
+}
+
+fn done(NodeId(node): NodeId, since: Slot, members: &Members) -> String {
+    format!("node {node} is no member from slot {since} on: members {members}")
+}

@@ -1,0 +1,303 @@
+//! `indelible status`: the state of each member.
+
+use std::io::Write;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use crate::cli::common::exit::Failure;
+use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::unanswered;
+use crate::client::{LinkError, Present, Probe, View};
+use crate::cluster::{Cluster, Member};
+use crate::net::tls::{NOTICE, date};
+use crate::paxos::Slot;
+use crate::wire::client::{NodeStatus, Role};
+use crate::wire::introduction::Connections;
+
+/// Show the state of each member of a cluster.
+///
+/// Prints a row for each member. A line below reports how far a member is that copies a snapshot
+/// from another. If any member has a certificate, the last line counts the encrypted connections:
+/// the links between members, and the clients. Exit status 69 if no majority answered.
+///
+/// Members that came or went since the cluster file was written are known, as long as one in the
+/// file still answers.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Columns:
+  ROLE     leader or follower; canvassing or campaigning, if it wants to lead;
+           witness, if it votes but executes nothing; learner, if it does not
+           vote yet because it has just joined or started, or replaces a lost
+           store
+  VIEW     number of the newest leadership that the member knows of. After a
+           change of members it counts anew: 3:4 is view 4 after change 3
+  PRIMARY  member that has or had this leadership
+  BALLOT   the same leadership in the words of the protocol
+  LEADER   member that leads now, or - if this member knows of none
+  DECIDED  every slot below is decided
+  APPLIED  every slot below is executed
+  HOLES    slots that the member lacks
+  STATE    hash of what it has executed: the same wherever APPLIED is the same
+
+Examples:
+  indelible status -f room.toml
+  indelible status --replicas a:7000,b:7000,c:7000 --json")]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    cluster: RemoteArgs,
+    /// Print for each member only the slots that it lacks of those that the others have decided
+    #[arg(long, env = "INDELIBLE_HOLES")]
+    holes: bool,
+    /// Time that a member may take for an answer
+    #[arg(long, env = "INDELIBLE_TIMEOUT", default_value = "2s", value_name = "DUR")]
+    timeout: humantime::Duration,
+    /// Print the result as JSON: an array with an object for each member
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+/// A member or learner, and what it has answered.
+struct Asked {
+    /// The member, with the address where it was asked.
+    member: Member,
+    status: Result<NodeStatus, LinkError>,
+    view: Option<View>,
+    /// The connections. A member that does not answer has none. One that answers but reports none,
+    /// as release 0.1.0, has plain ones from all others.
+    connections: Connections,
+}
+
+pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
+    let cluster = args.cluster.cluster()?;
+    let (cluster, asked) = crate::cli::runtime()?.block_on(ask_all(&cluster, *args.timeout));
+    let is_voter = |asked: &&Asked| cluster.member(asked.member.id).is_some();
+    let answered = asked.iter().filter(is_voter).filter(|asked| asked.status.is_ok()).count();
+    let text = match (args.json, args.holes) {
+        (true, _) => to_json(&asked),
+        (false, true) => to_lacks(&asked),
+        (false, false) => to_table(&asked) + &transfers(&asked) + &encryption(&asked),
+    };
+    writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
+    if answered < cluster.quorum() {
+        let what = format!("{answered} of {} members answered", cluster.members());
+        let errors = asked.iter().filter_map(|asked| asked.status.as_ref().err());
+        return Err(unanswered::by_members(errors, &what));
+    }
+    Ok(())
+}
+
+/// Returns the cluster with its present members, and the answers of all members and learners.
+async fn ask_all(cluster: &Cluster, patience: Duration) -> (Cluster, Vec<Asked>) {
+    // Both questions at once: each takes its whole time if a member is silent.
+    let listed = join_all(cluster.nodes.iter().map(|member| ask(cluster, member, patience)));
+    let (present, mut asked) = tokio::join!(Present::ask(cluster, patience), listed);
+    let all = present.all();
+    let others = all.iter().filter(|member| cluster.member(member.id).is_none());
+    asked.extend(join_all(others.map(|member| ask(&present.cluster, member, patience))).await);
+    asked.retain(|asked| all.iter().any(|member| member.id == asked.member.id));
+    asked.sort_by_key(|asked| asked.member.id);
+    (present.cluster, asked)
+}
+
+async fn ask(cluster: &Cluster, member: &Member, patience: Duration) -> Asked {
+    let (mut member, mut view) = (member.clone(), None);
+    let mut connections = Connections::default();
+    let status = match Probe::find(cluster, &member, patience).await {
+        Ok(mut probe) => {
+            probe.address().clone_into(&mut member.address);
+            let links = (u32::from(cluster.members()) - 1, 0);
+            let plain = Connections { links, ..Connections::default() };
+            connections = probe.connections().unwrap_or(plain);
+            let status = probe.status().await;
+            if let Ok(status) = &status {
+                view = probe.view(status).await;
+            }
+            status
+        }
+        Err(error) => Err(error),
+    };
+    Asked { member, status, view, connections }
+}
+
+/// Returns a line with the number of encrypted connections, and one for each certificate that ends
+/// soon. Without certificates there is nothing to report.
+fn encryption(asked: &[Asked]) -> String {
+    if asked.iter().all(|it| it.connections.certificate_ends.is_none()) {
+        return String::new();
+    }
+    let sum = |of: fn(&Connections) -> (u32, u32)| {
+        let all = asked.iter().map(|it| of(&it.connections));
+        let (all, encrypted) = all.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        format!("{encrypted} of {all}")
+    };
+    let mut lines = String::new();
+    for Asked { member, connections, .. } in asked {
+        let (node, Some(ends)) = (member.id.0, connections.certificate_ends) else { continue };
+        let ends = UNIX_EPOCH + Duration::from_secs(ends);
+        if ends <= SystemTime::now() + NOTICE {
+            lines += &format!("\nthe certificate of node {node} ends on {}", date(ends));
+        }
+    }
+    let (links, clients) = (sum(|it| it.links), sum(|it| it.clients));
+    format!("{lines}\nlinks: {links} encrypted, clients: {clients}")
+}
+
+fn to_table(asked: &[Asked]) -> String {
+    let mut table = Table::new();
+    table.load_style(NOTHING);
+    table.set_header([
+        "NODE", "ADDRESS", "ROLE", "VIEW", "PRIMARY", "BALLOT", "LEADER", "DECIDED", "APPLIED",
+        "HOLES", "STATE",
+    ]);
+    for Asked { member, status, view, .. } in asked {
+        let id = member.id.0.to_string();
+        match status {
+            Ok(it) => table.add_row(row(id, member, it, *view)),
+            Err(error) => table.add_row(silent(id, member, &error.to_string())),
+        };
+    }
+    table.trim_fmt()
+}
+
+fn row(id: String, member: &Member, status: &NodeStatus, view: Option<View>) -> [String; 11] {
+    let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let ranges = status.holes.iter().map(|(from, to)| format!("{from}..{to}"));
+    let holes = ranges.collect::<Vec<_>>().join(" ");
+    let applies = status.role != Role::Witness;
+    [
+        id,
+        member.address.clone(),
+        role(status).to_owned(),
+        or_none(view.map(|view| view.to_string())),
+        or_none(status.ballot.map(|ballot| ballot.node.0.to_string())),
+        or_none(status.ballot.map(|ballot| ballot.to_string())),
+        or_none(status.leader.map(|leader| leader.0.to_string())),
+        status.decided.to_string(),
+        or_none(applies.then(|| status.applied.to_string())),
+        or_none(Some(holes).filter(|holes| !holes.is_empty())),
+        or_none(applies.then(|| format!("{:016x}", status.digest.hash))),
+    ]
+}
+
+/// Returns a line for each member that gets a snapshot from another.
+fn transfers(asked: &[Asked]) -> String {
+    let lines = asked.iter().filter_map(|Asked { member, status, .. }| {
+        let it = status.as_ref().ok()?.transfer?;
+        let (done, all, rate) = (it.done, it.done + it.to_come, it.rate());
+        let left = it.seconds_left().map_or("?".to_owned(), |left| format!("{left:.1}"));
+        let (node, from) = (member.id.0, it.from.0);
+        let came = format!("{done} of {all} entries of the archive, {rate:.0}/s, {left} s left");
+        Some(format!("\nnode {node} gets a snapshot from node {from}: {came}"))
+    });
+    lines.collect()
+}
+
+/// Returns a table of the slots that each member lacks, as ranges `from..to`.
+fn to_lacks(asked: &[Asked]) -> String {
+    let mut table = Table::new();
+    table.load_style(NOTHING);
+    table.set_header(["NODE", "DECIDED", "TRIMMED", "LACKS"]);
+    for Asked { member, status, .. } in asked {
+        let id = member.id.0.to_string();
+        match status {
+            Ok(it) => {
+                let ranges = lacks(it, asked).into_iter().map(|(from, to)| format!("{from}..{to}"));
+                let ranges = ranges.collect::<Vec<_>>().join(" ");
+                let lacks = if ranges.is_empty() { "-".to_owned() } else { ranges };
+                table.add_row([id, it.decided.to_string(), it.trimmed.to_string(), lacks]);
+            }
+            Err(error) => {
+                table.add_row([id, "-".to_owned(), "-".to_owned(), format!("({error})")]);
+            }
+        }
+    }
+    table.trim_fmt()
+}
+
+/// Returns the holes that a member knows of, and the slots that the others have decided above its
+/// end.
+fn lacks(status: &NodeStatus, asked: &[Asked]) -> Vec<(Slot, Slot)> {
+    let answers = asked.iter().filter_map(|asked| asked.status.as_ref().ok());
+    let decided = answers.map(|status| status.decided).max().unwrap_or_default();
+    let mut lacks = status.holes.clone();
+    if status.end < decided {
+        lacks.push((status.end, decided));
+    }
+    lacks
+}
+
+/// Returns the row of a member that does not answer. The reason is in the last column, where it
+/// widens no other.
+fn silent(id: String, member: &Member, error: &str) -> [String; 11] {
+    let mut row: [String; 11] = std::array::from_fn(|_| "-".to_owned());
+    row[0] = id;
+    row[1].clone_from(&member.address);
+    row[2] = "no answer".to_owned();
+    row[10] = format!("({error})");
+    row
+}
+
+fn role(status: &NodeStatus) -> &'static str {
+    match status.role {
+        // The member does not vote yet.
+        Role::Follower | Role::Witness if !status.votes => "learner",
+        Role::Follower => "follower",
+        Role::Canvassing => "canvassing",
+        Role::Campaigning => "campaigning",
+        Role::Leader => "leader",
+        Role::Witness => "witness",
+    }
+}
+
+fn pairs(ranges: &[(Slot, Slot)]) -> Vec<[u64; 2]> {
+    ranges.iter().map(|(from, to)| [from.0, to.0]).collect()
+}
+
+fn to_json(asked: &[Asked]) -> String {
+    let one = |Asked { member, status, view, connections }: &Asked| -> Value {
+        let (id, address) = (member.id.0, &member.address);
+        match status {
+            Err(error) => json!({ "node": id, "address": address, "error": error.to_string() }),
+            Ok(it) => json!({
+                "node": id,
+                "address": address,
+                "incarnation": it.incarnation.0,
+                "role": role(it),
+                "votes": it.votes,
+                "configuration": view.map(|view| view.configuration),
+                "view": view.map(|view| view.number),
+                "primary": it.ballot.map(|ballot| ballot.node.0),
+                "round": it.ballot.map(|ballot| ballot.round),
+                "leader": it.leader.map(|leader| leader.0),
+                "decided": it.decided.0,
+                "applied": it.applied.0,
+                "end": it.end.0,
+                "holes": pairs(&it.holes),
+                "catching_up": it.catching_up,
+                "outstanding": it.outstanding,
+                "state": format!("{:016x}", it.digest.hash),
+                "trimmed": it.trimmed.0,
+                "lacks": pairs(&lacks(it, asked)),
+                "transfer": it.transfer.map(|it| json!({
+                    "from": it.from.0,
+                    "done": it.done,
+                    "regained": it.regained,
+                    "to_come": it.to_come,
+                    "ms": it.millis,
+                })),
+                "connections": {
+                    "links": connections.links.0,
+                    "encrypted_links": connections.links.1,
+                    "clients": connections.clients.0,
+                    "encrypted_clients": connections.clients.1,
+                    "certificate_ends": connections.certificate_ends,
+                },
+            }),
+        }
+    };
+    Value::from(asked.iter().map(one).collect::<Vec<_>>()).to_string()
+}

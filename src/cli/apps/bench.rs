@@ -1,0 +1,150 @@
+//! `indelible bench`: measures the rate and latency of a cluster.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use serde_json::json;
+
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::message_loss::LossArgs;
+use crate::cli::common::remote::RemoteArgs;
+use crate::cli::load::{self, Amount, Load, Tally, Work};
+use crate::client::{self, Client, Options};
+use crate::cluster::{Cluster, MEMBERS_MAX, Service};
+use crate::net::tls;
+use crate::tools::local::{self, Rig};
+
+/// Measure the rate and latency of a cluster.
+///
+/// Each client sends its next message when the reply to the last one is in. `bench` prints the rate
+/// of acknowledged messages and the percentiles of their latency. The messages stay in the log of
+/// the room. With --locks each client locks and unlocks a lock of its own, and `bench` counts these
+/// pairs.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible bench --local 3       # on three nodes that are started for this, and removed
+  indelible bench -f room.toml --clients 64 --seconds 10")]
+pub(crate) struct BenchArgs {
+    #[command(flatten)]
+    cluster: RemoteArgs,
+    /// Start NODES nodes on this machine and measure these
+    #[arg(long, env = "INDELIBLE_LOCAL", value_name = "NODES")]
+    local: Option<u16>,
+    /// Folder for the stores of --local. If it cannot be written, a temporary folder is used
+    #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
+    data: PathBuf,
+    /// Number of clients
+    #[arg(long, env = "INDELIBLE_CLIENTS", default_value_t = 16)]
+    clients: usize,
+    /// Seconds to measure. A tenth of this is added before, to warm up
+    #[arg(long, env = "INDELIBLE_SECONDS", default_value_t = 5)]
+    seconds: u64,
+    /// Length of each message in bytes
+    #[arg(long, env = "INDELIBLE_SIZE", default_value_t = 256, value_name = "BYTES")]
+    size: usize,
+    /// Measure a lock service in place of a chat room
+    #[arg(long, env = "INDELIBLE_LOCKS")]
+    locks: bool,
+    /// Print the result as one JSON object
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+    #[command(flatten)]
+    lossy: LossArgs,
+}
+
+/// Time that the cluster of --local may take to be ready.
+const READY: Duration = Duration::from_secs(10);
+
+/// The time to live of a session that locks.
+const LEASE: Duration = Duration::from_secs(30);
+
+impl BenchArgs {
+    fn service(&self) -> Service {
+        if self.locks { Service::Lock } else { Service::Chat }
+    }
+}
+
+pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
+    if args.clients == 0 || args.seconds == 0 {
+        return Err(Failure::new(Status::Usage, "--clients and --seconds must be at least 1"));
+    }
+    let tally = crate::cli::runtime()?.block_on(async {
+        match args.local {
+            Some(nodes) => measure_here(nodes, args).await,
+            None => measure(&args.cluster.cluster_of(args.service())?, args).await,
+        }
+    })?;
+    let line = report(args, &tally);
+    writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))
+}
+
+/// Starts a cluster on this machine, measures it, and removes it.
+async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
+    if nodes == 0 || usize::from(nodes) > MEMBERS_MAX {
+        let line = format!("--local {nodes}: a cluster has 1 to {MEMBERS_MAX} nodes");
+        return Err(Failure::new(Status::Usage, line));
+    }
+    let options = local::Options {
+        nodes,
+        data: args.data.clone(),
+        keep: false,
+        program: std::env::current_exe().map_err(|error| Failure::system(&error))?,
+        allow_faults: false,
+        log: "warn".to_owned(),
+    };
+    let mut rig = Rig::format_as(options, |cluster| cluster.with_service(args.service()))?;
+    rig.start_all()?;
+    rig.ready(READY).await?;
+    measure(rig.cluster(), args).await
+}
+
+async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<Tally, Failure> {
+    let measure = Duration::from_secs(args.seconds);
+    let amount = Amount::Time { warm_up: measure / 10, measure };
+    // Only admins may speak under another name than that of their certificate.
+    let name = tls::installed(&cluster.identity()).map_or("bench".to_owned(), |tls| tls.name());
+    let name = Bytes::from(name);
+    let work = if args.locks { Work::Lock } else { Work::Say(args.size) };
+    let load = Load { clients: args.clients, name, work, amount };
+    // The lock service then forgets the sessions of these clients.
+    let ttl = if args.locks { LEASE } else { Duration::ZERO };
+    let options = Options { ttl, loss: args.lossy.loss(), ..Options::default() };
+    let open = || Client::open_with(cluster, client::new_id(), options);
+    let tally = load::run(&load, &ProgressBar::hidden(), open).await?;
+    if tally.acknowledged == 0 {
+        return Err(tally.unanswered("nothing was acknowledged"));
+    }
+    Ok(tally)
+}
+
+fn report(args: &BenchArgs, tally: &Tally) -> String {
+    let count = tally.acknowledged;
+    let rate = count as f64 / args.seconds as f64;
+    if args.json && args.locks {
+        let mut object = json!({
+            "clients": args.clients, "seconds": args.seconds, "pairs": count, "rate": rate,
+        });
+        tally.latency_into(&mut object);
+        return object.to_string();
+    }
+    if args.json {
+        let mut object = json!({
+            "clients": args.clients, "size": args.size, "seconds": args.seconds,
+            "acknowledged": count, "rate": rate,
+        });
+        tally.latency_into(&mut object);
+        return object.to_string();
+    }
+    let latency = tally.latency();
+    let (clients, size) = (args.clients, args.size);
+    if args.locks {
+        return format!(
+            "{count} locked and unlocked, {rate:.0}/s with {clients} clients; {latency}"
+        );
+    }
+    format!("{count} acknowledged, {rate:.0}/s with {clients} clients of {size} bytes; {latency}")
+}

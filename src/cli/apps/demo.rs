@@ -1,0 +1,167 @@
+//! `indelible demo`: its flags. This module may not import the demonstrations, so `main` connects
+//! the two.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+use crate::cli::common::exit::Failure;
+
+/// Watch servers fail and recover on this machine.
+#[derive(clap::Args, Clone, Debug)]
+pub struct DemoArgs {
+    /// Demonstration to run
+    #[command(subcommand)]
+    pub play: Play,
+}
+
+/// The demonstrations.
+#[derive(Subcommand, Clone, Debug)]
+#[allow(missing_docs, reason = "a doc comment would hide the help that stands at the arguments")]
+pub enum Play {
+    #[command(about = "Kill leaders, majorities and all servers while messages flow")]
+    Kill(KillArgs),
+    #[command(about = "Watch five servers in a browser, and break them")]
+    Live(LiveArgs),
+    #[command(about = "Kill and stop holders of locks, and try a deadlock")]
+    Lock(LockPlayArgs),
+    #[command(about = "Delete the store of the leader, and bring the server back")]
+    LostDisk(LostDiskArgs),
+    #[command(about = "Kill the primary and a client while a poll is open")]
+    Poll(PollPlayArgs),
+    #[command(about = "Go through the changes of the primary step by step")]
+    Views(ViewsArgs),
+}
+
+/// Flags for the folder of a demonstration.
+#[derive(clap::Args, Clone, Debug)]
+pub struct PlaceArgs {
+    /// Folder for the folder of the run. If it cannot be written, a temporary folder is used
+    #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
+    pub data: PathBuf,
+    /// Keep the folder of the run, with stores and logs
+    #[arg(long, env = "INDELIBLE_KEEP")]
+    pub keep: bool,
+}
+
+/// Kill leaders, majorities and all servers while messages flow.
+///
+/// Five servers take messages from clients while the demonstration kills them (SIGKILL). At the end
+/// it reads the stores and checks that each acknowledged message is on a majority of the disks.
+/// Exit status 70 if a check fails.
+#[derive(clap::Args, Clone, Debug)]
+pub struct KillArgs {
+    /// Flags for its folder
+    #[command(flatten)]
+    pub place: PlaceArgs,
+    /// Seed that selects the servers to kill at random. By default each run has another
+    #[arg(long, env = "INDELIBLE_SEED")]
+    pub seed: Option<u64>,
+    /// Number of random kills after the planned ones
+    #[arg(long, env = "INDELIBLE_KILLS", default_value_t = 5)]
+    pub kills: u32,
+}
+
+/// Kill and stop holders of locks, and try a deadlock.
+///
+/// Ten sessions count under one lock while the leader is killed. A holder is killed, and its lock
+/// becomes free when its session ends. A holder is stopped for longer than its session lives, and
+/// its token is refused afterwards. Three sessions wait for each other, and the last request is
+/// refused with the cycle. At the end the demonstration checks the stores. Exit status 70 if a
+/// check fails.
+#[derive(clap::Args, Clone, Debug)]
+pub struct LockPlayArgs {
+    /// Flags for its folder
+    #[command(flatten)]
+    pub place: PlaceArgs,
+}
+
+/// Watch five servers in a browser, and break them.
+///
+/// The page shows what each disk holds, which messages travel, and what happens, in words. Its
+/// buttons kill servers, cut their links and wipe their disks. You can step back in time while they
+/// run on. "Check the disks" kills all servers, and checks that each acknowledged message is on a
+/// majority of the disks.
+///
+/// With --listen 0.0.0.0:7090, others can watch from their machines. Only a browser on this machine
+/// has the buttons.
+#[derive(clap::Args, Clone, Debug)]
+pub struct LiveArgs {
+    /// Flags for its folder
+    #[command(flatten)]
+    pub place: PlaceArgs,
+    /// Address of the page
+    #[arg(long, env = "INDELIBLE_DEMO_LISTEN", value_name = "IP:PORT")]
+    #[arg(default_value = "127.0.0.1:7090")]
+    pub listen: SocketAddr,
+}
+
+/// Delete the store of the leader, and bring the server back.
+///
+/// The leader of three servers loses its store while messages flow. `replace` brings it back at
+/// another port. It votes once it knows what the others have promised and accepted, and the cluster
+/// then survives the death of another server. A store that is restored from an old copy is refused.
+/// At the end the demonstration checks the stores. Exit status 70 if a check fails.
+#[derive(clap::Args, Clone, Debug)]
+pub struct LostDiskArgs {
+    /// Flags for its folder
+    #[command(flatten)]
+    pub place: PlaceArgs,
+}
+
+/// Kill the primary and a client while a poll is open.
+///
+/// The backup takes over, closes the poll, and restarts the old primary, which becomes the backup.
+/// That backup is then stopped on purpose, and stays stopped. A client is killed while it writes a
+/// line of its results file. At the end the files of all three clients are the same, and the
+/// demonstration checks the stores. It takes less than a minute. Exit status 70 if a check fails.
+#[derive(clap::Args, Clone, Debug)]
+pub struct PollPlayArgs {
+    /// Flags for its folder
+    #[command(flatten)]
+    pub place: PlaceArgs,
+}
+
+/// Go through the changes of the primary step by step.
+///
+/// Each step runs a new chat room of 2f+1 servers on this machine, with clients that send messages.
+/// At its end the step checks the views, the executed logs and the stores against the messages that
+/// were acknowledged. All steps together take less than a minute. Exit status 70 if a check fails.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_long_help = "\
+Steps:
+  normal        no server fails
+  primary-dies  the primary is killed, and the next one begins a view
+  in-a-row      f primaries are killed, each as soon as it has taken over
+  at-once       f servers are killed together, the primary among them
+  skipped-slot  the primary leaves a slot empty, and the next one fills it
+  loss          5 % and then 30 % of the messages are lost
+  recovery      all servers are killed, and start again from their disks
+
+Examples:
+  indelible demo views
+  indelible demo views --f 3 --step in-a-row --step at-once")]
+pub struct ViewsArgs {
+    /// Flags for its folder
+    #[command(flatten)]
+    pub place: PlaceArgs,
+    /// Number of servers that may fail at the same time, from 1 to 31. There are 2f+1 servers
+    #[arg(long, env = "INDELIBLE_F", default_value_t = 2)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=31))]
+    pub f: u16,
+    /// Run only this step. Give it again for more steps
+    #[arg(long, env = "INDELIBLE_STEP", value_name = "NAME", value_delimiter = ',')]
+    pub step: Vec<String>,
+    /// Seed that selects the messages to lose. By default each run has another
+    #[arg(long, env = "INDELIBLE_SEED")]
+    pub seed: Option<u64>,
+}
+
+/// A function that runs a demonstration with its flags and the path of this program.
+pub type Demo<'d> = &'d dyn Fn(DemoArgs, PathBuf) -> Result<(), Failure>;
+
+pub(crate) fn run(args: DemoArgs, demo: Demo<'_>) -> Result<(), Failure> {
+    let program = std::env::current_exe().map_err(|error| Failure::system(&error))?;
+    demo(args, program)
+}

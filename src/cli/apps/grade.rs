@@ -1,0 +1,324 @@
+//! `indelible grade`: runs test cases like a grader, and shows more about failures.
+//!
+//! A case is a pair of files: `NAME.test` (or `NAME.TEST`) with the commands, and `NAME.sol` with
+//! the expected output. `grade` does what the grader does: it cuts trailing blanks, sends no last
+//! newline, and waits until no process has the output pipe open. When the time is over, it kills
+//! only the shell.
+
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::apps::master::expected_output::{Judgement, diff, judge};
+use crate::cli::common::exit::{Failure, Status};
+use crate::text;
+
+/// Run test cases for `indelible master`, as a grader does.
+///
+/// A case is a pair of files: NAME.test has the commands, and NAME.sol the expected output. `grade`
+/// runs the command line in the file COMMAND for each case.
+///
+/// Prints a line for each case: `pass`, `lines` or `FAIL`, and the time it took. `lines` means that
+/// the output has the right lines in another order, which the grader accepts. Exit status 1 if a
+/// case failed.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible grade tests/cases
+  indelible grade tests/cases --only bomb --times 10 --busy 1 --keep /tmp/answers")]
+pub(crate) struct GradeArgs {
+    /// Folder with the cases
+    dir: PathBuf,
+    /// Folder that has the file COMMAND. The command line runs there
+    #[arg(long, env = "INDELIBLE_ROOT", default_value = ".", value_name = "DIR")]
+    root: PathBuf,
+    /// Run only the cases whose names contain this text
+    #[arg(long, env = "INDELIBLE_ONLY", value_name = "TEXT")]
+    #[arg(default_value = "", hide_default_value = true)]
+    only: String,
+    /// Number of times to run each case
+    #[arg(long, env = "INDELIBLE_TIMES", default_value_t = 1)]
+    times: u32,
+    /// Time that a case may take
+    #[arg(long, env = "INDELIBLE_LIMIT", default_value = "10s", value_name = "DUR")]
+    limit: humantime::Duration,
+    /// Number of threads that keep the machine busy meanwhile
+    #[arg(long, env = "INDELIBLE_BUSY", default_value_t = 0, value_name = "THREADS")]
+    busy: usize,
+    /// Keep the outputs in this folder
+    #[arg(long, env = "INDELIBLE_ANSWERS", value_name = "DIR")]
+    keep: Option<PathBuf>,
+}
+
+struct Case {
+    name: String,
+    input: Vec<u8>,
+    expected: Vec<u8>,
+}
+
+struct Outcome {
+    answer: Vec<u8>,
+    complaints: Vec<u8>,
+    took: Duration,
+    in_time: bool,
+}
+
+pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
+    let system = |error: io::Error| Failure::system(&error);
+    let cases = cases(&args.dir, &args.only)?;
+    let file = args.root.join("COMMAND");
+    let command = text::decode(&read(&file)?).map_err(|error| unreadable(&file, &error))?;
+    if let Some(folder) = &args.keep {
+        fs::create_dir_all(folder).map_err(system)?;
+    }
+    let is_over = AtomicBool::new(false);
+    let failed = thread::scope(|scope| {
+        for _ in 0..args.busy {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+        }
+        let failed = run_all(args, command.trim(), &cases);
+        is_over.store(true, Ordering::Relaxed);
+        failed
+    })
+    .map_err(system)?;
+    let passed = cases.len() * args.times as usize - failed;
+    writeln!(io::stdout(), "{passed} passed, {failed} failed").map_err(system)?;
+    match failed {
+        0 => Ok(()),
+        failed => Err(Failure::new(Status::Failed, format!("{failed} cases failed"))),
+    }
+}
+
+/// Returns all cases of a folder whose names contain `only`, sorted by name.
+fn cases(dir: &Path, only: &str) -> Result<Vec<Case>, Failure> {
+    let missing = |error| Failure::new(Status::Missing, format!("{}: {error}", dir.display()));
+    let paths = fs::read_dir(dir).and_then(|all| all.map(|it| Ok(it?.path())).collect());
+    let mut paths: Vec<PathBuf> = paths.map_err(missing)?;
+    paths.sort();
+    let mut cases = Vec::new();
+    for path in paths.iter().filter(|path| is(path, "test")) {
+        let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        if !name.contains(only) {
+            continue;
+        }
+        let solution = path.with_extension("sol");
+        let is_solution = |it: &&PathBuf| is(it, "sol") && it.file_stem() == path.file_stem();
+        let solution = paths.iter().find(is_solution).unwrap_or(&solution);
+        cases.push(Case { name, input: as_sent(&saved(path)?), expected: saved(solution)? });
+    }
+    cases.sort_by(|a, b| a.name.cmp(&b.name));
+    if cases.is_empty() {
+        let line = format!("{}: no case NAME.test whose name contains \"{only}\"", dir.display());
+        return Err(Failure::new(Status::Missing, line));
+    }
+    Ok(cases)
+}
+
+/// Whether a file has this extension, in capital or small letters.
+fn is(path: &Path, kind: &str) -> bool {
+    path.extension().is_some_and(|it| it.eq_ignore_ascii_case(kind))
+}
+
+/// Reads a text file, whatever editor has saved it.
+fn saved(path: &Path) -> Result<Vec<u8>, Failure> {
+    text::normalize(&read(path)?).map_err(|error| unreadable(path, &error))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    let missing = |error| Failure::new(Status::Missing, format!("{}: {error}", path.display()));
+    fs::read(path).map_err(missing)
+}
+
+fn unreadable(path: &Path, error: &text::Unreadable) -> Failure {
+    Failure::new(Status::Usage, format!("{}: {error}", path.display()))
+}
+
+/// Returns the lines without trailing blanks and without a last newline.
+fn as_sent(file: &[u8]) -> Vec<u8> {
+    let body = file.strip_suffix(b"\n").unwrap_or(file);
+    let lines: Vec<&[u8]> = body.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end).collect();
+    lines.join(&b'\n')
+}
+
+/// Runs and reports all cases. Returns the number of failures.
+fn run_all(args: &GradeArgs, command: &str, cases: &[Case]) -> io::Result<usize> {
+    let mut failed = 0;
+    for time in 0..args.times {
+        for case in cases {
+            let outcome = run_case(&args.root, command, case, *args.limit)?;
+            if let Some(folder) = &args.keep {
+                fs::write(folder.join(format!("{}.{time}.out", case.name)), &outcome.answer)?;
+            }
+            let (passed, report) = report(case, &outcome);
+            failed += usize::from(!passed);
+            writeln!(io::stdout(), "{report}")?;
+        }
+    }
+    Ok(failed)
+}
+
+/// Returns whether a case has passed, and its report.
+fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
+    let judgement = judge(&outcome.answer, &case.expected);
+    let is_quiet = outcome.complaints.is_empty();
+    let passed = outcome.in_time && is_quiet && judgement != Judgement::Wrong;
+    let word = match (passed, judgement) {
+        (true, Judgement::Equal) => "pass",
+        (true, _) => "lines",
+        (false, _) => "FAIL",
+    };
+    let mut report = format!("{word:5} {:7.3} s  {}", outcome.took.as_secs_f64(), case.name);
+    if !outcome.in_time {
+        report
+            .push_str("\n      the time is over, and a process still has its standard output open");
+    }
+    if !is_quiet {
+        let complaints = String::from_utf8_lossy(&outcome.complaints);
+        // Writing to a string cannot fail.
+        let _ = write!(report, "\n      standard error: {}", complaints.trim_end());
+    }
+    if judgement == Judgement::Wrong {
+        report.push_str(&diff(&case.expected, &outcome.answer));
+    }
+    (passed, report)
+}
+
+fn run_case(root: &Path, command: &str, case: &Case, limit: Duration) -> io::Result<Outcome> {
+    let mut complaints = tempfile::tempfile()?;
+    let began = Instant::now();
+    let mut shell = Command::new("sh")
+        .args(["-c", command])
+        .current_dir(root)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(complaints.try_clone()?)
+        .spawn()?;
+    let (stdin, stdout) = (shell.stdin.take(), shell.stdout.take());
+    let input = case.input.clone();
+    let writer = thread::spawn(move || {
+        // A program may end before it has read everything: only its output counts.
+        stdin.map(|mut stdin| stdin.write_all(&input))
+    });
+    let (answer, in_time) = read_until(stdout, began + limit);
+    let took = began.elapsed();
+    if !in_time {
+        // The shell may have ended just now.
+        let _ = shell.kill();
+    }
+    shell.wait()?;
+    // The writer ends when the reader of its pipe has ended.
+    drop(writer.join());
+    let complaints = read_back(&mut complaints)?;
+    Ok(Outcome { answer, complaints, took, in_time })
+}
+
+/// Reads a pipe until its last writer closes it, or the time is over. Returns the bytes, and
+/// whether the pipe was closed in time.
+fn read_until(pipe: Option<impl Read + Send + 'static>, until: Instant) -> (Vec<u8>, bool) {
+    let (hand_on, pieces) = mpsc::channel();
+    thread::spawn(move || {
+        let Some(mut pipe) = pipe else { return };
+        let mut piece = [0; 64 << 10];
+        while let Ok(count @ 1..) = pipe.read(&mut piece) {
+            if hand_on.send(piece[..count].to_vec()).is_err() {
+                return;
+            }
+        }
+    });
+    let mut answer = Vec::new();
+    loop {
+        match pieces.recv_timeout(until.saturating_duration_since(Instant::now())) {
+            Ok(piece) => answer.extend(piece),
+            Err(RecvTimeoutError::Disconnected) => return (answer, true),
+            Err(RecvTimeoutError::Timeout) => return (answer, false),
+        }
+    }
+}
+
+fn read_back(file: &mut File) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(command: &str, input: &[u8], limit: Duration) -> Outcome {
+        let case = Case { name: "case".to_owned(), input: input.to_vec(), expected: Vec::new() };
+        run_case(Path::new("."), command, &case, limit).expect("a shell")
+    }
+
+    const AMPLE: Duration = Duration::from_secs(10);
+
+    #[test]
+    fn input_goes_in_as_the_grader_sends_it() {
+        assert_eq!(as_sent(b"start 3 2 \r\n\n x  \n"), b"start 3 2\n\n x");
+        assert_eq!(as_sent(b"one"), b"one");
+        assert_eq!(outcome("cat", b"a\nb", AMPLE).answer, b"a\nb");
+    }
+
+    /// Fails if an extension in capitals is skipped, or if a solution is compared without decoding
+    /// its text.
+    #[test]
+    fn cases_are_found_and_read_as_people_save_them() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let save = |name: &str, bytes: &[u8]| fs::write(folder.path().join(name), bytes);
+        save("a.test", b"\xef\xbb\xbfstart 1 1\r\nallClear\r\n").expect("writes");
+        save("a.sol", b"0 0: caf\xe9\r\n").expect("writes");
+        save("B.TEST", b"\xff\xfes\0 \x001\0").expect("writes");
+        save("B.SOL", b"x\rz\r").expect("writes");
+        save("notes.txt", b"").expect("writes");
+        let found = cases(folder.path(), "").expect("cases");
+        let found: Vec<_> = found.iter().map(|it| (&*it.name, &*it.input, &*it.expected)).collect();
+        let b = ("B", &b"s 1"[..], &b"x\nz\n"[..]);
+        assert_eq!(found, [b, ("a", b"start 1 1\nallClear", b"0 0: caf\xe9\n")]);
+        save("c.test", b"\xff\xfea\0\n\0b").expect("writes");
+        save("c.sol", b"").expect("writes");
+        let failure = cases(folder.path(), "c").map(|_| ()).expect_err("half a character");
+        assert!(failure.to_string().contains("c.test: line 2: half a character"), "{failure}");
+    }
+
+    #[test]
+    fn a_program_that_reads_nothing_is_judged_by_its_answer() {
+        let outcome = outcome("echo hello", &vec![b'x'; 1 << 20], AMPLE);
+        assert_eq!((outcome.answer.as_slice(), outcome.in_time), (&b"hello\n"[..], true));
+    }
+
+    #[test]
+    fn whoever_holds_the_output_is_waited_for() {
+        let outcome = outcome("(sleep 1; echo late) &", b"", AMPLE);
+        assert_eq!((outcome.answer.as_slice(), outcome.in_time), (&b"late\n"[..], true));
+        assert!(outcome.took >= Duration::from_secs(1));
+    }
+
+    #[test]
+    fn complaints_and_delays_fail_a_case() {
+        let case = |expected: &[u8]| Case {
+            name: "case".to_owned(),
+            input: Vec::new(),
+            expected: expected.to_vec(),
+        };
+        let loud = outcome("echo a; echo oh >&2", b"", AMPLE);
+        let (passed, text) = report(&case(b"a\n"), &loud);
+        assert!(!passed && text.contains("standard error: oh"), "{text}");
+        let slow = outcome("echo a; exec sleep 60", b"", Duration::from_secs(1));
+        let (passed, text) = report(&case(b"a\n"), &slow);
+        assert!(!passed && text.contains("the time is over"), "{text}");
+        assert!(slow.took < Duration::from_secs(30), "the shell was killed");
+        let fine = outcome("echo a", b"", AMPLE);
+        assert!(report(&case(b"a\n"), &fine).0);
+    }
+}

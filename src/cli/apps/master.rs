@@ -1,0 +1,45 @@
+//! `indelible master`: its flags. This module may not import the master, so `main` connects the
+//! two.
+
+use std::path::PathBuf;
+
+use crate::cli::common::exit::Failure;
+
+/// Drive a test cluster on this machine by commands on standard input.
+///
+/// The servers and clients are processes of their own, and end with this one. Standard output has
+/// the lines of printChatLog and nothing else, `SLOT SENDER: text`. Lines that are no command are
+/// ignored. A message that is too long is reported on standard error.
+///
+/// Stores and logs are in a new folder under --data, which is removed at the end.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_long_help = "\
+Commands:
+  start N C             start N servers and C clients, numbered from 0, and wait until they work
+  sendMessage I text..  client I sends the text
+  crashServer I         kill server I (SIGKILL)
+  restartServer I       start server I again, on its own store
+  allClear              wait until everything is decided that can be, and all know it
+  timeBombLeader N      the leader kills itself after its Nth Prepare or Accept from now on
+  skipSlots N           the leader leaves the next N slots empty
+  printChatLog I        print the lines that client I has read
+
+Example:
+  printf 'start 3 1\\nsendMessage 0 hello\\nallClear\\nprintChatLog 0\\n' | indelible master")]
+pub struct MasterArgs {
+    /// Folder for the folder of the run. If it cannot be written, a temporary folder is used
+    #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
+    pub data: PathBuf,
+    /// Keep the folder of the run, with stores and logs
+    #[arg(long, env = "INDELIBLE_KEEP")]
+    pub keep: bool,
+}
+
+/// A function that runs the master with its flags, the path of this program, and the log level of
+/// the child processes. It must run on the main thread.
+pub type Master<'m> = &'m dyn Fn(MasterArgs, PathBuf, String) -> Result<(), Failure>;
+
+pub(crate) fn run(args: MasterArgs, log: String, master: Master<'_>) -> Result<(), Failure> {
+    let program = std::env::current_exe().map_err(|error| Failure::system(&error))?;
+    master(args, program, log)
+}

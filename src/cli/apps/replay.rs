@@ -1,0 +1,116 @@
+//! `indelible replay`: a web page that plays how the protocol works.
+
+use std::fs;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+use crate::apps::replay::{from_script, traces};
+use crate::apps::{replay, web};
+use crate::cli::common::exit::{Failure, Status};
+
+/// Make a web page that explains the protocol, step by step.
+///
+/// The page is a book of short scenes: what a majority is for, what happens when a leader crashes,
+/// why a vote waits for the disk. It shows what each disk holds, which messages travel, and what
+/// happens, in words. The real protocol has played these scenes.
+///
+/// With --seed, the page plays a run of the simulator instead: the same run as `indelible sim` with
+/// this seed. It shows the first 300 steps. If the run breaks a rule, it shows the last 300 steps,
+/// and then the rule. Heartbeats and idle time are left out.
+///
+/// With --trace, the page plays what real members did. `indelible node --trace FILE` writes such
+/// files. Give one for each member. The page shows the end of the run.
+///
+/// With --scene, the page plays a script of your own, in the language of the scenes.
+///
+/// `replay` writes the page to standard output. Open the file in a browser; it needs no server and
+/// no network.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible replay > book.html
+  indelible replay --seed 12 --nodes 3 > run.html
+  indelible replay --trace 0.trace 1.trace 2.trace > run.html
+  indelible replay --scene mine > mine.html")]
+pub(crate) struct ReplayArgs {
+    /// Play the run of the simulator with this seed
+    #[arg(long, env = "INDELIBLE_REPLAY_SEED")]
+    seed: Option<u64>,
+    /// Number of nodes in this run, from 1 to 9. By default the seed determines it
+    #[arg(long, env = "INDELIBLE_REPLAY_NODES", requires = "seed")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=9))]
+    nodes: Option<u16>,
+    /// Play what members did, from their traces
+    #[arg(long, env = "INDELIBLE_REPLAY_TRACE", value_name = "FILE", num_args = 1..)]
+    #[arg(value_delimiter = ',', conflicts_with_all = ["seed", "scene"])]
+    trace: Vec<PathBuf>,
+    /// Play this script. It has the commands of the scenes in `tests/golden/scripts`
+    #[arg(long, env = "INDELIBLE_REPLAY_SCENE", value_name = "FILE", conflicts_with = "seed")]
+    scene: Option<PathBuf>,
+}
+
+/// Returns the command that shows a run of the simulator.
+pub(crate) fn command(seed: u64, nodes: Option<u16>) -> String {
+    let nodes = nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
+    format!("indelible replay --seed {seed}{nodes} > run.html")
+}
+
+pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
+    let mut out = io::stdout().lock();
+    if out.is_terminal() {
+        let way = match (args.seed, &args.scene) {
+            (Some(seed), _) => command(seed, args.nodes),
+            (None, Some(scene)) => {
+                format!("indelible replay --scene {} > mine.html", scene.display())
+            }
+            (None, None) if !args.trace.is_empty() => {
+                "indelible replay --trace FILE.. > run.html".to_owned()
+            }
+            (None, None) => "indelible replay > book.html".to_owned(),
+        };
+        let line = format!("the page is for a browser. Write it to a file: `{way}`");
+        return Err(Failure::new(Status::Usage, line));
+    }
+    // The page shows why a run fails, and the error why a script does.
+    std::panic::set_hook(Box::new(|_| ()));
+    let lines = lines(args);
+    drop(std::panic::take_hook());
+    let lines = lines?;
+    let page = web::page("Paxos, step by step", &lines);
+    let written = out.write_all(page.as_bytes()).and_then(|()| out.flush());
+    written.map_err(|error| Failure::system(&error))
+}
+
+fn lines(args: &ReplayArgs) -> Result<String, Failure> {
+    if !args.trace.is_empty() {
+        return traces::lines(&args.trace).map_err(of_traces);
+    }
+    if let Some(scene) = &args.scene {
+        return own(scene);
+    }
+    let lines = match args.seed {
+        Some(seed) => replay::run::lines(seed, args.nodes),
+        None => replay::book::lines(),
+    };
+    lines.map_err(|error| Failure::new(Status::Internal, error))
+}
+
+fn own(path: &Path) -> Result<String, Failure> {
+    let file = fs::read(path).map_err(|error| unread(path, &error))?;
+    let title = path.file_stem().unwrap_or_default().to_string_lossy();
+    let lines = from_script::lines(&title, &file);
+    lines.map_err(|why| Failure::new(Status::Usage, format!("{}: {why}", path.display())))
+}
+
+fn of_traces(error: traces::Error) -> Failure {
+    match error {
+        traces::Error::Io { path, error } => unread(&path, &error),
+        traces::Error::Wrong { .. } => Failure::new(Status::Disk, error),
+    }
+}
+
+fn unread(path: &Path, error: &io::Error) -> Failure {
+    let is_missing = error.kind() == io::ErrorKind::NotFound;
+    let status = if is_missing { Status::Missing } else { Status::Disk };
+    Failure::new(status, format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,394 @@
+//! `indelible sim`: simulates one cluster, or many on all cores, or searches all runs of a small
+//! one.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufWriter, IsTerminal, Write};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use super::replay;
+use crate::cli::common::exit::{Failure, Status};
+use crate::paxos::{Incarnation, NodeId};
+use crate::sim::{self, Findings, Total, Weather, explore};
+use crate::storage::wal;
+use crate::tools::audit;
+
+/// Run the protocol in a simulator.
+///
+/// The simulator runs a whole cluster in one thread, with the real protocol and services. It loses
+/// and delays messages, cuts links, crashes nodes, cuts the power, damages disks and sets clocks
+/// back. The same seed gives the same run on every machine.
+///
+/// Without --count, `sim` shows one run, a line for each event: time, node, event, ballot, slot,
+/// and how far the disk of the node is. With --count it runs that many seeds and reports the first
+/// that fails. With --explore it searches every possible order of events in a small cluster.
+///
+/// With --wal it runs the write-ahead log of one node instead, on a simulated disk that loses and
+/// tears unsynced blocks, and fails writes and syncs.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible sim --seed 12 --nodes 3
+  indelible sim --count 20000
+  indelible sim --wal --count 20000")]
+pub(crate) struct SimArgs {
+    /// Seed of the run, or of the first of many
+    #[arg(long, env = "INDELIBLE_SIM_SEED", default_value_t = 0)]
+    seed: u64,
+    /// Number of seeds to run
+    #[arg(long, env = "INDELIBLE_SIM_COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Number of nodes, from 1 to 9. By default the seed determines it
+    #[arg(long, env = "INDELIBLE_SIM_NODES", value_parser = clap::value_parser!(u16).range(1..=9))]
+    nodes: Option<u16>,
+    /// Number of threads for --count. By default one for each core
+    #[arg(long, env = "INDELIBLE_SIM_JOBS")]
+    jobs: Option<NonZeroUsize>,
+    /// Write the steps of each node to a file in this folder, for `indelible audit --trace`:
+    /// `N.trace`, or `N-2.trace` for the second store of node N
+    #[arg(long, env = "INDELIBLE_SIM_TRACE", value_name = "FOLDER")]
+    #[arg(conflicts_with_all = ["count", "explore"])]
+    trace: Option<PathBuf>,
+    /// Search every order of events in this cluster. `small` takes seconds, the others take minutes
+    /// and 6 GB of memory
+    #[arg(long, env = "INDELIBLE_SIM_EXPLORE", value_name = "WORLD")]
+    #[arg(conflicts_with_all = ["seed", "count", "nodes", "jobs"])]
+    explore: Option<SmallWorld>,
+    /// Simulate the write-ahead log of one node in place of a cluster
+    #[arg(long, env = "INDELIBLE_SIM_WAL", conflicts_with_all = ["nodes", "trace", "explore"])]
+    wal: bool,
+    /// Print the result as one JSON object
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+/// The clusters that `--explore` can search.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum SmallWorld {
+    /// Two campaigns, a request, a crash.
+    Small,
+    /// Two campaigns, two requests, a crash.
+    Full,
+    /// Three campaigns, two requests, no crash.
+    Duel,
+    /// One campaign, a request, and one of three members leaves. Takes seconds.
+    Leaving,
+}
+
+/// Number of seeds that a thread takes at a time.
+const CHUNK: u64 = 64;
+
+/// Simulated milliseconds in an hour.
+const HOUR_TICKS: f64 = 3_600_000.0;
+
+pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
+    match (args.explore, args.count) {
+        (Some(small), _) => explore(args, small),
+        (None, Some(count)) if args.wal => many_logs(args, count),
+        (None, None) if args.wal => one_log(args.seed),
+        (None, Some(count)) => many(args, count),
+        (None, None) => one(args),
+    }
+}
+
+fn explore(args: &SimArgs, small: SmallWorld) -> Result<(), Failure> {
+    let world = match small {
+        SmallWorld::Small => explore::World::SMALL,
+        SmallWorld::Full => explore::World::FULL,
+        SmallWorld::Duel => explore::World::DUEL,
+        SmallWorld::Leaving => explore::World::LEAVING,
+    };
+    let began = Instant::now();
+    let tell = |counts: &explore::Counts| show(&format!("{} states", counts.states));
+    let counts = match small {
+        SmallWorld::Leaving => explore::run_leaving(&world, tell),
+        SmallWorld::Small | SmallWorld::Full | SmallWorld::Duel => {
+            explore::run_telling(&world, tell)
+        }
+    };
+    let counts = counts.map_err(|found| Failure::new(Status::Internal, found.to_string()))?;
+    let seconds = began.elapsed().as_secs_f64();
+    let said = if args.json {
+        serde_json::json!({
+            "states": counts.states,
+            "transitions": counts.transitions,
+            "depth": counts.depth,
+            "decided": counts.decided,
+            "seconds": seconds,
+        })
+        .to_string()
+    } else {
+        format!("{world:?}\nevery law holds in {counts}; {seconds:.0} s")
+    };
+    writeln!(std::io::stdout(), "{said}").map_err(|error| Failure::system(&error))
+}
+
+/// Shows one run while it happens. A broken rule is a panic, which prints the reason.
+fn one(args: &SimArgs) -> Result<(), Failure> {
+    let weather = Weather::draw(args.seed, args.nodes);
+    let mut out = std::io::stdout().lock();
+    let told = writeln!(out, "seed {}: {weather:?}\n{}", args.seed, sim::HEADING);
+    drop(out);
+    told.map_err(|error| Failure::system(&error))?;
+    let sink = Box::new(|line: &sim::Line| {
+        // Without a reader, the run continues to its verdict.
+        let _ = writeln!(std::io::stdout(), "{line}");
+    });
+    let tracer = args.trace.as_deref().map(|folder| tracer(folder)).transpose()?;
+    let ears = sim::Ears { sink: Some(sink), tracer };
+    let run = std::panic::AssertUnwindSafe(|| sim::run_told(args.seed, weather, ears));
+    let report = std::panic::catch_unwind(run);
+    let report = report.map_err(|_| {
+        Failure::new(Status::Internal, format!("seed {} fails: the lines above say why", args.seed))
+    })?;
+    writeln!(std::io::stdout(), "{report:?}").map_err(|error| Failure::system(&error))
+}
+
+/// Opens a trace file for each store. A buffer writes its content when it is dropped.
+fn tracer(folder: &Path) -> Result<sim::Tracer, Failure> {
+    std::fs::create_dir_all(folder).map_err(|error| Failure::system(&error))?;
+    let (folder, mut files, mut text) = (folder.to_owned(), BTreeMap::new(), Vec::new());
+    Ok(Arc::new(Mutex::new(move |store: (NodeId, Incarnation), line: &audit::trace::Line| {
+        let file = files.entry(store).or_insert_with(|| {
+            let name = match store {
+                (NodeId(node), Incarnation(1)) => format!("{node}.trace"),
+                (NodeId(node), Incarnation(other)) => format!("{node}-{other}.trace"),
+            };
+            File::create(folder.join(name)).map(BufWriter::new)
+        });
+        text.clear();
+        line.write(&mut text);
+        // A short trace is visible to its reader, so the run continues to its verdict.
+        if let Ok(file) = file {
+            let _ = file.write_all(&text);
+        }
+    })))
+}
+
+fn many(args: &SimArgs, count: u64) -> Result<(), Failure> {
+    std::panic::set_hook(Box::new(|_| ()));
+    let began = Instant::now();
+    let total = Mutex::new(Total::default());
+    let failed = search(args, count, |seeds, stop| {
+        let found = sim::run_many(seeds, args.nodes, |_| !stop.load(Ordering::Acquire));
+        let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
+        total.join(&found.total);
+        progress(&total, count, &began);
+        found.failed
+    });
+    let total = total.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let findings = Findings { total, failed };
+    drop(std::panic::take_hook());
+    let seconds = began.elapsed().as_secs_f64();
+    let said = if args.json { as_json(&findings, seconds) } else { summary(&findings, seconds) };
+    writeln!(std::io::stdout(), "{said}").map_err(|error| Failure::system(&error))?;
+    match findings.failed {
+        None => Ok(()),
+        Some((seed, why)) => Err(failure(seed, args.nodes, &why)),
+    }
+}
+
+fn failure(seed: u64, nodes: Option<u16>, why: &str) -> Failure {
+    let command = replay::command(seed, nodes);
+    Failure::new(Status::Internal, format!("seed {seed} fails: {why}. See the run: `{command}`"))
+}
+
+/// Shows one run of the log.
+fn one_log(seed: u64) -> Result<(), Failure> {
+    let mut trace = Vec::new();
+    let ended = wal::sim::run(seed, Some(&mut trace));
+    writeln!(std::io::stdout(), "{}", trace.join("\n")).map_err(|error| Failure::system(&error))?;
+    let counts =
+        ended.map_err(|why| Failure::new(Status::Internal, format!("seed {seed} fails: {why}")))?;
+    writeln!(std::io::stdout(), "{counts:?}").map_err(|error| Failure::system(&error))
+}
+
+fn many_logs(args: &SimArgs, count: u64) -> Result<(), Failure> {
+    let began = Instant::now();
+    let total = Mutex::new(wal::sim::Counts::default());
+    let failed = search(args, count, |seeds, _| {
+        for seed in seeds {
+            match wal::sim::run(seed, None) {
+                Ok(counts) => total.lock().unwrap_or_else(PoisonError::into_inner).join(&counts),
+                Err(why) => return Some((seed, why)),
+            }
+        }
+        let runs = total.lock().unwrap_or_else(PoisonError::into_inner).runs;
+        show(&format!("{runs} of {count} runs "));
+        None
+    });
+    let total = total.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let seconds = began.elapsed().as_secs_f64();
+    let said = if args.json {
+        let mut json = serde_json::json!(total);
+        json["seconds"] = seconds.into();
+        json["failed"] = failed_as_json(failed.as_ref());
+        json.to_string()
+    } else {
+        let wal::sim::Counts { runs, commits, steps, kills, power_cuts, torn_blocks, errors } =
+            total;
+        format!(
+            "{runs} runs of the log in {seconds:.1} s; {commits} commits, {steps} writes to sled; \
+             {kills} kills, {power_cuts} power cuts, {torn_blocks} torn blocks, {errors} failed \
+             writes and syncs"
+        )
+    };
+    writeln!(std::io::stdout(), "{said}").map_err(|error| Failure::system(&error))?;
+    let Some((seed, why)) = failed else { return Ok(()) };
+    let line =
+        format!("seed {seed} fails: {why}. See the run: `indelible sim --wal --seed {seed}`");
+    Err(Failure::new(Status::Internal, line))
+}
+
+/// A seed that fails, with the reason.
+type Failed = (u64, String);
+
+/// Runs all seeds in chunks on several threads, until one fails. `run` gets a chunk, and a flag
+/// that is set after a failure.
+fn search(
+    args: &SimArgs,
+    count: u64,
+    run: impl Fn(Vec<u64>, &AtomicBool) -> Option<Failed> + Sync,
+) -> Option<Failed> {
+    let jobs = args.jobs.or_else(|| std::thread::available_parallelism().ok());
+    let jobs = jobs.map_or(1, NonZeroUsize::get);
+    let next = Mutex::new(0);
+    let stop = AtomicBool::new(false);
+    let failures = Mutex::new(Vec::new());
+    let work = || {
+        while !stop.load(Ordering::Acquire) {
+            let from = {
+                let mut next = next.lock().unwrap_or_else(PoisonError::into_inner);
+                let from = *next;
+                *next = (from + CHUNK).min(count);
+                from
+            };
+            if from >= count {
+                return;
+            }
+            let seeds = (from..(from + CHUNK).min(count)).map(|at| args.seed.wrapping_add(at));
+            if let Some(failed) = run(seeds.collect(), &stop) {
+                stop.store(true, Ordering::Release);
+                failures.lock().unwrap_or_else(PoisonError::into_inner).push(failed);
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..jobs {
+            scope.spawn(work);
+        }
+    });
+    failures.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter().min()
+}
+
+fn progress(total: &Total, count: u64, began: &Instant) {
+    let rate = total.runs as f64 / began.elapsed().as_secs_f64();
+    let hours = total.sum.ticks as f64 / HOUR_TICKS;
+    show(&format!("{} of {count} runs, {rate:.0}/s, {hours:.1} simulated hours ", total.runs));
+}
+
+fn show(progress: &str) {
+    let mut terminal = std::io::stderr();
+    if terminal.is_terminal() {
+        // A terminal that was closed needs no progress.
+        let _ = write!(terminal, "\r{progress}");
+    }
+}
+
+fn summary(findings: &Findings, seconds: f64) -> String {
+    let (total, sum) = (findings.total, findings.total.sum);
+    format!(
+        "{} runs in {seconds:.1} s ({:.0}/s), {} events, {:.1} simulated hours; {} decided, {} \
+         answered, {} reads; {} locks granted, {} deadlocks refused, {} polls closed, {} of their \
+         results written, {} sessions ended; {} crashes, {} disks refused, {} mended, {} stores \
+         replaced, {} came to vote, {} changes of members, {} rolled back and found out, {} \
+         clusters lost for good, {} trims, {} snapshots installed, {} copied by witnesses, {} \
+         entries fetched for them and {} regained after a crash, {} gone astray and stopped, {} \
+         histories not searched; trace {:016x}",
+        total.runs,
+        total.runs as f64 / seconds,
+        sum.events,
+        sum.ticks as f64 / HOUR_TICKS,
+        sum.decided,
+        sum.answered,
+        sum.reads,
+        sum.grants,
+        sum.deadlocks,
+        sum.polls,
+        sum.results,
+        sum.ended,
+        sum.crashes,
+        sum.refused,
+        sum.mended,
+        sum.replaced,
+        sum.rejoined,
+        sum.changes,
+        sum.found_out,
+        total.lost,
+        sum.trims,
+        sum.installs,
+        sum.copies,
+        sum.fetched,
+        sum.regained,
+        sum.stopped,
+        sum.unjudged,
+        sum.trace,
+    )
+}
+
+fn as_json(findings: &Findings, seconds: f64) -> String {
+    let (total, sum) = (findings.total, findings.total.sum);
+    serde_json::json!({
+        "runs": total.runs,
+        "seconds": seconds,
+        "events": sum.events,
+        "ticks": sum.ticks,
+        "decided": sum.decided,
+        "answered": sum.answered,
+        "reads": sum.reads,
+        "grants": sum.grants,
+        "deadlocks": sum.deadlocks,
+        "polls": sum.polls,
+        "results": sum.results,
+        "ended": sum.ended,
+        "crashes": sum.crashes,
+        "refused": sum.refused,
+        "mended": sum.mended,
+        "replaced": sum.replaced,
+        "rejoined": sum.rejoined,
+        "changes": sum.changes,
+        "found_out": sum.found_out,
+        "trims": sum.trims,
+        "installs": sum.installs,
+        "copies": sum.copies,
+        "stopped": sum.stopped,
+        "fetched": sum.fetched,
+        "regained": sum.regained,
+        "lost": total.lost,
+        "unjudged": sum.unjudged,
+        "trace": format!("{:016x}", sum.trace),
+        "failed": failed_as_json(findings.failed.as_ref()),
+    })
+    .to_string()
+}
+
+fn failed_as_json(failed: Option<&Failed>) -> serde_json::Value {
+    failed.map(|(seed, why)| serde_json::json!({ "seed": seed, "why": why })).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the command shows a run with another number of nodes than the one that failed.
+    #[test]
+    fn a_failing_seed_names_the_command_that_shows_it() {
+        let lines = [None, Some(3)].map(|nodes| failure(7, nodes, "R1 is broken").to_string());
+        let line = "seed 7 fails: R1 is broken. See the run: `indelible replay --seed 7";
+        assert_eq!(lines, [format!("{line} > run.html`"), format!("{line} --nodes 3 > run.html`")]);
+    }
+}

@@ -1,0 +1,254 @@
+//! `chat` on a terminal.
+//!
+//! `chat` sends one message at a time. Lines typed meanwhile wait, and `chat` reports that. The
+//! user's own lines appear when they are decided, at their place in the log, like all others.
+//! Without a quorum `chat` reports that and waits. `--wait` counts only after Ctrl-D.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::pin::Pin;
+use std::time::{Duration, Instant, SystemTime};
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::status_line::{Watch, count};
+use super::terminal::{Terminal, Typed};
+use super::views::{self, View};
+use super::{ChatArgs, Start};
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::row::fit;
+use crate::cli::common::unanswered;
+use crate::client::{Client, Error, Page, Reply, Standing};
+use crate::cluster::Cluster;
+use crate::paxos::Slot;
+use crate::text::terminal::harmless;
+
+/// Time between two looks at the status.
+const TICK: Duration = Duration::from_millis(100);
+
+/// Number of typed lines that may wait.
+const WAITING_MAX: usize = 10_000;
+
+pub(super) async fn run(
+    args: &ChatArgs,
+    cluster: Cluster,
+    client: Client,
+    start: Start,
+) -> Result<(), Failure> {
+    let system = |error| Failure::system(&error);
+    // Register the signals first: a signal must not end the process while the terminal is changed.
+    let interrupted = signal(SignalKind::interrupt()).map_err(system)?;
+    let terminated = signal(SignalKind::terminate()).map_err(system)?;
+    let standing = client.standing();
+    let (publish, view) = watch::channel(None);
+    tokio::spawn(views::watch(cluster, standing.clone(), publish));
+    let terminal =
+        Terminal::open(format!("{}> ", harmless(args.name.as_bytes()))).map_err(system)?;
+    let sources = Sources { pages: start.pages, standing, view, interrupted, terminated };
+    let mut person = Person {
+        args,
+        client,
+        terminal,
+        watch: Watch::new(Instant::now()),
+        waiting: VecDeque::new(),
+        asked: None,
+        own_last: None,
+        seen: start.from,
+        acknowledged_at: Instant::now(),
+        is_leaving: false,
+    };
+    let talked = person.talk(sources).await;
+    let open = person.undecided();
+    let left = person.leave().await;
+    // An error says more than the number of undecided lines.
+    talked.and(if open == 0 { Ok(()) } else { Err(left) })
+}
+
+/// Sources of events beside the terminal.
+struct Sources {
+    pages: mpsc::Receiver<Page>,
+    standing: watch::Receiver<Standing>,
+    view: watch::Receiver<View>,
+    interrupted: Signal,
+    terminated: Signal,
+}
+
+/// A message that was sent and is not answered.
+struct Asked {
+    number: u64,
+    at: Instant,
+    reply: Pin<Box<dyn Future<Output = Result<Reply, Error>>>>,
+}
+
+struct Person<'a> {
+    args: &'a ChatArgs,
+    client: Client,
+    terminal: Terminal,
+    watch: Watch,
+    /// Lines that were typed and not sent.
+    waiting: VecDeque<String>,
+    asked: Option<Asked>,
+    /// Slot of the last line that this user sent.
+    own_last: Option<Slot>,
+    /// Every line below this slot was passed to the terminal.
+    seen: Slot,
+    /// Time of the last answer, or of the first line after it.
+    acknowledged_at: Instant,
+    /// Whether the user has pressed Ctrl-D and `chat` waits for the undecided lines.
+    is_leaving: bool,
+}
+
+impl Person<'_> {
+    async fn talk(&mut self, mut from: Sources) -> Result<(), Failure> {
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !self.is_done() {
+            let place = self.terminal.place();
+            let paging = async { Some((place.await?, from.pages.recv().await?)) };
+            tokio::select! {
+                typed = self.terminal.next() => match typed {
+                    Typed::Line(text) => self.on_line(text).await,
+                    Typed::Garbled => self.terminal.say("-- not taken: it is not UTF-8").await,
+                    Typed::End => self.on_end().await,
+                    Typed::Left => return Ok(()),
+                },
+                Some((place, page)) = paging => {
+                    self.seen = page.next;
+                    let lines = super::lines(&page);
+                    if !lines.is_empty() {
+                        place.send(lines);
+                    }
+                }
+                reply = answered(&mut self.asked) => self.on_reply(reply).await?,
+                Ok(()) = from.standing.changed() => {
+                    let now = *from.standing.borrow_and_update();
+                    self.watch.on_standing(now.connected, now.leader, Instant::now());
+                }
+                Ok(()) = from.view.changed() => self.watch.on_view(*from.view.borrow_and_update()),
+                _ = tick.tick() => self.on_tick().await?,
+                _ = from.interrupted.recv() => return Ok(()),
+                _ = from.terminated.recv() => return Ok(()),
+            }
+        }
+        Ok(())
+    }
+
+    fn undecided(&self) -> usize {
+        self.waiting.len() + usize::from(self.asked.is_some())
+    }
+
+    /// Whether the user has pressed Ctrl-D and has seen all own lines decided.
+    fn is_done(&self) -> bool {
+        let all_seen = self.own_last.is_none_or(|last| self.seen > last);
+        self.is_leaving && !self.args.follow && self.undecided() == 0 && all_seen
+    }
+
+    async fn on_line(&mut self, text: String) {
+        if text.is_empty() {
+            return;
+        }
+        if self.undecided() == 0 {
+            self.acknowledged_at = Instant::now();
+        } else if self.waiting.len() >= WAITING_MAX {
+            let line = format!("-- not taken, too many wait: {}", harmless(text.as_bytes()));
+            return self.terminal.say(&line).await;
+        } else {
+            let (before, text) = (count(self.undecided()), harmless(text.as_bytes()));
+            self.terminal.say(&format!("-- waits for {before} not yet decided: {text}")).await;
+        }
+        self.waiting.push_back(text);
+        self.ask().await;
+    }
+
+    /// Sends the first waiting line, if no other message is unanswered.
+    async fn ask(&mut self) {
+        while self.asked.is_none() {
+            let Some(text) = self.waiting.pop_front() else { break };
+            // This does not wait, because no other request is unanswered.
+            let ticket = self.client.submit(super::message(&self.args.name, text.as_bytes())).await;
+            match ticket {
+                Ok(ticket) => {
+                    let (number, at) = (ticket.number, Instant::now());
+                    self.asked = Some(Asked { number, at, reply: Box::pin(ticket.reply()) });
+                    if self.args.verbose {
+                        self.terminal.say(&format!("-- #{number} sent")).await;
+                    }
+                }
+                Err(error) => self.terminal.say(&format!("-- not taken: {error}")).await,
+            }
+        }
+        let asked = self.asked.as_ref().filter(|_| !self.client.is_backlogged());
+        self.watch.on_unanswered(asked.map(|asked| asked.at));
+    }
+
+    async fn on_reply(&mut self, reply: Result<Reply, Error>) -> Result<(), Failure> {
+        let reply = reply.map_err(|error| unanswered::by_error(&self.client, &error))?;
+        self.acknowledged_at = Instant::now();
+        self.own_last = self.own_last.max(Some(reply.slot));
+        if let Some(asked) = self.asked.take()
+            && self.args.verbose
+        {
+            let line = format!("-- #{} decided in slot {}", asked.number, reply.slot);
+            self.terminal.say(&line).await;
+        }
+        self.ask().await;
+        Ok(())
+    }
+
+    async fn on_end(&mut self) {
+        self.is_leaving = true;
+        self.acknowledged_at = Instant::now();
+        let undecided = self.undecided();
+        if undecided > 0 {
+            let lines = count(undecided);
+            let line = format!("-- {lines} not yet decided: waiting; Ctrl-C leaves at once");
+            self.terminal.say(&line).await;
+        }
+    }
+
+    async fn on_tick(&mut self) -> Result<(), Failure> {
+        let undecided = self.undecided();
+        let refusal = self.client.refusal();
+        self.watch.on_refusal(refusal.map(|refused| harmless(refused.cause.as_bytes())));
+        if let Some(line) = self.watch.news(undecided, Instant::now(), SystemTime::now()) {
+            self.terminal.say(&fit(&line)).await;
+        }
+        let silent = self.acknowledged_at.elapsed();
+        if self.is_leaving && !self.args.follow && undecided > 0 && silent >= *self.args.wait {
+            return Err(self.left());
+        }
+        Ok(())
+    }
+
+    /// Returns the failure that counts the undecided lines.
+    fn left(&self) -> Failure {
+        let waiting = self.waiting.len();
+        let mut line = format!("left with {} not decided", count(self.undecided()));
+        if self.asked.is_some() {
+            line += ": 1 was sent and may yet be";
+        }
+        if waiting > 0 {
+            line += if self.asked.is_some() { ", " } else { ": " };
+            line += &format!("{waiting} never sent");
+        }
+        Failure::new(Status::Unavailable, line)
+    }
+
+    async fn leave(self) -> Failure {
+        let left = self.left();
+        self.client.leave().await;
+        self.terminal.close("-- left the room").await;
+        left
+    }
+}
+
+/// Waits for the reply to the message that was sent; for ever, if there is none. The future may be
+/// dropped at any time.
+async fn answered(asked: &mut Option<Asked>) -> Result<Reply, Error> {
+    match asked {
+        Some(asked) => asked.reply.as_mut().await,
+        None => std::future::pending().await,
+    }
+}

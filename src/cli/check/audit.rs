@@ -1,0 +1,214 @@
+//! `indelible audit`: checks the stores of a cluster offline.
+//!
+//! This module opens the stores and prints the result. The rules are in [`crate::tools::audit`].
+
+mod acknowledgements;
+mod report;
+mod traces;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::cli::common::args::ClusterArgs;
+use crate::cli::common::exit::{Failure, Status};
+use crate::cluster::{Cluster, Service};
+use crate::node::{self, Pace, Storage};
+use crate::paxos::{NodeId, Record};
+use crate::rsm::{Executor, Shelf};
+use crate::services::hosted::Hosted;
+use crate::storage::archive::ReadShelf;
+use crate::storage::wal::{self, Contents};
+use crate::tools::audit::{self, Acknowledged, Book, Failed, Ledger, Proof, Refuted};
+use report::Row;
+
+/// Check the stores of a cluster against each other, while its members do not run.
+///
+/// `audit` reads logs, archives and snapshots, and proves or refutes that one cluster can have
+/// written them: each record follows the rules of the protocol, each slot has one decided value,
+/// and a majority accepted that value in one ballot. With --acks it also checks that each
+/// acknowledged line is at its slot on a majority. The stores stay as they are: `audit` reads
+/// copies of the logs, one after the other, in the temporary folder.
+///
+/// Give the cluster file if you have it. Without it, `audit` assumes that the stores know all
+/// members, and cannot tell which of them are witnesses. Slots that cannot be checked, because a
+/// log is trimmed or a store is not there, are counted with the reason.
+///
+/// Prints a table of the stores, and how far each rule is proved. The rules A1 to R4 are those of
+/// "Paxos Made Moderately Complex". Exit status 65 if a rule is broken, with the records that show
+/// it.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible audit -f room.toml store-0 store-1 store-2
+  indelible audit -f room.toml --acks told.log store-0 store-1 store-2
+  indelible audit --trace 0.trace 1.trace 2.trace")]
+pub(crate) struct AuditArgs {
+    /// Folders of the stores
+    #[arg(value_name = "STORE", required_unless_present = "trace")]
+    stores: Vec<PathBuf>,
+    /// Check traces in place of stores: whether each member had on its disk what it reported. `node
+    /// --trace` writes such files
+    #[arg(long, env = "INDELIBLE_TRACES", value_name = "FILE", num_args = 1..)]
+    #[arg(conflicts_with_all = ["stores", "acks"])]
+    trace: Vec<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Lines that clients have got, `SLOT SENDER: text` in any order, as `chat` prints them. An
+    /// unfinished last line does not count
+    #[arg(long, env = "INDELIBLE_ACKS", value_name = "FILE")]
+    acks: Option<PathBuf>,
+    /// Print the result as one JSON object
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+/// A store that was read, with its name.
+struct Opened {
+    name: String,
+    storage: Storage<Contents, ReadShelf>,
+}
+
+pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
+    if !args.trace.is_empty() {
+        return traces::run(&args.trace, args.json);
+    }
+    let acknowledged = args.acks.as_deref().map(acknowledgements::read).transpose()?;
+    let opened: Vec<Opened> =
+        args.stores.iter().map(|path| Opened::open(path)).collect::<Result<_, _>>()?;
+    let mut rows = Vec::new();
+    let outcome = match audit(args, &opened, acknowledged.unwrap_or_default(), &mut rows) {
+        Ok(proof) => Ok(proof),
+        Err(Ended::Refuted(refuted)) => Err(refuted),
+        Err(Ended::Failed(failure)) => return Err(failure),
+    };
+    let text = match args.json {
+        true => report::json(&rows, &outcome),
+        false => report::text(&rows, &outcome),
+    };
+    writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
+    match outcome {
+        Ok(_) => Ok(()),
+        Err(refuted) => Err(Failure::new(Status::Refuted, format!("refuted: {refuted}"))),
+    }
+}
+
+/// The reason why an audit has no proof.
+enum Ended {
+    Refuted(Refuted),
+    Failed(Failure),
+}
+
+impl From<Refuted> for Ended {
+    fn from(refuted: Refuted) -> Ended {
+        Ended::Refuted(refuted)
+    }
+}
+
+impl<F: Into<Failure>> From<F> for Ended {
+    fn from(failure: F) -> Ended {
+        Ended::Failed(failure.into())
+    }
+}
+
+fn audit(
+    args: &AuditArgs,
+    opened: &[Opened],
+    acknowledged: Vec<Acknowledged>,
+    rows: &mut Vec<Row>,
+) -> Result<Proof, Ended> {
+    let named = named(args, opened)?;
+    let mut ledgers = Vec::new();
+    for Opened { name, storage } in opened {
+        let identity = storage.wal.identity();
+        let store = (identity.node, identity.incarnation);
+        let ledger = Ledger::read(name, store, storage.wal.records())?;
+        rows.push(Row::of(&ledger));
+        ledgers.push(ledger);
+    }
+    let heard = ledgers.iter().map(Ledger::members).max().unwrap_or_default();
+    let mut books = Vec::new();
+    for ((ledger, Opened { storage, .. }), row) in ledgers.into_iter().zip(opened).zip(rows) {
+        let beside = storage.found::<wal::Error>(Pace::NEVER)?;
+        let snapshots = beside.snapshots.clone();
+        let machine = Hosted::of(Service::of_identity(&storage.wal.identity().cluster));
+        let is_whole = machine.archives_commands();
+        let seat = ledger.state().members().and_then(|(_, members)| members.seat(ledger.node()));
+        let is_witness = named.as_ref().is_some_and(|it| it.witnesses().contains(&ledger.node()));
+        let is_witness = seat.map_or(is_witness, |seat| seat.is_witness);
+        let digest = match is_witness {
+            true => node::copied(ledger.state(), beside),
+            false => node::replay(ledger.state(), beside, machine)
+                .map(|executor: Executor<Hosted>| executor.digest()),
+        };
+        let digest = digest.map_err(|error| unreadable(error, named.as_ref(), ledger.name()))?;
+        row.note(digest, storage.shelf.extent());
+        let (archive, applied) = (&storage.shelf, digest.slot);
+        books.push(Book { ledger, archive, is_whole, applied, digest, snapshots });
+    }
+    let members = named.map_or(heard, |cluster| cluster.members());
+    match audit::compare(members, &books, acknowledged) {
+        Ok(proof) => Ok(proof),
+        Err(Failed::Refuted(refuted)) => Err(Ended::Refuted(refuted)),
+        Err(Failed::Shelf(error)) => Err(node::Error::<wal::Error>::Shelf(Arc::new(error)).into()),
+        Err(replaced @ Failed::Replaced { .. }) => {
+            Err(Failure::new(Status::Config, replaced).into())
+        }
+    }
+}
+
+/// Returns the failure of a store without a state. A witness has none, but only the cluster file
+/// names the witnesses.
+fn unreadable(error: node::Error<wal::Error>, named: Option<&Cluster>, store: &str) -> Failure {
+    if let node::Error::NoSnapshot(begin) = error
+        && named.is_none()
+    {
+        let line = format!(
+            "{store}: the log begins at slot {begin}, and no snapshot covers the slots below. If \
+             the member is a witness, give the cluster file as well (-f FILE). If not, the store \
+             is damaged"
+        );
+        return Failure::new(Status::Config, line);
+    }
+    error.into()
+}
+
+/// Returns the cluster, if one is given. Checks that all stores belong to the same cluster, and
+/// each to another member.
+fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure> {
+    let cluster = args.cluster.is_given().then(|| args.cluster.cluster()).transpose()?;
+    let config = |line: String| Err(Failure::new(Status::Config, line));
+    let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
+    for Opened { name, storage } in opened {
+        let identity = storage.wal.identity();
+        let first = opened[0].storage.wal.identity();
+        let named = cluster.as_ref().map(Cluster::identity);
+        let expected = named.as_ref().unwrap_or(&first.cluster);
+        if identity.cluster != *expected {
+            let found = &identity.cluster;
+            return config(format!(
+                "{name}: the store belongs to cluster \"{found}\", not \"{expected}\""
+            ));
+        }
+        let node = identity.node;
+        // Members that came or went since the file was written are in the log.
+        let is_change = |(_, record): &(u64, Record)| matches!(record, Record::Members { .. });
+        let has_changed = storage.wal.records().iter().any(is_change);
+        let is_missing = cluster.as_ref().is_some_and(|cluster| cluster.member(node).is_none());
+        if is_missing && !has_changed {
+            return config(format!("{name}: the cluster has no member {}", node.0));
+        }
+        if !nodes.insert(node) {
+            return config(format!("{name}: two stores of node {} are given", node.0));
+        }
+    }
+    Ok(cluster)
+}
+
+impl Opened {
+    fn open(path: &Path) -> Result<Opened, Failure> {
+        let name = path.display().to_string();
+        Ok(Opened { name, storage: Storage::read(path)? })
+    }
+}

@@ -1,0 +1,253 @@
+//! `indelible inspect`: shows the content of a store offline.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use crate::cli::common::exit::Failure;
+use crate::cluster::Service;
+use crate::node::{self, Pace, Storage};
+use crate::paxos::{AcceptorState, Command, Slot};
+use crate::rsm::Executor;
+use crate::services::chat::Message;
+use crate::services::hosted::Hosted;
+use crate::storage::wal::{self, Contents};
+
+/// Read the store of a member that does not run.
+///
+/// Prints the member that the store belongs to, its promises, its accepted and decided slots, and
+/// the missing ones. The store stays as it is: `inspect` reads a copy of the log, which takes as
+/// much space in the temporary folder. TMPDIR names another folder for that.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible inspect /var/lib/indelible/0
+  indelible inspect /var/lib/indelible/0 --entries    # the chat lines")]
+pub(crate) struct InspectArgs {
+    /// Folder of the store
+    #[arg(value_name = "STORE")]
+    store: PathBuf,
+    /// Print the decided chat lines only, as `SLOT SENDER: text`
+    #[arg(long, env = "INDELIBLE_ENTRIES")]
+    entries: bool,
+    /// Print all chat lines in the store only: those that are decided, and those that are accepted
+    #[arg(long, env = "INDELIBLE_HELD", conflicts_with = "entries")]
+    held: bool,
+    /// Print the result as one JSON object
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+/// Number of bytes to read from the archive at a time.
+const PAGE_BYTES: usize = 1 << 20;
+
+pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
+    let storage = Storage::read(&args.store)?;
+    let state = storage.wal.state();
+    // This store knows that everything below its mark is decided.
+    let beside = storage.found::<wal::Error>(Pace::NEVER)?;
+    let machine = || Hosted::of(Service::of_identity(&storage.wal.identity().cluster));
+    let (executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {
+        Ok(executor) => (executor, true),
+        // A witness has no snapshot. Any other node without one reports that when it starts.
+        Err(node::Error::NoSnapshot(_)) => (Executor::new(machine()), false),
+        Err(error) => return Err(error.into()),
+    };
+    let store = &storage.wal;
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    let printed = if args.held {
+        print_held(&mut out, &executor, &state)
+    } else if args.entries {
+        print_entries(&mut out, &executor, executor.applied())
+    } else if args.json {
+        print_json(&mut out, store, &state, &executor)
+    } else {
+        print_text(&mut out, store, &state, (&executor, has_state))
+    };
+    printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))
+}
+
+/// Returns the slot where the log continues the archive: the beginning of the log, or the end of a
+/// snapshot that is ahead of the log and replaces it when the node starts.
+fn begin(executor: &Executor<Hosted>, state: &AcceptorState) -> Slot {
+    if executor.applied() > state.mark() { executor.applied() } else { state.trimmed() }
+}
+
+/// Returns the end of the decided slots, by the log or by a snapshot that is ahead of it.
+fn decided(executor: &Executor<Hosted>, state: &AcceptorState) -> Slot {
+    executor.applied().max(state.mark())
+}
+
+fn holes(executor: &Executor<Hosted>, state: &AcceptorState) -> Vec<(Slot, Slot)> {
+    let mut holes = Vec::new();
+    let mut next = begin(executor, state);
+    for (slot, _) in state.votes(next) {
+        if slot > next {
+            holes.push((next, slot));
+        }
+        next = slot.next();
+    }
+    holes
+}
+
+/// Prints the lines below a slot.
+fn print_entries(out: &mut impl Write, executor: &Executor<Hosted>, end: Slot) -> io::Result<()> {
+    let mut next = Slot(0);
+    while next < end {
+        let page = executor.archive().page(next, PAGE_BYTES);
+        let Some((last, _)) = page.last() else { break };
+        next = last.next();
+        for (slot, body) in page.iter().filter(|(slot, _)| *slot < end) {
+            if let Some(message) = Message::decode(body) {
+                writeln!(out, "{}", message.printed(*slot))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn print_held(
+    out: &mut impl Write,
+    executor: &Executor<Hosted>,
+    state: &AcceptorState,
+) -> io::Result<()> {
+    let begin = begin(executor, state);
+    print_entries(out, executor, begin)?;
+    for (slot, vote) in state.votes(begin) {
+        if let Some(request) = vote.command.request()
+            && let Some(message) = Message::decode(&request.body)
+        {
+            writeln!(out, "{}", message.printed(slot))?;
+        }
+    }
+    Ok(())
+}
+
+fn print_json(
+    out: &mut impl Write,
+    store: &Contents,
+    state: &AcceptorState,
+    executor: &Executor<Hosted>,
+) -> io::Result<()> {
+    let (identity, recovery) = (store.identity(), store.recovery());
+    let decided = decided(executor, state);
+    let accepted = state.votes(decided).map(|(slot, vote)| {
+        json!({
+            "slot": slot.0,
+            "round": vote.ballot.map(|ballot| ballot.round),
+            "owner": vote.ballot.map(|ballot| ballot.node.0),
+            "command": describe(&vote.command),
+        })
+    });
+    let value = json!({
+        "cluster": identity.cluster,
+        "node": identity.node.0,
+        "incarnation": identity.incarnation.0,
+        "votes": state.is_fit(),
+        "promised": state.promised().map(|b| json!({ "round": b.round, "owner": b.node.0 })),
+        "decided": decided.0,
+        "accepted": accepted.collect::<Vec<_>>(),
+        "holes": holes(executor, state).iter().map(|(from, to)| [from.0, to.0]).collect::<Vec<_>>(),
+        "entries": executor.archive().extent().entries,
+        "state": format!("{:016x}", executor.digest().hash),
+        "records": recovery.records,
+        "bytes": recovery.bytes,
+        "cut": recovery.cut,
+        "took_ms": recovery.took.as_secs_f64() * 1000.0,
+    });
+    writeln!(out, "{value}")
+}
+
+fn print_text(
+    out: &mut impl Write,
+    store: &Contents,
+    state: &AcceptorState,
+    (executor, has_state): (&Executor<Hosted>, bool),
+) -> io::Result<()> {
+    let (identity, recovery) = (store.identity(), store.recovery());
+    let decided = decided(executor, state);
+    let promised = state.promised().map_or("nothing".to_owned(), |b| format!("ballot {b}"));
+    writeln!(out, "store      node {} of cluster {}", identity.node.0, identity.cluster)?;
+    writeln!(out, "made       incarnation {}", identity.incarnation.0)?;
+    if !state.is_fit() {
+        writeln!(out, "votes      not yet: it takes the place of a lost store")?;
+    }
+    writeln!(out, "promised   {promised}")?;
+    writeln!(out, "decided    every slot below {decided}")?;
+    if has_state {
+        writeln!(out, "lines      {}", executor.archive().extent().entries)?;
+        writeln!(out, "state      {:016x}", executor.digest().hash)?;
+    } else {
+        let begin = state.trimmed();
+        writeln!(out, "state      none: the log begins at slot {begin}, as a witness' may")?;
+    }
+    for (slot, vote) in state.votes(decided) {
+        let ballot = vote.ballot.map_or("learnt".to_owned(), |ballot| format!("in {ballot}"));
+        writeln!(out, "accepted   slot {slot} {ballot}: {}", describe(&vote.command))?;
+    }
+    for (from, to) in holes(executor, state) {
+        writeln!(out, "hole       {from}..{to}")?;
+    }
+    let took = recovery.took.as_secs_f64() * 1000.0;
+    writeln!(out, "read       {} records, {} bytes, {took:.1} ms", recovery.records, recovery.bytes)
+}
+
+fn describe(command: &Command) -> String {
+    match command {
+        Command::Noop => "no-op".to_owned(),
+        Command::End(client) => format!("end of session {client}"),
+        Command::Wake(time_ms) => format!("wake at {time_ms} ms"),
+        Command::Members(members) => format!("members {members}"),
+        Command::Request(request) => {
+            format!(
+                "request {} of {}, {} bytes",
+                request.number,
+                request.client,
+                request.body.len()
+            )
+        }
+        Command::RequestAfter(left, request) => format!(
+            "end of {} sessions, request {} of {}, {} bytes",
+            left.len(),
+            request.number,
+            request.client,
+            request.body.len()
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::{ClientId, Record, Request, RequestNumber};
+
+    fn said(number: u64) -> Command {
+        let message = Message { sender: "ann".into(), text: number.to_string().into() };
+        Command::Request(Request {
+            client: ClientId(1),
+            number: RequestNumber(number + 1),
+            low_water: RequestNumber(1),
+            ttl_ms: 0,
+            time_ms: 0,
+            body: message.encode(),
+        })
+    }
+
+    /// A node that dies after a snapshot from others is durable, and before its log says so.
+    ///
+    /// Fails if only the log's mark counts, because lines on this disk would be missing.
+    #[test]
+    fn a_snapshot_ahead_of_the_log_takes_its_place() {
+        let mut executor = Executor::new(Hosted::of(Service::Chat));
+        (0..5).for_each(|slot| drop(executor.apply(Slot(slot), &said(slot))));
+        let learned = Record::Learned { first: Slot(0), commands: vec![said(0), said(1)] };
+        let state = AcceptorState::replay([learned]);
+        assert_eq!((state.mark(), decided(&executor, &state)), (Slot(2), Slot(5)));
+        assert_eq!(holes(&executor, &state), []);
+        let mut held = Vec::new();
+        print_held(&mut held, &executor, &state).expect("a vector takes all");
+        let held = String::from_utf8(held).expect("text");
+        assert_eq!(held, "0 ann: 0\n1 ann: 1\n2 ann: 2\n3 ann: 3\n4 ann: 4\n");
+    }
+}

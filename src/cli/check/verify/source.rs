@@ -1,0 +1,221 @@
+//! The sources of a log: a file, or a running replica.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::runtime::Runtime;
+
+use super::compare::Lines;
+use crate::cli::common::exit::{Failure, Status};
+use crate::client::{LinkError, Page, Probe};
+use crate::cluster::{Cluster, Member};
+use crate::paxos::Slot;
+use crate::services::chat::{LOGGED_BYTES_MAX, logged};
+use crate::text::{ReadError, Reader};
+use crate::wire::client::{Entry, Role};
+
+/// A log to compare.
+pub(super) enum Source<'a> {
+    File(File),
+    Live(Box<Live<'a>>),
+}
+
+/// A file that is read line by line.
+pub(super) struct File {
+    path: PathBuf,
+    reader: Reader<fs::File>,
+    torn: u64,
+}
+
+/// A replica that sends its archive page by page.
+pub(super) struct Live<'a> {
+    runtime: &'a Runtime,
+    member: &'a Member,
+    cluster: &'a Cluster,
+    patience: Duration,
+    /// Connection, or the reason why there is none.
+    probe: Result<Probe, LinkError>,
+    /// End of the log: what the replica had executed when it was asked first.
+    end: Slot,
+    is_witness: bool,
+    /// First slot of the next page.
+    next: Slot,
+    page: std::vec::IntoIter<Entry>,
+}
+
+/// Returns the failure for a file that cannot be opened.
+pub(super) fn missing(path: &Path, error: &io::Error) -> Failure {
+    let is_missing = error.kind() == io::ErrorKind::NotFound;
+    let status = if is_missing { Status::Missing } else { Status::Disk };
+    Failure::new(status, format!("{}: {error}", path.display()))
+}
+
+impl Source<'_> {
+    /// Returns why a replica does not answer, if it does not.
+    pub(super) fn silence(&self) -> Option<&LinkError> {
+        match self {
+            Source::File(_) => None,
+            Source::Live(live) => live.probe.as_ref().err(),
+        }
+    }
+}
+
+impl Lines for Source<'_> {
+    fn name(&self) -> String {
+        match self {
+            Source::File(file) => file.path.display().to_string(),
+            Source::Live(live) => format!("node {} at {}", live.member.id.0, live.address()),
+        }
+    }
+
+    fn is_live(&self) -> bool {
+        matches!(self, Source::Live(_))
+    }
+
+    fn next(&mut self, line: &mut Vec<u8>) -> Result<bool, String> {
+        match self {
+            Source::File(file) => file.next(line).map_err(|error| error.to_string()),
+            Source::Live(live) => live.next(line).map_err(|error| error.to_string()),
+        }
+    }
+
+    fn torn(&self) -> u64 {
+        match self {
+            Source::File(file) => file.torn,
+            Source::Live(_) => 0,
+        }
+    }
+}
+
+impl File {
+    pub(super) fn open(path: &Path) -> io::Result<File> {
+        let reader = Reader::new(fs::File::open(path)?, LOGGED_BYTES_MAX + 1);
+        Ok(File { path: path.to_owned(), reader, torn: 0 })
+    }
+
+    /// Reads the next line; returns `false` at the end, or if only an unfinished line is left.
+    /// Skips blank lines, which editors add.
+    fn next(&mut self, line: &mut Vec<u8>) -> io::Result<bool> {
+        for read in self.reader.by_ref() {
+            let read = match read {
+                Ok(read) => read,
+                Err(ReadError::Input(error)) => return Err(error),
+                Err(ReadError::Line(error)) => {
+                    return Err(io::Error::other(format!("no executed log: {error}")));
+                }
+            };
+            let Some(text) = read.strip_suffix(b"\n") else {
+                self.torn = read.len() as u64;
+                return Ok(false);
+            };
+            if !text.trim_ascii().is_empty() {
+                text.clone_into(line);
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl<'a> Live<'a> {
+    /// Connects to a replica, and asks what it has executed.
+    pub(super) async fn dial(
+        runtime: &'a Runtime,
+        member: &'a Member,
+        cluster: &'a Cluster,
+        patience: Duration,
+    ) -> Live<'a> {
+        let (mut end, next, mut is_witness) = (Slot(0), Slot(0), false);
+        let dialling = async {
+            let mut probe = Probe::find(cluster, member, patience).await?;
+            let status = probe.status().await?;
+            (end, is_witness) = (status.applied, status.role == Role::Witness);
+            Ok(probe)
+        };
+        let probe = dialling.await;
+        let page = Vec::new().into_iter();
+        Live { runtime, member, cluster, patience, probe, end, is_witness, next, page }
+    }
+
+    /// Whether the replica is a witness, which executes nothing.
+    pub(super) fn is_witness(&self) -> bool {
+        self.is_witness
+    }
+
+    /// Returns the address where the replica was reached, or the one in the cluster file.
+    fn address(&self) -> &str {
+        self.probe.as_ref().map_or(&self.member.address, Probe::address)
+    }
+
+    fn next(&mut self, line: &mut Vec<u8>) -> Result<bool, LinkError> {
+        loop {
+            if let Err(error) = &self.probe {
+                return Err(error.clone());
+            }
+            let entries = self.page.by_ref().take_while(|entry| entry.slot < self.end);
+            if let Some(text) = entries.filter_map(|entry| logged(&entry)).next() {
+                *line = text.into_bytes();
+                return Ok(true);
+            }
+            if self.next >= self.end {
+                return Ok(false);
+            }
+            let page = self.runtime.block_on(self.fetch())?;
+            self.next = page.next;
+            self.page = page.entries.into_iter();
+        }
+    }
+
+    /// Fetches the next page. If the connection broke while other logs were read, opens a new one.
+    async fn fetch(&mut self) -> Result<Page, LinkError> {
+        if let Ok(probe) = &mut self.probe
+            && let Ok(page) = probe.page(self.next).await
+        {
+            return Ok(page);
+        }
+        let mut probe = Probe::find(self.cluster, self.member, self.patience).await?;
+        let page = probe.page(self.next).await?;
+        self.probe = Ok(probe);
+        Ok(page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines(bytes: &[u8]) -> (io::Result<Vec<Vec<u8>>>, u64) {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("log");
+        fs::write(&path, bytes).expect("writes");
+        let mut file = File::open(&path).expect("opens");
+        let (mut lines, mut line) = (Vec::new(), Vec::new());
+        let outcome = loop {
+            match file.next(&mut line) {
+                Ok(true) => lines.push(line.clone()),
+                Ok(false) => break Ok(lines),
+                Err(error) => break Err(error),
+            }
+        };
+        (outcome, file.torn)
+    }
+
+    /// Fails if an incomplete line counts, if a line has no limit, or if the longest message
+    /// exceeds the limit.
+    #[test]
+    fn whole_lines_count_and_no_line_takes_all_memory() {
+        let of = |bytes: &[u8]| {
+            let (lines, torn) = lines(bytes);
+            (lines.expect("a log").len(), torn)
+        };
+        assert_eq!(of(b""), (0, 0));
+        assert_eq!(of(b"0 a\n1 b\n"), (2, 0));
+        assert_eq!(of(b"0 a\n1 b"), (1, 3));
+        assert_eq!(of(b"\n0 a\r\n \n"), (1, 0));
+        let longest = [&vec![b'x'; LOGGED_BYTES_MAX][..], b"\n"].concat();
+        assert_eq!(of(&longest), (1, 0));
+        assert!(lines(&vec![b'x'; LOGGED_BYTES_MAX + 2]).0.is_err());
+    }
+}

@@ -1,0 +1,311 @@
+//! The flags that name a cluster. Several commands share them.
+//!
+//! The cluster comes from its file or, without one, from flags: a name, and the address of each
+//! member. File and addresses exclude each other, so that a forgotten flag cannot select another
+//! cluster. Flags win over variables, even if one names a file and the other gives addresses.
+
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, ArgMatches, Command};
+
+use super::environment::is_given;
+use super::exit::{Failure, Status};
+use super::home;
+use crate::cli::node::revive::{absolute, flag};
+use crate::cluster::{Cluster, Service};
+
+/// The name of a cluster that is given by addresses without a name.
+const NAME_DEFAULT: &str = "room";
+
+/// The heading of these flags in `--help`.
+const HEADING: &str = "Cluster";
+
+/// The cluster that a command works with: a file, or the same by flags.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub(crate) struct ClusterArgs {
+    /// Read the name, the members and their addresses from this cluster file (TOML)
+    #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
+    #[arg(help_heading = HEADING)]
+    cluster_file: Option<PathBuf>,
+    /// Addresses of all members in place of a cluster file, in the order of their ids from 0 on
+    #[arg(
+        long,
+        env = "INDELIBLE_REPLICAS",
+        value_name = "HOST:PORT,HOST:PORT..",
+        value_delimiter = ',',
+        help_heading = HEADING
+    )]
+    replicas: Vec<String>,
+    /// Id and address of one member, in place of a cluster file. Give it once for each member
+    #[arg(long, env = "INDELIBLE_PEERS", value_name = "ID=HOST:PORT", value_delimiter = ',')]
+    #[arg(help_heading = HEADING)]
+    peer: Vec<String>,
+    /// Name of the cluster: `room` if neither this nor a file names it. With a file, the name that
+    /// the file must have
+    #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
+    #[arg(help_heading = HEADING)]
+    cluster_name: Option<String>,
+    /// The name that release 0.1.0 has for both: the cluster file, but beside another flag that
+    /// describes the cluster its name
+    #[arg(long, env = "INDELIBLE_CLUSTER", value_name = "FILE|NAME", value_parser = file_or_name)]
+    #[arg(hide = true)]
+    cluster: Option<String>,
+    /// Service that a cluster without a file runs: chat, lock or poll. By default the one that the
+    /// command is for
+    #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
+    #[arg(help_heading = HEADING)]
+    service: Option<Service>,
+    /// Number of members that may fail at the same time. The command refuses a cluster that has not
+    /// exactly 2N+1 members
+    #[arg(long = "f", env = "INDELIBLE_F", value_name = "N")]
+    #[arg(help_heading = HEADING)]
+    faults: Option<u16>,
+}
+
+impl ClusterArgs {
+    /// Whether the flags make the variable of this argument redundant: both select a cluster, one
+    /// by a file and the other by addresses, for example. A name beside addresses and a service are
+    /// never redundant.
+    pub(crate) fn is_said_by_flags(
+        command: &Command,
+        arg: &Arg,
+        variable: &OsStr,
+        given: &ArgMatches,
+    ) -> bool {
+        let flag = |id: &str| command.get_arguments().find(|it| *it.get_id() == id);
+        let has = |id: &str| flag(id).is_some_and(|it| is_given(it, given));
+        let by_addresses = has("replicas") || has("peer");
+        let names_file = || given.get_one::<String>("cluster").is_some_and(|it| is_file(it));
+        let by_file = has("cluster_file") || !by_addresses && has("cluster") && names_file();
+        match arg.get_id().as_str() {
+            "cluster_file" | "replicas" | "peer" | "faults" => by_file || by_addresses,
+            "cluster" => by_file || by_addresses && variable.to_str().is_some_and(is_file),
+            "cluster_name" | "service" => by_file,
+            _ => false,
+        }
+    }
+
+    /// The cluster file, if one is given.
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.file_and_name().0
+    }
+
+    /// Whether any flag names a cluster.
+    pub(crate) fn is_given(&self) -> bool {
+        let by_file = self.cluster_file.is_some() || self.cluster.is_some();
+        by_file || !self.replicas.is_empty() || !self.peer.is_empty()
+    }
+
+    /// The same flags for a process that may run elsewhere, by names that release 0.1.0 has, too:
+    /// the file of the program may hold that by now.
+    pub(crate) fn words(&self) -> Result<Vec<OsString>, Failure> {
+        let (file, name) = self.file_and_name();
+        let mut words = Vec::new();
+        if let Some(path) = file {
+            words.push(flag("--cluster-file=", &absolute(path)?));
+        }
+        words.extend(name.map(|name| format!("--cluster={name}").into()));
+        if !self.replicas.is_empty() {
+            words.push(format!("--replicas={}", self.replicas.join(",")).into());
+        }
+        if !self.peer.is_empty() {
+            words.push(format!("--peer={}", self.peer.join(",")).into());
+        }
+        words.extend(self.service.map(|it| format!("--service={}", it.name()).into()));
+        words.extend(self.faults.map(|faults| format!("--f={faults}").into()));
+        Ok(words)
+    }
+
+    /// Returns the cluster that the flags name, and checks that it runs this service. Without a
+    /// file it does.
+    pub(crate) fn cluster_of(&self, service: Service) -> Result<Cluster, Failure> {
+        let cluster = self.given(service)?;
+        if cluster.service == service {
+            return Ok(cluster);
+        }
+        let (name, found, wanted) = (&cluster.name, cluster.service.name(), service.name());
+        let line = format!(
+            "cluster \"{name}\" runs the {found} service, but this command needs the {wanted} \
+             service"
+        );
+        Err(Failure::new(Status::Config, line))
+    }
+
+    /// Returns the cluster that the flags name.
+    pub(crate) fn cluster(&self) -> Result<Cluster, Failure> {
+        self.given(Service::default())
+    }
+
+    /// The service that `--service` names.
+    pub(crate) fn service(&self) -> Option<Service> {
+        self.service
+    }
+
+    /// Returns the cluster that the flags name. Without a file or `--service`, it runs `unsaid`.
+    pub(crate) fn given(&self, unsaid: Service) -> Result<Cluster, Failure> {
+        let cluster = self.named()?;
+        let by_flags = !self.replicas.is_empty() || !self.peer.is_empty();
+        let cluster = match self.service {
+            None if by_flags => by_default(cluster, unsaid),
+            Some(service) if by_flags => by_default(cluster, service),
+            Some(service) if service != cluster.service => {
+                let (name, found, given) = (&cluster.name, cluster.service.name(), service.name());
+                let line = format!("cluster \"{name}\" runs the {found} service, not {given}");
+                return Err(Failure::new(Status::Config, line));
+            }
+            Some(_) | None => cluster,
+        };
+        match self.faults {
+            Some(faults) if u32::from(cluster.members()) != 2 * u32::from(faults) + 1 => {
+                let (members, needed) = (cluster.members(), 2 * u32::from(faults) + 1);
+                let line = format!(
+                    "--f {faults} needs a cluster of {needed} members, but \"{}\" has {members}",
+                    cluster.name
+                );
+                Err(Failure::new(Status::Config, line))
+            }
+            Some(_) | None => Ok(cluster),
+        }
+    }
+
+    /// The cluster file, and the name that is given beside it or beside addresses.
+    fn file_and_name(&self) -> (Option<&Path>, Option<&str>) {
+        let by_flags = !self.replicas.is_empty() || !self.peer.is_empty();
+        let (file, name) = match &self.cluster {
+            Some(path) if self.cluster_file.is_none() && !by_flags => (Some(Path::new(path)), None),
+            name => (self.cluster_file.as_deref(), name.as_deref()),
+        };
+        (file, self.cluster_name.as_deref().or(name))
+    }
+
+    fn named(&self) -> Result<Cluster, Failure> {
+        let (file, name) = self.file_and_name();
+        match (self.replicas.is_empty(), self.peer.is_empty(), file) {
+            (true, true, Some(file)) => from_file(file, name),
+            (true, true, None) => {
+                Err(usage("which cluster? Give its file (-f FILE) or its addresses (--replicas)"))
+            }
+            (false, true, None) => {
+                Ok(Cluster::from_addresses(name.unwrap_or(NAME_DEFAULT), &self.replicas)?)
+            }
+            (true, false, None) => {
+                Ok(Cluster::from_flags(name.unwrap_or(NAME_DEFAULT), &self.peer)?)
+            }
+            (false, false, _) => Err(usage(
+                "--replicas (or INDELIBLE_REPLICAS) and --peer (or INDELIBLE_PEERS) exclude each \
+                 other: give one of them",
+            )),
+            (_, _, Some(_)) => Err(usage(
+                "--cluster-file (or INDELIBLE_CLUSTER_FILE) excludes --replicas and --peer (or \
+                 INDELIBLE_REPLICAS, INDELIBLE_PEERS): give the file or the addresses",
+            )),
+        }
+    }
+}
+
+/// Sets the service of a cluster that has no file.
+fn by_default(cluster: Cluster, service: Service) -> Cluster {
+    Cluster { election: service.election(), ..cluster.with_service(service) }
+}
+
+/// Reads a cluster file, and checks the name of the cluster if one is given.
+fn from_file(file: &Path, name: Option<&str>) -> Result<Cluster, Failure> {
+    let cluster = Cluster::read(file)?;
+    match name {
+        Some(name) if name != cluster.name => {
+            let (found, file) = (&cluster.name, file.display());
+            let line = format!("cluster file {file} describes \"{found}\", not \"{name}\"");
+            Err(Failure::new(Status::Config, line))
+        }
+        Some(_) | None => Ok(cluster),
+    }
+}
+
+/// Parses the path of a file or the name of a cluster. Only a path can begin with `~`.
+fn file_or_name(text: &str) -> Result<String, String> {
+    let path = home::expand(text.into())?.into_os_string();
+    path.into_string().map_err(|path| format!("{}: not UTF-8", path.display()))
+}
+
+/// Whether the value of `--cluster` is a file, not a name.
+fn is_file(word: &str) -> bool {
+    let is_written_as_one = word.contains('/') || word.ends_with(".toml");
+    is_written_as_one || Cluster::read(Path::new(word)).is_ok()
+}
+
+/// Parses the name of a service.
+pub(crate) fn service(text: &str) -> Result<Service, String> {
+    let named = Service::ALL.into_iter().find(|service| service.name() == text);
+    named.ok_or_else(|| "expected chat, lock or poll".to_owned())
+}
+
+fn usage(line: &str) -> Failure {
+    Failure::new(Status::Usage, line)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(clap::Parser)]
+    struct Line {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    }
+
+    /// The name and the addresses of the cluster that a command line names; or what is said.
+    fn named(line: &str) -> String {
+        let line = Line::try_parse_from(["x"].into_iter().chain(line.split_whitespace()));
+        match line.expect("it parses").cluster.cluster() {
+            Ok(cluster) => {
+                let of = cluster.nodes.iter().map(|node| node.address.as_str());
+                format!("{} {}", cluster.name, of.collect::<Vec<_>>().join(" "))
+            }
+            Err(failure) => failure.to_string(),
+        }
+    }
+
+    /// Fails if `--cluster` is always a name or always a path, if `--f` is not checked or only a
+    /// minimum, or if an empty list of replicas counts as a list.
+    #[test]
+    fn a_cluster_is_known_by_its_file_or_by_flags_alone() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("r.toml");
+        std::fs::write(&path, "cluster = \"hall\"\n[[node]]\nid = 0\naddress = \"a:1\"\n")
+            .expect("writes");
+        let file = path.display();
+        let cases = [
+            (format!("-f {file}"), "hall a:1"),
+            (format!("--cluster {file}"), "hall a:1"),
+            (format!("--cluster {file} --f 0"), "hall a:1"),
+            (format!("-f {file} --cluster hall"), "hall a:1"),
+            (format!("-f {file} --cluster room"), "describes \"hall\", not \"room\""),
+            (format!("-f {file} --cluster-name hall"), "hall a:1"),
+            (format!("--cluster {file} --cluster-name room"), "describes \"hall\", not \"room\""),
+            (format!("-f {file} --replicas a:1"), "exclude"),
+            (format!("-f {file} --peer 0=a:1"), "exclude"),
+            (format!("--cluster {file} --f 1"), "--f 1 needs a cluster of 3 members"),
+            ("--replicas a:1,b:2,c:3".to_owned(), "room a:1 b:2 c:3"),
+            ("--replicas a:1,b:2,c:3 --f 1 --cluster hall".to_owned(), "hall a:1 b:2 c:3"),
+            ("--replicas a:1,b:2,c:3 --f 2".to_owned(), "of 5 members, but \"room\" has 3"),
+            ("--replicas a:1,b:2,c:3 --f 0".to_owned(), "of 1 members, but \"room\" has 3"),
+            ("--replicas a:1,b:2,c:3,d:4 --f 1".to_owned(), "but \"room\" has 4"),
+            ("--peer 1=b:2 --peer 0=a:1".to_owned(), "room a:1 b:2"),
+            ("--peer 1=b:2,0=a:1 --cluster hall".to_owned(), "hall a:1 b:2"),
+            ("--replicas a:1 --cluster-name hall".to_owned(), "hall a:1"),
+            ("--cluster-name hall".to_owned(), "which cluster?"),
+            ("--peer 0=a:1 --replicas a:1".to_owned(), "exclude"),
+            ("--replicas a:1,a:1".to_owned(), "given twice"),
+            ("--replicas nowhere".to_owned(), "not HOST:PORT"),
+            ("--cluster none.toml".to_owned(), "none.toml: No such file"),
+            (String::new(), "which cluster?"),
+        ];
+        for (line, expected) in cases {
+            let found = named(&line);
+            assert!(found.contains(expected), "{line}: {found}");
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The exit statuses, after sysexits.h, and the errors that lead to them.
+
+use std::fmt;
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use super::logging;
+use crate::cluster;
+use crate::net::tls;
+use crate::node;
+use crate::rsm::ShelfError;
+use crate::server;
+use crate::server::transport::listener;
+use crate::storage::disk::verdict;
+use crate::storage::wal;
+use crate::tools::local;
+
+/// The table, as `--help` shows it.
+pub(crate) const TABLE: &str = "\
+Exit statuses:
+   0  success
+   1  the answer is no: a case failed, logs differ, or a lock is free
+  64  the command line is wrong
+  65  the audit found a broken rule
+  66  a store or a file is missing
+  69  no quorum or no server answers, or the port is in use
+  70  a node has another state than the others; or a bug
+  73  the store exists already
+  74  the disk failed or is full, or a store is damaged
+  75  a store, a file, a name or a lock is in use; or a deadlock
+  76  the lock was lost while its command ran
+  77  the lock is not held with this token; or the client lacks a right
+  78  the cluster file or a certificate is wrong; or a store or a file belongs to another cluster
+      or member, or a newer store has replaced it
+ 141  the reader of the output has ended
+
+Each flag has an environment variable, which its help shows. The flag wins over every variable that
+says the same. An empty variable counts as not set. To switch a flag on, set 1, yes or true.";
+
+/// The statuses of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Status {
+    /// The answer is no.
+    Failed = 1,
+    /// The command line is wrong.
+    Usage = 64,
+    /// An audit found a broken rule.
+    Refuted = 65,
+    /// A store or file is missing.
+    Missing = 66,
+    /// No quorum or no server answers, or the port is in use.
+    Unavailable = 69,
+    /// A node has another state than the others, or a bug.
+    Internal = 70,
+    /// A store exists already.
+    Exists = 73,
+    /// The disk failed, is full, or a store is damaged.
+    Disk = 74,
+    /// A store, a file, a name or a lock is in use.
+    Busy = 75,
+    /// A lock was lost while its command ran.
+    LockLost = 76,
+    /// The lock is not held with this token, or the client lacks a right.
+    NotOwner = 77,
+    /// A bad cluster file, or a store of another node or cluster.
+    Config = 78,
+}
+
+/// The status after the reader of the output has ended: what a shell reports for SIGPIPE. It is not
+/// 0, because the reader may have missed a verdict.
+const UNHEARD: u8 = 128 + 13;
+
+/// The reason why a command has failed: one line, and an exit status.
+#[derive(Debug)]
+pub struct Failure {
+    code: u8,
+    /// `None` if the reason was printed already.
+    line: Option<String>,
+}
+
+impl Failure {
+    /// Returns a failure with this status and reason.
+    pub fn new(status: Status, line: impl fmt::Display) -> Failure {
+        Failure { code: status as u8, line: Some(line.to_string().replace('\n', " ")) }
+    }
+
+    /// Returns a failure whose reason was printed already.
+    #[must_use]
+    pub fn silent(code: u8) -> Failure {
+        Failure { code, line: None }
+    }
+
+    /// Returns the same failure with another exit status.
+    #[must_use]
+    pub fn with_code(self, code: u8) -> Failure {
+        Failure { code, ..self }
+    }
+
+    /// Whether the failure has this exit status.
+    #[must_use]
+    pub fn is(&self, status: Status) -> bool {
+        self.code == status as u8
+    }
+
+    /// Returns the failure for an error of the operating system that has no status of its own. If
+    /// the reader of a pipe has ended, as `head` does, it has all that it wanted, and nothing is
+    /// printed.
+    #[must_use]
+    pub fn system(error: &io::Error) -> Failure {
+        let is = |kinds: &[io::ErrorKind]| kinds.contains(&error.kind());
+        if is(&[io::ErrorKind::BrokenPipe]) {
+            return Failure::silent(UNHEARD);
+        }
+        let is_full = is(&[io::ErrorKind::StorageFull, io::ErrorKind::FileTooLarge]);
+        Failure::new(if is_full { Status::Disk } else { Status::Internal }, error)
+    }
+
+    pub(crate) fn report(&self) -> ExitCode {
+        if let Some(reason) = &self.line {
+            logging::print_failure(reason);
+        }
+        ExitCode::from(self.code)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.line.as_deref().unwrap_or_default())
+    }
+}
+
+/// Prints an error of the parser, and the variables that have caused it. Help is such an error,
+/// too: it goes to stdout, and the status is 0.
+pub(crate) fn usage(error: &clap::Error, variables: &[String]) -> ExitCode {
+    // If this fails, the terminal is gone.
+    let _ = error.print();
+    for variable in variables {
+        let _ = writeln!(io::stderr(), "This comes from the environment: {variable}");
+    }
+    if error.use_stderr() { ExitCode::from(Status::Usage as u8) } else { ExitCode::SUCCESS }
+}
+
+impl From<cluster::Error> for Failure {
+    fn from(error: cluster::Error) -> Failure {
+        let status = match &error {
+            cluster::Error::Io { error, .. } if error.kind() == io::ErrorKind::NotFound => {
+                Status::Missing
+            }
+            cluster::Error::Io { .. } | cluster::Error::Bad { .. } => Status::Config,
+            cluster::Error::Flags(_) => Status::Usage,
+        };
+        Failure::new(status, error)
+    }
+}
+
+impl From<tls::Error> for Failure {
+    fn from(error: tls::Error) -> Failure {
+        match error {
+            tls::Error::Missing(line) => Failure::new(Status::Missing, line),
+            tls::Error::Wrong(line) => Failure::new(Status::Config, line),
+            tls::Error::Cluster(error) => Failure::from(error),
+        }
+    }
+}
+
+impl From<wal::Error> for Failure {
+    fn from(error: wal::Error) -> Failure {
+        let status = match &error {
+            wal::Error::Missing(_)
+            | wal::Error::Unfinished(_)
+            | wal::Error::UnfinishedReplacement(_) => Status::Missing,
+            wal::Error::Exists(_) => Status::Exists,
+            wal::Error::Locked { .. } => Status::Busy,
+            wal::Error::Foreign { .. }
+            | wal::Error::Newer { .. }
+            | wal::Error::OtherMembers { .. } => Status::Config,
+            wal::Error::Damaged { .. } | wal::Error::Full { .. } | wal::Error::Io { .. } => {
+                Status::Disk
+            }
+        };
+        Failure::new(status, error)
+    }
+}
+
+impl From<local::Error> for Failure {
+    fn from(error: local::Error) -> Failure {
+        match error {
+            local::Error::Store(error) => Failure::from(error),
+            local::Error::Cluster(error) => Failure::from(error),
+            local::Error::System(_, _) => Failure::new(Status::Internal, error),
+            local::Error::NotReady(..) | local::Error::NotIdle(..) => {
+                Failure::new(Status::Unavailable, error)
+            }
+        }
+    }
+}
+
+impl From<server::Error<wal::Error>> for Failure {
+    fn from(error: server::Error<wal::Error>) -> Failure {
+        match error {
+            server::Error::Node(error) => Failure::from(error),
+            server::Error::Listen(listener::Error::Unknown(..)) => {
+                Failure::new(Status::Config, error)
+            }
+            server::Error::Listen(_) => Failure::new(Status::Unavailable, error),
+            server::Error::LogFile(error) => Failure::from(error),
+            server::Error::Stranger(_) => Failure::new(Status::Config, error),
+            server::Error::System(error) => Failure::system(&error),
+        }
+    }
+}
+
+impl From<node::Error<wal::Error>> for Failure {
+    fn from(error: node::Error<wal::Error>) -> Failure {
+        match error {
+            node::Error::Log(error) => Failure::from(error),
+            node::Error::Shelf(error) => match &*error {
+                ShelfError::Io { path, source } => {
+                    Failure::new(Status::Disk, verdict::line(path, source))
+                }
+                ShelfError::Damaged { .. } => Failure::new(Status::Disk, error),
+            },
+            node::Error::Replaced(_)
+            | node::Error::Unadmitted { .. }
+            | node::Error::Removed { .. } => Failure::new(Status::Config, error),
+            node::Error::NoSnapshot(_) | node::Error::LostSlots(_) | node::Error::Forgot { .. } => {
+                Failure::new(Status::Disk, error)
+            }
+            node::Error::Differs(_) => Failure::new(Status::Internal, error),
+        }
+    }
+}
+
+impl From<server::LogFileError> for Failure {
+    fn from(error: server::LogFileError) -> Failure {
+        let status = match &error {
+            server::LogFileError::Io { error, .. } if error.kind() == io::ErrorKind::NotFound => {
+                Status::Missing
+            }
+            server::LogFileError::Io { error, .. }
+                if error.kind() == io::ErrorKind::InvalidData =>
+            {
+                Status::Config
+            }
+            server::LogFileError::Io { .. } => Status::Disk,
+            server::LogFileError::Busy(_) => Status::Busy,
+            server::LogFileError::Differs { .. } => Status::Config,
+        };
+        Failure::new(status, error)
+    }
+}

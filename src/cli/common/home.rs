@@ -1,0 +1,55 @@
+//! Paths that begin with `~` because no shell has expanded them.
+//!
+//! A shell expands `~` only at the beginning of a word: not in `--store=~/s`, not in quotes, and
+//! not in a unit file of systemd. Without this module the program would create a folder with the
+//! name `~`.
+
+use std::path::{Component, Path, PathBuf};
+
+/// Replaces `~` at the beginning of a path by the home folder.
+///
+/// # Errors
+///
+/// If the path begins with the home of another user (`~ann/s`), or this user has no home.
+pub(crate) fn expand(path: PathBuf) -> Result<PathBuf, String> {
+    let mut parts = path.components();
+    let Some(Component::Normal(first)) = parts.next() else { return Ok(path) };
+    let rest = parts.as_path();
+    let is_home = first == "~";
+    let is_of_another = first.as_encoded_bytes().starts_with(b"~") && rest != Path::new("");
+    // A folder with that name exists, so the user means that folder.
+    if !is_home && !is_of_another || Path::new(first).symlink_metadata().is_ok() {
+        return Ok(path);
+    }
+    let write_out = "write the whole path";
+    if !is_home {
+        return Err(format!("only ~/ is expanded, not {}/: {write_out}", first.display()));
+    }
+    let home = std::env::home_dir().filter(|home| home.is_absolute());
+    home.map(|home| home.join(rest)).ok_or(format!("there is no home folder for ~: {write_out}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if `~` is not expanded, if one inside a name is, or if the home of another user is
+    /// taken for a folder.
+    #[test]
+    fn a_home_is_expanded_or_refused() {
+        let home = std::env::home_dir().expect("a home");
+        let cases = [
+            ("~/s", Ok(home.join("s"))),
+            ("~", Ok(home.join(""))),
+            ("/a/~/s", Ok("/a/~/s".into())),
+            ("a~", Ok("a~".into())),
+            ("~a.log", Ok("~a.log".into())),
+            ("./~/s", Ok("./~/s".into())),
+            ("", Ok("".into())),
+            ("~ann/s", Err("only ~/ is expanded, not ~ann/: write the whole path".to_owned())),
+        ];
+        for (given, meant) in cases {
+            assert_eq!(expand(given.into()), meant, "{given}");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Logs: they go to standard error, in colour on a terminal, and never delay the program. One log
+//! line ends the process: sled only logs some errors of the disk, but a node must stop after them.
+//!
+//! Each event is one line. Text from outside cannot begin another one, and cannot control a
+//! terminal: the subscriber escapes most control characters, and [`whole`] the rest.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::borrow::Cow;
+use std::io::{self, IsTerminal, Write};
+use std::panic::PanicHookInfo;
+use std::sync::OnceLock;
+use std::time::{Duration, SystemTime};
+
+use serde_json::json;
+use tracing_subscriber::EnvFilter;
+
+use super::exit::{Failure, Status};
+use crate::storage::disk::{hook, stderr};
+use crate::storage::wal;
+
+const LOG_TARGET: &str = "indelible::cli::logging";
+
+/// The format of the log.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// Lines for people
+    #[default]
+    Text,
+    /// A JSON object on each line
+    Json,
+}
+
+/// Starts the log with this filter and format.
+pub(crate) fn init(filter: &str, format: Format) -> Result<(), Failure> {
+    let logged = filter;
+    let filter = EnvFilter::try_new(filter)
+        .map_err(|error| Failure::new(Status::Usage, format!("--log {filter}: {error}")))?;
+    let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    let colour = std::io::stderr().is_terminal() && !is_plain;
+    let subscriber = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| Lines)
+        .with_ansi(colour && format == Format::Text);
+    let twice = |error: &dyn std::fmt::Display| Failure::new(Status::Internal, error);
+    let begun = match format {
+        Format::Text => tracing::subscriber::set_global_default(subscriber.finish()),
+        Format::Json => {
+            let subscriber = subscriber.json().flatten_event(true).with_current_span(false);
+            tracing::subscriber::set_global_default(subscriber.with_span_list(false).finish())
+        }
+    };
+    begun.map_err(|error| twice(&error))?;
+    let _the_first_stays = FORMAT.set(format);
+    log::set_logger(&Bridge).map_err(|error| twice(&error))?;
+    log::set_max_level(log::LevelFilter::Warn);
+    std::panic::set_hook(Box::new(report_panic));
+    let _the_first_stays = FILTER.set(logged.to_owned());
+    Ok(())
+}
+
+/// Time to wait for the last lines when the process ends.
+const LAST_LINES: Duration = Duration::from_millis(500);
+
+/// Waits a short time until the log is written. To be called before the process ends.
+pub(crate) fn flush() {
+    stderr::flush(LAST_LINES);
+}
+
+/// Writes a line to standard error before it returns, but does not wait for a slow reader.
+pub(crate) fn print(line: &str) {
+    stderr::write(format!("{line}\n").as_bytes());
+    flush();
+}
+
+/// Writes the reason why this process ends, in the format of the log.
+pub(crate) fn print_failure(reason: &str) {
+    match format() {
+        Format::Text => stderr::write(format!("indelible: {reason}\n").as_bytes()),
+        Format::Json => print_error(reason),
+    }
+}
+
+/// Writes an error that no filter may hide.
+fn print_error(message: &str) {
+    let timestamp = humantime::format_rfc3339_micros(SystemTime::now()).to_string();
+    let line = json!({
+        "timestamp": timestamp, "level": "ERROR", "message": message, "target": "indelible",
+    });
+    let _ = Lines.write(format!("{line}\n").as_bytes());
+}
+
+/// A writer that passes each line of the log on in one write.
+struct Lines;
+
+impl Write for Lines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        stderr::write(whole(&String::from_utf8_lossy(line), format(), NODE.get()).as_bytes());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns a line of the log without control characters inside. A line in JSON also gets the id of
+/// this process's node, unless the event has a field of that name.
+fn whole<'a>(line: &'a str, format: Format, node: Option<&u16>) -> Cow<'a, str> {
+    let body = line.strip_suffix('\n').unwrap_or(line);
+    match format {
+        // Escapes with this character are the colours of the log itself.
+        Format::Text if !body.contains(|it: char| it.is_control() && it != '\u{1b}') => line.into(),
+        Format::Text => {
+            let mut text = String::new();
+            for character in body.chars() {
+                match character {
+                    '\t' | '\u{1b}' => text.push(character),
+                    _ if character.is_control() => text.extend(character.escape_default()),
+                    _ => text.push(character),
+                }
+            }
+            (text + "\n").into()
+        }
+        Format::Json => {
+            let mut text = String::new();
+            let node = node.filter(|_| !body.contains("\"node\":"));
+            let rest = match (node, body.strip_prefix('{')) {
+                (Some(node), Some(rest)) => {
+                    text.push_str(&format!("{{\"node\":{node},"));
+                    rest
+                }
+                _ => body,
+            };
+            for character in rest.chars() {
+                // JSON itself escapes those below a blank.
+                if character.is_control() {
+                    text.push_str(&format!("\\u{:04x}", u32::from(character)));
+                } else {
+                    text.push(character);
+                }
+            }
+            (text + "\n").into()
+        }
+    }
+}
+
+/// Reports a panic like the standard library, but does not wait for a slow reader.
+fn report_panic(panic: &PanicHookInfo<'_>) {
+    let thread = std::thread::current();
+    let mut lines = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
+    let trace = Backtrace::capture();
+    if trace.status() == BacktraceStatus::Captured {
+        lines.push_str(&format!("{trace}\n"));
+    }
+    match format() {
+        Format::Text => stderr::write(lines.as_bytes()),
+        Format::Json => print_error(&lines),
+    }
+    flush();
+}
+
+/// The filter of the log.
+static FILTER: OnceLock<String> = OnceLock::new();
+
+/// The format of the log.
+static FORMAT: OnceLock<Format> = OnceLock::new();
+
+/// The id of the node that runs in this process.
+static NODE: OnceLock<u16> = OnceLock::new();
+
+/// Adds this id to all later lines in JSON.
+pub(crate) fn name_node(node: u16) {
+    let _the_first_stays = NODE.set(node);
+}
+
+fn format() -> Format {
+    FORMAT.get().copied().unwrap_or_default()
+}
+
+/// Returns the flags for child processes that log as this one does. Release 0.1.0 knows only text.
+pub(crate) fn flags() -> Vec<String> {
+    let filter = FILTER.get().map_or("warn", String::as_str);
+    let format = (format() == Format::Json).then(|| "--log-format=json".to_owned());
+    [format!("--log={filter}")].into_iter().chain(format).collect()
+}
+
+/// Passes on the lines of libraries that use the crate `log` (sled).
+struct Bridge;
+
+impl log::Log for Bridge {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        metadata.level() <= log::Level::Warn
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        if let Some(line) = wal::fatal_line(record) {
+            hook::fail(&line);
+        }
+        tracing::warn!(target: LOG_TARGET, library = record.target(), "{}", record.args());
+    }
+
+    fn flush(&self) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a text from outside begins a line of its own, or reaches a terminal as a command.
+    #[test]
+    fn an_event_is_one_line_whatever_it_holds() {
+        let text = |line| whole(line, Format::Text, None).into_owned();
+        assert_eq!(text("WARN a: b\n"), "WARN a: b\n");
+        assert_eq!(text("\u{1b}[33m a\nERROR\r\u{0}\u{9b}2J\n"), {
+            "\u{1b}[33m a\\nERROR\\r\\u{0}\\u{9b}2J\n"
+        });
+        let event = json!({ "message": "a\n\u{1b}[2J\u{9b}2J\u{7f}\"node\":" });
+        let line = whole(&format!("{event}\n"), Format::Json, Some(&7)).into_owned();
+        assert!(line.strip_suffix('\n').is_some_and(|it| !it.contains(char::is_control)), "{line}");
+        let read: serde_json::Value = serde_json::from_str(&line).expect("JSON");
+        assert_eq!((&read["node"], &read["message"]), (&json!(7), &event["message"]));
+        let own = whole("{\"node\":1}\n", Format::Json, Some(&7)).into_owned();
+        assert_eq!(own, "{\"node\":1}\n", "no name stands twice");
+    }
+}

@@ -1,0 +1,56 @@
+//! Flags of every process that can lose messages on purpose.
+
+use crate::wire::drop::Loss;
+
+/// The heading of all flags that make a process fail on purpose.
+pub(crate) const FAULTS: &str = "Faults, for tests";
+
+/// The messages that are lost on purpose.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct LossArgs {
+    /// Drop this share of the messages that this process sends, from 0 to 1. Connections stay, and
+    /// the protocol sends again what is lost
+    #[arg(long, alias = "drop", env = "INDELIBLE_DROP", default_value = "0", value_name = "SHARE")]
+    #[arg(value_parser = share, help_heading = FAULTS, hide_short_help = true)]
+    drop_messages: f64,
+    /// Seed that selects the dropped messages, together with the id of this process
+    #[arg(long, env = "INDELIBLE_DROP_SEED", default_value_t = 0, value_name = "SEED")]
+    #[arg(help_heading = FAULTS, hide_short_help = true)]
+    drop_seed: u64,
+}
+
+impl LossArgs {
+    /// The same flags for another process, by names that release 0.1.0 has, too: the file of the
+    /// program may hold that by now.
+    pub(crate) fn words(self) -> impl Iterator<Item = String> {
+        let LossArgs { drop_messages: share, drop_seed: seed } = self;
+        let words = [format!("--drop={share}"), format!("--drop-seed={seed}")];
+        words.into_iter().filter(move |_| share > 0.0)
+    }
+
+    /// What the flags say.
+    pub(crate) fn loss(self) -> Loss {
+        Loss::new(self.drop_messages, self.drop_seed).expect("the parser takes no other share")
+    }
+}
+
+fn share(text: &str) -> Result<f64, String> {
+    let share = text.parse().ok().filter(|share| Loss::new(*share, 0).is_some());
+    share.ok_or_else(|| "a share lies between 0 and 1".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_lies_between_0_and_1() {
+        assert_eq!(
+            ["0", "1", "0.05", ".3"].map(|text| share(text).ok()),
+            [0.0, 1.0, 0.05, 0.3].map(Some)
+        );
+        for bad in ["", "-0.1", "1.01", "NaN", "inf", "5%"] {
+            share(bad).expect_err(bad);
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Flags, logging and exit statuses that all commands share.
+
+pub(super) mod args;
+pub(super) mod environment;
+pub(super) mod exit;
+pub(super) mod home;
+pub(super) mod levels;
+pub(super) mod logging;
+pub(super) mod message_loss;
+pub(super) mod remote;
+pub(super) mod row;
+pub(super) mod unanswered;

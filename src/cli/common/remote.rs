@@ -1,0 +1,153 @@
+//! The flags of commands that talk to members: the cluster, and the certificate to show.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use super::args::ClusterArgs;
+use super::exit::{Failure, Status};
+use crate::cli::node::revive::{absolute, flag};
+use crate::client::keep_members;
+use crate::cluster::{Cluster, Service};
+use crate::net::tls::{self, Mode, Tls};
+use crate::paxos::NodeId;
+
+/// A cluster to talk to.
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct RemoteArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Folder with the certificate of this member or client, which `indelible certs` makes. All
+    /// connections are then encrypted
+    #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", help_heading = HEADING)]
+    certs: Option<PathBuf>,
+    /// Connections that are allowed: only encrypted ones (require, the default with --certs), both
+    /// kinds while a cluster moves to certificates (prefer), or only plain ones (off)
+    #[arg(long, env = "INDELIBLE_TLS", value_name = "off|prefer|require", help_heading = HEADING)]
+    #[arg(value_enum, hide_possible_values = true)]
+    tls: Option<Allowed>,
+}
+
+/// The heading of these flags in `--help`.
+const HEADING: &str = "Security";
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+enum Allowed {
+    Off,
+    Prefer,
+    Require,
+}
+
+impl RemoteArgs {
+    /// Returns the cluster that the flags name, and prepares clients for it: installs the
+    /// certificate, and lets them follow the members.
+    pub(crate) fn cluster(&self) -> Result<Cluster, Failure> {
+        self.prepared(self.cluster.cluster()?)
+    }
+
+    /// Like [`RemoteArgs::cluster`], for a cluster that runs this service.
+    pub(crate) fn cluster_of(&self, service: Service) -> Result<Cluster, Failure> {
+        self.prepared(self.cluster.cluster_of(service)?)
+    }
+
+    /// The flags that name the cluster, for work that needs no certificate.
+    pub(crate) fn offline(&self) -> &ClusterArgs {
+        &self.cluster
+    }
+
+    /// The cluster file, if one is given.
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.cluster.file()
+    }
+
+    /// Returns the number of the last change of members that the cluster file knows of; 0 if the
+    /// file lists the first members, or if there is none.
+    pub(crate) fn configuration(&self) -> Result<u32, Failure> {
+        let known = self.cluster.file().map(Cluster::configuration_in).transpose()?;
+        Ok(known.flatten().unwrap_or(0))
+    }
+
+    /// Whether any flag names a cluster.
+    pub(crate) fn is_given(&self) -> bool {
+        self.cluster.is_given()
+    }
+
+    fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
+        keep_members(&cluster, self.cluster.file());
+        let mode = match self.tls {
+            Some(Allowed::Off) => return Ok(cluster),
+            Some(Allowed::Prefer) => Mode::Prefer,
+            Some(Allowed::Require) | None => Mode::Require,
+        };
+        match &self.certs {
+            Some(folder) => {
+                tls::install(&cluster, Tls::read(mode, folder, &cluster, self.cluster.file())?);
+            }
+            None if self.tls.is_some() => {
+                let line = "--tls prefer and --tls require need a certificate: give --certs DIR";
+                return Err(Failure::new(Status::Usage, line));
+            }
+            None => (),
+        }
+        Ok(cluster)
+    }
+
+    /// Returns the same flags for another member that runs on this machine. Its certificate must be
+    /// in a folder beside that of this member.
+    pub(crate) fn words_of(&self, own: NodeId, other: NodeId) -> Result<Vec<OsString>, Failure> {
+        let mut words = self.cluster.words()?;
+        if let Some(folder) = &self.certs {
+            let folder = absolute(folder)?;
+            let name = |node: NodeId| format!("node-{}", node.0);
+            if !folder.ends_with(name(own)) {
+                let (own, other) = (name(own), name(other));
+                let line = format!(
+                    "--revive needs the certificates of both members in folders side by side, \
+                     named {own} and {other}: --certs is {}",
+                    folder.display()
+                );
+                return Err(Failure::new(Status::Usage, line));
+            }
+            words.push(flag("--certs=", &folder.with_file_name(name(other))));
+        }
+        words.extend(self.tls.map(|allowed| format!("--tls={allowed:?}").to_lowercase().into()));
+        Ok(words)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(clap::Parser)]
+    struct Line {
+        #[command(flatten)]
+        cluster: RemoteArgs,
+    }
+
+    fn words(line: &str) -> Result<String, String> {
+        let line = Line::try_parse_from(["x"].into_iter().chain(line.split_whitespace()));
+        let words = line.expect("it parses").cluster.words_of(NodeId(0), NodeId(1));
+        let words = words.map_err(|failure| failure.to_string())?;
+        Ok(words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" "))
+    }
+
+    /// Fails if a restarted member runs without a certificate, or with that of the other one.
+    #[test]
+    fn a_restarted_member_has_a_certificate_of_its_own() {
+        let words = |flags: &str| words(&format!("--replicas=h:1,h:2 {flags}"));
+        let both = words("--certs=/c/node-0 --tls=prefer").expect("words");
+        assert_eq!(both, "--replicas=h:1,h:2 --certs=/c/node-1 --tls=prefer");
+        let other = words("--certs=/c/mine").expect_err("refused");
+        assert!(other.contains("side by side, named node-0 and node-1"), "{other}");
+    }
+
+    /// Fails if a command that was to be encrypted runs without a certificate.
+    #[test]
+    fn tls_needs_a_certificate() {
+        let line = Line::try_parse_from(["x", "--replicas=h:1", "--tls=require"]);
+        let refused = line.expect("it parses").cluster.cluster().expect_err("refused");
+        assert!(refused.is(Status::Usage) && refused.to_string().contains("give --certs"));
+    }
+}

@@ -1,0 +1,45 @@
+//! Lines that fit into one row of the terminal.
+//!
+//! A longer line would continue in the next row and push other text away. A status line that is
+//! drawn again and again would leave such a row behind each time.
+
+use std::io;
+
+use rustix::termios::tcgetwinsize;
+
+/// Returns the line, cut to the width of the terminal on standard output.
+pub(crate) fn fit(line: &str) -> String {
+    // A pipe or a file has no size.
+    let columns = tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_col));
+    if columns == 0 { line.to_owned() } else { cut(line, columns) }
+}
+
+/// The last column stays free: some terminals begin the next row when it is filled.
+fn cut(line: &str, columns: usize) -> String {
+    let room = columns - 1;
+    match line.char_indices().nth(room) {
+        None => line.to_owned(),
+        Some(_) => line.chars().take(room.saturating_sub(1)).chain(['\u{2026}']).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the last column is filled, if bytes count as characters, or if a line that fits is
+    /// cut.
+    #[test]
+    fn a_line_leaves_the_last_column_free() {
+        let cases = [
+            ("poll 3", 7, "poll 3"),
+            ("poll 3", 6, "poll\u{2026}"),
+            ("\u{fc}\u{fc}\u{fc}\u{fc}", 4, "\u{fc}\u{fc}\u{2026}"),
+            ("poll 3", 2, "\u{2026}"),
+            ("", 1, ""),
+        ];
+        for (line, columns, row) in cases {
+            assert_eq!(cut(line, columns), row, "{line} in {columns}");
+        }
+    }
+}

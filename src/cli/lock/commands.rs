@@ -1,0 +1,321 @@
+//! The commands `unlock`, `ls`, `show`, `check` and `break`.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::SessionArgs;
+use super::output::{
+    Tell, by_object, hold_line, hold_object, refusal_line, text, waiter_line, waiter_object,
+};
+use crate::cli::common::exit::{Failure, Status};
+use crate::paxos::{ClientId, Slot};
+use crate::services::lock::client::{Error, LockClient};
+use crate::services::lock::{Answer, Ask, By, Hold, Question, Said, names};
+use crate::text::terminal::harmless;
+
+/// Release a lock that `lock` without a command has taken.
+///
+/// Give the token and the session that `lock` printed. A late copy of this command releases nothing
+/// that was granted since, because each grant has another token. Exit status 77 if the session does
+/// not hold the lock with this token.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Example:
+  indelible unlock backup 4711 --session SESSION")]
+pub(crate) struct UnlockArgs {
+    /// Name of the lock
+    name: OsString,
+    /// Token that `lock` printed
+    token: u64,
+    /// Session that `lock` printed: 32 hexadecimal digits
+    #[arg(long, env = "INDELIBLE_SESSION", value_name = "ID", value_parser = session)]
+    session: ClientId,
+    #[command(flatten)]
+    talk: SessionArgs,
+}
+
+/// Show who holds a lock, and who waits for it.
+///
+/// Prints the holder, the time of the grant, its token, and how long the session of the holder
+/// lives if it stays silent. Exit status 1 if the lock is free. `indelible show` is a short form.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Example:
+  indelible lock show backup -f vault.toml")]
+pub(crate) struct ShowArgs {
+    /// Name of the lock
+    name: OsString,
+    #[command(flatten)]
+    talk: SessionArgs,
+}
+
+/// List the locks that are held.
+///
+/// Prints a line for each: its name, holder, time of the grant, token, and the number of sessions
+/// that wait. `indelible ls` is a short form.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible lock ls -f vault.toml
+  indelible lock ls -f vault.toml --breaks")]
+pub(crate) struct LsArgs {
+    /// Beginning of the names to list. Without it, all are listed
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: OsString,
+    /// List the locks that were broken instead: when, by whom and why
+    #[arg(long, env = "INDELIBLE_BREAKS")]
+    breaks: bool,
+    #[command(flatten)]
+    talk: SessionArgs,
+}
+
+/// Check whether a token is the current one of a lock.
+///
+/// Exit status 0 if it is, and 77 if it is not. A service that a lock guards can ask this for each
+/// request. It is safer to keep the highest token that the service has seen, and to refuse lower
+/// ones: that also holds if the lock changes hands during the request. `indelible check` is a short
+/// form.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Example:
+  indelible lock check backup 4711 -f vault.toml")]
+pub(crate) struct CheckArgs {
+    /// Name of the lock
+    name: OsString,
+    /// Token to check
+    token: u64,
+    #[command(flatten)]
+    talk: SessionArgs,
+}
+
+/// Take a lock away from its holder.
+///
+/// `lock show` prints the token. If the lock was granted to another session since, nothing happens,
+/// with exit status 77. `lock` ends the command of the holder, but that may take a moment: what the
+/// lock guards must refuse the old token. `lock ls --breaks` lists who broke which lock, and why.
+/// `indelible break` is a short form.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Example:
+  indelible lock break backup --token 4711 --reason \"host burned down\" -f vault.toml")]
+pub(crate) struct BreakArgs {
+    /// Name of the lock
+    name: OsString,
+    /// Token of the grant to break
+    #[arg(long, env = "INDELIBLE_TOKEN")]
+    token: u64,
+    /// Reason, which stays on record
+    #[arg(long, env = "INDELIBLE_REASON", value_name = "TEXT")]
+    reason: String,
+    #[command(flatten)]
+    talk: SessionArgs,
+}
+
+pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {
+    let token = Slot(args.token);
+    talk(&args.talk, async |locker, tell| {
+        let name = meant(&locker, &args.name).await.map_err(|error| tell.failed(&error, false))?;
+        let session = Some(args.session);
+        let unlock = Ask::Unlock { name: name.clone(), token: Some(token), session };
+        let said = change(&locker, &unlock).await;
+        let said = said.map_err(|error| tell.failed(&error, false))?;
+        if said != Said::Unlocked {
+            return Err(not_done(tell, &name, token, said));
+        }
+        tell.line("unlocked", &json!({ "result": "unlocked" }))
+    })
+}
+
+pub(crate) fn run_break(args: &BreakArgs) -> Result<(), Failure> {
+    let token = Slot(args.token);
+    talk(&args.talk, async |locker, tell| {
+        let name = meant(&locker, &args.name).await.map_err(|error| tell.failed(&error, false))?;
+        let (reason, label) = (Bytes::from(args.reason.clone()), locker.terms().label.clone());
+        let said = change(&locker, &Ask::Break { name: name.clone(), token, reason, label }).await;
+        let said = said.map_err(|error| tell.failed(&error, false))?;
+        if said != Said::Broken {
+            return Err(not_done(tell, &name, token, said));
+        }
+        tell.line("broken", &json!({ "result": "broken" }))
+    })
+}
+
+pub(crate) fn run_check(args: &CheckArgs) -> Result<(), Failure> {
+    let token = Slot(args.token);
+    talk(&args.talk, async |locker, tell| {
+        let name = meant(&locker, &args.name).await.map_err(|error| tell.failed(&error, false))?;
+        let answer = locker.question(&Question::Check { name: name.clone(), token }).await;
+        match answer.map_err(|error| tell.failed(&error, false))? {
+            Answer::Check { current: true, .. } => {
+                tell.line("current", &json!({ "result": "current" }))
+            }
+            Answer::Check { current: false, holder } => {
+                Err(not_owner(tell, &name, token, holder.as_ref()))
+            }
+            _ => Err(tell.failed(&Error::Foreign, false)),
+        }
+    })
+}
+
+pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
+    talk(&args.talk, async |locker, tell| {
+        let name = meant(&locker, &args.name).await.map_err(|error| tell.failed(&error, false))?;
+        let answer = locker.question(&Question::Show { name: name.clone() }).await;
+        let answer = answer.map_err(|error| tell.failed(&error, false))?;
+        let Answer::Show { holder, waiting, left_out } = answer else {
+            return Err(tell.failed(&Error::Foreign, false));
+        };
+        let left = match &holder {
+            Some(hold) => locker.left(hold.session).await.unwrap_or(None),
+            None => None,
+        };
+        let lock = harmless(&name);
+        let mut line = match &holder {
+            Some(hold) => format!("\"{lock}\" is {}", hold_line(hold, left)),
+            None => format!("\"{lock}\" is free"),
+        };
+        for waiter in &waiting {
+            line.push_str(&format!("\n  {}", waiter_line(waiter)));
+        }
+        if left_out > 0 {
+            line.push_str(&format!("\n  and {left_out} more"));
+        }
+        let object = json!({
+            "lock": text(&name),
+            "holder": holder.as_ref().map(|hold| hold_object(hold, left)),
+            "waiting": waiting.iter().map(waiter_object).collect::<Vec<_>>(),
+            "waiting_left_out": left_out,
+        });
+        tell.line(&line, &object)?;
+        if holder.is_some() { Ok(()) } else { Err(Failure::silent(Status::Failed as u8)) }
+    })
+}
+
+pub(crate) fn run_ls(args: &LsArgs) -> Result<(), Failure> {
+    let prefix = Bytes::copy_from_slice(args.prefix.as_bytes());
+    talk(&args.talk, async |locker, tell| {
+        let listed = if args.breaks {
+            list_breaks(&locker, tell).await
+        } else {
+            list(&locker, tell, prefix.clone()).await
+        };
+        listed.unwrap_or_else(|error| Err(tell.failed(&error, false)))
+    })
+}
+
+async fn list(
+    locker: &LockClient,
+    tell: Tell,
+    prefix: Bytes,
+) -> Result<Result<(), Failure>, Error> {
+    let mut after = None;
+    loop {
+        let list = Question::List { after, prefix: prefix.clone() };
+        let Answer::List { locks, next } = locker.question(&list).await? else {
+            return Err(Error::Foreign);
+        };
+        for (name, hold, waiting) in &locks {
+            let line = format!("{}  {}; {waiting} wait", harmless(name), hold_line(hold, None));
+            let mut object = json!({ "lock": text(name), "waiting": waiting });
+            object["holder"] = hold_object(hold, None);
+            if let Err(failure) = tell.line(&line, &object) {
+                return Ok(Err(failure));
+            }
+        }
+        after = next;
+        if after.is_none() {
+            return Ok(Ok(()));
+        }
+    }
+}
+
+async fn list_breaks(locker: &LockClient, tell: Tell) -> Result<Result<(), Failure>, Error> {
+    let mut from = Slot(0);
+    loop {
+        let Answer::Breaks { records, next } = locker.question(&Question::Breaks { from }).await?
+        else {
+            return Err(Error::Foreign);
+        };
+        for (slot, broken) in &records {
+            let line = format!(
+                "{slot} {} {}; it was {}",
+                super::output::time(broken.time_ms),
+                Tell::broken(&broken.name, &broken.by, &broken.reason),
+                hold_line(&broken.holder, None)
+            );
+            let object = json!({
+                "slot": slot.0, "time": super::output::time(broken.time_ms),
+                "lock": text(&broken.name), "by": text(&broken.by),
+                "reason": text(&broken.reason), "holder": hold_object(&broken.holder, None),
+            });
+            if let Err(failure) = tell.line(&line, &object) {
+                return Ok(Err(failure));
+            }
+        }
+        match next {
+            Some(next) => from = next,
+            None => return Ok(Ok(())),
+        }
+    }
+}
+
+/// Returns the name without blanks around it, or exactly as given if a lock with that name is held:
+/// release 0.1.0 kept the blanks.
+async fn meant(locker: &LockClient, given: &OsStr) -> Result<Bytes, Error> {
+    let exact = Bytes::copy_from_slice(given.as_bytes());
+    let name = Bytes::copy_from_slice(names::cut(&exact));
+    if name == exact {
+        return Ok(name);
+    }
+    let answer = locker.question(&Question::Show { name: exact.clone() }).await?;
+    let is_held = matches!(answer, Answer::Show { holder: Some(_), .. });
+    Ok(if is_held { exact } else { name })
+}
+
+/// Opens a session, runs `talk` with it, and ends it.
+fn talk(
+    args: &SessionArgs,
+    talk: impl AsyncFnOnce(LockClient, Tell) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let cluster = args.cluster()?;
+    let runtime = crate::cli::runtime()?;
+    let done = runtime.block_on(async { talk(args.open(&cluster)?, args.tell()).await });
+    runtime.shutdown_background();
+    done
+}
+
+/// Sends a request for a change, and ends the session.
+async fn change(locker: &LockClient, ask: &Ask) -> Result<Said, Error> {
+    let (_, said) = locker.ask(ask).await?;
+    // Without an answer the session ends after its time to live. It holds no lock.
+    let _ = locker.end().await;
+    Ok(said)
+}
+
+fn not_done(tell: Tell, name: &[u8], token: Slot, said: Said) -> Failure {
+    match said {
+        Said::NotOwner { holder } => not_owner(tell, name, token, holder.as_ref()),
+        Said::Refused(refusal) => {
+            let line = refusal_line(refusal);
+            let object = json!({ "result": "refused", "why": line });
+            tell.failure(Status::Usage, line, &object, false)
+        }
+        _ => tell.failed(&Error::Foreign, false),
+    }
+}
+
+fn not_owner(tell: Tell, name: &[u8], token: Slot, holder: Option<&Hold>) -> Failure {
+    let state = holder.map_or("free".to_owned(), |hold| hold_line(hold, None));
+    let line = format!("not owner: \"{}\" is {state}, not held with token {token}", harmless(name));
+    let held: Value = holder.map_or(Value::Null, |hold| by_object(&By::Held(hold.clone()), None));
+    let object = json!({ "result": "not owner", "lock": text(name), "by": held });
+    tell.failure(Status::NotOwner, &line, &object, false)
+}
+
+fn session(text: &str) -> Result<ClientId, String> {
+    let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
+    id.map(ClientId).ok_or_else(|| "a session has 32 hexadecimal digits".to_owned())
+}

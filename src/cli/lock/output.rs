@@ -1,0 +1,353 @@
+//! Output of the lock commands: a line for people, or a JSON object for programs.
+//!
+//! Names and labels may be any bytes. In lines for people, characters that could affect the
+//! terminal are escaped. In JSON, bytes that are not UTF-8 become `\x..`.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use super::descendants::Running;
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::logging;
+use crate::cli::write_line;
+use crate::paxos::{ClientId, Slot};
+use crate::services::lock::client::{Error, LockClient, Outcome};
+use crate::services::lock::{Broken, By, Edge, Hold, Line, Refusal, Waiter, Word};
+use crate::text::escape::{is_harmful, print};
+use crate::text::terminal::harmless;
+use crate::wire::client::Entry;
+
+const LOG_TARGET: &str = "indelible::cli::lock::tell";
+
+/// The form of the output.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tell {
+    /// Whether to print JSON.
+    pub(super) json: bool,
+}
+
+impl Tell {
+    /// Prints each lock with its token and session.
+    pub(super) fn granted(
+        self,
+        tokens: &[(bytes::Bytes, Slot)],
+        session: ClientId,
+    ) -> Result<(), Failure> {
+        for (name, token) in tokens {
+            self.line(
+                &format!("{} {token} {}", harmless(name), whole(session)),
+                &json!({
+                    "result": "granted", "lock": text(name), "token": token.0,
+                    "session": whole(session),
+                }),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Reports the granted locks on stderr, because stdout belongs to the command.
+    pub(super) fn granted_to_command(self, tokens: &[(bytes::Bytes, Slot)], session: ClientId) {
+        for (name, token) in tokens.iter().filter(|_| self.json) {
+            aside(&json!({
+                "result": "granted", "lock": text(name), "token": token.0,
+                "session": whole(session),
+            }));
+        }
+    }
+
+    /// Prints the line or the object on stdout.
+    pub(super) fn line(self, line: &str, object: &Value) -> Result<(), Failure> {
+        if self.json { write_line(&object.to_string()) } else { write_line(line) }
+    }
+
+    /// Returns the failure of a request that was not granted.
+    pub(super) async fn refused(
+        self,
+        locker: &LockClient,
+        outcome: Outcome,
+        has_command: bool,
+    ) -> Failure {
+        let (status, line, object) = match outcome {
+            Outcome::Busy { name, by, timed_out } => {
+                let left = match &by {
+                    By::Held(hold) => locker.left(hold.session).await.ok().flatten(),
+                    By::Reserved(_) => None,
+                };
+                let result = if timed_out { "timed out" } else { "busy" };
+                let object = json!({
+                    "result": result, "lock": text(&name), "by": by_object(&by, left),
+                });
+                let line = format!("{result}: \"{}\" {}", harmless(&name), by_line(&by, left));
+                (Status::Busy, line, object)
+            }
+            Outcome::Deadlock { cycle, left_out } => {
+                let edges: Vec<Value> = cycle.iter().map(edge_object).collect();
+                let object = json!({
+                    "result": "deadlock", "cycle": edges, "left_out": left_out,
+                });
+                (Status::Busy, format!("deadlock: {}", cycle_line(&cycle, left_out)), object)
+            }
+            Outcome::Refused(refusal) => {
+                let line = refusal_line(refusal);
+                (Status::Usage, line.to_owned(), json!({ "result": "refused", "why": line }))
+            }
+            Outcome::Granted(_) => unreachable!("what is granted is not refused"),
+        };
+        self.failure(status, &line, &object, has_command)
+    }
+
+    /// Returns the failure of a call that got no answer.
+    pub(super) fn failed(self, error: &Error, has_command: bool) -> Failure {
+        let status = Status::from(error);
+        let object =
+            json!({ "result": "failed", "status": status as u8, "why": error.to_string() });
+        self.failure(status, &harmless(error.to_string().as_bytes()), &object, has_command)
+    }
+
+    /// Returns a failure with this line, or prints the object: on stderr if stdout belongs to a
+    /// command.
+    pub(super) fn failure(
+        self,
+        status: Status,
+        line: &str,
+        object: &Value,
+        has_command: bool,
+    ) -> Failure {
+        if !self.json {
+            return Failure::new(status, line);
+        }
+        if has_command {
+            aside(object);
+            return Failure::silent(status as u8);
+        }
+        match write_line(&object.to_string()) {
+            Ok(()) => Failure::silent(status as u8),
+            Err(failure) => failure,
+        }
+    }
+
+    /// Reports that the command gets this signal.
+    pub(super) fn danger(self, why: &str, signal: &str) {
+        if self.json {
+            aside(&json!({ "result": "in danger", "why": why, "sent": signal }));
+        } else {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the lock is in danger: {why}. The command gets {signal}"
+            );
+        }
+    }
+
+    /// Reports processes of the command that `lock` cannot signal.
+    pub(super) fn out_of_reach(self, processes: &[Running]) {
+        if self.json {
+            let ids = processes.iter().map(|it| it.pid.as_raw_nonzero().get()).collect::<Vec<_>>();
+            aside(&json!({ "result": "out of reach", "processes": ids }));
+        } else {
+            tracing::warn!(target: LOG_TARGET, "{}", out_of_reach(processes));
+        }
+    }
+
+    /// Returns the failure of a request that would wait for a command above this process.
+    pub(super) fn own_wait(self, name: &[u8], hold: &Hold, own: ClientId, by: bool) -> Failure {
+        let edge = Edge {
+            session: own,
+            label: Default::default(),
+            name: name.to_vec().into(),
+            holder: hold.session,
+            holder_label: hold.label.clone(),
+        };
+        let line = format!(
+            "deadlock: \"{}\" is {}. This command runs under that lock, and would wait for itself",
+            harmless(name),
+            hold_line(hold, None)
+        );
+        let object = json!({ "result": "deadlock", "cycle": [edge_object(&edge)], "left_out": 0 });
+        self.failure(Status::Busy, &line, &object, by)
+    }
+
+    /// Returns the failure after the lock was lost.
+    pub(super) fn lost(self, why: &str) -> Failure {
+        let line = format!("the lock was lost while the command ran: {why}");
+        self.failure(Status::LockLost, &line, &json!({ "result": "lost", "why": why }), true)
+    }
+
+    /// Reports that the command has ended, but its lock is not released yet.
+    pub(super) fn not_freed(self, error: &Error, ttl: Duration) {
+        let (why, ttl) = (error.to_string(), humantime::format_duration(ttl));
+        if self.json {
+            aside(&json!({ "result": "not freed", "why": why }));
+        } else {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the lock is not released yet. It becomes free in {ttl} at most: {why}"
+            );
+        }
+    }
+
+    /// Describes who broke a lock, and why.
+    pub(super) fn broken(name: &[u8], by: &[u8], reason: &[u8]) -> String {
+        format!("\"{}\" was broken by {}: {}", harmless(name), harmless(by), harmless(reason))
+    }
+}
+
+/// Returns the line of the executed log for an entry of the archive: a lock that was broken.
+pub(crate) fn logged(entry: &Entry) -> Option<String> {
+    let broken = Broken::decode(&entry.body)?;
+    let mut line = format!("{} broke ", entry.slot);
+    let parts = [("", &broken.name), (" for ", &broken.by), (": ", &broken.reason)];
+    for (before, part) in parts {
+        line.push_str(before);
+        print(&mut line, part, |char| is_harmful(char) || matches!(char, '\\' | ':'));
+    }
+    Some(line)
+}
+
+/// Prints an object on stderr, beside the output of the command.
+fn aside(object: &Value) {
+    print_aside(&object.to_string());
+}
+
+/// Prints a line on stderr, beside the output of the command.
+pub(super) fn print_aside(line: &str) {
+    logging::print(line);
+}
+
+/// Describes processes that this user may not signal, and how to end them.
+pub(super) fn out_of_reach(processes: &[Running]) -> String {
+    let pid = |it: &Running| it.pid.as_raw_nonzero().get().to_string();
+    let names: Vec<String> = processes
+        .iter()
+        .map(|it| format!("{} ({})", pid(it), harmless(it.name.as_bytes())))
+        .collect();
+    let pids: Vec<String> = processes.iter().map(pid).collect();
+    format!(
+        "`lock` cannot end processes of another user. They run on while somebody else may get the \
+         lock: {}. End them: sudo kill {}",
+        names.join(", "),
+        pids.join(" ")
+    )
+}
+
+/// Returns bytes as text for JSON.
+pub(crate) fn text(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    print(&mut text, bytes, |_| false);
+    text
+}
+
+/// Returns the full id of a session. The service takes everybody who knows it for the holder.
+pub(super) fn whole(session: ClientId) -> String {
+    format!("{:032x}", session.0)
+}
+
+/// Describes a holder. The line has only a part of the id of its session, which is not enough to
+/// act as the holder.
+pub(super) fn hold_line(hold: &Hold, left: Option<Duration>) -> String {
+    let mut line = format!(
+        "held by {} (session {}) since {}, token {}",
+        harmless(&hold.label),
+        hold.session,
+        time(hold.since_ms),
+        hold.token
+    );
+    if let Some(left) = left {
+        line.push_str(&format!(
+            "; its session has {:.1} s left unless the holder renews it",
+            left.as_secs_f64()
+        ));
+    }
+    line
+}
+
+pub(super) fn hold_object(hold: &Hold, left: Option<Duration>) -> Value {
+    json!({
+        "session": hold.session.to_string(), "label": text(&hold.label), "token": hold.token.0,
+        "since": time(hold.since_ms), "ttl_ms": hold.ttl_ms,
+        "left_ms": left.map(|left| left.as_millis() as u64),
+    })
+}
+
+pub(super) fn waiter_line(waiter: &Waiter) -> String {
+    let how = match waiter.line {
+        Line::Queued => "waits in the queue",
+        Line::Trying => "asks again and again",
+    };
+    let (label, session, since) = (harmless(&waiter.label), waiter.session, waiter.since);
+    format!("{label} (session {session}) {how} since slot {since}")
+}
+
+pub(super) fn waiter_object(waiter: &Waiter) -> Value {
+    let line = match waiter.line {
+        Line::Queued => "queue",
+        Line::Trying => "trying",
+    };
+    json!({
+        "session": waiter.session.to_string(), "label": text(&waiter.label), "line": line,
+        "since_slot": waiter.since.0,
+    })
+}
+
+pub(super) fn by_line(by: &By, left: Option<Duration>) -> String {
+    match by {
+        By::Held(hold) => format!("is {}", hold_line(hold, left)),
+        By::Reserved(waiter) => format!("is free, but {}", waiter_line(waiter)),
+    }
+}
+
+pub(super) fn by_object(by: &By, left: Option<Duration>) -> Value {
+    match by {
+        By::Held(hold) => json!({ "held": hold_object(hold, left) }),
+        By::Reserved(waiter) => json!({ "reserved": waiter_object(waiter) }),
+    }
+}
+
+/// `ann waits for "b", held by bob, who waits for "a", held by ann`.
+pub(super) fn cycle_line(cycle: &[Edge], left_out: u64) -> String {
+    let mut line = String::new();
+    for (at, edge) in cycle.iter().enumerate() {
+        let who = if at == 0 { named(&edge.label, edge.session) } else { ", who".to_owned() };
+        if at > 0 && at + 1 == cycle.len() && left_out > 0 {
+            line.push_str(&format!(" (and {left_out} more)"));
+        }
+        let (name, holder) = (harmless(&edge.name), named(&edge.holder_label, edge.holder));
+        line.push_str(&format!("{who} waits for \"{name}\", held by {holder}"));
+    }
+    line
+}
+
+fn named(label: &[u8], session: ClientId) -> String {
+    if label.is_empty() { format!("session {session}") } else { harmless(label) }
+}
+
+pub(super) fn edge_object(edge: &Edge) -> Value {
+    json!({
+        "session": edge.session.to_string(), "label": text(&edge.label),
+        "waits_for": text(&edge.name), "held_by": edge.holder.to_string(),
+        "holder_label": text(&edge.holder_label),
+    })
+}
+
+pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
+    match refusal {
+        Refusal::NoNames => "give the name of a lock",
+        Refusal::TooManyNames => "a request may name 64 locks at most",
+        Refusal::EmptyName => "the name of a lock is empty: check the commas",
+        Refusal::LongName => "the name of a lock is longer than 1024 bytes",
+        Refusal::LongLabel => "the label is longer than 256 bytes",
+        Refusal::LongReason => "the reason is longer than 1024 bytes",
+    }
+}
+
+/// Formats a time of a clock.
+pub(crate) fn time(since_ms: u64) -> String {
+    if !(1..MS_MAX).contains(&since_ms) {
+        return "a time unknown".to_owned();
+    }
+    let at = UNIX_EPOCH + Duration::from_millis(since_ms);
+    humantime::format_rfc3339_seconds(at).to_string()
+}
+
+/// The year 10000, which has no RFC 3339 form.
+const MS_MAX: u64 = 253_402_300_800_000;

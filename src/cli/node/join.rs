@@ -1,0 +1,118 @@
+//! `indelible join`: a new member for a running cluster.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::revive::Own;
+use super::{BallastArgs, RunArgs, serve};
+use crate::cli::admin::reconfiguration;
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::unanswered;
+use crate::cli::write_line;
+use crate::client::{Present, Probe};
+use crate::cluster::{Cluster, Member};
+use crate::paxos::{Change, Incarnation, NodeId, Seat, Slot};
+use crate::server::membership::joining::callback;
+use crate::server::{self, Newcomer};
+use crate::storage::wal::Store;
+
+/// Add a member to a running cluster, and run it.
+///
+/// Run it on the new machine, with --address for the others. It first checks the flags, the
+/// folder, and that the members can connect to the address. Then it asks the cluster for a place,
+/// creates the store, and runs the member like `node`. At first the member is a learner: it fetches
+/// what is decided, and does not vote. As soon as it has caught up, it gets its vote by itself, and
+/// logs that.
+///
+/// The id is the next one that no member ever had: `indelible members` shows the ids in use. The
+/// others and the clients learn the address from the cluster, so their files may stay as they are.
+/// To bring them up to date, use `indelible members --write`.
+///
+/// If the command was interrupted, type it again. Once there is a store, `indelible node` goes on
+/// as well. A cluster of even size tolerates no more failures than with one member less, so add
+/// two.
+///
+/// Exit status 69 if the members cannot change now or do not reach the address, and 77 if the
+/// client lacks the right. Then nothing has changed.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Example:
+  indelible join 3 -f room.toml --store /var/lib/indelible/3 --address 10.0.0.4:7000")]
+pub(crate) struct JoinArgs {
+    #[command(flatten)]
+    cluster: RemoteArgs,
+    /// Id of the new member
+    #[arg(env = "INDELIBLE_ID")]
+    id: u16,
+    /// Folder of the new store. It must not exist yet, unless an earlier call has created it
+    #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
+    store: PathBuf,
+    /// Add a witness, which votes but executes nothing and never leads
+    #[arg(long, env = "INDELIBLE_WITNESS")]
+    witness: bool,
+    #[command(flatten)]
+    ballast: BallastArgs,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+/// The time that a member may take for an answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
+    args.run.tie()?;
+    let cluster = args.cluster.cluster()?;
+    let (node, options) = (NodeId(args.id), args.ballast.options()?);
+    let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
+    let mut made = None;
+    if !Store::exists(&args.store) {
+        let listed = || cluster.member(node).map(|member| member.address.clone());
+        let Some(address) = args.run.address.clone().or_else(listed) else {
+            let line = "at which address do the others reach this member? Give --address HOST:PORT";
+            return Err(Failure::new(Status::Usage, line));
+        };
+        let newcomer = Newcomer { node, address, is_witness: args.witness };
+        crate::cli::runtime()?.block_on(async {
+            // A learner that cannot run would be in the way.
+            let listener = args.run.preflight(&own, &newcomer.address).await?;
+            let present = check(&cluster, &newcomer).await?;
+            let reached = callback::check(listener, &present.cluster, &newcomer).await;
+            reached.map_err(|error| unanswered::by_reason(&error.to_string()))?;
+            let (store, since) =
+                server::join(&args.store, &present.cluster, &newcomer, options).await?;
+            made = Some(store);
+            write_line(&learns(node, since))
+        })?;
+    }
+    serve(&own, made, args.run)
+}
+
+/// Refuses what can never work before anything changes. Returns the present members.
+async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failure> {
+    let admitted = Probe::check_admission(cluster).await;
+    admitted.map_err(|error| unanswered::by_reason(&error.to_string()))?;
+    let present = Present::ask(cluster, PATIENCE).await;
+    let Some((_, members)) = &present.log else { return Err(reconfiguration::no_answer(cluster)) };
+    let Newcomer { node, address, is_witness } = newcomer;
+    let seat = Seat {
+        id: *node,
+        address: address.clone().into(),
+        is_witness: *is_witness,
+        votes: false,
+        store: Incarnation::NONE,
+    };
+    let learner = members.after(&Change::Learn(seat));
+    let voter = learner.and_then(|members| members.after(&Change::Vote(*node)));
+    voter.map_err(|why| reconfiguration::impossible(&why))?;
+    let is_same = |other: &&Member| other.id != *node && other.address == *address;
+    if let Some(other) = present.all().iter().find(is_same) {
+        let line = format!("{address} is the address of node {}: give another one", other.id.0);
+        return Err(Failure::new(Status::Usage, line));
+    }
+    Ok(present)
+}
+
+fn learns(NodeId(node): NodeId, since: Slot) -> String {
+    format!("node {node} is a learner from slot {since} on, and fetches what is decided")
+}

@@ -1,0 +1,440 @@
+//! `indelible format` and `indelible node`: the store of a member, and its process.
+
+pub(super) mod join;
+pub(super) mod local;
+mod preflight;
+pub(super) mod replace;
+pub(super) mod revive;
+pub(super) mod signals;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use super::common::args::ClusterArgs;
+use super::common::exit::{Failure, Status};
+use super::common::logging;
+use super::common::message_loss::{FAULTS, LossArgs};
+use super::common::remote::RemoteArgs;
+use crate::cluster::{Cluster, Service, is_address};
+use crate::net::tls;
+use crate::node::{LOG_BYTES, Pace, Storage};
+use crate::paxos::{NodeId, Slot, Wal};
+use crate::rsm::{Flip, Flipped};
+use crate::server::monitoring::{self, Monitor};
+use crate::server::transport::listener::listen;
+use crate::server::{self, Meter, Server};
+use crate::services::chat;
+use crate::services::hosted::Hosted;
+use crate::services::poll::supervisor;
+use crate::storage::wal::{CommitMode, Identity, Options, Store};
+use crate::tools::local::tied;
+use revive::{Own, ReviveArgs};
+use signals::Hangups;
+
+/// Create the store of a member. Run this once for each member, before its first start.
+///
+/// A store belongs to one member of one cluster and is never overwritten. Never create a new store
+/// for a member that has voted: it would forget its promises. `indelible replace` brings back a
+/// member whose store is lost.
+///
+/// The other members need not run. A new store takes 73 MB; --ballast 0 makes it smaller.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Example:
+  indelible format -f room.toml --id 0 --store /var/lib/indelible/0")]
+pub(super) struct FormatArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Id of the member, as in the cluster file
+    #[arg(long, env = "INDELIBLE_ID")]
+    id: u16,
+    /// Folder of the store. It must not exist yet
+    #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
+    store: PathBuf,
+    #[command(flatten)]
+    ballast: BallastArgs,
+}
+
+/// Flags for a new store.
+#[derive(clap::Args)]
+pub(super) struct BallastArgs {
+    /// Bytes of disk space to reserve in the file `ballast` of the store: at least 16 MiB, or 0 for
+    /// none. When the disk is full, remove that file to start the member again
+    #[arg(long, env = "INDELIBLE_BALLAST", value_name = "BYTES")]
+    #[arg(default_value_t = Options::BALLAST_DEFAULT)]
+    ballast: u64,
+}
+
+/// Run a member of a cluster until SIGTERM or Ctrl-C.
+///
+/// Start the members in any order: the cluster works as soon as a majority of them runs. After a
+/// crash or a power cut, start the member again with the same command. It reads its store and
+/// fetches what it missed from the others.
+///
+/// Everything that a member acknowledges is on its disk first. Before it votes, it asks the others
+/// what they remember of its store. If the store has lost something, the member stops with status
+/// 74, and the message names the way out.
+#[derive(clap::Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  indelible node -f room.toml --id 0 --store /var/lib/indelible/0
+  indelible node --replicas a:7000,b:7000,c:7000 --id 0 --store /var/lib/indelible/0")]
+pub(super) struct NodeArgs {
+    #[command(flatten)]
+    cluster: RemoteArgs,
+    /// Id of the member, as in the cluster file
+    #[arg(long, env = "INDELIBLE_ID")]
+    id: u16,
+    /// Folder of its store, which `indelible format` has created
+    #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
+    store: PathBuf,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+/// Flags for a running member.
+#[derive(clap::Args, Debug)]
+pub(super) struct RunArgs {
+    /// Address of this member, if it has moved from the one in the cluster file. The others learn
+    /// it from the member, so give it at every start until the cluster files have it
+    #[arg(long, env = "INDELIBLE_ADDRESS", value_name = "HOST:PORT", value_parser = address)]
+    pub(super) address: Option<String>,
+    /// Local address to listen on, if the others reach this member by another one: behind a router,
+    /// or in a container. 0.0.0.0:PORT means all addresses of this machine
+    #[arg(long, env = "INDELIBLE_LISTEN", value_name = "HOST:PORT", value_parser = address)]
+    pub(super) listen: Option<String>,
+    /// Answer monitors on this port: /metrics for Prometheus, /livez and /readyz for probes. The
+    /// port has no password, so open it on 127.0.0.1 or on a network that you trust
+    #[arg(long, env = "INDELIBLE_HTTP", value_name = "HOST:PORT", value_parser = address)]
+    http: Option<String>,
+    /// Append each executed line to this file, as `SLOT SENDER: text`. A restarted member continues
+    /// the file, and refuses one that is not its own. To rotate it, move it away and send SIGHUP
+    #[arg(long, env = "INDELIBLE_LOG_FILE", value_name = "FILE")]
+    log_file: Option<PathBuf>,
+    /// Append each step of this member to this file, for `indelible audit --trace` and `indelible
+    /// replay --trace`: records, syncs, messages and decisions, a JSON line each. A kill may lose
+    /// the last tenth of a second
+    #[arg(long, env = "INDELIBLE_TRACE", value_name = "FILE")]
+    trace: Option<PathBuf>,
+    /// Write each line of the trace at once, so that a kill loses none
+    #[arg(long, env = "INDELIBLE_TRACE_AT_ONCE", requires = "trace", hide = true)]
+    trace_at_once: bool,
+    /// Take a snapshot after every SLOTS executed slots, and drop older slots from the log. Use the
+    /// same value on all members
+    #[arg(long, alias = "snapshot-slots", env = "INDELIBLE_SNAPSHOT_SLOTS", value_name = "SLOTS")]
+    #[arg(default_value_t = Pace::default().snapshot_slots)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    snapshot_every: u64,
+    /// Number of slots to keep in the log below the older of the two snapshots. A member that was
+    /// away for no longer than that catches up without a snapshot
+    #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
+    #[arg(default_value_t = Pace::default().margin_slots)]
+    margin_slots: u64,
+    /// Keep the log, which is in memory, below this many bytes: where commands are long, take
+    /// snapshots more often and keep fewer slots. With the default a node takes less than 250 MiB
+    /// of memory. Use the same value on all members
+    #[arg(long, env = "INDELIBLE_LOG_BYTES", value_name = "BYTES")]
+    #[arg(default_value_t = LOG_BYTES)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1 << 20..))]
+    log_bytes: u64,
+    /// For a witness: number of slots that its log may hold. A longer log (or one above
+    /// --log-bytes) means that a replica is away; the witness then copies a snapshot from another
+    /// and trims
+    #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
+    #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
+    witness_log_limit: u64,
+    /// Where each commit is synced before the reply. A store can change between both at any start,
+    /// and the members need not agree
+    #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
+    commit: Commit,
+    /// Number of clients to accept from one address at the same time. 127.0.0.1 and ::1 have no
+    /// limit
+    #[arg(long, env = "INDELIBLE_CLIENTS_PER_ADDRESS", value_name = "CLIENTS")]
+    #[arg(default_value_t = server::CLIENTS_PER_ADDRESS)]
+    clients_per_address: usize,
+    /// Obey orders to fail that a test program sends, such as `indelible master`
+    #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
+    allow_faults: bool,
+    /// Propose nothing in this slot while this member is the primary of view 0. The next primary
+    /// fills the slot. Give the flag once for each slot
+    #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
+    #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
+    leave_slot_empty: Vec<u64>,
+    /// Flip a bit of what this slot's command does, in memory only
+    #[arg(long, env = "INDELIBLE_CORRUPT_AT", value_name = "SLOT", hide = true)]
+    #[arg(requires = "allow_faults")]
+    corrupt_at: Option<u64>,
+    #[command(flatten)]
+    lossy: LossArgs,
+    #[command(flatten)]
+    revive: ReviveArgs,
+    /// End at once when this process, which holds the other end of standard input, ends
+    #[arg(long, env = "INDELIBLE_TIED", value_name = "PID", hide = true)]
+    tied: Option<u32>,
+}
+
+/// The values of `--commit`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Commit {
+    /// In the file `tail`; what the log still needs moves to sled later
+    Tail,
+    /// In sled, which then always holds the whole log; slower
+    Sled,
+}
+
+impl BallastArgs {
+    pub(super) fn options(&self) -> Result<Options, Failure> {
+        if (1..Options::BALLAST_LEAST).contains(&self.ballast) {
+            let (given, least) = (self.ballast, Options::BALLAST_LEAST);
+            let line = format!("--ballast {given}: give at least {least} bytes, or 0 for none");
+            return Err(Failure::new(Status::Usage, line));
+        }
+        Ok(Options { ballast_bytes: self.ballast })
+    }
+}
+
+pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
+    let cluster = args.cluster.cluster()?;
+    check_is_new(&args.cluster)?;
+    let node = member(&cluster, args.id)?;
+    let options = args.ballast.options()?;
+    let identity = Identity::of_first_store(&cluster.identity(), node);
+    Store::format(&args.store, &identity, options)?;
+    tracing::info!(store = %args.store.display(), "created the store");
+    Ok(())
+}
+
+/// Refuses the file of a cluster whose members have changed: its members have stores already.
+pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
+    let Some(file) = cluster.file() else { return Ok(()) };
+    if Cluster::configuration_in(file)?.is_none() {
+        return Ok(());
+    }
+    let line = format!(
+        "{} has a line `configuration`: it lists the members of a running cluster. Another one \
+         joins with `indelible join ID -f FILE --store DIR`, and a lost store comes back with \
+         `indelible replace ID -f FILE --store DIR`. A new cluster needs a file without that line",
+        file.display()
+    );
+    Err(Failure::new(Status::Config, line))
+}
+
+/// Returns the member with this id.
+pub(super) fn member(cluster: &Cluster, id: u16) -> Result<NodeId, Failure> {
+    if cluster.member(NodeId(id)).is_some() {
+        return Ok(NodeId(id));
+    }
+    let ids: Vec<u16> = cluster.nodes.iter().map(|member| member.id.0).collect();
+    let known = if ids.iter().copied().eq(0..cluster.members()) {
+        format!("ids are 0 to {}", cluster.members() - 1)
+    } else {
+        let ids: Vec<String> = ids.iter().map(u16::to_string).collect();
+        format!("its members are {}", ids.join(", "))
+    };
+    Err(Failure::new(Status::Usage, format!("the cluster has no member {id}: {known}")))
+}
+
+pub(super) fn address(text: &str) -> Result<String, String> {
+    if is_address(text) { Ok(text.to_owned()) } else { Err("expected HOST:PORT".to_owned()) }
+}
+
+pub(super) fn run(args: NodeArgs) -> Result<(), Failure> {
+    args.run.tie()?;
+    let cluster = args.cluster.cluster()?;
+    let (node, store) = (NodeId(args.id), args.store.as_path());
+    serve(&Own { cluster: &cluster, named: &args.cluster, node, store }, None, args.run)
+}
+
+impl RunArgs {
+    /// Returns the options of the steward, which runs beside each replica of a poll service.
+    fn steward(&self, own: &Own<'_>) -> Result<Option<supervisor::Options>, Failure> {
+        // By names that release 0.1.0 has, too: the file of the program may hold that by now.
+        let (snapshot, margin) = (self.snapshot_every, self.margin_slots);
+        let mut run = vec![
+            format!("--snapshot-slots={snapshot}").into(),
+            format!("--margin-slots={margin}").into(),
+            format!("--log-bytes={}", self.log_bytes).into(),
+        ];
+        run.extend((self.commit == Commit::Sled).then(|| "--commit=sled".into()));
+        run.extend(self.lossy.words().map(OsString::from));
+        let revival = self.revive.revival(own, &run)?;
+        let is_needed =
+            own.cluster.service == Service::Poll && !own.cluster.witnesses().contains(&own.node);
+        let listed = || own.cluster.member(own.node).map(|member| member.address.clone());
+        // A member that has joined since the file was written has its address in its store.
+        let address = self.address.clone().or_else(listed).unwrap_or_default();
+        Ok(is_needed.then_some(supervisor::Options { node: own.node, address, revival }))
+    }
+
+    /// Ends this process with its parent, if --tied requests that.
+    pub(super) fn tie(&self) -> Result<(), Failure> {
+        let Some(parent) = self.tied else { return Ok(()) };
+        tied::die_with(parent).map_err(|error| Failure::system(&error))?;
+        tied::end_with_stdin().map_err(|error| Failure::system(&error))
+    }
+}
+
+/// Runs a member on its store until a signal or an error ends it. `made` is that store if this
+/// process has just created it.
+pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result<(), Failure> {
+    let Own { cluster, node, store, .. } = *own;
+    logging::name_node(node.0);
+    let mut steward = args.steward(own)?;
+    let tls = tls::installed(&cluster.identity());
+    tls.as_ref().map_or(Ok(()), |tls| tls.check_own(node))?;
+    server::raise_file_limit();
+    let runtime = super::runtime()?;
+    let hangups = {
+        let _inside = runtime.enter();
+        Hangups::take().map_err(|error| Failure::system(&error))?
+    };
+    let http = {
+        let _inside = runtime.enter();
+        args.http.as_deref().map(open_http).transpose()?
+    };
+    args.log_file.as_deref().map_or(Ok(()), check_log_file)?;
+    let mut storage = match made {
+        Some(wal) => Storage::beside(store, wal)?,
+        None => Storage::open_as(store, &cluster.identity(), node)?,
+    };
+    storage.wal.set_commit_mode(match args.commit {
+        Commit::Tail => CommitMode::Tail,
+        Commit::Sled => CommitMode::Sled,
+    })?;
+    if let (Some(steward), Some(address)) = (&mut steward, storage.wal.own_address())
+        && steward.address.is_empty()
+    {
+        steward.address = String::from_utf8_lossy(&address).into_owned();
+    }
+    own.note_start();
+    let recovery = storage.wal.recovery();
+    tracing::info!(
+        node = node.0,
+        records = recovery.records,
+        cut = recovery.cut,
+        bytes = recovery.bytes,
+        took_ms = recovery.took.as_millis() as u64,
+        "recovered"
+    );
+    // Each node flips another bit, so that no two nodes get the same wrong state.
+    let flip = args.corrupt_at.map(|at| Flip { at: Slot(at), bit: (node.0 % 8) as u8 });
+    if cluster.witnesses().contains(&node) && args.log_file.is_some() {
+        tracing::warn!("a witness executes nothing: its --log-file stays empty");
+    }
+    let line_of: server::LineOf = match cluster.service {
+        Service::Chat => chat::logged,
+        Service::Lock => super::lock::logged,
+        Service::Poll => super::poll::logged,
+    };
+    let log_file = args.log_file.map(|path| (path, line_of));
+    let options = server::Options {
+        address: args.address,
+        allow_faults: args.allow_faults,
+        skip_slots: args.leave_slot_empty.iter().copied().map(Slot).collect(),
+        log_file,
+        trace: args.trace,
+        loss: args.lossy.loss(),
+        pace: Pace {
+            snapshot_slots: args.snapshot_every,
+            margin_slots: args.margin_slots,
+            witness_log_slots: args.witness_log_limit,
+            ..Pace::default()
+        },
+        ..server::Options::of(&storage)
+    };
+    let monitor = Monitor {
+        node,
+        cluster: cluster.name.clone(),
+        service: cluster.service.name(),
+        store: store.to_owned(),
+        tls: tls.clone(),
+        meter: Meter::default(),
+        stopping: CancellationToken::new(),
+    };
+    let is_watched = http.is_some() || monitoring::is_under_systemd();
+    let reopen = Arc::default();
+    let server = Server::new(cluster, options)
+        .configuration(own.named.configuration()?)
+        .clients_per_address(args.clients_per_address)
+        .log_bytes(args.log_bytes)
+        .reopen_log_file(Arc::clone(&reopen))
+        .trace_at_once(args.trace_at_once)
+        .meter(is_watched.then(|| monitor.meter.clone()))
+        .listen(args.listen)
+        .tls(tls.clone());
+    runtime.block_on(async {
+        if let Some(tls) = tls {
+            signals::on_hangup(move || tls.renew()).map_err(|error| Failure::system(&error))?;
+        }
+        let stop = signals::stop(hangups, reopen).map_err(|error| Failure::system(&error))?;
+        let stopping = monitor.stopping.clone();
+        let stop = async {
+            stop.await;
+            stopping.cancel();
+        };
+        let machine = Flipped::new(Hosted::of(cluster.service), flip);
+        let beside = async {
+            match steward {
+                Some(steward) => supervisor::run(cluster, steward).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            ended = server.run(storage, machine, stop) => {
+                ended?;
+                own.note_stop();
+                Ok(())
+            }
+            () = beside => unreachable!("a steward never ends"),
+            never = monitor.run(http) => match never {},
+        }
+    })
+}
+
+/// Opens the port for monitors.
+fn open_http(address: &str) -> Result<TcpListener, Failure> {
+    let refused = |error| Failure::new(Status::Unavailable, format!("--http: {error}"));
+    let listener = listen(address).map_err(refused)?;
+    let own = listener.local_addr().map_err(|error| Failure::system(&error))?;
+    if !own.ip().is_loopback() {
+        tracing::warn!(
+            "{own} shows the metrics of this node to everybody who reaches it (--http {address})"
+        );
+    }
+    tracing::info!("http://{own}/metrics has the metrics of this node");
+    Ok(listener)
+}
+
+/// Refuses a `--log-file` that is no log: each line of a log begins with its slot. The node
+/// compares the rest when it knows what it has executed.
+fn check_log_file(path: &Path) -> Result<(), Failure> {
+    /// More than the digits of any slot.
+    const BEGINNING_BYTES: u64 = 32;
+    let mut start = Vec::new();
+    // A file that cannot be read is reported when the node opens it to write.
+    if path.is_file()
+        && let Ok(file) = File::open(path)
+    {
+        let _ = file.take(BEGINNING_BYTES).read_to_end(&mut start);
+    }
+    let digits = start.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    // A crash may leave zeros.
+    let is_log = match start.get(digits) {
+        Some(next) => *next == 0 || digits > 0 && *next == b' ',
+        None => true,
+    };
+    if is_log {
+        return Ok(());
+    }
+    let line = format!(
+        "{} is not the log of a node. It stays as it is: give another file with --log-file",
+        path.display()
+    );
+    Err(Failure::new(Status::Config, line))
+}

@@ -1,0 +1,202 @@
+//! The commands `open`, `close`, `show` and `ls`.
+
+use bytes::Bytes;
+use serde_json::json;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::TalkArgs;
+use super::output::{
+    add_tally, poll_object, refusal_line, result, row_line, row_object, standing, why,
+};
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::write_line;
+use crate::services::poll::client::{Error, PollClient};
+use crate::services::poll::messages::FOR_MS_MAX;
+use crate::services::poll::{Ask, PollId, Said, Tally};
+use crate::text::terminal::harmless;
+
+/// Ask all joined clients a question, yes or no.
+///
+/// Prints the id of the poll and the number of clients that it asks; with --wait also the result. A
+/// client that does not answer in time abstains. If no quorum answers (exit status 69), the poll
+/// may be open all the same: `poll ls` shows it.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible poll open -f hall.toml \"Adopt the budget?\" --for 30s --wait
+  indelible poll open -f hall.toml \"Still there?\" --for 5s --every 10s --count 6")]
+pub(super) struct OpenArgs {
+    #[command(flatten)]
+    talk: TalkArgs,
+    /// Question to ask
+    question: String,
+    /// Time after which the poll closes. Without it, the poll stays open until all have answered
+    #[arg(long = "for", env = "INDELIBLE_FOR", value_name = "DUR")]
+    lasts: Option<humantime::Duration>,
+    /// Wait until the poll is closed, and print the result
+    #[arg(long, env = "INDELIBLE_POLL_WAIT")]
+    wait: bool,
+    /// Open the same poll again each time this much time has passed
+    #[arg(long, env = "INDELIBLE_EVERY", value_name = "DUR", requires = "count")]
+    every: Option<humantime::Duration>,
+    /// Number of polls to open in total, with --every
+    #[arg(long, env = "INDELIBLE_COUNT", value_name = "N", requires = "every")]
+    count: Option<u64>,
+    /// Print JSON, one object a line
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+/// Close a poll now, and print its result.
+///
+/// Clients that have not answered abstain. A poll that is closed already keeps its result.
+#[derive(clap::Args)]
+pub(super) struct CloseArgs {
+    #[command(flatten)]
+    talk: TalkArgs,
+    /// Id of the poll
+    id: u64,
+    /// Print the result as one JSON object
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+/// Show a poll, with its result if it is closed.
+///
+/// Exit status 1 if there is no such poll.
+#[derive(clap::Args)]
+pub(super) struct ShowArgs {
+    #[command(flatten)]
+    talk: TalkArgs,
+    /// Id of the poll
+    id: u64,
+    /// Print the result as one JSON object, with the answer of each client
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+/// List all polls, with their results.
+///
+/// With --names, list the clients that have joined, and up to which poll each has the results in
+/// its file.
+#[derive(clap::Args)]
+pub(super) struct LsArgs {
+    #[command(flatten)]
+    talk: TalkArgs,
+    /// List the clients that have joined
+    #[arg(long, env = "INDELIBLE_NAMES")]
+    names: bool,
+    /// Print JSON, one object a line
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+}
+
+pub(super) fn open(args: &OpenArgs) -> Result<(), Failure> {
+    let for_ms = args.lasts.map(|lasts| u64::try_from(lasts.as_millis()).unwrap_or(FOR_MS_MAX + 1));
+    let question = Bytes::from(args.question.clone());
+    let every = args.every.map_or(std::time::Duration::from_secs(1), Into::into);
+    if every.is_zero() {
+        return Err(Failure::new(Status::Usage, "--every 0s: give a longer time"));
+    }
+    args.talk.talk(async |poller| {
+        let mut every = interval(every);
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for _ in 0..args.count.unwrap_or(1) {
+            every.tick().await;
+            let id = begin(poller, question.clone(), for_ms, args.json).await?;
+            if args.wait {
+                let tally = poller.closed(id).await?;
+                came_out(&tally.ok_or(Error::Foreign)?, args.json)?;
+            }
+        }
+        // Without an answer, the session ends after its time to live.
+        let _ = poller.end().await;
+        Ok(())
+    })
+}
+
+async fn begin(
+    poller: &PollClient,
+    question: Bytes,
+    for_ms: Option<u64>,
+    json: bool,
+) -> Result<PollId, Failure> {
+    match poller.ask(&Ask::Open { question, for_ms }).await? {
+        Said::Opened { poll, asked, .. } => {
+            let object = json!({ "poll": poll.0, "asked": asked, "state": "open" });
+            let line = format!("poll {poll}: {asked} are asked");
+            write_line(&if json { object.to_string() } else { line })?;
+            Ok(poll)
+        }
+        Said::Refused(refusal) => Err(Failure::new(Status::Usage, refusal_line(refusal))),
+        _ => Err(Error::Foreign.into()),
+    }
+}
+
+fn came_out(tally: &Tally, json: bool) -> Result<(), Failure> {
+    if json {
+        let mut object = json!({ "poll": tally.poll.0, "asked": tally.asked() });
+        add_tally(&mut object, Some(tally));
+        return write_line(&object.to_string());
+    }
+    write_line(&format!("poll {}: {}", tally.poll, result(tally)))
+}
+
+pub(super) fn close(args: &CloseArgs) -> Result<(), Failure> {
+    args.talk.talk(async |poller| {
+        let tally = poller.close(PollId(args.id)).await?;
+        let _ = poller.end().await;
+        came_out(&tally.ok_or_else(|| none(args.id))?, args.json)
+    })
+}
+
+pub(super) fn show(args: &ShowArgs) -> Result<(), Failure> {
+    args.talk.talk(async |poller| {
+        let poll = poller.show(PollId(args.id)).await?.ok_or_else(|| none(args.id))?;
+        if args.json {
+            return write_line(&poll_object(&poll).to_string());
+        }
+        let mut line = format!(
+            "poll {}: {}\n  {}",
+            poll.id,
+            harmless(&poll.question),
+            standing(&poll.row(None))
+        );
+        if let Some(closed) = poll.closed {
+            line.push_str(&format!("\n  closed: {}", why(closed.why)));
+        }
+        write_line(&line)
+    })
+}
+
+pub(super) fn list(args: &LsArgs) -> Result<(), Failure> {
+    args.talk.talk(async |poller| {
+        if args.names {
+            return names(poller, args.json).await;
+        }
+        let mut after = Some(PollId(0));
+        while let Some(from) = after {
+            let (rows, next) = poller.list(from).await?;
+            for row in &rows {
+                write_line(&if args.json { row_object(row).to_string() } else { row_line(row) })?;
+            }
+            after = next;
+        }
+        Ok(())
+    })
+}
+
+async fn names(poller: &PollClient, json: bool) -> Result<(), Failure> {
+    for (name, member) in poller.joined().await? {
+        let (session, confirmed) = (member.session.to_string(), member.confirmed.0);
+        let name_text = crate::cli::lock::text(&name);
+        let object = json!({ "name": name_text, "session": session, "confirmed": confirmed });
+        let line = format!("{}  has the results up to poll {confirmed}", harmless(&name));
+        write_line(&if json { object.to_string() } else { line })?;
+    }
+    Ok(())
+}
+
+fn none(id: u64) -> Failure {
+    Failure::new(Status::Failed, format!("there is no poll {id}"))
+}

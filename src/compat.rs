@@ -1,0 +1,86 @@
+//! The names that releases 0.1.0 and 0.2.0 gave to items which have moved or were renamed.
+//!
+//! Each module here holds the earlier names of one module of today, which imports them with a
+//! single hidden line. Code in this crate uses today's names only. `tests/released_paths.rs`
+//! imports every released path.
+
+pub(crate) mod root {
+    #[cfg(feature = "cli")]
+    pub use crate::apps::{demo, master, replay as scenes, web};
+    pub use crate::net::tls;
+    #[cfg(feature = "cli")]
+    pub use crate::server::monitoring;
+    pub use crate::server::transport;
+    pub use crate::services::lock::{client as lock_client, client as locker};
+    pub use crate::services::poll::{client as poll_client, client as poller};
+    pub use crate::services::poll::{supervisor as poll_supervisor, supervisor as steward};
+    pub use crate::storage::{archive as shelf, disk, wal};
+    pub use crate::tools::{audit, backup, local};
+}
+
+pub(crate) mod address_book {
+    pub use crate::server::transport::address_book::AddressBook as Book;
+}
+
+pub(crate) mod audit_trace {
+    pub use crate::node::trace::{Line, Sent, Started, Teller, Written};
+}
+
+pub(crate) mod incoming {
+    pub use crate::server::transport::incoming::PeerConnection as Ear;
+}
+
+pub(crate) mod lock {
+    pub use crate::services::lock::messages as words;
+}
+
+pub(crate) mod lock_client {
+    pub use crate::services::lock::client::LockClient as Locker;
+}
+
+pub(crate) mod net {
+    pub use crate::net::dns::{connect, resolve};
+}
+
+pub(crate) mod node {
+    pub use crate::node::RecoveredFiles as Beside;
+}
+
+pub(crate) mod paxos {
+    pub use crate::paxos::{Observed as Heard, Observer as Tap};
+    pub use crate::paxos::{observer as tap, state_check as concord};
+}
+
+pub(crate) mod poll {
+    pub use crate::services::poll::{messages as words, roles as office};
+}
+
+pub(crate) mod poll_client {
+    pub use crate::services::poll::client::PollClient as Poller;
+}
+
+#[cfg(feature = "cli")]
+pub(crate) mod replay {
+    pub use crate::apps::replay::{from_script as own, from_sim as film};
+}
+
+pub(crate) mod rsm {
+    pub use crate::rsm::archive_store as shelf;
+    pub use crate::rsm::{Context as Turn, SlotEffect as Fate};
+    pub use crate::rsm::{SnapshotStore as Keep, SnapshotToken as Kept};
+}
+
+pub(crate) mod services {
+    pub use crate::text::escape as printed;
+    pub use crate::wire::service_message as word;
+}
+
+#[cfg(feature = "sim")]
+pub(crate) mod sim {
+    pub use crate::sim::checks::{history, linearizability as linear, slot_order as witness};
+    pub use crate::sim::faults::scenario as weather;
+}
+
+pub(crate) mod transport {
+    pub use crate::server::transport::address_book as book;
+}

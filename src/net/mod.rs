@@ -1,0 +1,7 @@
+//! Connections: name resolution with timeouts ([`dns`]), and mutual TLS ([`tls`]).
+
+pub mod dns;
+pub mod tls;
+
+#[doc(hidden)]
+pub use crate::compat::net::*;

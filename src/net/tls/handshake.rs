@@ -1,0 +1,186 @@
+//! The handshake: both ends show their certificates, or agree to do without.
+//!
+//! One port takes both kinds of connection. The first byte tells them apart: TLS begins with 22,
+//! and a frame with the highest byte of its length, which is 0.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::Duration;
+
+use rustls::pki_types::ServerName;
+use rustls::{AlertDescription, CertificateError, Connection, Error};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::credentials::AUTHORITIES;
+use super::{Stream, Tls};
+use crate::net::dns;
+
+/// The first byte of a connection with TLS.
+const HANDSHAKE: u8 = 22;
+
+/// The time limit for a refused caller to read the reason.
+const FAREWELL: Duration = Duration::from_secs(1);
+
+/// The reason why there is no connection.
+#[derive(Debug, thiserror::Error)]
+pub enum Failed {
+    /// Nobody answers.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The other end hangs up on a handshake.
+    #[error("it does not speak TLS (give --tls prefer while the cluster moves)")]
+    Plain,
+    /// The other end does not accept our certificate. Holds the reason as a sentence.
+    #[error("{0}")]
+    Refused(String),
+    /// We do not accept the certificate of the other end. Holds the reason as a sentence.
+    #[error("{0}")]
+    Distrusted(String),
+}
+
+/// Connects to HOST:PORT, with TLS if there is a certificate. The caller must still compare the
+/// other end's certificate with its name ([`Tls::check_member`]).
+///
+/// # Errors
+///
+/// If nobody answers, or one end refuses the other.
+pub async fn connect(address: &str, tls: Option<&Tls>) -> Result<Stream, Failed> {
+    let socket = dns::connect(address).await?;
+    let Some(tls) = tls else { return Ok(socket.into()) };
+    tls.renew();
+    match tls.call(socket).await {
+        Err(Failed::Plain) if !tls.is_required() => Ok(dns::connect(address).await?.into()),
+        outcome => outcome,
+    }
+}
+
+impl Tls {
+    async fn call(&self, socket: TcpStream) -> Result<Stream, Failed> {
+        socket.set_nodelay(true)?;
+        let connector = TlsConnector::from(self.state().credentials.calls.clone());
+        // The name is neither sent nor compared here.
+        let name = ServerName::try_from("member.invalid").expect("a name");
+        let stream = connector.connect(name, socket).await;
+        let stream = stream.map_err(|error| failed(error, &self.0.source.folder))?;
+        let (socket, connection) = stream.into_inner();
+        Ok(Stream::encrypted(socket, Connection::Client(connection)))
+    }
+
+    /// Takes a call, with TLS if the caller begins so. `is_near` says whether it comes from the
+    /// address of a member. Returns `None` if the caller says nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the caller has no valid certificate. The caller has received it.
+    pub(crate) async fn accept(
+        &self,
+        socket: TcpStream,
+        is_near: bool,
+    ) -> Result<Option<Stream>, String> {
+        let mut first = [0];
+        match socket.peek(&mut first).await {
+            Ok(1) if first[0] == HANDSHAKE => (),
+            Ok(1) => return Ok(Some(socket.into())),
+            Ok(_) | Err(_) => return Ok(None),
+        }
+        // The semaphore is never closed.
+        let _place = self.0.handshakes[usize::from(is_near)].acquire().await;
+        let acceptor = TlsAcceptor::from(self.state().credentials.callers.clone());
+        match acceptor.accept(socket).into_fallible().await {
+            Ok(stream) => {
+                let (socket, connection) = stream.into_inner();
+                Ok(Some(Stream::encrypted(socket, Connection::Server(connection))))
+            }
+            Err((error, socket)) => {
+                let _ = timeout(FAREWELL, farewell(socket)).await;
+                Err(match error.get_ref().and_then(|error| error.downcast_ref::<Error>()) {
+                    Some(error) => fault(error),
+                    None => error.to_string(),
+                })
+            }
+        }
+    }
+}
+
+/// Reads what a refused caller still sends. If the connection closed before, the caller would lose
+/// the reason.
+async fn farewell(mut socket: TcpStream) -> io::Result<()> {
+    socket.shutdown().await?;
+    let mut rest = [0; 1024];
+    while socket.read(&mut rest).await? > 0 {}
+    Ok(())
+}
+
+/// Returns the reason why a call has failed. The folder is that of our own certificate.
+fn failed(error: io::Error, folder: &Path) -> Failed {
+    if let Some(why) = alert(&error) {
+        return Failed::Refused(why);
+    }
+    match error.get_ref().and_then(|error| error.downcast_ref::<Error>()) {
+        Some(Error::InvalidMessage(_)) => Failed::Plain,
+        Some(Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )) => {
+            let own = folder.join(AUTHORITIES);
+            Failed::Distrusted(format!(
+                "{} does not have the authority of the node's certificate: get the new ca.crt",
+                own.display()
+            ))
+        }
+        Some(error) => Failed::Distrusted(fault(error)),
+        None => match error.kind() {
+            ErrorKind::UnexpectedEof
+            | ErrorKind::ConnectionReset
+            | ErrorKind::ConnectionAborted
+            | ErrorKind::BrokenPipe => Failed::Plain,
+            _ => Failed::Io(error),
+        },
+    }
+}
+
+/// Returns the reason why the other end does not accept our certificate, if this error is one. In
+/// TLS 1.3, such an error comes with the first answer.
+#[must_use]
+pub fn alert(error: &io::Error) -> Option<String> {
+    let error = error.get_ref()?.downcast_ref::<Error>()?;
+    let Error::AlertReceived(alert) = error else { return None };
+    Some(match alert {
+        // The second comes from another authority of the same name.
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+            "none of the authorities that it trusts has signed this certificate".to_owned()
+        }
+        AlertDescription::CertificateExpired => {
+            "this certificate has ended, or is not valid yet".to_owned()
+        }
+        AlertDescription::CertificateRequired => "it requires a certificate".to_owned(),
+        alert => format!("it does not accept this certificate: {alert:?}"),
+    })
+}
+
+/// Describes what is wrong with a certificate.
+pub(super) fn fault(error: &Error) -> String {
+    match error {
+        Error::NoCertificatesPresented => "it has no certificate".to_owned(),
+        Error::InvalidCertificate(fault) => match fault {
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                "no authority in ca.crt has signed the certificate".to_owned()
+            }
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+                "the certificate has ended".to_owned()
+            }
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                "the certificate is not valid yet: compare the clocks".to_owned()
+            }
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+                "the certificate is for another use: members need one for servers and clients, and \
+                 clients one for clients"
+                    .to_owned()
+            }
+            fault => format!("the certificate is wrong: {fault}"),
+        },
+        error => format!("the handshake failed: {error}"),
+    }
+}

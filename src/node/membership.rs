@@ -1,0 +1,175 @@
+//! Checks whether the leader can change the members now.
+//!
+//! The core keeps a change safe at any time. These checks keep the cluster able to go on: a
+//! majority of the new members must answer and have caught up, or nothing would be decided after
+//! the change. No other member can block it: that one may be dead for good.
+//!
+//! They also keep enough copies. A witness lets go of slots that a majority of all members has in
+//! its snapshots. If those members leave while another one still fetches these slots, the only copy
+//! may be on one disk. So as many replicas as may fail must have them, and one more.
+
+use super::handover::Obstacle;
+use super::{Node, log_limit};
+use crate::paxos::members::Impossible;
+use crate::paxos::{Change, Members, NodeId, Slot, Wal};
+use crate::rsm::StateMachine;
+use crate::wire::protocol::CHANGING;
+
+/// The number of election timeouts after its start in which a node expects all running members to
+/// connect and report their release.
+const CONNECT_ELECTIONS: u64 = 2;
+
+/// The size of the commands that a node may lack and still count as caught up, in windows.
+const LAG_WINDOWS: u64 = 4;
+
+/// The reason why the members stay as they are.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unchanged {
+    /// This node does not lead.
+    #[error("node {} does not lead", .0.0)]
+    NotLeading(NodeId),
+    /// The change makes no sense for these members.
+    #[error(transparent)]
+    Impossible(#[from] Impossible),
+    /// Another change is not finished, or this leader has just begun.
+    #[error("another change is under way")]
+    Busy,
+    /// Slots were left empty on purpose.
+    #[error("slots {0}..{1} are left empty: heal them first")]
+    Holes(Slot, Slot),
+    /// A member runs a release that knows no changes.
+    #[error("node {} runs an earlier release, which knows no changes: upgrade it first", .0.0)]
+    EarlierRelease(NodeId),
+    /// This node has just started and a member has not connected yet, so its release is unknown.
+    #[error("node {} has not answered since node {} started: try again in a moment", .0.0, .1.0)]
+    Unheard(NodeId, NodeId),
+    /// A member's store replaces a lost one and does not vote yet.
+    #[error("node {} rejoins: wait for it", .0.0)]
+    Rejoins(NodeId),
+    /// The learner, or a member that the majority needs, cannot vote yet.
+    #[error("node {} cannot vote yet: it {}", .0.0, .1)]
+    NotReady(NodeId, Obstacle),
+    /// A member lacks slots that this node has only in a snapshot, and too few others have them.
+    #[error("node {} still fetches a snapshot: wait for it", .0.0)]
+    Behind(NodeId),
+    /// No majority of the new members answers.
+    #[error("{}", no_majority(.0, .1))]
+    NoMajority(Vec<NodeId>, Vec<NodeId>),
+}
+
+impl Unchanged {
+    /// Whether the reason soon passes by itself, so that the same order may succeed.
+    #[must_use]
+    pub fn passes(&self) -> bool {
+        matches!(self, Unchanged::NotLeading(_) | Unchanged::Busy | Unchanged::Unheard(..))
+    }
+}
+
+impl<W: Wal, M: StateMachine> Node<W, M> {
+    /// The members after this change, for [`Event::Change`](super::Event::Change).
+    ///
+    /// # Errors
+    ///
+    /// If the change is not possible now. Nothing has changed then.
+    pub fn members_after(&self, change: &Change) -> Result<Members, Unchanged> {
+        let (replica, config) = (&self.replica, self.replica.config());
+        if !replica.is_leading() {
+            return Err(Unchanged::NotLeading(config.node));
+        }
+        self.check_releases(change)?;
+        let members = replica.members_after(change)?;
+        if let Some((from, to)) = replica.holes().first() {
+            return Err(Unchanged::Holes(*from, *to));
+        }
+        if replica.is_changing() || !replica.is_ready() {
+            return Err(Unchanged::Busy);
+        }
+        match change {
+            Change::Learn(_) => return Ok(members),
+            Change::Vote(node) if config.is_learner(*node) => self.check_learner(*node)?,
+            Change::Vote(_) | Change::Remove(_) => (),
+        }
+        self.check_majority(&members)?;
+        Ok(members)
+    }
+
+    /// Checks before the first change that no member that stays is known to run release 0.1.0. A
+    /// member that is down may return with that release, and then takes no part until its upgrade.
+    fn check_releases(&self, change: &Change) -> Result<(), Unchanged> {
+        let config = self.replica.config();
+        let is_starting = self.schedule.now < config.timing.election_ticks * CONNECT_ELECTIONS;
+        let matters = |it: &NodeId| config.configuration() == 0 && *change != Change::Remove(*it);
+        for node in self.speaking.without(config, CHANGING).filter(matters) {
+            if self.speaking.has_heard(node) {
+                return Err(Unchanged::EarlierRelease(node));
+            } else if is_starting {
+                return Err(Unchanged::Unheard(node, config.node));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a learner has everything from before it joined, and little less than the rest.
+    fn check_learner(&self, node: NodeId) -> Result<(), Unchanged> {
+        let replica = &self.replica;
+        let lag = replica.lag_of(node).ok_or(Unchanged::NotReady(node, Obstacle::Silent))?;
+        let is_near = lag < replica.config().limits.window_slots && !self.is_long_catch_up(lag);
+        match is_near && replica.has_learner_entered(node) {
+            true => Ok(()),
+            false => Err(Unchanged::NotReady(node, Obstacle::Lags(lag))),
+        }
+    }
+
+    /// Whether the cluster cannot wait for a node that lacks the last `lag` decided slots: they
+    /// need a snapshot, or are too many bytes.
+    pub(super) fn is_long_catch_up(&self, lag: u64) -> bool {
+        let (state, decided) = (self.replica.state(), self.replica.decided());
+        let from = Slot(decided.0.saturating_sub(lag));
+        let bytes_max = self.replica.config().limits.window_bytes as u64 * LAG_WINDOWS;
+        from < state.trimmed() || log_limit::weigh(state, from, decided) > bytes_max
+    }
+
+    /// Checks that enough of these members have everything that is decided, or can soon learn it
+    /// from the log of this node.
+    fn check_majority(&self, members: &Members) -> Result<(), Unchanged> {
+        let replica = &self.replica;
+        let log = replica.decided().since(replica.state().trimmed());
+        let lag = |node: NodeId| match node == replica.config().node {
+            true => Some(0),
+            false => replica.lag_of(node),
+        };
+        let is_able = |node: &NodeId| lag(*node).is_some_and(|lag| !self.is_long_catch_up(lag));
+        let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
+        let all = able.len() + unable.len();
+        let is_witness = |node: &NodeId| members.seat(*node).is_some_and(|seat| seat.is_witness);
+        let copies = able.iter().filter(|node| !is_witness(node)).count();
+        let has_witness = members.voters().any(|node| is_witness(&node));
+        let may_fail = (all - 1) / 2;
+        if able.len() * 2 > all && (!has_witness || copies > may_fail) {
+            return Ok(());
+        }
+        if let Some(node) = unable.iter().find(|node| replica.rejoins(**node)) {
+            return Err(Unchanged::Rejoins(*node));
+        }
+        match unable.iter().find_map(|node| Some((*node, lag(*node)?))) {
+            Some((node, lag)) if lag > log => Err(Unchanged::Behind(node)),
+            Some((node, lag)) => Err(Unchanged::NotReady(node, Obstacle::Lags(lag))),
+            None => Err(Unchanged::NoMajority(members.voters().collect(), unable)),
+        }
+    }
+}
+
+fn no_majority(voters: &[NodeId], silent: &[NodeId]) -> String {
+    let (node, answers) =
+        if silent.len() == 1 { ("node", "does not answer") } else { ("nodes", "do not answer") };
+    let (voters, silent) = (list(voters), list(silent));
+    format!("nothing has changed: {voters} would be the members, and {node} {silent} {answers}")
+}
+
+fn list(nodes: &[NodeId]) -> String {
+    let all: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
+    match all.split_last() {
+        Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
+        Some(_) | None => all.concat(),
+    }
+}

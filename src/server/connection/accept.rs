@@ -1,0 +1,122 @@
+//! Incoming connections: accepts or refuses each caller, and reads the messages of peers.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::limits::Place;
+use super::{authentication, client};
+use crate::node::Event;
+use crate::server::Shared;
+use crate::server::transport::incoming::{Incoming, Refused, Sink, hear_peer, meet};
+use crate::server::transport::{HELLO_PATIENCE, prepare};
+use crate::wire::frame;
+use crate::wire::hello::{Caller, Greeting};
+
+const LOG_TARGET: &str = "indelible::server::calls";
+
+/// The pause after a connection that could not be accepted.
+const PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) async fn accept_all(listener: TcpListener, shared: Shared) {
+    let mut tasks = JoinSet::new();
+    let mut is_failing = false;
+    loop {
+        while tasks.try_join_next().is_some() {}
+        let (stream, address) = match listener.accept().await {
+            Ok((stream, address)) => (stream, address.ip()),
+            Err(error) => {
+                // Most likely the process has no free file descriptors. The end of other
+                // connections will free some.
+                if !is_failing {
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "this node cannot accept a connection: {error}"
+                    );
+                }
+                is_failing = true;
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+        };
+        is_failing = false;
+        match shared.places.for_stranger(address, shared.book.has_member_on(address)) {
+            Some(place) => drop(tasks.spawn(take_call(stream, address, shared.clone(), place))),
+            None => {
+                shared.complaints.count(None);
+                refuse(&stream);
+            }
+        }
+    }
+}
+
+/// Refuses a caller before reading its hello. The caller may try again.
+fn refuse(stream: &TcpStream) {
+    let reason = "too many callers at a time have not said who they are".to_owned();
+    let sealed = frame::seal(&Greeting::Refused(reason));
+    let mut bytes = BytesMut::new();
+    bytes.put_u32(sealed.len() as u32);
+    bytes.put_slice(&sealed);
+    // The send buffer of a new connection has room for this message. If not, the caller only sees
+    // the connection close.
+    let _ = stream.try_write(&bytes);
+}
+
+async fn take_call(stream: TcpStream, address: IpAddr, shared: Shared, stranger: Place) {
+    if prepare(&stream).is_err() {
+        return;
+    }
+    let complaints = shared.complaints.clone();
+    let is_near = shared.book.has_member_on(address);
+    let taking = authentication::take(stream, shared.book.tls(), is_near);
+    let stream = match timeout(HELLO_PATIENCE, taking).await {
+        Ok(Ok(Some(stream))) => stream,
+        Ok(Ok(None)) | Err(_) => return,
+        Ok(Err(reason)) => {
+            complaints.count(Some(&Refused::Unwelcome(reason.clone())));
+            return complaints.make(address, &reason);
+        }
+    };
+    let (is_encrypted, certificate) = (stream.is_encrypted(), stream.certificate());
+    let leader = shared.progress.pulse.borrow().leader;
+    let mut speaker = None;
+    let identify = |caller: &Caller| {
+        speaker = authentication::identify(shared.book.tls(), certificate.as_ref(), caller)?;
+        Ok(())
+    };
+    let seat = || shared.places.for_client(address);
+    let greeted = meet(stream, &shared.identity, &shared.book, leader, identify, seat).await;
+    drop(stranger);
+    let book = Arc::clone(&shared.book);
+    if let Err(refused) = &greeted {
+        complaints.count(Some(refused));
+    }
+    let ended = match greeted {
+        Ok((Incoming::Peer(from, store, frames), introduction)) => {
+            let call = shared.peers.take_call(from);
+            let _counted = book.links.enter(is_encrypted);
+            call.way.nudge();
+            shared.news.take(Event::Speaks(from, introduction.protocol), 0).await;
+            let over = shared.book.replaces(from, store);
+            let hearing = hear_peer(from, &shared.identity, frames, &call.ear, &shared.news, over);
+            hearing.await.map_err(|reason| format!("{from}: {reason}"))
+        }
+        Ok((Incoming::Client(id, frames, _place), introduction)) => {
+            let _counted = book.clients.enter(is_encrypted);
+            let protocol = introduction.protocol;
+            let serving = client::serve(id, frames, protocol, leader, speaker, shared);
+            serving.await.map_err(|reason| format!("a client: {reason}"))
+        }
+        // A monitor has connected to check that the port is open.
+        Err(Refused::Silent) => Ok(()),
+        Err(refused) => Err(refused.to_string()),
+    };
+    if let Err(reason) = ended {
+        complaints.make(address, &reason);
+    }
+}

@@ -1,0 +1,302 @@
+//! The connection of one client: it reads requests, and sends new archive entries (`subscription`).
+//! The node's thread and the bulk sender write the answers (`reply_queue`).
+//!
+//! A pulse is sent only if the node's thread is alive: clients must leave a node whose disk has
+//! stalled, as the other members do.
+
+use std::io::Cursor;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use tokio::io::{AsyncReadExt, Chain};
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+
+use super::authentication::Speaker;
+use super::reply_queue::ReplyQueue;
+use super::subscription::Subscription;
+use crate::net::dns::limit_unsent;
+use crate::net::tls::{ReadHalf, Stream as Connection};
+use crate::node::Event;
+use crate::paxos::{ClientId, NodeId, Slot};
+use crate::server::Shared;
+use crate::server::event_loop::PAGE_BYTES;
+use crate::server::event_loop::jobs::Job;
+use crate::server::event_loop::progress::Pulse;
+use crate::server::transport::Frames;
+use crate::wire::client::{FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
+use crate::wire::{codec, frame};
+
+/// The maximum number of bytes that wait unsent in the socket of a client. By default, the kernel
+/// takes megabytes of pages, and on a slow link each answer would wait behind them.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
+/// Serves a client with this protocol version until the connection ends. `leader` is the leader
+/// that the greeting named, and `speaker` the owner of the client's certificate.
+///
+/// # Errors
+///
+/// The client's misbehaviour, if that ended the connection.
+pub(crate) async fn serve(
+    client: ClientId,
+    frames: Frames<Connection>,
+    protocol: u16,
+    leader: Option<NodeId>,
+    speaker: Option<Speaker>,
+    shared: Shared,
+) -> Result<(), String> {
+    let _seat = shared.connections.welcome(client);
+    let parts = frames.into_parts();
+    limit_unsent(parts.io.socket(), UNSENT_BYTES_MAX);
+    let (reading, writing) = parts.io.into_split();
+    // The buffer holds what the client sent right behind its hello, and is read first. `FramedRead`
+    // would not look at a given buffer before the socket has more data.
+    let reading = Cursor::new(parts.read_buf.freeze()).chain(reading);
+    let stream = FramedRead::new(reading, frame::codec(frame::REQUEST_BYTES_MAX));
+    let replies = ReplyQueue::new(writing, protocol, shared.dropper());
+    let (subscribe, subscribed) = mpsc::channel(4);
+    let jobs = shared.jobs.clone();
+    let feeder = Feeder {
+        shared: shared.clone(),
+        replies: replies.clone(),
+        subscribed,
+        subscription: Subscription::new(jobs.clone(), replies.clone()),
+        leader,
+        configuration: 0,
+        beats: 0,
+    };
+    let denied = Speaker::denied(speaker.clone());
+    let snapshot = Bytes::new();
+    let reader = Reader { client, speaker, shared, replies: replies.clone(), subscribe, snapshot };
+    let outcome = tokio::select! {
+        why = denied => Err(why),
+        outcome = reader.run(stream) => outcome,
+        () = feeder.run() => Ok(()),
+        outcome = replies.write_rest() => outcome,
+    };
+    replies.close();
+    // An error means that the queue is closed, because the node is stopping.
+    let _ = jobs.push_now(Job::Gone(client));
+    outcome
+}
+
+type Stream = FramedRead<Chain<Cursor<Bytes>, ReadHalf>, LengthDelimitedCodec>;
+
+struct Reader {
+    client: ClientId,
+    speaker: Option<Speaker>,
+    shared: Shared,
+    replies: ReplyQueue,
+    subscribe: mpsc::Sender<Slot>,
+    /// The encoded snapshot that the client is reading.
+    snapshot: Bytes,
+}
+
+impl Reader {
+    async fn run(mut self, mut stream: Stream) -> Result<(), String> {
+        while let Some(bytes) = stream.next().await {
+            let bytes = match bytes {
+                Ok(bytes) => bytes,
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                    return Err(error.to_string());
+                }
+                Err(_) => return Ok(()),
+            };
+            let message = frame::open_known::<ToNode>(&bytes).map_err(|error| error.to_string())?;
+            let Some(message) = message else { continue };
+            if message.request().is_some_and(|request| request.client != self.client) {
+                return Err("it speaks for another client".to_owned());
+            }
+            if let (Some(speaker), Some(request)) = (&self.speaker, message.request())
+                && let Err(why) = speaker.may_send(self.shared.guard, &request.body)
+            {
+                let (number, why) = (request.number, Refusal::Denied(why));
+                if !self.replies.tell(&FromNode::Rejected { number, why }) {
+                    return Ok(());
+                }
+                continue;
+            }
+            if self.take(message, bytes.len()).await.is_none() {
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles one message. Returns `None` if the connection must end: the node is stopping, lacks
+    /// the requested data, or cannot write to the client any more.
+    async fn take(&mut self, message: ToNode, bytes: usize) -> Option<()> {
+        let client = self.client;
+        let event = match message {
+            ToNode::Request(request) => Event::Request(request),
+            ToNode::Post(request) => Event::Post(request),
+            ToNode::KeepAlive { id } => Event::KeepAlive { client, id },
+            ToNode::End => Event::End(client),
+            ToNode::Leave => Event::Leave(client),
+            ToNode::Lease { id, session } => Event::Lease { id, session },
+            ToNode::Query { id, body } => Event::Query { id, body },
+            // A witness has no archive. The client then calls another node.
+            ToNode::Subscribe { .. } if self.shared.is_witness => return None,
+            ToNode::Subscribe { from } => return self.subscribe.send(from).await.ok(),
+            ToNode::Pulse => return Some(()),
+            ToNode::Status { id } => {
+                let (answer, status) = oneshot::channel();
+                self.shared.jobs.push(Job::Status(answer), bytes).await?;
+                let status = status.await.ok()?;
+                return self.replies.tell(&FromNode::Status { id, status }).then_some(());
+            }
+            ToNode::Guests { id } => {
+                let sessions = self.shared.connections.all();
+                return self.replies.tell(&FromNode::Guests { id, sessions }).then_some(());
+            }
+            ToNode::Snapshot { id, from } => {
+                let result = match self.must_be_admin_to("make a backup") {
+                    Ok(()) => self.snapshot_part(from).await?,
+                    Err(why) => Err(Refusal::Denied(why)),
+                };
+                return self.replies.tell(&FromNode::Snapshot { id, result }).then_some(());
+            }
+            ToNode::Handover { id, to } => {
+                let result = match self.must_be_admin_to("hand over") {
+                    Ok(()) => self.shared.hand_over(to).await?,
+                    Err(why) => Err(why),
+                };
+                return self.replies.tell(&FromNode::Done { id, result }).then_some(());
+            }
+            ToNode::Members { id } => {
+                let (answer, members) = oneshot::channel();
+                self.shared.jobs.push(Job::Members(answer), bytes).await?;
+                let result = Ok(members.await.ok()?);
+                return self.replies.tell(&FromNode::Members { id, result }).then_some(());
+            }
+            ToNode::Change { id, seen, change } => {
+                let may = self.speaker.as_ref().map_or(Ok(()), |it| it.may_change(&change));
+                let result = match may {
+                    Ok(()) => {
+                        let (answer, result) = oneshot::channel();
+                        self.shared.jobs.push(Job::Change(seen, change, answer), bytes).await?;
+                        result.await.ok()?
+                    }
+                    Err(why) => Err(NoChange { why, passes: false }),
+                };
+                return self.replies.tell(&FromNode::Members { id, result }).then_some(());
+            }
+            ToNode::Order { id, order } => {
+                let result = self.order(order).await?;
+                return self.replies.tell(&FromNode::Done { id, result }).then_some(());
+            }
+        };
+        self.shared.jobs.push(Job::Ask(event, self.replies.clone()), bytes).await
+    }
+
+    /// Checks whether the client may do what only operators may do. Without certificates, all may.
+    fn must_be_admin_to(&self, what: &str) -> Result<(), String> {
+        self.speaker.as_ref().map_or(Ok(()), |speaker| speaker.must_be_admin_to(what))
+    }
+
+    /// Returns the part of a snapshot from this byte on. Byte 0 begins a new snapshot. The outer
+    /// `None` means that the node is stopping.
+    async fn snapshot_part(&mut self, from: u64) -> Option<Result<SnapshotPart, Refusal>> {
+        if from == 0 {
+            let (answer, snapshot) = oneshot::channel();
+            self.shared.jobs.push(Job::Snapshot(answer), 0).await?;
+            self.snapshot = match snapshot.await.ok()? {
+                Ok(snapshot) => codec::encode(&snapshot).into(),
+                Err(why) => return Some(Err(why)),
+            };
+        }
+        let total = self.snapshot.len();
+        let from = usize::try_from(from).unwrap_or(total).min(total);
+        let end = total.min(from + PAGE_BYTES);
+        let bytes = self.snapshot.slice(from..end);
+        if end == total {
+            self.snapshot = Bytes::new();
+        }
+        Some(Ok(SnapshotPart { total: total as u64, bytes }))
+    }
+
+    async fn order(&self, order: Order) -> Option<Result<(), String>> {
+        if let Err(why) = self.must_be_admin_to("give orders") {
+            return Some(Err(why));
+        }
+        if !self.shared.allow_faults {
+            let node = self.shared.identity.node.0;
+            return Some(Err(format!("node {node} was not started with --allow-faults")));
+        }
+        let (answer, result) = oneshot::channel();
+        self.shared.jobs.push(Job::Order(order, answer), 0).await?;
+        result.await.ok()
+    }
+}
+
+/// Sends what the client did not ask for: new entries, new members, a new leader, and pulses.
+struct Feeder {
+    shared: Shared,
+    replies: ReplyQueue,
+    subscribed: mpsc::Receiver<Slot>,
+    subscription: Subscription,
+    /// The leader that was last reported to the client.
+    leader: Option<NodeId>,
+    /// The number of the configuration that was last reported to the client.
+    configuration: u32,
+    beats: u64,
+}
+
+impl Feeder {
+    /// Runs until the connection or the node ends.
+    async fn run(mut self) {
+        let mut progress = self.shared.progress.clone();
+        loop {
+            let applied = *progress.applied.borrow_and_update();
+            self.subscription.fetch_next(applied);
+            let is_idle = self.subscription.is_idle();
+            let goes_on = tokio::select! {
+                Some(from) = self.subscribed.recv() => {
+                    self.subscription.seek(from);
+                    true
+                }
+                sent = self.subscription.send_page() => sent.is_some(),
+                changed = progress.applied.changed(), if is_idle => changed.is_ok(),
+                changed = progress.pulse.changed() => {
+                    let now = *progress.pulse.borrow_and_update();
+                    changed.is_ok() && self.tell_members(now).await.is_some() && self.tell(now)
+                }
+            };
+            if !goes_on {
+                return;
+            }
+        }
+    }
+
+    /// Reports a change of members, so that an idle client still finds the cluster after all
+    /// members that it knew have left. Returns `None` if the connection must end.
+    async fn tell_members(&mut self, pulse: Pulse) -> Option<()> {
+        if pulse.configuration <= self.configuration {
+            return Some(());
+        }
+        self.configuration = pulse.configuration;
+        let (answer, members) = oneshot::channel();
+        self.shared.jobs.push(Job::Members(answer), 0).await?;
+        let result = Ok(members.await.ok()?);
+        self.replies.tell(&FromNode::Members { id: 0, result }).then_some(())
+    }
+
+    /// Reports a new leader to the client. Sends a pulse if nothing else was written since the
+    /// node's last beat.
+    fn tell(&mut self, pulse: Pulse) -> bool {
+        if pulse.leader != self.leader {
+            self.leader = pulse.leader;
+            if !self.replies.tell(&FromNode::Leader(pulse.leader)) {
+                return false;
+            }
+        }
+        if pulse.beats == self.beats {
+            return true;
+        }
+        self.beats = pulse.beats;
+        let goes_on = self.replies.take_spoken() || self.replies.tell(&FromNode::Pulse);
+        // The pulse itself does not replace the next one.
+        self.replies.take_spoken();
+        goes_on
+    }
+}

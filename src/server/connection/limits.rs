@@ -1,0 +1,254 @@
+//! Places for connections: the limits on simultaneous callers, in total and from one address.
+//!
+//! There are separate places for three kinds of callers, so that none uses up those of another:
+//! unidentified callers, unidentified callers from a member's address, and clients. All places
+//! together leave enough file descriptors for the node's own files. Otherwise the node could not
+//! open its archive and would end, and its clients would overload the next node.
+//!
+//! Callers from the same machine have no limit per address, because benches, demonstrations and
+//! whole clusters run there.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::server::{CLIENTS_MAX, STRANGERS_MAX};
+
+const LOG_TARGET: &str = "indelible::server::places";
+
+/// The maximum number of extra places for unidentified callers from members' addresses.
+const MEMBERS_MAX: usize = 64;
+
+/// The maximum number of unidentified callers from one address.
+const STRANGERS_PER_ADDRESS: usize = 32;
+
+/// The number of file descriptors for store, archive, logs, standard streams and runtime.
+const OWN_FILES: usize = 64;
+
+/// The number of file descriptors for each peer: one connection each way, and its successor.
+const FILES_PER_PEER: usize = 4;
+
+/// The number of connections that a node accepts even if the process has too few descriptors.
+const CONNECTIONS_LEAST: usize = 16;
+
+/// The beginning of the reason for a client that finds no place.
+pub(crate) const FULL: &str = "too many clients are connected";
+
+#[derive(Debug)]
+pub(crate) struct Places {
+    strangers: Arc<Room>,
+    members: Arc<Room>,
+    clients: Arc<Room>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Sizes {
+    strangers: usize,
+    members: usize,
+    clients: usize,
+}
+
+#[derive(Debug)]
+struct Room {
+    places: usize,
+    per_address: usize,
+    taken: Mutex<Taken>,
+}
+
+#[derive(Debug, Default)]
+struct Taken {
+    places: usize,
+    by_address: BTreeMap<IpAddr, usize>,
+}
+
+/// An occupied place. Dropping this value frees the place.
+#[derive(Debug)]
+pub(crate) struct Place {
+    room: Arc<Room>,
+    address: IpAddr,
+}
+
+impl Places {
+    /// Creates the places of a node with this number of peers, within the process's file limit.
+    pub(crate) fn new(peers: usize, clients_per_address: usize) -> Places {
+        let descriptors = raise_file_limit();
+        let sizes = Sizes::within(descriptors, peers);
+        if sizes.clients < CLIENTS_MAX {
+            let clients = sizes.clients;
+            tracing::info!(
+                target: LOG_TARGET,
+                descriptors,
+                clients,
+                "this process may open {descriptors} files, so it serves {clients} clients at a \
+                 time. `ulimit -n` raises the limit"
+            );
+        }
+        Places::of(sizes, clients_per_address)
+    }
+
+    fn of(sizes: Sizes, clients_per_address: usize) -> Places {
+        Places {
+            strangers: Room::new(sizes.strangers, STRANGERS_PER_ADDRESS),
+            members: Room::new(sizes.members, STRANGERS_PER_ADDRESS),
+            clients: Room::new(sizes.clients, clients_per_address),
+        }
+    }
+
+    /// Returns the number of clients and the number of unidentified callers.
+    pub(crate) fn taken(&self) -> (usize, usize) {
+        let strangers = self.strangers.taken().places + self.members.taken().places;
+        (self.clients.taken().places, strangers)
+    }
+
+    /// Returns a place for an unidentified caller, if there is one.
+    pub(crate) fn for_stranger(&self, address: IpAddr, is_member: bool) -> Option<Place> {
+        let place = Room::enter(&self.strangers, address);
+        place.or_else(|| is_member.then(|| Room::enter(&self.members, address)).flatten())
+    }
+
+    /// Returns a place for a client, or the reason why there is none.
+    pub(crate) fn for_client(&self, address: IpAddr) -> Result<Place, String> {
+        Room::enter(&self.clients, address).ok_or_else(|| {
+            let all = self.clients.places;
+            let here = self.clients.taken().by_address.get(&address.to_canonical()).copied();
+            match here {
+                Some(here) if here >= self.clients.per_address && !is_this_machine(address) => {
+                    format!(
+                        "{FULL}: {here} from {address} alone \
+                         (--clients-per-address)"
+                    )
+                }
+                _ => format!("{FULL}: this node has {all} places"),
+            }
+        })
+    }
+}
+
+impl Sizes {
+    fn within(descriptors: u64, peers: usize) -> Sizes {
+        let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
+        let reserved = OWN_FILES + FILES_PER_PEER * peers;
+        let connections = descriptors.saturating_sub(reserved).max(CONNECTIONS_LEAST);
+        let strangers = (connections / 4).min(STRANGERS_MAX);
+        let members = (connections / 8).min(MEMBERS_MAX);
+        let clients = (connections - strangers - members).min(CLIENTS_MAX);
+        Sizes { strangers, members, clients }
+    }
+}
+
+impl Room {
+    fn new(places: usize, per_address: usize) -> Arc<Room> {
+        Arc::new(Room { places, per_address, taken: Mutex::default() })
+    }
+
+    fn enter(room: &Arc<Room>, address: IpAddr) -> Option<Place> {
+        let address = address.to_canonical();
+        let mut taken = room.taken();
+        let here = taken.by_address.get(&address).copied().unwrap_or_default();
+        let is_welcome = here < room.per_address || is_this_machine(address);
+        (is_welcome && taken.places < room.places).then(|| {
+            taken.places += 1;
+            taken.by_address.insert(address, here + 1);
+            Place { room: Arc::clone(room), address }
+        })
+    }
+
+    fn taken(&self) -> MutexGuard<'_, Taken> {
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut taken = self.room.taken();
+        taken.places -= 1;
+        if let Entry::Occupied(mut here) = taken.by_address.entry(self.address) {
+            *here.get_mut() -= 1;
+            if *here.get() == 0 {
+                here.remove();
+            }
+        }
+    }
+}
+
+/// Returns whether callers from this address are exempt from the limit per address. Other loopback
+/// addresses are not exempt, so that tests can reach the limit.
+fn is_this_machine(address: IpAddr) -> bool {
+    address == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST
+}
+
+/// Raises this process's limit on open files to the maximum that the system allows, and returns it.
+/// The usual limit of 1,024 is meant for programs that cannot handle more. Each server calls this
+/// function itself. A program that opens its store earlier can call the function first.
+pub fn raise_file_limit() -> u64 {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let current = match setrlimit(Resource::Nofile, raised) {
+        Ok(()) => limit.maximum,
+        Err(_) => limit.current,
+    };
+    current.unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An address of another machine.
+    const FAR: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
+    const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
+    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    fn places() -> Places {
+        Places::of(Sizes { strangers: 100, members: 40, clients: 10 }, 3)
+    }
+
+    /// Takes places until one is refused.
+    fn fill(enter: impl Fn() -> Option<Place>) -> Vec<Place> {
+        std::iter::from_fn(enter).collect()
+    }
+
+    /// Fails if single addresses have no limit of their own, or if a place is not freed.
+    #[test]
+    fn one_address_leaves_places_for_others() {
+        let places = places();
+        let clients = fill(|| places.for_client(FAR).ok());
+        assert_eq!(clients.len(), 3);
+        assert_eq!(fill(|| places.for_client(OTHER).ok()).len(), 3, "given back at once");
+        assert_eq!(fill(|| places.for_client(HERE).ok()).len(), 7, "all that are left");
+        drop(clients);
+        assert_eq!(fill(|| places.for_client(HERE).ok()).len(), 10);
+        let mapped = Ipv4Addr::new(10, 0, 0, 1).to_ipv6_mapped().into();
+        let _three = fill(|| places.for_client(mapped).ok());
+        let why = places.for_client(FAR).expect_err("the same machine by another name");
+        assert!(why.contains("3 from 10.0.0.1 alone"), "{why}");
+    }
+
+    /// Fails if members and strangers share their places, or if strangers can take the members'.
+    #[test]
+    fn members_find_a_place_when_strangers_have_taken_all() {
+        let places = places();
+        let strangers = fill(|| places.for_stranger(HERE, false));
+        assert_eq!(strangers.len(), 100);
+        assert!(places.for_stranger(FAR, false).is_none());
+        let of_one = fill(|| places.for_stranger(FAR, true));
+        assert_eq!(of_one.len(), STRANGERS_PER_ADDRESS);
+        assert!(places.for_stranger(OTHER, true).is_some(), "one member leaves some for another");
+    }
+
+    /// Fails if the places use up the node's own descriptors, or if the number of places shrinks
+    /// although there are enough descriptors.
+    #[test]
+    fn places_leave_descriptors_for_the_nodes_own_files() {
+        for (descriptors, peers) in [(128, 2), (256, 6), (1024, 2), (4096, 2), (u64::MAX, 2)] {
+            let Sizes { strangers, members, clients } = Sizes::within(descriptors, peers);
+            let open = strangers + members + clients + OWN_FILES + FILES_PER_PEER * peers;
+            assert!(open as u64 <= descriptors && clients > 30, "{descriptors}: {clients}");
+        }
+        let enough = Sizes { strangers: 512, members: 64, clients: 4096 };
+        assert_eq!(Sizes::within(1 << 20, 2), enough);
+    }
+}

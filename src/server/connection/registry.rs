@@ -1,0 +1,62 @@
+//! The list of connected clients.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::paxos::ClientId;
+
+/// The connected clients, each with the number of its connections. Clones share the list.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Connections(Arc<Mutex<BTreeMap<ClientId, usize>>>);
+
+/// One connection of a client. The connection counts until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct Seat {
+    connections: Connections,
+    client: ClientId,
+}
+
+impl Connections {
+    /// Registers a connection of this client, until the returned value is dropped.
+    pub(crate) fn welcome(&self, client: ClientId) -> Seat {
+        *self.lock().entry(client).or_default() += 1;
+        Seat { connections: self.clone(), client }
+    }
+
+    pub(crate) fn all(&self) -> Vec<ClientId> {
+        self.lock().keys().copied().collect()
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ClientId, usize>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        let mut connections = self.connections.lock();
+        if let Some(count) = connections.get_mut(&self.client) {
+            *count -= 1;
+        }
+        connections.retain(|_, count| *count > 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a client disappears with the first of its two connections, or stays after the last.
+    #[test]
+    fn a_client_is_there_for_as_long_as_any_connection() {
+        let connections = Connections::default();
+        let (one, two, other) = (ClientId(1), ClientId(1), ClientId(2));
+        let (first, second) = (connections.welcome(one), connections.welcome(two));
+        let third = connections.welcome(other);
+        assert_eq!(connections.all(), [one, other]);
+        drop((first, third));
+        assert_eq!(connections.all(), [one]);
+        drop(second);
+        assert_eq!(connections.all(), []);
+    }
+}

@@ -1,0 +1,106 @@
+//! The subscription of one client to the archive.
+//!
+//! The subscription remembers the client's position, and fetches a page only when the client has
+//! read the last one. So a slow reader delays nobody, and no entries pile up for it.
+
+use std::pin::Pin;
+
+use super::reply_queue::ReplyQueue;
+use crate::paxos::Slot;
+use crate::server::event_loop::jobs::JobQueue;
+use crate::wire::client::{Entry, FromNode};
+
+/// The position of a client in the archive, and the fetch of its next page.
+pub(crate) struct Subscription {
+    jobs: JobQueue,
+    replies: ReplyQueue,
+    /// The first slot of the next page, if the client has subscribed.
+    next: Option<Slot>,
+    /// The pending fetch of the page that begins at `next`.
+    fetch: Option<Fetch>,
+}
+
+/// The first slot behind a fetched page, and its entries. `None` means that the node is stopping.
+type Fetched = Option<(Slot, Vec<Entry>)>;
+type Fetch = Pin<Box<dyn Future<Output = Fetched> + Send>>;
+
+impl Subscription {
+    pub(crate) fn new(jobs: JobQueue, replies: ReplyQueue) -> Subscription {
+        Subscription { jobs, replies, next: None, fetch: None }
+    }
+
+    /// Moves to the page that begins at this slot. Clients repeat their request when a page is
+    /// late. The pending fetch of that page then goes on: on a busy node, a new one would be late
+    /// again.
+    pub(crate) fn seek(&mut self, from: Slot) {
+        if self.next != Some(from) {
+            self.next = Some(from);
+            self.fetch = None;
+        }
+    }
+
+    /// Whether the client has subscribed and has all pages so far.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.next.is_some() && self.fetch.is_none()
+    }
+
+    /// Starts to fetch the next page, if the archive has more than the client.
+    pub(crate) fn fetch_next(&mut self, applied: Slot) {
+        let Some(next) = self.next.filter(|next| *next < applied) else { return };
+        if self.fetch.is_none() {
+            let (jobs, replies) = (self.jobs.clone(), self.replies.clone());
+            self.fetch = Some(Box::pin(async move {
+                replies.has_room().await;
+                jobs.page(next).await
+            }));
+        }
+    }
+
+    /// Waits for the pending page, and sends it. Returns `None` if the node is stopping or the
+    /// client does not read. Never returns if no fetch is pending.
+    pub(crate) async fn send_page(&mut self) -> Option<()> {
+        let (Some(fetch), Some(first)) = (&mut self.fetch, self.next) else {
+            return std::future::pending().await;
+        };
+        let fetched = fetch.await;
+        self.fetch = None;
+        let (next, entries) = fetched?;
+        self.next = Some(next);
+        self.replies.tell(&FromNode::Entries { first, next, entries }).then_some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::server::connection::reply_queue::tests::client;
+    use crate::server::event_loop::jobs::{Job, queue};
+
+    /// Fails if a repeated request abandons the pending fetch.
+    #[tokio::test]
+    async fn a_late_page_arrives_although_the_client_repeats_its_request() {
+        const END: Slot = Slot(9);
+        let (jobs, _, mut inbox) = queue(false);
+        let (_client, replies) = client().await;
+        let mut subscription = Subscription::new(jobs, replies);
+        for _ in 0..3 {
+            subscription.seek(Slot(0));
+            subscription.fetch_next(END);
+            let sending = timeout(Duration::from_millis(1), subscription.send_page());
+            sending.await.expect_err("the node has not answered");
+        }
+        let Job::Page(Slot(0), answer) = inbox.recv().await.expect("asked").job else {
+            panic!("not a request for the first page")
+        };
+        answer.send((END, Vec::new())).expect("the fetch still waits");
+        subscription.send_page().await.expect("sent");
+        assert!(subscription.is_idle());
+        subscription.seek(Slot(0));
+        subscription.fetch_next(END);
+        assert!(!subscription.is_idle(), "a page that got lost is fetched again");
+    }
+}

@@ -1,0 +1,172 @@
+//! The connections to and from the other nodes.
+//!
+//! A member has its connections for as long as it is a member. Any other node that calls is
+//! answered for as long as its call lasts: it has left and must learn so, or it has joined and this
+//! node does not know yet.
+
+use std::collections::BTreeMap;
+use std::slice;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::runtime::Handle;
+
+use crate::cluster::Member;
+use crate::paxos::NodeId;
+use crate::server::transport::address_book::AddressBook;
+use crate::server::transport::incoming::{Identity, PeerConnection};
+use crate::server::transport::outgoing::{Outgoing, to_all};
+use crate::wire::drop::Loss;
+
+/// The connections of this node to all others.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    all: Mutex<BTreeMap<NodeId, Peer>>,
+    /// The number of times that a node came or went.
+    changes: AtomicU64,
+    me: Identity,
+    loss: Loss,
+    book: Arc<AddressBook>,
+    /// The runtime that reads and writes the sockets.
+    runtime: Handle,
+}
+
+#[derive(Debug)]
+struct Peer {
+    way: Outgoing,
+    ear: Arc<PeerConnection>,
+    is_member: bool,
+    /// The number of calls from this node that last.
+    calls: usize,
+}
+
+/// A call from another node. Dropping this value ends the call.
+pub(crate) struct Call {
+    peers: Arc<Peers>,
+    from: NodeId,
+    pub(crate) way: Outgoing,
+    pub(crate) ear: Arc<PeerConnection>,
+}
+
+impl Peers {
+    /// Opens the connections to all members. Call it on the runtime that shall keep them.
+    pub(crate) fn new(
+        members: impl IntoIterator<Item = NodeId>,
+        me: Identity,
+        loss: Loss,
+        book: Arc<AddressBook>,
+    ) -> Peers {
+        let (all, changes, runtime) = (Mutex::default(), AtomicU64::new(0), Handle::current());
+        let peers = Peers { all, changes, me, loss, book, runtime };
+        peers.enter(members);
+        peers
+    }
+
+    /// Takes these nodes for the members from now on. Those that have left keep their connections
+    /// while they call.
+    pub(crate) fn enter(&self, members: impl IntoIterator<Item = NodeId>) {
+        let mut all = self.all();
+        all.values_mut().for_each(|peer| peer.is_member = false);
+        for node in members.into_iter().filter(|node| *node != self.me.node) {
+            all.entry(node).or_insert_with(|| self.connect(node)).is_member = true;
+        }
+        all.retain(|node, peer| {
+            let stays = peer.is_member || peer.calls > 0;
+            if !stays {
+                self.book.forget(*node);
+            }
+            stays
+        });
+        self.note_change();
+    }
+
+    /// Takes a call from a node whose address is in the book.
+    pub(crate) fn take_call(self: &Arc<Peers>, from: NodeId) -> Call {
+        let mut all = self.all();
+        let peer = all.entry(from).or_insert_with(|| {
+            self.note_change();
+            self.connect(from)
+        });
+        peer.calls += 1;
+        let (way, ear) = (peer.way.clone(), Arc::clone(&peer.ear));
+        Call { peers: Arc::clone(self), from, way, ear }
+    }
+
+    /// Returns all nodes to which there are connections, if these have changed since `seen`.
+    pub(crate) fn changed_since(&self, seen: &mut u64) -> Option<Vec<(NodeId, Outgoing)>> {
+        let changes = self.changes.load(Ordering::Acquire);
+        if std::mem::replace(seen, changes) == changes {
+            return None;
+        }
+        Some(self.all().iter().map(|(node, peer)| (*node, peer.way.clone())).collect())
+    }
+
+    fn connect(&self, node: NodeId) -> Peer {
+        let _inside = self.runtime.enter();
+        let address = self.book.address(node).unwrap_or_default();
+        let member = Member { id: node, address, witness: false };
+        let mut ways = to_all(slice::from_ref(&member), &self.me, self.loss, &self.book);
+        let (_, way) = ways.pop().expect("a connection to another node");
+        Peer { way, ear: Arc::default(), is_member: false, calls: 0 }
+    }
+
+    fn note_change(&self) {
+        self.changes.fetch_add(1, Ordering::Release);
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+        // Each change is complete, even after a panic.
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        let mut all = self.peers.all();
+        let Some(peer) = all.get_mut(&self.from) else { return };
+        peer.calls -= 1;
+        if peer.calls == 0 && !peer.is_member {
+            all.remove(&self.from);
+            self.peers.book.forget(self.from);
+            self.peers.note_change();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::Incarnation;
+
+    /// Fails if a node that has left cannot be informed while it calls, or if its connection stays
+    /// for ever. Also fails if a member loses its connection with the end of a call.
+    #[tokio::test]
+    async fn who_has_left_is_answered_while_it_calls() {
+        let member = |id| Member { id: NodeId(id), address: "127.0.0.1:1".into(), witness: false };
+        let book = Arc::new(AddressBook::new(&[0, 1, 2].map(member)));
+        let (node, incarnation) = (NodeId(0), Incarnation(1));
+        let (cluster, address) = ("room".to_owned(), "127.0.0.1:1".to_owned());
+        let me = Identity { cluster, node, incarnation, members: 3, address };
+        let ids = |ids: &[u16]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let peers = Arc::new(Peers::new(ids(&[0, 1, 2]), me, Loss::default(), Arc::clone(&book)));
+        let mut seen = 0;
+        let mut present = || -> Option<Vec<u16>> {
+            let ways = peers.changed_since(&mut seen)?;
+            Some(ways.into_iter().map(|(node, _)| node.0).collect())
+        };
+        assert_eq!(present(), Some(vec![1, 2]));
+        let (first, second) = (peers.take_call(NodeId(2)), peers.take_call(NodeId(2)));
+        assert_eq!(present(), None);
+        peers.enter(ids(&[0, 1]));
+        assert_eq!(present(), Some(vec![1, 2]), "node 2 still calls");
+        drop(first);
+        assert_eq!(present(), None, "and calls again");
+        drop(second);
+        assert_eq!(present(), Some(vec![1]));
+        book.hear(NodeId(7), incarnation, "127.0.0.1:1");
+        let later = peers.take_call(NodeId(7));
+        assert_eq!(present(), Some(vec![1, 7]));
+        drop((later, peers.take_call(NodeId(1))));
+        assert_eq!((present(), book.address(NodeId(7))), (Some(vec![1]), None));
+    }
+}

@@ -1,0 +1,247 @@
+//! Checks that the members reach a new node at its address, before the members change.
+//!
+//! Only the members can tell: the node may be behind a proxy or a NAT through which it cannot reach
+//! itself, and it does reach a loopback address that they do not. A member connects back to each
+//! node of its cluster that calls it, for as long as the call lasts, and stores nothing about it.
+//! So the new node calls all members, and waits for their calls. This also tests the certificates
+//! in both directions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{ANSWER, ChangeError, Newcomer, PAUSE, ask_around};
+use crate::client::{Present, Probe};
+use crate::cluster::{Cluster, Member};
+use crate::net::tls;
+use crate::paxos::{Incarnation, Members, NodeId};
+use crate::server::connection::authentication;
+use crate::server::transport::address_book::AddressBook;
+use crate::server::transport::incoming::{Identity, Incoming, meet};
+use crate::server::transport::outgoing::{Answer, dial};
+use crate::wire::hello::Caller;
+
+const LOG_TARGET: &str = "indelible::server::joining::callback";
+
+/// The time within which the leader and a majority must connect.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The further time for the other members.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// The refusal that the new node gives to clients, and so to itself.
+const NOT_JOINED: &str = "this node has not joined yet";
+
+/// The state of the connections between the new node and a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Contact {
+    /// The new node cannot connect to the member, for this reason.
+    Failed(String),
+    /// The member has not connected to the new node yet.
+    Awaited,
+    /// The member has reached the new node.
+    Reached,
+}
+
+type Contacts = BTreeMap<NodeId, Contact>;
+
+/// The state that the tasks of a check share.
+struct Check {
+    cluster: Cluster,
+    me: Identity,
+    book: Arc<AddressBook>,
+    contacts: watch::Sender<Contacts>,
+}
+
+/// Waits until a majority of the members has connected to `listener` through the address of the new
+/// node, and the leader too, unless it is down.
+///
+/// # Errors
+///
+/// Names the members that have not connected in time, and the cause as far as it shows here.
+pub(crate) async fn check(
+    listener: TcpListener,
+    cluster: &Cluster,
+    newcomer: &Newcomer,
+) -> Result<(), ChangeError> {
+    let answer = ask_around(cluster).await?;
+    let leader = answer.probe.led().then(|| answer.probe.node());
+    let facts = answer.facts();
+    let cluster = Present::in_log(cluster, facts.present).cluster;
+    let Newcomer { node, address, .. } = newcomer;
+    let me = Identity {
+        cluster: cluster.identity(),
+        node: *node,
+        // A learner that joins again calls as its earlier store, since older ones are refused.
+        incarnation: answer.members.seat(*node).map_or(Incarnation::NONE, |seat| seat.store),
+        members: cluster.members(),
+        address: address.clone(),
+    };
+    let book = AddressBook::new(&cluster.nodes).began_with(facts.first_members);
+    let book = Arc::new(book.restored_with(facts.restored).with_tls(tls::installed(&me.cluster)));
+    let awaited = cluster.nodes.iter().map(|member| (member.id, Contact::Awaited));
+    let (contacts, mut seen) = watch::channel(awaited.collect());
+    let check = Arc::new(Check { cluster, me, book, contacts });
+    check.introduce_with(answer.members);
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(Arc::clone(&check).accept_all(listener));
+    for member in &check.cluster.nodes {
+        tasks.spawn(Arc::clone(&check).call(member.clone()));
+    }
+    let is_reached = timeout(TIMEOUT, seen.wait_for(|it| suffice(it, leader))).await.is_ok();
+    let outcome = if is_reached {
+        if timeout(GRACE, seen.wait_for(|it| awaited_of(it).is_none())).await.is_err()
+            && let Some(nodes) = awaited_of(&seen.borrow())
+        {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "no connection from {nodes} has arrived at {address} yet"
+            );
+        }
+        Ok(())
+    } else {
+        Err(ChangeError::Refused(format!("nothing has changed: {}", check.cause().await)))
+    };
+    // The server needs the port next.
+    tasks.shutdown().await;
+    outcome
+}
+
+/// Whether a majority has reached the new node, and the leader is not awaited.
+fn suffice(contacts: &Contacts, leader: Option<NodeId>) -> bool {
+    let reached = contacts.values().filter(|contact| **contact == Contact::Reached).count();
+    let leader = leader.and_then(|leader| contacts.get(&leader));
+    2 * reached > contacts.len() && leader != Some(&Contact::Awaited)
+}
+
+/// Names the members that are awaited, if there are any.
+fn awaited_of(contacts: &Contacts) -> Option<String> {
+    let awaited = contacts.iter().filter(|(_, contact)| **contact == Contact::Awaited);
+    let names: Vec<String> = awaited.map(|(node, _)| format!("node {}", node.0)).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+impl Check {
+    /// Makes the introduction report these members, and the id of the new node as given out.
+    /// Members take calls only from such ids.
+    fn introduce_with(&self, members: Members) {
+        let next_id = members.next_id.max(NodeId(self.me.node.0.saturating_add(1)));
+        self.book.enter(&Members { next_id, ..members });
+    }
+
+    /// Records the state of a member, unless it has reached the new node before.
+    fn note(&self, member: NodeId, now: Contact) {
+        self.contacts.send_modify(|contacts| {
+            if let Some(contact) = contacts.get_mut(&member).filter(|it| **it != Contact::Reached) {
+                *contact = now;
+            }
+        });
+    }
+
+    /// Keeps a connection to a member open, on which nothing is sent.
+    async fn call(self: Arc<Check>, member: Member) {
+        loop {
+            let dialled = dial(member.clone(), self.me.clone(), Arc::clone(&self.book)).await;
+            match dialled {
+                Ok(Answer::Welcome(mut stream, ..)) => {
+                    self.note(member.id, Contact::Awaited);
+                    let _closed = stream.read(&mut [0]).await;
+                }
+                Ok(Answer::Replaced(_)) => {
+                    let why = "another process joins with this id".to_owned();
+                    self.note(member.id, Contact::Failed(why));
+                }
+                Ok(Answer::Conflict(why)) | Err(why) => self.note(member.id, Contact::Failed(why)),
+            }
+            sleep(PAUSE.1 / 4).await;
+            // A member closes the connection if it knows later members than the introduction.
+            if let Ok(answer) = ask_around(&self.cluster).await {
+                self.introduce_with(answer.members);
+            }
+        }
+    }
+
+    async fn accept_all(self: Arc<Check>, listener: TcpListener) {
+        let mut tasks = JoinSet::new();
+        loop {
+            while tasks.try_join_next().is_some() {}
+            match listener.accept().await {
+                Ok((stream, _)) => drop(tasks.spawn(Arc::clone(&self).greet(stream))),
+                Err(_) => sleep(PAUSE.0).await,
+            }
+        }
+    }
+
+    /// Greets a caller like a server, and records it if it is a member.
+    async fn greet(self: Arc<Check>, stream: TcpStream) {
+        let tls = self.book.tls();
+        let Ok(Some(stream)) = authentication::take(stream, tls, true).await else { return };
+        let certificate = stream.certificate();
+        let identify =
+            |caller: &Caller| authentication::identify(tls, certificate.as_ref(), caller).map(drop);
+        let seat = || Err::<(), _>(NOT_JOINED.to_owned());
+        let greeted = meet(stream, &self.me, &self.book, None, identify, seat).await;
+        if let Ok((Incoming::Peer(member, _, _open), _)) = greeted {
+            self.note(member, Contact::Reached);
+            // After a close the member would connect again and again.
+            std::future::pending().await
+        }
+    }
+
+    /// Describes why too few members have reached the new node.
+    async fn cause(&self) -> String {
+        let (contacts, address) = (self.contacts.borrow().clone(), &self.me.address);
+        let Some(nodes) = awaited_of(&contacts) else {
+            let failure = |member: &Member| match contacts.get(&member.id) {
+                Some(Contact::Failed(why)) => {
+                    Some(format!("node {} at {}: {why}", member.id.0, member.address))
+                }
+                _ => None,
+            };
+            let failures: Vec<String> = self.cluster.nodes.iter().filter_map(failure).collect();
+            return format!("this node cannot connect to a majority ({})", failures.join("; "));
+        };
+        let here = match Probe::dial(address, &self.me.cluster, ANSWER).await {
+            Ok(probe) => format!("node {} answers there", probe.node().0),
+            Err(error) if error.to_string().contains(NOT_JOINED) => {
+                "the address works, so a firewall is between, or it is a loopback address or a \
+                 name that means another machine to them"
+                    .to_owned()
+            }
+            Err(error) => error.to_string(),
+        };
+        format!(
+            "{nodes} cannot reach this node at {address}: check --address and --listen. Seen from \
+             this machine, {here}"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a node joins that the leader or a majority cannot reach, or if a member that is
+    /// down prevents a join.
+    #[test]
+    fn the_leader_and_a_majority_must_reach_the_node() {
+        use Contact::{Awaited, Reached};
+        let down = || Contact::Failed("down".to_owned());
+        let led_by_first = |contacts: [Contact; 3]| {
+            suffice(&(0..).map(NodeId).zip(contacts).collect(), Some(NodeId(0)))
+        };
+        assert!(
+            led_by_first([Reached, Reached, Awaited]) && led_by_first([down(), Reached, Reached])
+        );
+        assert!(
+            !led_by_first([Awaited, Reached, Reached]) && !led_by_first([Reached, Awaited, down()])
+        );
+    }
+}

@@ -1,0 +1,108 @@
+//! Changes of members at a server, by order.
+
+use tokio::sync::oneshot;
+
+use crate::cluster::is_address;
+use crate::node::{Event, Node, Unchanged};
+use crate::paxos::{Change, Members, Slot, Wal};
+use crate::rsm::StateMachine;
+use crate::server::transport::address_book::AddressBook;
+use crate::wire::client::NoChange;
+
+/// Receives the new members with the first slot that they decide, or the reason why nothing
+/// changes.
+type Done = oneshot::Sender<Result<(Slot, Members), NoChange>>;
+
+/// The change that is under way: the new members, and who waits for them.
+#[derive(Debug, Default)]
+pub(crate) struct Changes(Option<(Members, Done)>);
+
+impl Changes {
+    /// Returns the event that begins a change, or answers with the reason why there is none.
+    pub(crate) fn begin<W: Wal, M: StateMachine>(
+        &mut self,
+        node: &Node<W, M>,
+        book: &AddressBook,
+        seen: u32,
+        change: &Change,
+        done: Done,
+    ) -> Option<Event> {
+        let present = node.replica().config().configuration();
+        let members = match node.members_after(change) {
+            _ if present != seen => Err(passes(format!(
+                "configuration {present} is in force, and you saw {seen}: look again"
+            ))),
+            Ok(_) if self.0.is_some() => Err(Unchanged::Busy.into()),
+            Ok(members) => with_addresses(members, change, book),
+            Err(why) => Err(why.into()),
+        };
+        match members {
+            Ok(members) => {
+                self.0 = Some((members.clone(), done));
+                Some(Event::Change(members))
+            }
+            Err(why) => {
+                // Send errors are ignored: the asker is gone, and needs no answer.
+                let _ = done.send(Err(why));
+                None
+            }
+        }
+    }
+
+    /// Answers who waits, if the change has been decided, or if this node no longer leads and so
+    /// cannot know whether it will be.
+    pub(crate) fn answer<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
+        let (replica, config) = (node.replica(), node.replica().config());
+        let Some((members, _)) = &self.0 else { return };
+        let result = if config.configuration() >= members.number {
+            let is_same = config.present() == *members;
+            is_same.then(|| (config.since(), members.clone())).ok_or("another change was decided")
+        } else if replica.is_leading() {
+            return;
+        } else {
+            Err("the leader changed meanwhile: see `indelible members` for the outcome")
+        };
+        if let Some((_, done)) = self.0.take() {
+            let _ = done.send(result.map_err(|why| passes(why.to_owned())));
+        }
+    }
+}
+
+fn passes(why: String) -> NoChange {
+    NoChange { why, passes: true }
+}
+
+impl From<Unchanged> for NoChange {
+    fn from(reason: Unchanged) -> NoChange {
+        NoChange { why: reason.to_string(), passes: reason.passes() }
+    }
+}
+
+/// Adds the present addresses, so that a node with any earlier cluster file finds all members.
+///
+/// # Errors
+///
+/// If a new node has no address.
+fn with_addresses(
+    mut members: Members,
+    change: &Change,
+    book: &AddressBook,
+) -> Result<Members, NoChange> {
+    for seat in &mut members.seats {
+        match change {
+            Change::Learn(new) if new.id == seat.id => {
+                let address = String::from_utf8_lossy(&seat.address);
+                if !is_address(&address) {
+                    let why = format!("node {}: {address:?} is not HOST:PORT", seat.id.0);
+                    return Err(NoChange { why, passes: false });
+                }
+            }
+            _ => {
+                if let Some(address) = book.address(seat.id) {
+                    seat.address = address.into();
+                }
+            }
+        }
+    }
+    Ok(members)
+}

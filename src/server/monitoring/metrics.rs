@@ -1,0 +1,300 @@
+//! The metrics of a node in the text format of Prometheus.
+//!
+//! No label names a client, a room, a lock or a poll: each value of a label is a series that
+//! Prometheus keeps, and names of users do not belong into a monitor.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, MetricEncoder, NoLabelSet,
+};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+
+use super::Monitor;
+use super::process::Process;
+use crate::net::tls::Tls;
+use crate::server::{Callers, Figures, Histogram};
+use crate::wire::client::Role;
+
+/// Returns the current metrics of a node.
+pub(super) fn text(monitor: &Monitor) -> String {
+    let space = rustix::fs::statvfs(&monitor.store);
+    let reading = Reading {
+        labels: [
+            ("version", env!("CARGO_PKG_VERSION").to_owned()),
+            ("cluster", monitor.cluster.clone()),
+            ("service", monitor.service.to_owned()),
+            ("node", monitor.node.0.to_string()),
+        ],
+        certificate_ends: monitor.tls.as_ref().map(Tls::ends),
+        figures: monitor.meter.figures(),
+        callers: monitor.meter.callers(),
+        free_bytes: space.map_or(0, |space| space.f_bavail * space.f_frsize),
+        process: Process::own(),
+    };
+    reading.text()
+}
+
+/// Everything that the metrics show.
+#[derive(Debug)]
+struct Reading {
+    labels: [(&'static str, String); 4],
+    certificate_ends: Option<SystemTime>,
+    /// `None` while the node reads its log.
+    figures: Option<Arc<Figures>>,
+    callers: Callers,
+    free_bytes: u64,
+    process: Process,
+}
+
+impl Reading {
+    fn text(self) -> String {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
+        let mut text = String::new();
+        // Text in memory takes everything.
+        let _ = encode_registry(&mut text, &registry);
+        text
+    }
+}
+
+impl Collector for Reading {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut page = Page(encoder);
+        page.group("indelible_info", "The program and its node.", MetricType::Gauge)?
+            .value(&self.labels, 1u64)?;
+        if let Some(ends) = self.certificate_ends {
+            page.gauge(
+                "indelible_certificate_expiry_timestamp_seconds",
+                "End of the certificate of this node, since 1970.",
+                ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            )?;
+        }
+        if let Some(figures) = &self.figures {
+            leading(&mut page, figures)?;
+            log(&mut page, figures)?;
+            requests(&mut page, figures)?;
+            peers(&mut page, figures)?;
+            store(&mut page, figures)?;
+        }
+        page.gauge(
+            "indelible_store_free_bytes",
+            "Free space on the disk of the store.",
+            self.free_bytes,
+        )?;
+        callers(&mut page, &self.callers, self.figures.as_deref())?;
+        process(&mut page, &self.process)
+    }
+}
+
+fn leading(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+    let status = &figures.status;
+    let known = figures.view;
+    let (configuration, view) = known.map_or((0, 0), |view| (view.configuration, view.number));
+    let is_leader = u64::from(status.role == Role::Leader);
+    let has_leader = u64::from(status.leader.is_some());
+    let changes = figures.counts.leader_changes;
+    page.gauge("indelible_votes", "1 if the votes of this node count.", u64::from(status.votes))?;
+    page.gauge("indelible_is_leader", "1 if this node leads.", is_leader)?;
+    page.gauge("indelible_has_leader", "1 if this node knows a leader.", has_leader)?;
+    page.gauge("indelible_view", "Number of the newest leadership that this node knows.", view)?;
+    page.gauge(
+        "indelible_configuration",
+        "Number of the last change of members, after which views count anew.",
+        u64::from(configuration),
+    )?;
+    page.counter("indelible_leader_changes_total", "Changes from one leader to another.", changes)?;
+    page.gauge("indelible_members", "Members of the cluster.", u64::from(status.members))
+}
+
+fn log(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+    let (status, commits) = (&figures.status, &figures.commits);
+    page.gauge("indelible_decided_slot", "All slots below are decided.", status.decided.0)?;
+    page.gauge("indelible_applied_slot", "All slots below are executed.", status.applied.0)?;
+    page.gauge(
+        "indelible_missing_slots",
+        "Slots that others have decided and this node has not executed.",
+        figures.missing_slots,
+    )?;
+    page.gauge("indelible_trimmed_slot", "First slot that the log still has.", status.trimmed.0)?;
+    page.histogram(
+        "indelible_commit_duration_seconds",
+        "Time to write records to the log and to sync them.",
+        &commits.durations,
+    )?;
+    page.counter("indelible_committed_records_total", "Records in the log.", commits.records)?;
+    page.counter(
+        "indelible_committed_bytes_total",
+        "Size of the commands of clients in these records.",
+        commits.bytes,
+    )
+}
+
+fn requests(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+    let counts = &figures.counts;
+    let results =
+        [("applied", counts.applied), ("busy", counts.busy), ("rejected", counts.rejected)];
+    page.group("indelible_requests_total", "Answered requests.", MetricType::Counter)?
+        .values("result", results)?;
+    page.histogram(
+        "indelible_request_duration_seconds",
+        "Time from the arrival of a request to its reply.",
+        &counts.requests,
+    )?;
+    page.counter("indelible_reads_total", "Linearizable reads.", counts.reads)?;
+    let (requests, bytes) = figures.waiting;
+    page.gauge("indelible_queue_requests", "Requests that wait for a free slot.", requests as u64)?;
+    page.gauge("indelible_queue_bytes", "Size of the requests that wait.", bytes as u64)?;
+    page.gauge("indelible_sessions", "Sessions of clients.", figures.sessions as u64)
+}
+
+fn peers(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+    let silences = figures.status.silences.iter();
+    let silences = silences.map(|(peer, millis)| (peer.0.to_string(), *millis as f64 / 1000.0));
+    let sent = |count: fn(&_) -> u64| {
+        figures.sent.iter().map(move |(peer, traffic)| (peer.0.to_string(), count(traffic)))
+    };
+    let received = figures.sent.iter().map(|(peer, _)| {
+        let bytes = figures.counts.received.get(peer).copied().unwrap_or_default();
+        (peer.0.to_string(), bytes)
+    });
+    let help = "Time since the last message from another member.";
+    page.group("indelible_peer_silence_seconds", help, MetricType::Gauge)?
+        .values("peer", silences)?;
+    let help = "Size of the messages to another member.";
+    page.group("indelible_peer_sent_bytes_total", help, MetricType::Counter)?
+        .values("peer", sent(|traffic| traffic.sent_bytes))?;
+    let help = "Size of the messages from another member.";
+    page.group("indelible_peer_received_bytes_total", help, MetricType::Counter)?
+        .values("peer", received)?;
+    let help = "Messages that found no connection to another member.";
+    page.group("indelible_peer_lost_messages_total", help, MetricType::Counter)?
+        .values("peer", sent(|traffic| traffic.lost_messages))?;
+    let help = "1 if the connection to another member is encrypted.";
+    page.group("indelible_peer_encrypted", help, MetricType::Gauge)?
+        .values("peer", sent(|traffic| u64::from(traffic.is_encrypted)))
+}
+
+fn store(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+    let counts = &figures.counts;
+    let remaining = figures.status.transfer.map_or(0, |transfer| transfer.to_come);
+    page.gauge("indelible_snapshot_slot", "Slot of the newest snapshot.", figures.snapshot.0)?;
+    page.histogram(
+        "indelible_snapshot_duration_seconds",
+        "Time until a snapshot is on the disk.",
+        &counts.snapshots,
+    )?;
+    page.gauge("indelible_archive_bytes", "Size of the executed history.", figures.archive_bytes)?;
+    page.gauge(
+        "indelible_transfer_remaining_entries",
+        "Entries that another member still has to send to this node.",
+        remaining,
+    )?;
+    page.counter(
+        "indelible_state_differs_total",
+        "Reports that another member has executed something else.",
+        counts.differences,
+    )
+}
+
+fn callers(page: &mut Page<'_>, callers: &Callers, figures: Option<&Figures>) -> fmt::Result {
+    let sent = figures.map_or(&[][..], |figures| &figures.sent);
+    let peers = sent.iter().filter(|(_, traffic)| traffic.is_connected).count();
+    let kinds = [("client", callers.clients), ("peer", peers), ("unknown", callers.unidentified)];
+    page.group("indelible_connections", "Open connections.", MetricType::Gauge)?
+        .values("kind", kinds.map(|(kind, count)| (kind, count as u64)))?;
+    let refused = callers.refused.iter().map(|(reason, count)| (*reason, *count));
+    page.group("indelible_refused_connections_total", "Refused callers.", MetricType::Counter)?
+        .values("reason", refused)
+}
+
+/// Writes the metrics that Prometheus expects of every process, under its own names.
+fn process(page: &mut Page<'_>, process: &Process) -> fmt::Result {
+    let Process { cpu_seconds, memory_bytes, open_files, started } = *process;
+    page.counter("process_cpu_seconds_total", "Processor time of the process.", cpu_seconds)?;
+    page.gauge("process_resident_memory_bytes", "Memory of the process.", memory_bytes)?;
+    page.gauge("process_open_fds", "Open files of the process.", open_files as u64)?;
+    page.gauge("process_start_time_seconds", "Start of the process, since 1970.", started)
+}
+
+/// The page of metrics that is being written.
+///
+/// The encoder writes the newer format OpenMetrics, in which the name of a counter lacks `_total`.
+/// Older readers would take such a counter for something unknown. So counters are written with
+/// their whole names, like gauges, and only their type differs.
+struct Page<'a>(DescriptorEncoder<'a>);
+
+/// A metric with labels.
+struct Group<'a>(MetricEncoder<'a>);
+
+impl Page<'_> {
+    fn group<'s>(
+        &'s mut self,
+        name: &'s str,
+        help: &str,
+        kind: MetricType,
+    ) -> Result<Group<'s>, fmt::Error> {
+        Ok(Group(self.0.encode_descriptor(name, help, None, kind)?))
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.group(name, help, MetricType::Gauge)?.0.encode_gauge(&value)
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.group(name, help, MetricType::Counter)?.0.encode_gauge(&value)
+    }
+
+    fn histogram(&mut self, name: &str, help: &str, times: &Histogram) -> fmt::Result {
+        let buckets: Vec<(f64, u64)> = times.buckets().collect();
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        let sum = times.sum().as_secs_f64();
+        let mut metric = self.group(name, help, MetricType::Histogram)?.0;
+        metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+    }
+}
+
+impl Group<'_> {
+    fn value(&mut self, labels: &impl EncodeLabelSet, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.0.encode_family(labels)?.encode_gauge(&value)
+    }
+
+    /// Writes a line for each value of the label.
+    fn values<L: AsRef<str>, V: EncodeGaugeValue>(
+        &mut self,
+        label: &str,
+        values: impl IntoIterator<Item = (L, V)>,
+    ) -> fmt::Result {
+        let mut values = values.into_iter();
+        values.try_for_each(|(of, value)| self.value(&[(label, of.as_ref())], value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::health::tests::figures;
+    use super::*;
+    use crate::client::View;
+
+    /// Fails if the metrics have another view than `indelible status`, which shows `3:4` here.
+    #[test]
+    fn views_count_anew_after_a_change_of_members() {
+        let view = Some(View { configuration: 3, number: 4 });
+        let reading = Reading {
+            labels: ["version", "cluster", "service", "node"].map(|name| (name, String::new())),
+            certificate_ends: None,
+            figures: Some(Arc::new(Figures { view, ..figures() })),
+            callers: Callers::default(),
+            free_bytes: 0,
+            process: Process::own(),
+        };
+        let text = reading.text();
+        assert!(text.contains("\nindelible_view 4\n"), "{text}");
+        assert!(text.contains("\nindelible_configuration 3\n"), "{text}");
+    }
+}

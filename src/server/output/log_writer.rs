@@ -1,0 +1,184 @@
+//! The log writer: a thread that appends the node's executed entries to the log file.
+//!
+//! The writer pulls, as a client does. The writer waits until the node has applied more entries,
+//! fetches the next page of the archive, and writes it. So the node's thread never waits for this
+//! file, nothing piles up while the file's disk is slow, and nothing is lost when a write fails.
+//!
+//! If the file cannot be written, because its disk is full for example, the writer logs this once
+//! and tries again every second. The node goes on: the file is a copy for people, and availability
+//! matters more. But a file that contradicts the log does stop the node. Then the node got the
+//! wrong file or the wrong store, and an operator must look.
+//!
+//! After a rotation the log writer can be asked to reopen the file, and continues in a new one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::log_file::{Error, LogFile};
+use crate::paxos::Slot;
+use crate::server::event_loop::jobs::JobQueue;
+
+const LOG_TARGET: &str = "indelible::server::log_writer";
+
+/// The minimum time between two checks for new entries, so that a busy node is asked for many
+/// entries at once.
+const PACE: Duration = Duration::from_millis(10);
+
+/// The pause after a failed write.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The time for which a stopping node waits for the last lines.
+const LAST_LINES: Duration = Duration::from_secs(2);
+
+/// The handle of the log writer. The handle does nothing if no log file is configured.
+pub(crate) struct LogWriter {
+    last: CancellationToken,
+    ended: Option<oneshot::Receiver<Result<(), Error>>>,
+}
+
+impl LogWriter {
+    /// Starts the log writer, if there is a log file.
+    ///
+    /// # Errors
+    ///
+    /// If the thread cannot be started.
+    pub(crate) fn start(
+        log: Option<LogFile>,
+        jobs: JobQueue,
+        applied: watch::Receiver<Slot>,
+        reopen: Arc<Notify>,
+    ) -> std::io::Result<LogWriter> {
+        let last = CancellationToken::new();
+        let Some(log) = log else { return Ok(LogWriter { last, ended: None }) };
+        let (end, ended) = oneshot::channel();
+        let writer = Writer { log, jobs, applied, last: last.clone(), reopen, is_failing: false };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+        std::thread::Builder::new().name("log-file".to_owned()).spawn(move || {
+            // An error means that nobody waits for the end any more: the process is ending.
+            let _ = end.send(runtime.block_on(writer.run()));
+        })?;
+        Ok(LogWriter { last, ended: Some(ended) })
+    }
+
+    /// Returns the error when the file contradicts the log. Otherwise never returns.
+    pub(crate) async fn refuses(&mut self) -> Error {
+        if let Some(ended) = self.ended.as_mut() {
+            let outcome = ended.await;
+            self.ended = None;
+            if let Ok(Err(error)) = outcome {
+                return error;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Waits until all applied entries are written, with a time limit. The node must still run.
+    pub(crate) async fn finish(mut self) {
+        self.last.cancel();
+        if let Some(ended) = self.ended.take() {
+            // The next start writes the lines that are missing after a timeout.
+            let _ = timeout(LAST_LINES, ended).await;
+        }
+    }
+}
+
+struct Writer {
+    log: LogFile,
+    jobs: JobQueue,
+    applied: watch::Receiver<Slot>,
+    /// Cancelled when the node is about to stop. Later entries are not written.
+    last: CancellationToken,
+    /// Notified when the file may have been moved away.
+    reopen: Arc<Notify>,
+    /// Whether the last write failed.
+    is_failing: bool,
+}
+
+impl Writer {
+    /// Runs until the node stops, or the file contradicts the log.
+    async fn run(mut self) -> Result<(), Error> {
+        loop {
+            let is_last = self.last.is_cancelled();
+            let node_runs = self.catch_up().await?;
+            if is_last || !node_runs {
+                return Ok(());
+            }
+            tokio::select! {
+                changed = self.applied.changed() => if changed.is_err() { return Ok(()) },
+                () = self.last.cancelled() => continue,
+                () = self.reopen.notified() => self.reopen(),
+            }
+            sleep(PACE).await;
+        }
+    }
+
+    /// Writes all entries applied by now. Returns false if the node or the writer is stopping.
+    async fn catch_up(&mut self) -> Result<bool, Error> {
+        let applied = *self.applied.borrow_and_update();
+        while self.log.next() < applied {
+            let Some((next, entries)) = self.jobs.page(self.log.next()).await else {
+                return Ok(false);
+            };
+            self.log.take(next, &entries)?;
+            while !self.write() {
+                tokio::select! {
+                    () = sleep(RETRY) => (),
+                    () = self.last.cancelled() => return Ok(false),
+                    () = self.reopen.notified() => self.reopen(),
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    fn reopen(&mut self) {
+        match self.log.reopen() {
+            Ok(true) => {
+                tracing::info!(
+                    target: LOG_TARGET,
+                    "the log file was moved away: this node begins a new one"
+                )
+            }
+            Ok(false) => {
+                tracing::info!(
+                    target: LOG_TARGET,
+                    "the log file was not moved: this node continues it"
+                )
+            }
+            Err(error) => tracing::warn!(
+                target: LOG_TARGET,
+                "this node cannot open a new log file, and continues the old one: {error}"
+            ),
+        }
+    }
+
+    /// Writes the unwritten lines, and returns whether all were written. Logs when writing begins
+    /// to fail or works again.
+    fn write(&mut self) -> bool {
+        match self.log.write() {
+            Ok(()) => {
+                if self.is_failing {
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "this node writes its log file again. No line is missing"
+                    );
+                }
+                self.is_failing = false;
+            }
+            Err(error) => {
+                if !self.is_failing {
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "this node cannot write its log file, and runs without it for now: {error}"
+                    );
+                }
+                self.is_failing = true;
+            }
+        }
+        !self.is_failing
+    }
+}

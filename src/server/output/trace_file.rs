@@ -1,0 +1,327 @@
+//! The trace file: a record of the node's actions as JSON lines, for `indelible audit`.
+//!
+//! The node's thread only appends to a buffer in memory. Another thread writes the buffer to the
+//! file when it is large, ten times a second, and at a clean stop. So the file's disk delays no
+//! commit. A kill may lose the last tenth of a second of the trace, and a power cut more, because
+//! the file is never synced. The next start cuts off a torn end, and continues the file with a line
+//! that marks the start. A file that does not begin like a trace is refused and stays unchanged.
+//!
+//! If the trace cannot be written, it ends there: the node logs this once and goes on. The same
+//! happens if the trace's disk is too slow, because a trace with a gap would prove nothing.
+//!
+//! `demo live` kills its nodes and shows what they did last. So its nodes write each line at once
+//! ([`write_at_once`]), on the node's thread. What is written survives a kill without a sync.
+
+mod formatter;
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
+use std::mem;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use super::log_file::{self, Error, Extent};
+use crate::node::trace::Line;
+use crate::paxos::{Envelope, Observed, Observer};
+use formatter::Pen;
+
+const LOG_TARGET: &str = "indelible::server::trace_file";
+
+/// The size in bytes at which the buffer is written at once.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// The longest time before the buffer is written.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The maximum size of the buffer in bytes. Only a hanging disk fills the buffer.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// An open trace file with the thread that writes it.
+pub(crate) struct TraceFile {
+    shared: Arc<Shared>,
+    writer: Option<JoinHandle<()>>,
+}
+
+/// The observer of the node's thread, which fills the buffer.
+struct Tape(Arc<Shared>);
+
+/// The observer that writes each line itself.
+struct AtOnce {
+    /// The file, until it fails.
+    file: Option<File>,
+    path: PathBuf,
+    pen: Pen,
+}
+
+#[derive(Default)]
+struct Shared {
+    waiting: Mutex<Waiting>,
+    is_time: Condvar,
+}
+
+#[derive(Default)]
+struct Waiting {
+    pen: Pen,
+    lines: Vec<u8>,
+    state: State,
+}
+
+/// The state of the trace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    /// More lines may follow.
+    #[default]
+    Open,
+    /// The waiting lines are the last.
+    Finished,
+    /// The file could not be written.
+    Failed,
+}
+
+impl TraceFile {
+    /// Opens the file or creates it, and cuts off a torn end.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be opened, is not a regular file or not a trace, or is written by another
+    /// process; or if the thread cannot be started.
+    pub(crate) fn open(path: &Path) -> Result<TraceFile, Error> {
+        let file = open_own(path)?;
+        let shared = Arc::new(Shared::default());
+        let (of_writer, path) = (Arc::clone(&shared), path.to_owned());
+        let thread = std::thread::Builder::new().name("trace".to_owned());
+        let writer = thread.spawn({
+            let path = path.clone();
+            move || of_writer.write_all(file, &path)
+        });
+        let writer = Some(writer.map_err(|error| Error::Io { path, error })?);
+        Ok(TraceFile { shared, writer })
+    }
+
+    /// Returns the observer to register at the node.
+    pub(crate) fn observer(&self) -> Box<dyn Observer + Send> {
+        Box::new(Tape(Arc::clone(&self.shared)))
+    }
+}
+
+/// Opens the file like [`TraceFile::open`], and returns an observer that writes each line at once.
+///
+/// # Errors
+///
+/// In the same cases as [`TraceFile::open`].
+pub(crate) fn write_at_once(path: &Path) -> Result<Box<dyn Observer + Send>, Error> {
+    let (file, path) = (Some(open_own(path)?), path.to_owned());
+    Ok(Box::new(AtOnce { file, path, pen: Pen::default() }))
+}
+
+/// The beginning of every trace. The rest of that line holds the state from which the node starts.
+const BEGINNING: &[u8] = br#"{"started":{"node":"#;
+
+/// The maximum length of a line in bytes. Most of a line is a message, which fits into a frame.
+const LINE_BYTES_MAX: u64 = 16 << 20;
+
+/// Opens a trace or creates it, and cuts off a torn end.
+fn open_own(path: &Path) -> Result<File, Error> {
+    let failed = |error| Error::Io { path: path.to_owned(), error };
+    let file = log_file::open_to_append(path)?;
+    let Extent { whole, length } = log_file::extent(&file).map_err(failed)?;
+    if !is_trace(&file, whole).map_err(failed)? {
+        let why = "this file is no trace of a node, and stays as it is; name another for --trace";
+        return Err(failed(io::Error::new(ErrorKind::InvalidData, why)));
+    }
+    if whole < length {
+        file.set_len(whole).map_err(failed)?;
+    }
+    Ok(file)
+}
+
+/// Returns whether the first line belongs to a trace. Without a whole line, the file must hold a
+/// part of the usual first line. A trace that was rotated may begin with any line.
+fn is_trace(file: &File, whole: u64) -> io::Result<bool> {
+    let mut start = BufReader::new(file);
+    start.rewind()?;
+    if whole == 0 {
+        let mut found = Vec::new();
+        start.take(BEGINNING.len() as u64).read_to_end(&mut found)?;
+        let written = found.iter().position(|byte| *byte == 0).unwrap_or(found.len());
+        return Ok(BEGINNING.starts_with(&found[..written]));
+    }
+    let mut line = Vec::new();
+    start.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+    Ok(Line::read(&line).is_ok())
+}
+
+/// The node adds no more lines, so the waiting ones are written.
+impl Drop for TraceFile {
+    fn drop(&mut self) {
+        self.shared.waiting().finish();
+        self.shared.is_time.notify_one();
+        if let Some(writer) = self.writer.take() {
+            // A panic of the writer is already logged.
+            let _ = writer.join();
+        }
+    }
+}
+
+impl Tape {
+    fn write(&self, write: impl FnOnce(&mut Pen, &mut Vec<u8>)) {
+        let mut waiting = self.0.waiting();
+        let Waiting { pen, lines, state } = &mut *waiting;
+        if *state != State::Open {
+            return;
+        }
+        write(pen, lines);
+        let bytes = lines.len();
+        if bytes > WAITING_BYTES_MAX {
+            *state = State::Failed;
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the trace file ends here, because its disk is too slow. The node runs on"
+            );
+        }
+        drop(waiting);
+        if bytes >= CHUNK_BYTES {
+            self.0.is_time.notify_one();
+        }
+    }
+}
+
+impl Observer for Tape {
+    fn hear(&mut self, heard: Observed<'_>) {
+        self.write(|pen, lines| pen.write(heard, lines));
+    }
+
+    fn lose(&mut self, lost: &Envelope) {
+        self.write(|pen, lines| pen.write_lost(lost, lines));
+    }
+}
+
+impl AtOnce {
+    fn write(&mut self, write: impl FnOnce(&mut Pen, &mut Vec<u8>)) {
+        let Some(file) = &mut self.file else { return };
+        let mut lines = Vec::new();
+        write(&mut self.pen, &mut lines);
+        self.pen.finish(&mut lines);
+        if let Err(error) = file.write_all(&lines) {
+            warn_of_end(&self.path, &error);
+            self.file = None;
+        }
+    }
+}
+
+impl Observer for AtOnce {
+    fn hear(&mut self, heard: Observed<'_>) {
+        self.write(|pen, lines| pen.write(heard, lines));
+    }
+
+    fn lose(&mut self, lost: &Envelope) {
+        self.write(|pen, lines| pen.write_lost(lost, lines));
+    }
+}
+
+fn warn_of_end(path: &Path, error: &io::Error) {
+    tracing::warn!(
+        target: LOG_TARGET,
+        "the trace file {} ends here: {error}. The node runs on", path.display()
+    );
+}
+
+impl Waiting {
+    fn finish(&mut self) {
+        if self.state == State::Open {
+            self.state = State::Finished;
+        }
+    }
+}
+
+impl Shared {
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes until the last line is written, or an error occurs.
+    fn write_all(&self, mut file: File, path: &Path) {
+        let mut chunk = Vec::new();
+        loop {
+            let state = {
+                let is_early = |waiting: &mut Waiting| {
+                    waiting.state == State::Open && waiting.lines.len() < CHUNK_BYTES
+                };
+                let waited = self.is_time.wait_timeout_while(self.waiting(), PAUSE, is_early);
+                let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
+                let Waiting { pen, lines, state } = &mut *waiting;
+                pen.finish(lines);
+                mem::swap(&mut chunk, lines);
+                *state
+            };
+            if let Err(error) = file.write_all(&chunk) {
+                self.waiting().state = State::Failed;
+                warn_of_end(path, &error);
+                return;
+            }
+            chunk.clear();
+            if state != State::Open {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::paxos::{AcceptorState, Config, Incarnation, NodeId, Slot, Timing};
+
+    const LINE: &[u8] = b"{\"synced\":7}\n";
+
+    fn opened(held: &[u8]) -> (bool, Vec<u8>) {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("a.trace");
+        fs::write(&path, held).expect("writes");
+        let is_opened = TraceFile::open(&path).is_ok();
+        (is_opened, fs::read(&path).expect("reads"))
+    }
+
+    /// Fails if a line waits for the next one, or if a trace does not begin with a start.
+    #[test]
+    fn a_trace_that_is_written_at_once_has_each_line() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("0.trace");
+        let mut observer = write_at_once(&path).expect("a trace");
+        let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(80));
+        observer.hear(Observed::Started(&config, &AcceptorState::default(), Slot(0)));
+        let text = fs::read(&path).expect("reads");
+        let lines = text.split_inclusive(|byte| *byte == b'\n');
+        let lines: Vec<Line> = lines.map(|line| Line::read(line).expect("a line")).collect();
+        assert!(matches!(lines[..], [Line::Started(_), Line::At(_)]), "{lines:?}");
+    }
+
+    /// Fails if a torn end is cut off before the file is recognised as a trace, or if a rotated
+    /// trace is refused because it lacks the usual first line.
+    #[test]
+    fn a_trace_is_continued_and_any_other_file_stays_as_it_is() {
+        let others: [&[u8]; 6] = [
+            b"{\"budget\": 12000, \"people\": [\"ann\", \"bob\"]}",
+            b"{\"budget\": 12000}\nand more",
+            b"[{\"synced\": 7}]\n",
+            b"\n",
+            b"notes",
+            b"0 ann: hello\n1 ann",
+        ];
+        for other in others {
+            assert_eq!(opened(other), (false, other.to_vec()), "{}", other.escape_ascii());
+        }
+        let torn = [LINE, b"{\"sent\":{\"fr"].concat();
+        for (held, left) in [(&torn[..], LINE), (LINE, LINE), (b"", b"")] {
+            assert_eq!(opened(held), (true, left.to_vec()), "{}", held.escape_ascii());
+        }
+        for end in 0..BEGINNING.len() {
+            let zeros = [&BEGINNING[..end], &[0; 9]].concat();
+            assert_eq!(opened(&zeros), (true, Vec::new()), "{end} bytes, and a hole");
+        }
+    }
+}

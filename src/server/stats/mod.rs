@@ -1,0 +1,184 @@
+//! The figures of a running server, for those who watch it.
+//!
+//! The node's thread counts in variables of its own, and publishes all figures together ten times a
+//! second. So the thread waits for no reader, and the figures of one reading fit together.
+
+pub(super) mod recorder;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use super::connection::limits::Places;
+use super::connection::refusals::Complaints;
+use crate::client::View;
+use crate::paxos::{NodeId, Slot};
+use crate::server::transport::outgoing::Traffic;
+use crate::wire::client::NodeStatus;
+
+/// The place where a server publishes its figures. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Meter {
+    figures: Arc<watch::Sender<Option<Arc<Figures>>>>,
+    callers: Arc<OnceLock<(Arc<Places>, Arc<Complaints>)>>,
+}
+
+/// The figures of a node at one moment.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Figures {
+    /// The time of these figures. If it is long ago, the node's thread hangs.
+    pub at: Instant,
+    /// The status of the node, as its clients see it.
+    pub status: NodeStatus,
+    /// The view that the node knows.
+    pub view: Option<View>,
+    /// The number of slots that are decided, as far as the node knows, and that it lacks.
+    pub missing_slots: u64,
+    /// The slot of the newest durable snapshot.
+    pub snapshot: Slot,
+    /// The size of the archive in bytes.
+    pub archive_bytes: u64,
+    /// The number of sessions of clients.
+    pub sessions: usize,
+    /// The number of requests that wait for a place in the window, and their size in bytes.
+    pub waiting: (usize, usize),
+    /// The traffic to each other member.
+    pub sent: Vec<(NodeId, Traffic)>,
+    /// The counts since the start.
+    pub counts: Counts,
+    /// The commits since the start.
+    pub commits: Commits,
+}
+
+/// Counts of a node's thread since the start.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Counts {
+    /// The requests of clients that this node has answered with a reply.
+    pub applied: u64,
+    /// The requests that were refused because the queue was full.
+    pub busy: u64,
+    /// The requests that were refused for another reason. Most often another node leads.
+    pub rejected: u64,
+    /// The times from the arrival of a request to its reply.
+    pub requests: Histogram,
+    /// The linearizable reads that clients have asked for.
+    pub reads: u64,
+    /// The changes from one leader to another.
+    pub leader_changes: u64,
+    /// The reports that another node's state differs.
+    pub differences: u64,
+    /// The times that snapshots took to become durable.
+    pub snapshots: Histogram,
+    /// The size of all messages from each other member, in bytes.
+    pub received: BTreeMap<NodeId, u64>,
+}
+
+/// The commits of a log since the start.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Commits {
+    /// The times of the commits, each with its sync.
+    pub durations: Histogram,
+    /// The number of records in the commits.
+    pub records: u64,
+    /// The size of the clients' commands in these records, in bytes.
+    pub bytes: u64,
+}
+
+/// The callers of a server.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Callers {
+    /// The number of connected clients.
+    pub clients: usize,
+    /// The number of callers that have not identified themselves.
+    pub unidentified: usize,
+    /// The number of refused callers by reason.
+    pub refused: BTreeMap<&'static str, u64>,
+}
+
+/// A histogram of times.
+#[derive(Clone, Debug, Default)]
+pub struct Histogram {
+    counts: [u64; Histogram::BOUNDS.len() + 1],
+    sum: Duration,
+}
+
+impl Meter {
+    /// Returns the newest figures, or `None` while the node reads its log.
+    #[must_use]
+    pub fn figures(&self) -> Option<Arc<Figures>> {
+        self.figures.borrow().clone()
+    }
+
+    /// Returns a receiver of all later figures.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<Option<Arc<Figures>>> {
+        self.figures.subscribe()
+    }
+
+    /// Returns the current callers of the server.
+    #[must_use]
+    pub fn callers(&self) -> Callers {
+        let Some((places, complaints)) = self.callers.get() else { return Callers::default() };
+        let (clients, unidentified) = places.taken();
+        Callers { clients, unidentified, refused: complaints.refused() }
+    }
+
+    pub(super) fn publish(&self, figures: Figures) {
+        self.figures.send_replace(Some(Arc::new(figures)));
+    }
+
+    pub(super) fn watch_callers(&self, places: &Arc<Places>, complaints: &Arc<Complaints>) {
+        // Another server may use the same meter later. Then the callers of the first one count.
+        let _ = self.callers.set((Arc::clone(places), Arc::clone(complaints)));
+    }
+}
+
+impl Histogram {
+    /// The upper bounds of the buckets in seconds. The last bucket has none.
+    pub const BOUNDS: [f64; 16] = [
+        0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0,
+        30.0,
+    ];
+
+    /// Adds a time.
+    pub fn add(&mut self, time: Duration) {
+        let seconds = time.as_secs_f64();
+        self.counts[Histogram::BOUNDS.partition_point(|bound| *bound < seconds)] += 1;
+        self.sum += time;
+    }
+
+    /// Returns each bucket: its upper bound in seconds, and the number of times in it.
+    pub fn buckets(&self) -> impl Iterator<Item = (f64, u64)> {
+        let bounds = Histogram::BOUNDS.into_iter().chain([f64::INFINITY]);
+        bounds.zip(self.counts)
+    }
+
+    /// Returns the sum of all times.
+    #[must_use]
+    pub fn sum(&self) -> Duration {
+        self.sum
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a time at a bound counts in the next bucket, or if a long time is lost.
+    #[test]
+    fn each_time_is_in_the_bucket_up_to_its_bound() {
+        let mut histogram = Histogram::default();
+        for micros in [1, 1_000, 1_001, 90_000_000] {
+            histogram.add(Duration::from_micros(micros));
+        }
+        let filled: Vec<_> = histogram.buckets().filter(|(_, count)| *count > 0).collect();
+        assert_eq!(filled, [(0.0002, 1), (0.001, 1), (0.002, 1), (f64::INFINITY, 1)]);
+        assert_eq!(histogram.sum(), Duration::from_micros(90_002_002));
+    }
+}

@@ -1,0 +1,178 @@
+//! The counting on the node's thread. Without a meter, nothing is counted.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use super::{Commits, Counts, Figures, Meter};
+use crate::client::View;
+use crate::node::{Event, Node, Output};
+use crate::paxos::{
+    ClientId, Command, NodeId, Observed, Observer, Record, RequestNumber, Slot, Wal,
+};
+use crate::rsm::StateMachine;
+use crate::server::event_loop::jobs::{Job, Waiting};
+use crate::server::event_loop::peer_network::PeerNetwork;
+use crate::wire::client::{Outcome, Refusal, Role};
+
+/// The counters of the node's thread, if there is a meter.
+#[derive(Default)]
+pub(crate) struct Measuring(Option<Box<Counters>>);
+
+struct Counters {
+    meter: Meter,
+    counts: Counts,
+    commits: Arc<Mutex<Commits>>,
+    /// The requests that arrived here and have no reply yet, with the time of their arrival.
+    open: BTreeMap<(ClientId, RequestNumber), Instant>,
+    /// The snapshots that are not durable yet, with the time when they were taken.
+    drafts: BTreeMap<Slot, Instant>,
+    /// The last known leader.
+    leader: Option<NodeId>,
+}
+
+impl Measuring {
+    /// Counts for this meter, if there is one. Call it before the first event of the node.
+    pub(crate) fn start<W, M>(meter: Option<&Meter>, node: &mut Node<W, M>) -> Measuring
+    where
+        W: Wal,
+        M: StateMachine,
+    {
+        let Some(meter) = meter.cloned() else { return Measuring(None) };
+        let commits = Arc::default();
+        node.listen(Box::new(Commit {
+            all: Arc::clone(&commits),
+            next: Commits::default(),
+            began: None,
+        }));
+        let (counts, open, drafts) = (Counts::default(), BTreeMap::new(), BTreeMap::new());
+        Measuring(Some(Box::new(Counters { meter, counts, commits, open, drafts, leader: None })))
+    }
+
+    /// Counts a job before the node handles it.
+    pub(crate) fn take(&mut self, waiting: &Waiting) {
+        let Some(counters) = &mut self.0 else { return };
+        match &waiting.job {
+            Job::Event(Event::Message(envelope)) => {
+                *counters.counts.received.entry(envelope.from).or_default() += waiting.bytes as u64;
+            }
+            Job::Event(Event::Kept(slot, _)) => {
+                if let Some(began) = counters.drafts.remove(slot) {
+                    counters.counts.snapshots.add(began.elapsed());
+                }
+            }
+            Job::Ask(Event::Request(request) | Event::Post(request), _) => {
+                let arrived = waiting.arrived.unwrap_or_else(Instant::now);
+                counters.open.entry((request.client, request.number)).or_insert(arrived);
+            }
+            Job::Ask(Event::Query { .. }, _) => counters.counts.reads += 1,
+            Job::Gone(client) => {
+                let all = (*client, RequestNumber(0))..=(*client, RequestNumber(u64::MAX));
+                counters.open.extract_if(all, |_, _| true).for_each(drop);
+            }
+            _ => (),
+        }
+    }
+
+    /// Counts an output of the node.
+    pub(crate) fn note(&mut self, output: &Output) {
+        let Some(Counters { counts, open, drafts, .. }) = self.0.as_deref_mut() else { return };
+        match output {
+            Output::Reply { client, number, outcome, .. } => {
+                // Every node has a reply for each request, but only one has the client's.
+                let Some(arrived) = open.remove(&(*client, *number)) else { return };
+                if *outcome == Outcome::UnknownSession {
+                    counts.rejected += 1;
+                } else {
+                    counts.applied += 1;
+                    counts.requests.add(arrived.elapsed());
+                }
+            }
+            // The node keeps this request for a while, and takes it when the earlier one has come.
+            Output::Rejected(_, _, Refusal::Gap(_)) => (),
+            Output::Rejected(client, number, why) => {
+                let is_busy = *why == Refusal::Busy;
+                let count = if is_busy { &mut counts.busy } else { &mut counts.rejected };
+                *count += u64::from(open.remove(&(*client, *number)).is_some());
+            }
+            Output::Draft(draft) => {
+                drafts.insert(draft.slot, Instant::now());
+            }
+            Output::Differs(_) => counts.differences += 1,
+            _ => (),
+        }
+    }
+
+    /// Publishes all figures.
+    pub(crate) fn publish<W, M>(&mut self, node: &Node<W, M>, network: &PeerNetwork)
+    where
+        W: Wal,
+        M: StateMachine,
+    {
+        let Some(counters) = &mut self.0 else { return };
+        let (status, replica) = (node.status(), node.replica());
+        if let Some(leader) = status.leader {
+            let before = counters.leader.replace(leader);
+            counters.counts.leader_changes += u64::from(before.is_some_and(|it| it != leader));
+        }
+        let is_witness = status.role == Role::Witness;
+        let unapplied = if is_witness { 0 } else { status.decided.since(status.applied) };
+        counters.meter.publish(Figures {
+            at: Instant::now(),
+            view: status.ballot.map(|ballot| View::known(ballot, replica.config())),
+            missing_slots: replica.lag() + unapplied,
+            snapshot: node.snapshot_slot(),
+            archive_bytes: node.executor().archive().extent().bytes,
+            sessions: node.executor().sessions().len(),
+            waiting: replica.waiting(),
+            sent: network.traffic().collect(),
+            counts: counters.counts.clone(),
+            commits: lock(&counters.commits).clone(),
+            status,
+        });
+    }
+}
+
+/// Measures the commits of a log.
+struct Commit {
+    all: Arc<Mutex<Commits>>,
+    /// The records of the next commit.
+    next: Commits,
+    began: Option<Instant>,
+}
+
+impl Observer for Commit {
+    fn hear(&mut self, heard: Observed<'_>) {
+        match heard {
+            Observed::Recorded(record) => {
+                self.began.get_or_insert_with(Instant::now);
+                self.next.records += 1;
+                self.next.bytes += bytes(record);
+            }
+            Observed::Synced => {
+                let Some(began) = self.began.take() else { return };
+                let next = mem::take(&mut self.next);
+                let mut all = lock(&self.all);
+                all.durations.add(began.elapsed());
+                all.records += next.records;
+                all.bytes += next.bytes;
+            }
+            _ => (),
+        }
+    }
+}
+
+fn lock(commits: &Mutex<Commits>) -> MutexGuard<'_, Commits> {
+    commits.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the size of the clients' commands in a record.
+fn bytes(record: &Record) -> u64 {
+    let commands = match record {
+        Record::Accepted(run) => run.commands.as_slice(),
+        Record::Learned { commands, .. } => commands.as_slice(),
+        _ => &[],
+    };
+    commands.iter().filter_map(Command::request).map(|request| request.body.len() as u64).sum()
+}

@@ -1,0 +1,228 @@
+//! Tests of whole servers in one process, with real sockets and with logs in memory.
+
+mod bad_clients;
+#[cfg(feature = "cli")]
+mod tls;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use super::{Options, Server, run_member, serve};
+use crate::client::{Client, Probe};
+use crate::cluster::{Cluster, Member, Service};
+use crate::net::tls::Tls;
+use crate::node::{Pace, Storage};
+use crate::paxos::{ClientId, Incarnation, NodeId, Slot, Wal};
+use crate::rsm::{Archive, Context, MemoryShelf, StateMachine};
+use crate::server::transport::listener::listen;
+use crate::storage::wal::MemoryWal;
+use crate::wire::client::Order;
+
+/// A time limit that only a missing event can exceed.
+pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+
+/// A state machine that archives every command, and returns it as the answer.
+struct Echo;
+
+impl StateMachine for Echo {
+    fn service(&self) -> &'static str {
+        "echo"
+    }
+
+    fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        context.archive.append(context.at, Bytes::copy_from_slice(command));
+        command.to_vec()
+    }
+
+    fn query(&self, _query: &[u8], archive: &Archive) -> Vec<u8> {
+        archive.extent().entries.to_le_bytes().to_vec()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn restore(&mut self, _snapshot: &[u8]) {}
+}
+
+pub(super) struct Rig {
+    pub(super) cluster: Cluster,
+    /// The certificate of each node.
+    pub(super) tls: Vec<Option<Tls>>,
+    stops: Vec<oneshot::Sender<()>>,
+    servers: Vec<JoinHandle<()>>,
+}
+
+impl Rig {
+    pub(super) fn start(members: u16) -> Rig {
+        Rig::with(members, true, |_| MemoryWal::default())
+    }
+
+    pub(super) fn with<W>(members: u16, allow_faults: bool, wal: impl Fn(NodeId) -> W) -> Rig
+    where
+        W: Wal<Error: Sync> + Send + 'static,
+    {
+        Rig::named("room", members, allow_faults, wal, |_, _| None)
+    }
+
+    /// Starts a cluster whose ports are open from the beginning. `tls` returns the certificate of
+    /// each node.
+    pub(super) fn named<W>(
+        name: &str,
+        members: u16,
+        allow_faults: bool,
+        wal: impl Fn(NodeId) -> W,
+        tls: impl Fn(&Cluster, NodeId) -> Option<Tls>,
+    ) -> Rig
+    where
+        W: Wal<Error: Sync> + Send + 'static,
+    {
+        let listeners: Vec<_> =
+            (0..members).map(|_| listen("127.0.0.1:0").expect("a port")).collect();
+        let member = |(id, listener): (u16, &TcpListener)| Member {
+            id: NodeId(id),
+            address: listener.local_addr().expect("bound").to_string(),
+            witness: false,
+        };
+        let nodes = (0..).zip(&listeners).map(member).collect();
+        let election = Duration::from_millis(400);
+        let (name, service) = (name.to_owned(), Service::Chat);
+        let cluster = Cluster { name, service, election, nodes };
+        let mut rig = Rig { cluster, tls: Vec::new(), stops: Vec::new(), servers: Vec::new() };
+        for (node, listener) in (0..).map(NodeId).zip(listeners) {
+            let (stop, stopped) = oneshot::channel();
+            let (cluster, wal) = (rig.cluster.clone(), wal(node));
+            let tls = tls(&cluster, node);
+            rig.tls.push(tls.clone());
+            let options =
+                Options { allow_faults, pace: Pace::NEVER, ..Options::new(node, Incarnation(1)) };
+            rig.servers.push(tokio::spawn(async move {
+                let stopped = async {
+                    let _ = stopped.await;
+                };
+                let storage = Storage { wal, shelf: MemoryShelf::default() };
+                let server = Server::new(&cluster, options).tls(tls);
+                let run = serve(listener, server, storage, Echo, stopped).await;
+                run.expect("runs until it is stopped");
+            }));
+            rig.stops.push(stop);
+        }
+        rig
+    }
+
+    pub(super) async fn probe(&self, node: NodeId) -> Probe {
+        let address = &self.cluster.member(node).expect("a member").address;
+        Probe::dial(address, &self.cluster.name, PATIENCE).await.expect("greets")
+    }
+
+    pub(super) async fn stop(self) {
+        for stop in self.stops {
+            let _ = stop.send(());
+        }
+        for server in self.servers {
+            server.await.expect("stops cleanly");
+        }
+    }
+}
+
+#[tokio::test]
+async fn requests_are_applied_once_and_in_order_on_every_node() {
+    let rig = Rig::start(3);
+    let client = Client::open(&rig.cluster, ClientId(7));
+    let mut pages = client.subscribe(Slot(0)).await.expect("open");
+    let mut tickets = Vec::new();
+    for number in 0..200 {
+        let body = Bytes::from(format!("request {number}"));
+        tickets.push(client.submit(body).await.expect("open"));
+    }
+    for (number, ticket) in tickets.into_iter().enumerate() {
+        let reply = ticket.reply().await.expect("answered");
+        assert_eq!(reply.slot, Slot(number as u64), "dense, in order");
+    }
+    let mut seen = Vec::new();
+    while seen.len() < 200 {
+        let page = pages.recv().await.expect("goes on");
+        seen.extend(page.entries.into_iter().map(|entry| (entry.slot.0, entry.body)));
+    }
+    for (number, (slot, body)) in seen.iter().enumerate() {
+        assert_eq!(
+            (*slot, body.clone()),
+            (number as u64, Bytes::from(format!("request {number}")))
+        );
+    }
+    let count = client.query(Bytes::new()).await.expect("answered");
+    assert_eq!(count[..], 200u64.to_le_bytes());
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_hole_that_was_ordered_shows_and_is_healed_when_asked() {
+    let rig = Rig::start(1);
+    let client = Client::open(&rig.cluster, ClientId(7));
+    let send = async |text: &'static str| {
+        let ticket = client.submit(Bytes::from_static(text.as_bytes())).await.expect("open");
+        ticket.reply().await.expect("answered").slot
+    };
+    assert_eq!(send("a").await, Slot(0));
+    let mut probe = rig.probe(NodeId(0)).await;
+    probe.order(Order::Skip(2)).await.expect("answers").expect("obeys");
+    let status = probe.status().await.expect("answers");
+    assert_eq!(status.holes, [(Slot(1), Slot(3))]);
+    probe.order(Order::Heal).await.expect("answers").expect("obeys");
+    assert_eq!(send("b").await, Slot(3));
+    let status = probe.status().await.expect("answers");
+    assert_eq!((status.holes, status.applied), (vec![], Slot(4)));
+    rig.stop().await;
+}
+
+/// Fails if a server that leads just stops, so that the others must elect a leader.
+#[tokio::test]
+async fn a_leader_that_stops_hands_over_first() {
+    let mut rig = Rig::start(3);
+    let client = Client::open(&rig.cluster, ClientId(7));
+    let send = async || {
+        let ticket = client.submit(Bytes::from_static(b"a")).await.expect("open");
+        ticket.reply().await.expect("answered")
+    };
+    send().await;
+    // By then all have answered a heartbeat.
+    tokio::time::sleep(Duration::from_millis(150)).await;
+    let leader = client.standing().borrow().leader.expect("it has answered");
+    let before = rig.probe(leader).await.status().await.expect("answers").ballot.expect("leads");
+    let at = usize::from(leader.0);
+    rig.stops.remove(at).send(()).expect("it runs");
+    rig.servers.remove(at).await.expect("stops cleanly");
+    let next = NodeId((leader.0 + 1) % 3);
+    let after = rig.probe(next).await.status().await.expect("answers").ballot.expect("a view");
+    assert_eq!(after.view(3), before.view(3) + 1, "node {} takes over from {leader}", next.0);
+    send().await;
+    rig.stop().await;
+}
+
+/// Fails if the server trusts the options and not the store, or if it does not compare the cluster.
+#[tokio::test]
+async fn a_server_runs_as_the_member_whose_store_it_has() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster =
+        |name| Cluster::from_addresses(name, &["127.0.0.1:1".into(), "127.0.0.1:2".into()]);
+    let (room, hall) = (cluster("room").expect("a cluster"), cluster("hall").expect("another"));
+    let open = || Storage::open_or_format(folder.path(), &room, NodeId(1)).expect("a store");
+    let own = Options::of(&open());
+    assert_eq!(own.node, NodeId(1));
+    let later = Incarnation(own.incarnation.0 + 1);
+    for options in [Options::new(NodeId(0), own.incarnation), Options::new(own.node, later)] {
+        let named = format!("node {}, incarnation {}", options.node.0, options.incarnation.0);
+        let (listener, server) =
+            (listen("127.0.0.1:0").expect("a port"), Server::new(&room, options));
+        let run = serve(listener, server, open(), Echo, std::future::pending()).await;
+        let why = run.expect_err("refused").to_string();
+        assert!(why.contains(&format!("not to {named}, which the server's options name")), "{why}");
+    }
+    let run = run_member(&hall, open(), Echo, std::future::pending()).await;
+    let why = run.expect_err("refused").to_string();
+    assert!(why.contains("not to node 1 of cluster \"hall\""), "{why}");
+}

@@ -1,0 +1,336 @@
+//! Tests of a server with certificates: each caller without the right one is refused.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
+use tempfile::TempDir;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::{PATIENCE, Rig};
+use crate::client::{Client, LinkError, Probe};
+use crate::cluster::Cluster;
+use crate::net::tls::authority::{Authority, Owner, Pair, read_certificate};
+use crate::net::tls::{self, Mode, Tls};
+use crate::paxos::{ClientId, Incarnation, NodeId, Request, RequestNumber, Slot};
+use crate::server::transport::Frames;
+use crate::storage::wal::MemoryWal;
+use crate::wire::client::{Order, Refusal, ToNode};
+use crate::wire::frame;
+use crate::wire::hello::{Caller, Greeting, Hello};
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// An authority with the folders that it has filled.
+struct Office {
+    authority: Authority,
+    folder: TempDir,
+}
+
+impl Office {
+    fn of(cluster: &str) -> Office {
+        let authority = Authority::create(cluster, SystemTime::now() + DAY).expect("an authority");
+        Office { authority, folder: tempfile::tempdir().expect("a folder") }
+    }
+
+    /// Returns a folder with a certificate for this name.
+    fn issue(&self, name: &str, owner: Owner) -> PathBuf {
+        let pair = self.authority.sign(name, owner, SystemTime::now() + DAY).expect("a pair");
+        self.fill(name, &pair)
+    }
+
+    fn fill(&self, name: &str, pair: &Pair) -> PathBuf {
+        let folder = self.folder.path().join(name);
+        fs::create_dir_all(&folder).expect("a folder");
+        let write = |file: &str, text: &str| fs::write(folder.join(file), text).expect("writes");
+        write("ca.crt", &self.authority.pair().certificate);
+        write("tls.crt", &pair.certificate);
+        write("tls.key", &pair.key);
+        folder
+    }
+
+    /// Starts a cluster whose members have certificates. The cluster file has this table `[tls]`.
+    fn rig(&self, members: u16, mode: Mode, table: &str) -> Rig {
+        let name = self.authority.cluster();
+        Rig::named(
+            name,
+            members,
+            true,
+            |_| MemoryWal::default(),
+            |cluster, node| {
+                let file = self.cluster_file();
+                cluster.write(&file).expect("writes");
+                let text = fs::read_to_string(&file).expect("reads") + table;
+                fs::write(&file, text).expect("writes");
+                let folder = self.issue(&format!("node-{}.{name}", node.0), Owner::Member);
+                Some(Tls::read(mode, &folder, cluster, Some(&file)).expect("a certificate"))
+            },
+        )
+    }
+
+    fn cluster_file(&self) -> PathBuf {
+        self.folder.path().join("cluster.toml")
+    }
+}
+
+fn client(id: u128) -> Caller {
+    Caller::Client { client: ClientId(id) }
+}
+
+fn peer(from: u16) -> Caller {
+    let (from, to, address) = (NodeId(from), NodeId(0), "127.0.0.1:1".to_owned());
+    Caller::Peer { from, to, incarnation: Incarnation(1), address }
+}
+
+/// Says hello and sends a request at once. Returns the refusal.
+async fn refusal(stream: impl AsyncRead + AsyncWrite + Unpin, caller: Caller) -> String {
+    let mut frames = Frames::new(stream, frame::codec(1 << 20));
+    // The server may have closed the connection already.
+    let _ = frames.feed(frame::seal(&Hello::new("hall", caller))).await;
+    let _ = frames.send(frame::seal(&request(1))).await;
+    match timeout(PATIENCE, frames.next()).await.expect("in time") {
+        Some(Ok(bytes)) => match frame::open(&bytes).expect("a greeting") {
+            Greeting::Refused(why) => why,
+            other => panic!("accepted: {other:?}"),
+        },
+        Some(Err(error)) => tls::alert(&error).expect("an alert"),
+        None => panic!("no reason"),
+    }
+}
+
+fn request(client: u128) -> ToNode {
+    let (client, number) = (ClientId(client), RequestNumber(1));
+    let body = Bytes::from_static(b"let me in");
+    ToNode::Request(Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body })
+}
+
+/// Fails if one of these callers is accepted, if the reason does not reach it, or if its request
+/// reaches the log.
+#[tokio::test]
+async fn callers_without_the_right_certificate_are_refused() {
+    let office = Office::of("hall");
+    let rig = office.rig(3, Mode::Require, "[tls]\ndenied = [\"bob\"]\n");
+    let address = &rig.cluster.nodes[0].address;
+    let now = SystemTime::now();
+    let between = |name: &str, from, until| {
+        let pair = office.authority.sign_between("ann", Owner::Client, from, until);
+        office.fill(name, &pair.expect("a pair"))
+    };
+    let stranger = Office::of("hall").authority;
+    let of_stranger = stranger.sign("ann", Owner::Client, now + DAY).expect("a pair");
+    let ann = office.issue("ann", Owner::Client);
+    let node_1 = office.issue("node-1.hall", Owner::Member);
+    let cases = [
+        (office.fill("other", &of_stranger), client(1), "none of the authorities that it trusts"),
+        (between("late", now - 2 * DAY, now - DAY), client(1), "has ended, or is not valid yet"),
+        (between("early", now + DAY, now + 2 * DAY), client(1), "has ended, or is not valid yet"),
+        (office.issue("node-2.hall", Owner::Client), peer(2), "only that of a client"),
+        (ann.clone(), peer(1), "node 1 is for ann, not for node-1.hall"),
+        (node_1, peer(2), "node 2 is for node-1.hall, not for node-2.hall"),
+        (office.issue("node-1.room", Owner::Member), peer(1), "is for node-1.room, not for"),
+        (office.issue("bob", Owner::Client), client(1), "bob is denied"),
+        (ann, client(1), "ann did not begin this session"),
+    ];
+    for (folder, caller, expected) in cases {
+        let tls = Tls::unchecked(&folder, &rig.cluster);
+        let stream = tls::connect(address, Some(&tls)).await.expect("a handshake");
+        let why = refusal(stream, caller).await;
+        assert!(why.contains(expected), "{}: {why}", folder.display());
+    }
+    let plain = TcpStream::connect(address).await.expect("listens");
+    assert_eq!(refusal(plain, client(1)).await, "this node requires TLS: give --certs");
+    let nameless = without_certificate(&office, address).await;
+    assert_eq!(refusal(nameless, client(1)).await, "it requires a certificate");
+
+    let eve = office.issue("eve", Owner::Client);
+    tls::install(&rig.cluster, read(&eve, &rig.cluster));
+    let eve = Client::open(&rig.cluster, ClientId(7));
+    let ticket = eve.submit(Bytes::from_static(b"first")).await.expect("open");
+    let reply = timeout(PATIENCE, ticket.reply()).await.expect("in time").expect("applied");
+    assert_eq!(reply.slot, Slot(0), "nothing of the others is in the log");
+    rig.stop().await;
+}
+
+fn read(folder: &Path, cluster: &Cluster) -> Tls {
+    Tls::read(Mode::Require, folder, cluster, None).expect("a certificate")
+}
+
+/// Connects with TLS, but shows no certificate.
+async fn without_certificate(
+    office: &Office,
+    address: &str,
+) -> impl AsyncRead + AsyncWrite + Unpin {
+    let folder = office.folder.path().join("node-0.hall");
+    let mut roots = RootCertStore::empty();
+    let authority = read_certificate(&folder.join("ca.crt")).expect("an authority");
+    roots.add_parsable_certificates(authority.into_chain());
+    let provider = Arc::new(tls::provider());
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect("a version");
+    let config = config.with_root_certificates(roots).with_no_client_auth();
+    let name = ServerName::try_from("node-0.hall").expect("a name");
+    let socket = TcpStream::connect(address).await.expect("listens");
+    TlsConnector::from(Arc::new(config)).connect(name, socket).await.expect("a handshake")
+}
+
+/// Fails if a client accepts a member under the name of another, or a server that shows the
+/// certificate of a client, or if the error does not name the certificate. Fails if a client with
+/// an old `ca.crt` reports that the node refuses it.
+#[tokio::test]
+async fn a_client_refuses_those_who_are_no_members() {
+    let office = Office::of("vault");
+    let names = [("node-1.vault", Owner::Member), ("node-0.vault", Owner::Client)];
+    for ((name, owner), expected) in names.into_iter().zip(["not for node-0.vault", "another use"])
+    {
+        let wrong =
+            |cluster: &Cluster, _| Some(Tls::unchecked(&office.issue(name, owner), cluster));
+        let rig = Rig::named("vault", 1, true, |_| MemoryWal::default(), wrong);
+        tls::install(&rig.cluster, read(&office.issue("ann", Owner::Client), &rig.cluster));
+        let address = &rig.cluster.nodes[0].address;
+        let refused = Probe::dial(address, "vault", PATIENCE).await.expect_err("refused");
+        let LinkError::Refused(_, why) = refused else { panic!("{name}: {refused}") };
+        assert!(why.contains(expected) && why.contains("certificate"), "{name}: {why}");
+        rig.stop().await;
+    }
+    let rig = office.rig(1, Mode::Require, "");
+    let before = Office::of("vault");
+    let old = before.issue("ann", Owner::Client);
+    tls::install(&rig.cluster, Tls::unchecked(&old, &rig.cluster));
+    let address = &rig.cluster.nodes[0].address;
+    let refused = Probe::dial(address, "vault", PATIENCE).await.expect_err("refused").to_string();
+    let file = old.join("ca.crt");
+    let expected = format!("{address}: this client refuses the node: {} does not", file.display());
+    assert!(refused.starts_with(&expected), "{refused}");
+    rig.stop().await;
+}
+
+/// Fails if a client without the right can give orders or make a backup, if the file is read only
+/// once, or if a client that is denied later may stay.
+#[tokio::test]
+async fn rights_follow_the_cluster_file() {
+    let office = Office::of("court");
+    let rig = office.rig(1, Mode::Prefer, "");
+    let folder = office.issue("ann", Owner::Client);
+    tls::install(&rig.cluster, read(&folder, &rig.cluster));
+    let mut probe = rig.probe(NodeId(0)).await;
+    let refused = probe.order(Order::Skip(1)).await.expect("answers").expect_err("refuses");
+    assert_eq!(refused, "only admins may give orders; \"ann\" is none (admins: none)");
+    let refused = probe.hand_over(None).await.expect("answers").expect_err("refuses");
+    assert!(refused.starts_with("only admins may hand over"), "{refused}");
+    let refused = probe.snapshot().await.expect("answers").expect_err("refuses");
+    let Refusal::Denied(why) = refused else { panic!("{refused:?}") };
+    assert!(why.starts_with("only admins may make a backup"), "{why}");
+    let text = fs::read_to_string(office.cluster_file()).expect("reads");
+    let change = |table: &str| {
+        fs::write(office.cluster_file(), format!("{text}[tls]\n{table}")).expect("writes");
+        rig.tls[0].as_ref().expect("a certificate").renew();
+    };
+    change("admins = [\"ann\"]\n");
+    // The node may not lead yet.
+    while let Err(why) = probe.order(Order::Skip(1)).await.expect("answers") {
+        assert!(why.contains("does not lead"), "{why}");
+    }
+    probe.snapshot().await.expect("answers").expect("an admin gets it");
+    change("denied = [\"ann\"]\n");
+    let ended = async { while probe.status().await.is_ok() {} };
+    timeout(PATIENCE, ended).await.expect("in time");
+    rig.stop().await;
+}
+
+/// Fails if plain and encrypted members cannot work together, or if connections are counted wrong.
+#[tokio::test]
+async fn members_with_and_without_certificates_work_together() {
+    let office = Office::of("mixed");
+    let rig = Rig::named(
+        "mixed",
+        3,
+        true,
+        |_| MemoryWal::default(),
+        |cluster, node| {
+            let folder = office.issue(&format!("node-{}.mixed", node.0), Owner::Member);
+            let tls = || Tls::read(Mode::Prefer, &folder, cluster, None).expect("a certificate");
+            (node != NodeId(2)).then(tls)
+        },
+    );
+    let client = Client::open(&rig.cluster, ClientId(7));
+    for _ in 0..20 {
+        let ticket = client.submit(Bytes::from(vec![7; 100 << 10])).await.expect("open");
+        timeout(PATIENCE, ticket.reply()).await.expect("in time").expect("applied");
+    }
+    let all_links = async {
+        loop {
+            let mut links = (0, 0);
+            for node in (0..3).map(NodeId) {
+                let found = rig.probe(node).await.connections().expect("reported").links;
+                links = (links.0 + found.0, links.1 + found.1);
+            }
+            if links == (6, 2) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, all_links).await.expect("of six links, two are encrypted");
+    rig.stop().await;
+}
+
+/// Answers of the node's thread and questions of a client share one session of TLS. Fails if they
+/// are sealed out of order, or if a long frame is cut.
+#[tokio::test]
+async fn long_and_short_messages_arrive_in_order() {
+    let office = Office::of("long");
+    let rig = office.rig(3, Mode::Require, "");
+    tls::install(&rig.cluster, read(&office.issue("ann", Owner::Client), &rig.cluster));
+    let client = Client::open(&rig.cluster, ClientId(7));
+    let mut tickets = Vec::new();
+    for number in 0..100u32 {
+        let length = if number % 10 == 0 { 150_000 } else { 10 };
+        let body = Bytes::from(vec![number as u8; length]);
+        tickets.push((body.clone(), client.submit(body).await.expect("open")));
+    }
+    for (body, ticket) in tickets {
+        let reply = timeout(PATIENCE, ticket.reply()).await.expect("in time").expect("applied");
+        assert_eq!(reply.body, Some(body));
+    }
+    let mut probe = rig.probe(NodeId(0)).await;
+    assert!(probe.status().await.is_ok());
+    rig.stop().await;
+}
+
+/// Fails if strangers that begin a handshake and then fall silent keep out those at the addresses
+/// of members.
+#[tokio::test]
+async fn unfinished_handshakes_leave_room_for_members() {
+    let office = Office::of("crowd");
+    let rig = office.rig(1, Mode::Require, "");
+    tls::install(&rig.cluster, read(&office.issue("ann", Owner::Client), &rig.cluster));
+    let node = rig.cluster.nodes[0].address.parse().expect("an address");
+    // The member must be served before the first stranger is disconnected, five seconds after its
+    // call. If this machine stalls for so long, the test tries again.
+    for attempt in 1.. {
+        let mut silent = Vec::new();
+        for host in (2..5).flat_map(|host| [host; 32]) {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.bind(([127, 0, 0, host], 0).into()).expect("an address of this machine");
+            let mut stream = socket.connect(node).await.expect("listens");
+            stream.write_all(&[22]).await.expect("connected");
+            silent.push(stream.into_std().expect("a socket"));
+        }
+        rig.probe(NodeId(0)).await.status().await.expect("answers");
+        if silent[0].peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            break;
+        }
+        assert!(attempt < 3, "the member has waited for the strangers");
+    }
+    rig.stop().await;
+}

@@ -1,0 +1,448 @@
+//! The address book: the address of each member, and its newest store.
+//!
+//! The members are those of the cluster file until they change. The book also has the addresses of
+//! other nodes that call: one may have left, and one may have joined without this node knowing yet.
+//!
+//! The cluster file lists the addresses. But a member whose lost store was replaced may have moved,
+//! and this node's copy of the file may be out of date. A member's own report, in its hello, is
+//! always trusted. Addresses from this node's disk or from another member's greeting may be old, so
+//! they count only until the member itself reports an address. A wrong address does no lasting
+//! harm: every node that answers names itself, and if nobody answers, the listed address is tried
+//! in turn.
+//!
+//! The book learns of replaced stores from the disk alone. Every node that has the newer store on
+//! record refuses the older one, even after a restart. An existing connection from the older store
+//! is closed, so that it connects again and learns of its replacement.
+//!
+//! The book also records the protocol of each member. A node of an earlier release refuses a newer
+//! protocol, so other nodes call it with its own protocol until it uses a newer one.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+use super::tally::Tally;
+use crate::cluster::Member;
+use crate::net::tls::Tls;
+use crate::paxos::{self, Digest, Incarnation, NodeId};
+use crate::wire::introduction::{Configuration, Connections, Introduction, Members, Place, Stores};
+use crate::wire::protocol::NEWEST;
+
+#[doc(hidden)]
+pub use crate::compat::address_book::*;
+
+/// The facts about all members, shared by all connections of a node.
+#[derive(Debug)]
+pub struct AddressBook {
+    entries: watch::Sender<Entries>,
+    /// The members with which the cluster began.
+    first: Members,
+    /// The present members, if the members have ever changed.
+    present: Mutex<Option<paxos::Members>>,
+    /// The newer store of this very node that another member has reported.
+    replaced: watch::Sender<Option<Incarnation>>,
+    /// The time after which the kernel ends a connection to a member that acknowledges nothing.
+    silence: Option<Duration>,
+    service: &'static str,
+    /// The state with which the cluster began, if it was restored from a backup.
+    restored: Option<Digest>,
+    /// The certificate of this node, if it has one.
+    tls: Option<Tls>,
+    /// The connections from other members.
+    pub(crate) links: Tally,
+    /// The connections from clients.
+    pub(crate) clients: Tally,
+}
+
+type Entries = BTreeMap<NodeId, Entry>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Entry {
+    /// The address in the cluster file. `None` if the file does not list the node.
+    listed: Option<String>,
+    /// The present address of the member.
+    address: String,
+    /// The store that last reported this address itself.
+    heard: Option<Incarnation>,
+    /// The newest store on record.
+    newest: Option<Incarnation>,
+    /// The newest protocol that both the member and this node speak.
+    protocol: u16,
+    /// The IP address of the machine that last answered.
+    machine: Option<IpAddr>,
+}
+
+impl Entry {
+    fn new(listed: Option<String>, address: String) -> Entry {
+        let (heard, newest, machine) = (None, None, None);
+        Entry { listed, address, heard, newest, protocol: NEWEST, machine }
+    }
+
+    /// Whether the member runs on this machine, according to its addresses and its last answer.
+    fn is_on(&self, machine: IpAddr) -> bool {
+        let is_host = |address: &String| {
+            let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+            let host = host.trim_start_matches('[').trim_end_matches(']');
+            host.parse::<IpAddr>().is_ok_and(|host| host.to_canonical() == machine)
+        };
+        let is_listed = self.listed.as_ref().is_some_and(is_host);
+        self.machine == Some(machine) || is_host(&self.address) || is_listed
+    }
+}
+
+impl AddressBook {
+    /// Creates a book with the addresses of the cluster file.
+    #[must_use]
+    pub fn new(members: &[Member]) -> AddressBook {
+        let entry = |member: &Member| {
+            (member.id, Entry::new(Some(member.address.clone()), member.address.clone()))
+        };
+        let first = members.iter().map(|member| (member.id, member.witness)).collect();
+        AddressBook {
+            entries: watch::Sender::new(members.iter().map(entry).collect()),
+            first: Members(first),
+            present: Mutex::new(None),
+            replaced: watch::Sender::new(None),
+            silence: None,
+            service: "",
+            restored: None,
+            tls: None,
+            links: Tally::default(),
+            clients: Tally::default(),
+        }
+    }
+
+    /// Sets the name of the service that this node runs.
+    #[must_use]
+    pub fn of_service(self, service: &'static str) -> AddressBook {
+        AddressBook { service, ..self }
+    }
+
+    /// Sets the members with which the cluster began, if they are not those of the cluster file.
+    #[must_use]
+    pub fn began_with(self, first: Option<Members>) -> AddressBook {
+        let first = first.unwrap_or_else(|| self.first.clone());
+        AddressBook { first, ..self }
+    }
+
+    /// Sets the state with which the cluster began, if it was restored from a backup.
+    #[must_use]
+    pub fn restored_with(self, restored: Option<Digest>) -> AddressBook {
+        AddressBook { restored, ..self }
+    }
+
+    /// Sets the certificate that this node shows to the others.
+    #[must_use]
+    pub fn with_tls(self, tls: Option<Tls>) -> AddressBook {
+        AddressBook { tls, ..self }
+    }
+
+    /// Returns the certificate of this node, if it has one.
+    #[must_use]
+    pub fn tls(&self) -> Option<&Tls> {
+        self.tls.as_ref()
+    }
+
+    /// Records the present members. Members that joined have their addresses in the list.
+    pub fn enter(&self, members: &paxos::Members) {
+        self.entries.send_modify(|entries| {
+            for seat in &members.seats {
+                let address = String::from_utf8_lossy(&seat.address);
+                let entry = entries.entry(seat.id);
+                let entry = entry.or_insert_with(|| Entry::new(None, address.clone().into_owned()));
+                if entry.listed.is_none() && entry.heard.is_none() {
+                    entry.address = address.into_owned();
+                }
+                let store = Some(seat.store).filter(|store| *store != Incarnation::NONE);
+                entry.newest = entry.newest.max(store);
+            }
+        });
+        *self.present() = Some(members.clone());
+    }
+
+    /// Forgets a node that has left.
+    pub fn forget(&self, node: NodeId) {
+        if !self.is_listed(node) {
+            self.entries.send_if_modified(|entries| entries.remove(&node).is_some());
+        }
+    }
+
+    /// Whether a node is a member or a learner, as far as this node knows.
+    #[must_use]
+    pub fn is_listed(&self, node: NodeId) -> bool {
+        match &*self.present() {
+            Some(members) => members.seat(node).is_some(),
+            None => self.entries.borrow().get(&node).is_some_and(|entry| entry.listed.is_some()),
+        }
+    }
+
+    fn present(&self) -> MutexGuard<'_, Option<paxos::Members>> {
+        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the address that a node has reported itself.
+    pub fn hear(&self, node: NodeId, store: Incarnation, address: &str) {
+        self.entries.send_if_modified(|entries| {
+            let entry = entries.entry(node).or_insert_with(|| Entry::new(None, address.to_owned()));
+            let before = entry.clone();
+            if entry.heard <= Some(store) {
+                entry.heard = Some(store);
+                address.clone_into(&mut entry.address);
+            }
+            *entry != before
+        });
+    }
+
+    /// Records the address of a member that another member or the disk reports.
+    pub fn hear_of(&self, node: NodeId, address: &str) {
+        self.change(node, |entry| {
+            if entry.heard.is_none() {
+                address.clone_into(&mut entry.address);
+            }
+        });
+    }
+
+    /// Records a store of a member.
+    pub fn record(&self, node: NodeId, store: Incarnation) {
+        self.change(node, |entry| entry.newest = entry.newest.max(Some(store)));
+    }
+
+    /// Returns the newest store on record of a member, if it is newer than `store`.
+    #[must_use]
+    pub fn newer(&self, node: NodeId, store: Incarnation) -> Option<Incarnation> {
+        let entries = self.entries.borrow();
+        let newest = entries.get(&node)?.newest;
+        newest.filter(|newest| *newest > store)
+    }
+
+    /// Waits until a newer store of the member is on record.
+    pub async fn replaces(&self, node: NodeId, store: Incarnation) {
+        let mut entries = self.entries.subscribe();
+        let is_newer =
+            |entries: &Entries| entries.get(&node).is_some_and(|entry| entry.newest > Some(store));
+        // The sender lives as long as the book.
+        let _ = entries.wait_for(is_newer).await;
+    }
+
+    /// Returns the present address of a member.
+    #[must_use]
+    pub fn address(&self, node: NodeId) -> Option<String> {
+        Some(self.entries.borrow().get(&node)?.address.clone())
+    }
+
+    /// Ends connections to members that have not acknowledged any data for this long.
+    #[must_use]
+    pub fn give_up_after(self, silence: Duration) -> AddressBook {
+        AddressBook { silence: Some(silence), ..self }
+    }
+
+    /// Records the machine that answered on this connection, since the member's address may be a
+    /// host name. Also limits the time without acknowledgement.
+    pub fn note_connection(&self, node: NodeId, stream: &TcpStream) {
+        // If the connection is already over, its next use shows the error.
+        let _ = self.silence.map(|silence| super::give_up_after(stream, silence));
+        if let Ok(machine) = stream.peer_addr() {
+            self.note_machine(node, machine.ip());
+        }
+    }
+
+    fn note_machine(&self, node: NodeId, machine: IpAddr) {
+        self.change(node, |entry| entry.machine = Some(machine.to_canonical()));
+    }
+
+    /// Whether any member is known to run on this machine.
+    #[must_use]
+    pub fn has_member_on(&self, machine: IpAddr) -> bool {
+        let machine = machine.to_canonical();
+        self.entries.borrow().values().any(|entry| entry.is_on(machine))
+    }
+
+    /// Returns the address of a member in the cluster file.
+    #[must_use]
+    pub fn listed(&self, node: NodeId) -> Option<String> {
+        self.entries.borrow().get(&node)?.listed.clone()
+    }
+
+    /// Returns the addresses of all members that reported their own, or that differ from the
+    /// cluster file. Other nodes have the remaining addresses in their own cluster files.
+    #[must_use]
+    pub fn found(&self) -> Vec<(NodeId, String)> {
+        let entries = self.entries.borrow();
+        let is_found =
+            |entry: &Entry| entry.heard.is_some() || entry.listed.as_ref() != Some(&entry.address);
+        let found = entries.iter().filter(|(_, entry)| is_found(entry));
+        found.map(|(node, entry)| (*node, entry.address.clone())).collect()
+    }
+
+    /// Waits until the address of a member differs from `from`.
+    pub async fn moves(&self, node: NodeId, from: &str) {
+        let mut entries = self.entries.subscribe();
+        let is_elsewhere =
+            |entries: &Entries| entries.get(&node).is_some_and(|entry| entry.address != from);
+        // The sender lives as long as the book.
+        let _ = entries.wait_for(is_elsewhere).await;
+    }
+
+    /// Returns the introduction that this node sends over each new connection.
+    #[must_use]
+    pub fn introduction(&self) -> Introduction {
+        let entries = self.entries.borrow();
+        let stores = entries.iter();
+        let stores =
+            stores.filter_map(|(node, entry)| Some((*node, entry.newest.or(entry.heard)?)));
+        let stores = stores.filter(|(_, store)| *store != Incarnation::NONE);
+        let mut introduction = Introduction::own(Some(self.first.clone()));
+        introduction.service = self.service.to_owned();
+        introduction.stores = Stores(stores.collect());
+        introduction.restored = self.restored;
+        let ends = self.tls.as_ref().map(|tls| tls.ends().duration_since(UNIX_EPOCH));
+        introduction.connections = Some(Connections {
+            links: self.links.get(),
+            clients: self.clients.get(),
+            certificate_ends: ends.map(|ends| ends.unwrap_or_default().as_secs()),
+        });
+        drop(entries);
+        introduction.configuration = self.configuration();
+        introduction
+    }
+
+    /// Returns the present members with their addresses, if the members have ever changed.
+    fn configuration(&self) -> Option<Configuration> {
+        let members = self.present().clone()?;
+        let seats = members.seats.iter().map(|seat| {
+            let listed = || String::from_utf8_lossy(&seat.address).into_owned();
+            let address = self.address(seat.id).unwrap_or_else(listed);
+            (seat.id, Place { address, is_witness: seat.is_witness, votes: seat.votes })
+        });
+        let (number, next_id, seats) = (members.number, members.next_id, seats.collect());
+        Some(Configuration { number, next_id, seats })
+    }
+
+    /// Returns the protocol for the next connection to a member.
+    #[must_use]
+    pub fn protocol(&self, node: NodeId) -> u16 {
+        self.entries.borrow().get(&node).map_or(NEWEST, |entry| entry.protocol)
+    }
+
+    /// Records the protocol of a member that has answered a call.
+    pub fn note_protocol(&self, node: NodeId, protocol: u16) {
+        self.change(node, |entry| entry.protocol = protocol.min(NEWEST));
+    }
+
+    /// Records the protocol that a calling member uses. The member may speak a newer one, which
+    /// this node refused when it ran an earlier release itself.
+    pub fn hear_protocol(&self, node: NodeId, protocol: u16) {
+        self.change(node, |entry| entry.protocol = entry.protocol.max(protocol.min(NEWEST)));
+    }
+
+    /// Waits until a member speaks a newer protocol than this, because it now runs a later release.
+    pub async fn outgrows(&self, node: NodeId, protocol: u16) {
+        let mut entries = self.entries.subscribe();
+        let is_newer =
+            |entries: &Entries| entries.get(&node).is_some_and(|entry| entry.protocol > protocol);
+        // The sender lives as long as the book.
+        let _ = entries.wait_for(is_newer).await;
+    }
+
+    /// Records that another member knows a newer store of this very node.
+    pub fn note_replaced(&self, by: Incarnation) {
+        self.replaced.send_replace(Some(by));
+    }
+
+    /// Waits until another member has reported a newer store of this very node.
+    pub async fn is_replaced(&self) {
+        let _ = self.replaced.subscribe().wait_for(Option::is_some).await;
+    }
+
+    fn change(&self, node: NodeId, change: impl FnOnce(&mut Entry)) {
+        self.entries.send_if_modified(|entries| {
+            let Some(entry) = entries.get_mut(&node) else { return false };
+            let before = entry.clone();
+            change(entry);
+            *entry != before
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(1);
+
+    fn book() -> AddressBook {
+        let member = |id| Member { id: NodeId(id), address: format!("a:{id}"), witness: false };
+        AddressBook::new(&[member(0), member(1)])
+    }
+
+    fn address(book: &AddressBook) -> String {
+        book.address(NODE).expect("a member")
+    }
+
+    /// Fails if old reports of others replace a member's own, if a replaced store is trusted, or if
+    /// a member is not found after it returned to its listed address.
+    #[test]
+    fn a_member_is_where_its_newest_store_says() {
+        let book = book();
+        assert_eq!(address(&book), "a:1");
+        book.hear_of(NODE, "b:1");
+        assert_eq!((address(&book), book.found()), ("b:1".into(), vec![(NODE, "b:1".into())]));
+        book.hear(NODE, Incarnation(5), "c:1");
+        book.hear_of(NODE, "b:1");
+        assert_eq!(address(&book), "c:1");
+        book.hear(NODE, Incarnation(4), "a:1");
+        assert_eq!(address(&book), "c:1", "an older store");
+        book.hear(NODE, Incarnation(5), "a:1");
+        assert_eq!((address(&book), book.found()), ("a:1".into(), vec![(NODE, "a:1".into())]));
+    }
+
+    /// Fails if an earlier protocol is used for ever, or if two members each keep using it because
+    /// the other does.
+    #[tokio::test]
+    async fn a_member_is_called_with_its_protocol_until_it_shows_a_newer_one() {
+        let book = book();
+        book.hear_protocol(NODE, 3);
+        assert_eq!(book.protocol(NODE), NEWEST, "it may mean us");
+        book.note_protocol(NODE, 3);
+        book.hear_protocol(NODE, 3);
+        assert_eq!((book.protocol(NODE), book.protocol(NodeId(0))), (3, NEWEST));
+        book.hear_protocol(NODE, NEWEST + 1);
+        assert_eq!(book.protocol(NODE), NEWEST);
+        book.outgrows(NODE, 3).await;
+    }
+
+    /// Fails if addresses are compared including their ports, or if a member with a host name is
+    /// never matched to a machine.
+    #[test]
+    fn members_are_known_by_their_machines() {
+        let member = |id, address: &str| Member {
+            id: NodeId(id),
+            address: address.to_owned(),
+            witness: false,
+        };
+        let book = AddressBook::new(&[member(0, "[fd00::1]:7000"), member(1, "b.example:7000")]);
+        let machine = |text: &str| text.parse::<IpAddr>().expect("an address");
+        assert!(book.has_member_on(machine("fd00::1")));
+        assert!(!book.has_member_on(machine("10.0.0.2")));
+        book.note_machine(NODE, machine("::ffff:10.0.0.2"));
+        assert!(book.has_member_on(machine("10.0.0.2")));
+        book.hear(NODE, Incarnation(1), "10.0.0.3:7000");
+        assert!(book.has_member_on(machine("10.0.0.3")));
+    }
+
+    /// Fails if a store counts as newer than itself, or if an older record replaces a newer one.
+    #[test]
+    fn a_store_is_replaced_when_a_newer_one_is_on_record() {
+        let book = book();
+        assert_eq!(book.newer(NODE, Incarnation(3)), None);
+        book.record(NODE, Incarnation(7));
+        book.record(NODE, Incarnation(6));
+        assert_eq!(book.newer(NODE, Incarnation(6)), Some(Incarnation(7)));
+        assert_eq!(book.newer(NODE, Incarnation(7)), None);
+        assert_eq!(book.newer(NodeId(0), Incarnation(1)), None);
+    }
+}

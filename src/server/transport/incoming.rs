@@ -1,0 +1,408 @@
+//! Incoming connections: identifies each caller, and reads the messages of peers.
+//!
+//! Each peer has one active connection, the newest. First all messages from the previous connection
+//! are taken, then its end is reported, and then the new one is read. So the messages stay in order
+//! even if a peer reconnects before its old connection is known to be dead.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
+
+use super::address_book::AddressBook;
+use super::{Frames, HELLO_PATIENCE};
+use crate::cluster::is_address;
+use crate::node::Event;
+use crate::paxos::{ClientId, Envelope, Incarnation, NodeId};
+use crate::wire::frame;
+use crate::wire::hello::{ANOTHER_CLUSTER, Caller, Greeting, Hello, MAGIC};
+use crate::wire::introduction::Introduction;
+use crate::wire::protocol::{INTRODUCED, NEWEST, OLDEST};
+
+#[doc(hidden)]
+pub use crate::compat::incoming::*;
+
+const LOG_TARGET: &str = "indelible::transport::incoming";
+
+/// The identity of this node, which its callers must match.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The id of this node.
+    pub node: NodeId,
+    /// The incarnation of the store that the node runs on.
+    pub incarnation: Incarnation,
+    /// The number of members in the cluster file.
+    pub members: u16,
+    /// The address of this node.
+    pub address: String,
+}
+
+/// An accepted connection from a known caller.
+#[derive(Debug)]
+pub enum Incoming<P, S = TcpStream> {
+    /// Another node, the incarnation of its store, and the frames that it will send.
+    Peer(NodeId, Incarnation, Frames<S>),
+    /// A client or a tool, the frames that it will send, and its place among the clients.
+    Client(ClientId, Frames<S>, P),
+}
+
+/// The receiver of the events from a peer's connection.
+pub trait Sink: Send + Sync {
+    /// Takes an event of about `bytes` bytes, and waits while there is no room. Returns `false` if
+    /// no more events are wanted.
+    fn take(&self, event: Event, bytes: usize) -> impl Future<Output = bool> + Send;
+
+    /// Takes the report that bytes arrive from a peer, while the rest of its message is still on
+    /// the way. A slow link causes these reports; timeouts should count them as signs of life.
+    fn note_receiving(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+}
+
+/// The active connection of a peer.
+#[derive(Debug)]
+pub struct PeerConnection {
+    /// The number of connections from this peer up to now.
+    turn: watch::Sender<u64>,
+    /// A lock that a connection holds while it is being read.
+    heard: Mutex<()>,
+}
+
+impl Default for PeerConnection {
+    fn default() -> PeerConnection {
+        PeerConnection { turn: watch::Sender::new(0), heard: Mutex::new(()) }
+    }
+}
+
+/// The reason why a caller was refused.
+#[derive(Debug, thiserror::Error)]
+pub enum Refused {
+    /// The caller sent nothing, or went away.
+    #[error("it did not say who it is")]
+    Silent,
+    /// The caller sent data that is not our protocol.
+    #[error("it does not speak this protocol: {0}")]
+    Foreign(String),
+    /// The caller and this node do not belong together. The caller has received the reason.
+    #[error("{0}")]
+    Unwelcome(String),
+    /// The caller is a node whose store was replaced by a newer one.
+    #[error("a store of node {} that was replaced by a newer one calls", .0.0)]
+    Replaced(NodeId),
+}
+
+/// Reads the hello of a caller, and answers with a welcome or a refusal. A client also needs a
+/// place: `seat` returns one, or `None` if all are taken.
+///
+/// # Errors
+///
+/// Returns the reason why the caller was refused.
+pub async fn greet<P>(
+    stream: TcpStream,
+    me: &Identity,
+    book: &AddressBook,
+    leader: Option<NodeId>,
+    seat: impl FnOnce() -> Option<P>,
+) -> Result<Incoming<P>, Refused> {
+    let seat = || seat().ok_or_else(|| "too many clients are connected".to_owned());
+    Ok(meet(stream, me, book, leader, |_| Ok(()), seat).await?.0)
+}
+
+/// Like [`greet`], and also returns the caller's introduction. `identify` compares what the caller
+/// says with its certificate, and returns the reason if it must be refused. If there is no place
+/// for a client, `seat` returns the reason.
+///
+/// # Errors
+///
+/// Returns the reason why the caller was refused.
+pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+    me: &Identity,
+    book: &AddressBook,
+    leader: Option<NodeId>,
+    identify: impl FnOnce(&Caller) -> Result<(), String>,
+    seat: impl FnOnce() -> Result<P, String>,
+) -> Result<(Incoming<P, S>, Introduction), Refused> {
+    // The caller is not identified yet, so only a short frame is allowed.
+    let mut frames = Frames::new(stream, frame::codec(HELLO_BYTES_MAX));
+    let hello: Hello = read(&mut frames).await?;
+    let judged = identify(&hello.caller).and_then(|()| judge(&hello, me, book));
+    let admitted = judged.and_then(|()| admit(&hello.caller, book, seat));
+    let answer = match &admitted {
+        Ok(Admitted::Replaced(_, by)) => Greeting::Replaced(*by),
+        Ok(Admitted::Peer(..) | Admitted::Client(..)) => {
+            Greeting::Welcome { node: me.node, leader, found: book.found() }
+        }
+        Err(reason) => Greeting::Refused(reason.clone()),
+    };
+    let is_welcome = matches!(answer, Greeting::Welcome { .. });
+    let is_introduced = is_welcome && hello.protocol >= INTRODUCED;
+    let mine = book.introduction();
+    // The limit also applies to sent frames, and a greeting lists the addresses of all members.
+    frames.codec_mut().set_max_frame_length(frame::ANSWER_BYTES_MAX);
+    let answering = async {
+        frames.feed(frame::seal(&answer)).await?;
+        if is_introduced {
+            frames.feed(frame::seal(&mine)).await?;
+        }
+        SinkExt::<Bytes>::flush(&mut frames).await
+    };
+    // A refused caller may have gone already, so an error while sending does not matter yet.
+    let sent = timeout(HELLO_PATIENCE, answering).await;
+    let admitted = admitted.map_err(Refused::Unwelcome)?;
+    sent.map_err(|_| Refused::Silent)?.map_err(|_| Refused::Silent)?;
+    let introduction = if is_introduced {
+        frames.codec_mut().set_max_frame_length(frame::INTRODUCTION_BYTES_MAX);
+        read(&mut frames).await?
+    } else {
+        Introduction::missing()
+    };
+    let incoming = match admitted {
+        Admitted::Peer(from, store, address) => {
+            if let Some(conflict) = introduction.conflict(&mine) {
+                return Err(Refused::Unwelcome(format!("node {} calls, but {conflict}", from.0)));
+            }
+            if !book.is_listed(from) && !introduction.explains(from, &mine) {
+                return Err(Refused::Unwelcome(is_no_member(from, me)));
+            }
+            book.hear(from, store, &address);
+            book.hear_protocol(from, hello.protocol);
+            frames.codec_mut().set_max_frame_length(frame::PEER_BYTES_MAX);
+            Incoming::Peer(from, store, frames)
+        }
+        Admitted::Replaced(from, _) => return Err(Refused::Replaced(from)),
+        Admitted::Client(client, place) => {
+            frames.codec_mut().set_max_frame_length(frame::REQUEST_BYTES_MAX);
+            Incoming::Client(client, frames, place)
+        }
+    };
+    Ok((incoming, introduction))
+}
+
+/// Reads the next frame of a caller that is not accepted yet.
+async fn read<T: DeserializeOwned>(
+    frames: &mut Frames<impl AsyncRead + Unpin>,
+) -> Result<T, Refused> {
+    let bytes = timeout(HELLO_PATIENCE, frames.next()).await.map_err(|_| Refused::Silent)?;
+    let bytes = bytes.ok_or(Refused::Silent)?;
+    let bytes = bytes.map_err(|error| Refused::Foreign(error.to_string()))?;
+    frame::open(&bytes).map_err(|error| Refused::Foreign(error.to_string()))
+}
+
+enum Admitted<P> {
+    /// A node, the incarnation of its store, and its address.
+    Peer(NodeId, Incarnation, String),
+    Client(ClientId, P),
+    /// A node with a replaced store, and the incarnation of the newer store on record.
+    Replaced(NodeId, Incarnation),
+}
+
+/// Compares a peer's store with the newest one on record, or finds a place for a client.
+fn admit<P>(
+    caller: &Caller,
+    book: &AddressBook,
+    seat: impl FnOnce() -> Result<P, String>,
+) -> Result<Admitted<P>, String> {
+    match caller {
+        Caller::Peer { from, incarnation, address, .. } => {
+            Ok(match book.newer(*from, *incarnation) {
+                Some(by) => Admitted::Replaced(*from, by),
+                None => Admitted::Peer(*from, *incarnation, address.clone()),
+            })
+        }
+        Caller::Client { client } => Ok(Admitted::Client(*client, seat()?)),
+    }
+}
+
+/// Passes all messages of a peer to `sink` until the connection ends, and then reports its reset.
+/// The connection also ends when the same peer opens a newer one, or when `over` completes.
+///
+/// # Errors
+///
+/// Returns a description of the fault if a frame was invalid.
+pub async fn hear_peer(
+    from: NodeId,
+    me: &Identity,
+    frames: Frames<impl AsyncRead + Unpin>,
+    ear: &PeerConnection,
+    sink: &impl Sink,
+    over: impl Future<Output = ()>,
+) -> Result<(), String> {
+    ear.turn.send_modify(|turn| *turn += 1);
+    let mut turn = ear.turn.subscribe();
+    let _heard = ear.heard.lock().await;
+    let outcome = tokio::select! {
+        biased;
+        // The sender lives as long as the `PeerConnection`, so this is always a newer connection.
+        _ = turn.changed() => Ok(()),
+        () = over => Ok(()),
+        outcome = hear(from, me, frames, sink) => outcome,
+    };
+    // If the sink takes no more events, the node is stopping.
+    sink.take(Event::Reset(from), 0).await;
+    outcome
+}
+
+async fn hear(
+    from: NodeId,
+    me: &Identity,
+    mut frames: Frames<impl AsyncRead + Unpin>,
+    sink: &impl Sink,
+) -> Result<(), String> {
+    let mut has_skipped = false;
+    // The time since which each read has ended inside a frame, or that of the last report.
+    let mut busy_since: Option<Instant> = None;
+    loop {
+        let read = poll_fn(|context| {
+            let frame = frames.poll_next_unpin(context);
+            if frame.is_pending() {
+                if frames.read_buffer().is_empty() {
+                    busy_since = None;
+                } else if busy_since.get_or_insert_with(Instant::now).elapsed() >= REPORT_INTERVAL {
+                    busy_since = Some(Instant::now());
+                    return Poll::Ready(None);
+                }
+            }
+            frame.map(Some)
+        });
+        let Some(frame) = read.await else {
+            sink.note_receiving(from).await;
+            continue;
+        };
+        let bytes = match frame {
+            Some(Ok(bytes)) => bytes,
+            Some(Err(error)) if is_malformed(&error) => return Err(error.to_string()),
+            Some(Err(_)) | None => return Ok(()),
+        };
+        let envelope = frame::open_known::<Envelope>(&bytes).map_err(|error| error.to_string())?;
+        let Some(envelope) = envelope else {
+            if !std::mem::replace(&mut has_skipped, true) {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    peer = from.0, "ignores messages of a newer release"
+                );
+            }
+            continue;
+        };
+        if envelope.from != from || envelope.to != me.node {
+            let (one, two) = (envelope.from, envelope.to);
+            return Err(format!("a message from {one} to {two} on the connection from {from}"));
+        }
+        if !sink.take(Event::Message(envelope), bytes.len()).await {
+            return Ok(());
+        }
+    }
+}
+
+/// The minimum time between two reports that bytes arrive. A fast link completes a frame sooner.
+const REPORT_INTERVAL: Duration = Duration::from_millis(20);
+
+const HELLO_BYTES_MAX: usize = 1024;
+
+fn is_malformed(error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::InvalidData
+}
+
+/// Describes the identity of a cluster, which is its name, or `NAME/SERVICE`. The name is quoted,
+/// because it may hold any characters and is written to logs.
+fn described(identity: &str) -> String {
+    match identity.rsplit_once('/') {
+        Some((name, service)) => format!("{name:?} with the {service} service"),
+        None => format!("{identity:?}"),
+    }
+}
+
+fn is_no_member(node: NodeId, me: &Identity) -> String {
+    format!("node {} is not among the {} members", node.0, me.members)
+}
+
+fn judge(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), String> {
+    if hello.magic != MAGIC || hello.protocol < OLDEST {
+        return Err(format!("this node speaks protocol {NEWEST}, not {}", hello.protocol));
+    }
+    if hello.cluster != me.cluster {
+        let (theirs, ours) = (described(&hello.cluster), described(&me.cluster));
+        return Err(format!("{ANOTHER_CLUSTER}{ours}, not {theirs}"));
+    }
+    match &hello.caller {
+        Caller::Client { .. } => Ok(()),
+        Caller::Peer { to, .. } if *to != me.node => {
+            Err(format!("this is node {}, not node {}", me.node.0, to.0))
+        }
+        Caller::Peer { from, .. } if *from == me.node => {
+            Err(format!("node {} is here already: two processes claim that id", from.0))
+        }
+        // The introduction of a later release shows whether the caller has joined or left.
+        Caller::Peer { from, .. } if hello.protocol < INTRODUCED && !book.is_listed(*from) => {
+            Err(is_no_member(*from, me))
+        }
+        Caller::Peer { address, .. } if !is_address(address) => {
+            Err(format!("{address:?} is not HOST:PORT"))
+        }
+        Caller::Peer { .. } => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn me() -> Identity {
+        let (node, incarnation) = (NodeId(1), Incarnation(7));
+        Identity {
+            cluster: "room".to_owned(),
+            node,
+            incarnation,
+            members: 3,
+            address: "b:1".to_owned(),
+        }
+    }
+
+    fn book() -> AddressBook {
+        let member = |id| crate::cluster::Member {
+            id: NodeId(id),
+            address: format!("a:{id}"),
+            witness: false,
+        };
+        AddressBook::new(&[0, 1, 2].map(member))
+    }
+
+    fn peer(from: u16, to: u16) -> Caller {
+        at(from, to, "a:1")
+    }
+
+    fn at(from: u16, to: u16, address: &str) -> Caller {
+        let (from, to, incarnation) = (NodeId(from), NodeId(to), Incarnation(1));
+        Caller::Peer { from, to, incarnation, address: address.to_owned() }
+    }
+
+    #[test]
+    fn strangers_are_refused_by_name() {
+        let other = Hello::new("room", peer(0, 1)).speaking(2);
+        let cases = [
+            (Hello::new("hall", peer(0, 1)), "cluster \"room\", not \"hall\""),
+            (Hello::new("room", peer(0, 2)), "node 1, not node 2"),
+            (Hello::new("room", peer(1, 1)), "here already"),
+            (Hello::new("room", peer(3, 1)), "not among the 3 members"),
+            (Hello::new("room", at(0, 1, "\u{1b}[2J")), "is not HOST:PORT"),
+            (other, "protocol 5, not 2"),
+        ];
+        for (hello, expected) in cases {
+            let reason = judge(&hello, &me(), &book()).expect_err(expected);
+            assert!(reason.contains(expected), "{reason}");
+        }
+        for protocol in [OLDEST, NEWEST, NEWEST + 1] {
+            let hello = Hello::new("room", peer(0, 1)).speaking(protocol);
+            assert_eq!(judge(&hello, &me(), &book()), Ok(()), "protocol {protocol}");
+        }
+    }
+}

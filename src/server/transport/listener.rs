@@ -1,0 +1,154 @@
+//! Opens the port on which a node listens.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::TcpListener;
+
+use crate::net::dns;
+
+const LOG_TARGET: &str = "indelible::transport::listener";
+
+/// The reason why a node cannot listen.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Another process listens on this address.
+    #[error(
+        "address {0} is in use: another process listens there. Stop it, or choose another port"
+    )]
+    Taken(String),
+    /// The host name cannot be resolved.
+    #[error("the name in {0} has no address here: {1} (--listen 0.0.0.0:PORT needs no name)")]
+    Unknown(String, io::Error),
+    /// Any other error.
+    #[error("cannot listen on {0}: {1}")]
+    Other(String, io::Error),
+}
+
+/// Listens on an address of the cluster file. If the name has several IP addresses, uses the first
+/// that belongs to this machine. A port that this node has just closed can be used again at once
+/// (SO_REUSEADDR).
+///
+/// # Errors
+///
+/// Fails if the name cannot be resolved or belongs to another machine, or if the port is taken.
+pub fn listen(address: &str) -> Result<TcpListener, Error> {
+    let meanings =
+        address.to_socket_addrs().map_err(|error| Error::Unknown(address.to_owned(), error))?;
+    bind_first(address, meanings)
+}
+
+/// Listens on a member's own address, where other machines can reach it if there `are_others`.
+///
+/// Many systems (Debian is one) map a machine's own name to 127.0.1.1, which only the machine
+/// itself can reach. In this case the member listens on all addresses of its machine.
+///
+/// # Errors
+///
+/// Fails if the name cannot be resolved or belongs to another machine, or if the port is taken.
+pub async fn listen_to_others(address: &str, are_others: bool) -> Result<TcpListener, Error> {
+    let meanings = dns::resolve(address).await;
+    let meanings = meanings.map_err(|error| Error::Unknown(address.to_owned(), error))?;
+    if !is_hidden(address, &meanings) {
+        // Addresses that other machines can reach come first.
+        let (near, far): (Vec<_>, Vec<_>) = meanings.iter().partition(|it| it.ip().is_loopback());
+        return bind_first(address, far.into_iter().chain(near));
+    }
+    let (meaning, port) = (meanings[0].ip(), meanings[0].port());
+    if !are_others {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "{address} means {meaning} on this machine, which no other machine can reach. \
+             --listen 0.0.0.0:{port} opens the port to them"
+        );
+        return bind_first(address, meanings);
+    }
+    tracing::info!(
+        target: LOG_TARGET,
+        "{address} means {meaning} on this machine: this node listens on all addresses"
+    );
+    let all = [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
+    bind_first(address, all)
+}
+
+/// Whether this host name resolves only to addresses that no other machine can reach.
+fn is_hidden(address: &str, meanings: &[SocketAddr]) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let is_meant =
+        host == "localhost" || host.starts_with("localhost.") || host.starts_with("ip6-");
+    let is_number = address.parse::<SocketAddr>().is_ok();
+    !is_meant && !is_number && meanings.iter().all(|meaning| meaning.ip().is_loopback())
+}
+
+fn bind_first(
+    address: &str,
+    meanings: impl IntoIterator<Item = SocketAddr>,
+) -> Result<TcpListener, Error> {
+    let mut last = io::Error::from(io::ErrorKind::NotFound);
+    for meaning in meanings {
+        match bind(meaning) {
+            Ok(listener) => return Ok(listener),
+            Err(error) => last = error,
+        }
+    }
+    if last.kind() == io::ErrorKind::AddrInUse {
+        return Err(Error::Taken(address.to_owned()));
+    }
+    Err(Error::Other(address.to_owned(), last))
+}
+
+const BACKLOG: i32 = 1024;
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() && address.ip().is_unspecified() {
+        // The socket accepts IPv4 connections as well.
+        socket.set_only_v6(false)?;
+    }
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_that_is_taken_is_said_to_be_taken() {
+        let first = listen("127.0.0.1:0").expect("any port");
+        let address = first.local_addr().expect("bound").to_string();
+        let error = listen(&address).expect_err("taken");
+        assert!(matches!(error, Error::Taken(_)), "{error}");
+        drop(first);
+        listen(&address).expect("free again at once");
+    }
+
+    #[tokio::test]
+    async fn six_is_an_address_too() {
+        let listener = listen("[::1]:0").expect("any port");
+        assert!(listener.local_addr().expect("bound").is_ipv6());
+    }
+
+    /// Fails if a host name makes a member unreachable for other machines, or if `localhost` or a
+    /// numeric address is opened to everybody.
+    #[test]
+    fn a_name_for_this_machine_alone_is_found_out() {
+        let meaning = |text: &str| text.parse::<SocketAddr>().expect("an address");
+        let (debian, real) = (meaning("127.0.1.1:7000"), meaning("10.0.0.1:7000"));
+        assert!(is_hidden("anna:7000", &[debian]));
+        assert!(!is_hidden("anna:7000", &[debian, real]));
+        for address in ["localhost:7000", "127.0.1.1:7000", "ip6-localhost:7000"] {
+            assert!(!is_hidden(address, &[debian]), "{address} is meant so");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_member_listens_at_its_address() {
+        let listener = listen_to_others("127.0.0.1:0", true).await.expect("any port");
+        assert!(listener.local_addr().expect("bound").ip().is_loopback());
+    }
+}

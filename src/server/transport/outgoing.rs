@@ -1,0 +1,459 @@
+//! Outgoing connections: one to each peer, kept open, with a bounded queue in front.
+//!
+//! Messages sent without a connection are lost, as in any network. A queue that overflows breaks
+//! its connection, because both sides notice a broken connection, but neither notices a gap. So
+//! between an overflow and the break no more messages are queued.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::{SinkExt, StreamExt};
+use serde::de::DeserializeOwned;
+use tokio::io::AsyncReadExt;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{sleep, timeout};
+
+use super::address_book::AddressBook;
+use super::frame_queue::FrameQueue;
+use super::incoming::Identity;
+use super::{Frames, HELLO_PATIENCE, prepare};
+use crate::cluster::Member;
+use crate::net::tls::{self, Stream, WriteHalf, alert};
+use crate::paxos::{Envelope, Incarnation, NodeId};
+use crate::wire::drop::{Dropper, Loss};
+use crate::wire::frame;
+use crate::wire::hello::{Caller, Greeting, Hello, speaks_only};
+use crate::wire::introduction::Introduction;
+use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
+
+const LOG_TARGET: &str = "indelible::transport::outgoing";
+
+/// The maximum number of messages that wait for one peer.
+pub const QUEUE_MESSAGES_MAX: usize = 16 << 10;
+
+/// The maximum number of bytes that wait for one peer. The limit allows several windows of the
+/// protocol core. It is not higher, because a peer may be stopped for a long time.
+pub const QUEUE_BYTES_MAX: usize = 8 << 20;
+
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
+/// The wait before the next call to a peer whose cluster file lists other members. Such a peer must
+/// be restarted, and then it connects by itself.
+const CONFLICT_PAUSE: Duration = Duration::from_secs(10);
+
+/// The time limit for a peer to accept a connection.
+const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The queue and connection to one peer. Clones share both.
+#[derive(Clone, Debug)]
+pub struct Outgoing {
+    shared: Arc<Shared>,
+    /// A channel without messages. The task ends when the last clone of this sender is dropped.
+    _held: mpsc::Sender<Infallible>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    outbox: Mutex<Outbox>,
+    /// Wakes the task: the socket did not take everything, or the connection has ended.
+    left: Notify,
+    nudge: Notify,
+}
+
+/// The traffic to one peer since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// The size of all messages for which there was a connection, in bytes.
+    pub sent_bytes: u64,
+    /// The number of messages for which there was no connection.
+    pub lost_messages: u64,
+    /// Whether there is a connection now.
+    pub is_connected: bool,
+    /// Whether that connection is encrypted.
+    pub is_encrypted: bool,
+}
+
+/// The messages that wait for one peer.
+#[derive(Debug)]
+struct Outbox {
+    traffic: Traffic,
+    /// The connection and its protocol. Without a connection, messages are lost.
+    connection: Option<(FrameQueue, u16)>,
+    dropper: Dropper,
+}
+
+impl Outgoing {
+    /// Keeps a connection to `peer` open at its address in `book`, until all clones of this value
+    /// are dropped. The `dropper` chooses messages to lose, as fault injection.
+    #[must_use]
+    pub fn start(peer: Member, me: Identity, dropper: Dropper, book: Arc<AddressBook>) -> Outgoing {
+        let (held, end) = mpsc::channel(1);
+        let outbox = Outbox { traffic: Traffic::default(), connection: None, dropper };
+        let (left, nudge) = (Notify::new(), Notify::new());
+        let shared = Arc::new(Shared { outbox: Mutex::new(outbox), left, nudge });
+        let dialler = Dialler {
+            said: peer.address.clone(),
+            is_missed: false,
+            peer,
+            me,
+            book,
+            end,
+            shared: Arc::clone(&shared),
+            told: None,
+        };
+        tokio::spawn(dialler.run());
+        Outgoing { shared, _held: held }
+    }
+
+    /// Sends a message, or drops it. Never waits. Call this from one thread only, because the order
+    /// of the messages matters.
+    pub fn send(&self, envelope: Envelope) {
+        self.queue(&envelope);
+        self.flush();
+    }
+
+    /// Queues a message, or drops it.
+    pub(crate) fn queue(&self, envelope: &Envelope) {
+        let mut outbox = self.shared.outbox();
+        if !outbox.put(envelope) {
+            outbox.connection = None;
+            self.shared.left.notify_one();
+        }
+    }
+
+    /// Writes the queued messages to the socket. The task writes the rest later.
+    pub(crate) fn flush(&self) {
+        if self.shared.outbox().write(FrameQueue::flush) {
+            self.shared.left.notify_one();
+        }
+    }
+
+    /// Returns the number of messages that are neither written to the socket nor dropped.
+    #[must_use]
+    pub fn pending(&self) -> usize {
+        self.shared.outbox().connection.as_ref().map_or(0, |(frames, _)| frames.len())
+    }
+
+    /// Returns the traffic to the peer since the start.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        let outbox = self.shared.outbox();
+        let connection = outbox.connection.as_ref();
+        Traffic {
+            is_connected: connection.is_some(),
+            is_encrypted: connection.is_some_and(|(frames, _)| frames.is_encrypted()),
+            ..outbox.traffic
+        }
+    }
+
+    /// Whether both are the same connection.
+    pub(crate) fn is_same(&self, other: &Outgoing) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
+    /// Connects at once if there is no connection, because the peer has just shown that it lives.
+    pub fn nudge(&self) {
+        self.shared.nudge.notify_one();
+    }
+}
+
+impl Shared {
+    fn outbox(&self) -> MutexGuard<'_, Outbox> {
+        // The frames are complete even after a panic.
+        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes the rest that the senders have left, until the connection ends.
+    async fn write_rest(&self, socket: &WriteHalf) {
+        loop {
+            let Some(is_left) = self.outbox().connection.as_ref().map(|it| it.0.is_left()) else {
+                return;
+            };
+            tokio::select! {
+                // An overflow ends the connection while the socket takes nothing.
+                () = self.left.notified() => (),
+                ready = socket.writable(), if is_left => match ready {
+                    Ok(()) => drop(self.outbox().write(FrameQueue::write)),
+                    Err(_) => return,
+                },
+            }
+        }
+    }
+}
+
+impl Outbox {
+    /// Adds a message. Returns `false` if there is no room for it, or if it is too long.
+    fn put(&mut self, envelope: &Envelope) -> bool {
+        let Some((frames, protocol)) = &mut self.connection else {
+            self.traffic.lost_messages += 1;
+            return true;
+        };
+        if self.dropper.drops() || !envelope.is_known_to(*protocol) {
+            return true;
+        }
+        let framed = frame::framed(envelope);
+        if framed.len() > frame::PEER_BYTES_MAX {
+            let (kind, len) = (envelope.message.kind(), framed.len());
+            tracing::error!(
+                target: LOG_TARGET,
+                peer = envelope.to.0, "a {kind} of {len} bytes fits no frame"
+            );
+            return false;
+        }
+        self.traffic.sent_bytes += framed.len() as u64;
+        frames.push(framed);
+        frames.bytes() <= QUEUE_BYTES_MAX && frames.len() <= QUEUE_MESSAGES_MAX
+    }
+
+    /// Writes with this function. Returns whether the task must do something: write the rest, or
+    /// end a broken connection.
+    fn write(&mut self, write: impl Fn(&mut FrameQueue) -> io::Result<bool>) -> bool {
+        let Some((frames, _)) = &mut self.connection else { return false };
+        let written = write(frames);
+        if written.is_err() {
+            self.connection = None;
+        }
+        written.unwrap_or(true)
+    }
+}
+
+struct Dialler {
+    /// The peer, with the address for the next connection.
+    peer: Member,
+    me: Identity,
+    book: Arc<AddressBook>,
+    /// The reported address of the peer.
+    said: String,
+    /// Whether the peer did not answer at the reported address.
+    is_missed: bool,
+    /// Reports that all senders were dropped.
+    end: mpsc::Receiver<Infallible>,
+    shared: Arc<Shared>,
+    /// The last refusal in the log. The same refusal is not logged twice.
+    told: Option<String>,
+}
+
+impl Dialler {
+    async fn run(mut self) {
+        let mut wait = BACKOFF.0;
+        loop {
+            self.aim();
+            match self.connect().await {
+                Some(Ok(Answer::Welcome(stream, protocol, found))) => {
+                    wait = BACKOFF.0;
+                    self.told = None;
+                    self.book.note_connection(self.peer.id, stream.socket());
+                    for (node, address) in found {
+                        self.book.hear_of(node, &address);
+                    }
+                    if self.talk(stream, protocol).await.is_none() {
+                        return;
+                    }
+                }
+                Some(Ok(Answer::Replaced(by))) => {
+                    self.complain("refused: a newer store of this node is on record".to_owned());
+                    if by > self.me.incarnation {
+                        self.book.note_replaced(by);
+                    }
+                }
+                Some(Ok(Answer::Conflict(conflict))) => {
+                    self.complain(format!("node {} is refused: {conflict}", self.peer.id.0));
+                    wait = CONFLICT_PAUSE;
+                }
+                Some(Err(reason)) => {
+                    self.complain(reason);
+                    self.is_missed = !self.is_missed;
+                }
+                None => return,
+            }
+            if self.pause(jitter(wait)).await.is_none() {
+                return;
+            }
+            wait = (wait * 2).clamp(BACKOFF.0, BACKOFF.1);
+        }
+    }
+
+    /// Chooses the address for the next connection: the reported one, or in turn the listed one if
+    /// the peer did not answer there.
+    fn aim(&mut self) {
+        let said = self.book.address(self.peer.id);
+        if let Some(said) = said.filter(|said| *said != self.said) {
+            self.said = said;
+            self.is_missed = false;
+        }
+        let listed = self.book.listed(self.peer.id).filter(|_| self.is_missed);
+        self.peer.address = listed.unwrap_or_else(|| self.said.clone());
+    }
+
+    fn complain(&mut self, reason: String) {
+        if self.told.as_ref() != Some(&reason) {
+            tracing::info!(
+                target: LOG_TARGET,
+                peer = self.peer.id.0, address = %self.peer.address, "{reason}"
+            );
+            self.told = Some(reason);
+        }
+    }
+
+    /// Connects to the peer and exchanges greetings. Returns `None` if all senders were dropped.
+    async fn connect(&mut self) -> Option<Result<Answer, String>> {
+        tokio::select! {
+            outcome = dial(self.peer.clone(), self.me.clone(), Arc::clone(&self.book)) => {
+                Some(outcome)
+            }
+            _ = self.end.recv() => None,
+        }
+    }
+
+    /// Waits before the next attempt, or until the peer shows that it lives.
+    async fn pause(&mut self, wait: Duration) -> Option<()> {
+        tokio::select! {
+            () = sleep(wait) => Some(()),
+            () = self.book.moves(self.peer.id, &self.said) => Some(()),
+            () = self.shared.nudge.notified() => Some(()),
+            _ = self.end.recv() => None,
+        }
+    }
+
+    /// Keeps the connection until it breaks, the peer moves, or the peer speaks a newer protocol.
+    /// This can interrupt a write, because a stopped peer never reads. Returns `None` if all
+    /// senders were dropped.
+    async fn talk(&mut self, stream: Stream, protocol: u16) -> Option<()> {
+        let (mut reader, socket) = stream.into_split();
+        let socket = Arc::new(socket);
+        let frames = FrameQueue::new(Arc::clone(&socket));
+        self.shared.outbox().connection = Some((frames, protocol));
+        let mut answer = [0; 1];
+        let ended = tokio::select! {
+            () = self.shared.write_rest(&socket) => Some(()),
+            // The peer says nothing here: whatever can be read is the end.
+            _ = reader.read(&mut answer) => Some(()),
+            () = self.book.moves(self.peer.id, &self.said) => Some(()),
+            () = self.book.outgrows(self.peer.id, protocol) => Some(()),
+            _ = self.end.recv() => None,
+        };
+        self.shared.outbox().connection = None;
+        ended
+    }
+}
+
+/// The answer of a peer to our hello.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// The peer accepts the connection: the common protocol, and the addresses at which the peer
+    /// has found the members.
+    Welcome(Stream, u16, Vec<(NodeId, String)>),
+    /// The peer has a newer store of this very node on record.
+    Replaced(Incarnation),
+    /// The peer counts other members, or its log began with another state. So neither node may
+    /// count the other's votes.
+    Conflict(String),
+}
+
+/// Connects to a peer. If an older release refuses our protocol, connects again with its own.
+pub(crate) async fn dial(
+    peer: Member,
+    me: Identity,
+    book: Arc<AddressBook>,
+) -> Result<Answer, String> {
+    let mut protocol = book.protocol(peer.id);
+    loop {
+        let (frames, greeting) = call(&peer, &me, &book, protocol).await?;
+        match greeting {
+            Greeting::Welcome { node, .. } if node != peer.id => {
+                return Err(format!("node {} answered there", node.0));
+            }
+            Greeting::Welcome { found, .. } if protocol < INTRODUCED => {
+                let conflict = Introduction::missing().conflict(&book.introduction());
+                return Ok(match conflict {
+                    Some(conflict) => Answer::Conflict(conflict),
+                    None => Answer::Welcome(frames.into_inner(), protocol, found),
+                });
+            }
+            Greeting::Welcome { found, .. } => {
+                let mine = book.introduction();
+                let (stream, theirs) = introduce(frames, &mine).await?;
+                return Ok(match theirs.conflict(&mine) {
+                    Some(conflict) => Answer::Conflict(conflict),
+                    None => {
+                        book.note_protocol(peer.id, theirs.protocol);
+                        Answer::Welcome(stream, theirs.protocol.min(NEWEST), found)
+                    }
+                });
+            }
+            Greeting::Refused(reason) => match speaks_only(&reason) {
+                Some(older) if older < protocol => {
+                    book.note_protocol(peer.id, older);
+                    protocol = older;
+                }
+                _ => return Err(format!("refused: {reason}")),
+            },
+            Greeting::Replaced(by) => return Ok(Answer::Replaced(by)),
+        }
+    }
+}
+
+/// Opens a connection, sends a hello with this protocol, and waits for the greeting.
+async fn call(
+    peer: &Member,
+    me: &Identity,
+    book: &AddressBook,
+    protocol: u16,
+) -> Result<(Frames<Stream>, Greeting), String> {
+    let connect = timeout(DIAL_PATIENCE, tls::connect(&peer.address, book.tls())).await;
+    let stream = match connect {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return Err(format!("not connected: {error}")),
+        Err(_) => return Err("not connected: no answer".to_owned()),
+    };
+    prepare(stream.socket()).map_err(|error| error.to_string())?;
+    if let (Some(tls), Some(certificate)) = (book.tls(), stream.certificate()) {
+        tls.check_member(&certificate, peer.id)?;
+    }
+    let mut frames = Frames::new(stream, frame::codec(frame::ANSWER_BYTES_MAX));
+    let (from, to, incarnation) = (me.node, peer.id, me.incarnation);
+    let caller = Caller::Peer { from, to, incarnation, address: me.address.clone() };
+    let hello = Hello::new(&me.cluster, caller).speaking(protocol);
+    frames.send(frame::seal(&hello)).await.map_err(|error| error.to_string())?;
+    let greeting = read(&mut frames).await?;
+    Ok((frames, greeting))
+}
+
+async fn introduce(
+    mut frames: Frames<Stream>,
+    mine: &Introduction,
+) -> Result<(Stream, Introduction), String> {
+    frames.send(frame::seal(mine)).await.map_err(|error| error.to_string())?;
+    let theirs = read(&mut frames).await?;
+    Ok((frames.into_inner(), theirs))
+}
+
+async fn read<T: DeserializeOwned>(frames: &mut Frames<Stream>) -> Result<T, String> {
+    let answer = timeout(HELLO_PATIENCE, frames.next()).await;
+    let answer = answer.map_err(|_| "no greeting".to_owned())?.ok_or("hung up on our hello")?;
+    let answer = answer.map_err(|error| alert(&error).unwrap_or_else(|| error.to_string()))?;
+    frame::open(&answer).map_err(|error| error.to_string())
+}
+
+/// Returns a random wait between half and all of `wait`, so that nodes do not act in step.
+fn jitter(wait: Duration) -> Duration {
+    wait.mul_f64(0.5 + fastrand::f64() / 2.0)
+}
+
+/// Starts the connections to all other members. Each loses the given share of its messages.
+#[must_use]
+pub fn to_all(
+    members: &[Member],
+    me: &Identity,
+    loss: Loss,
+    book: &Arc<AddressBook>,
+) -> Vec<(NodeId, Outgoing)> {
+    let others = members.iter().filter(|member| member.id != me.node);
+    let way = |member: &Member| {
+        let dropper = loss.dropper(u64::from(me.node.0), u64::from(member.id.0));
+        (member.id, Outgoing::start(member.clone(), me.clone(), dropper, Arc::clone(book)))
+    };
+    others.map(way).collect()
+}

@@ -1,0 +1,186 @@
+//! A session with the lock service for programs: request locks, wait, hold and release them.
+//!
+//! A [`LockClient`] is a client with a lease. A request without an answer in time may still be
+//! decided later. Ending the session undoes such a request.
+//!
+//! The module `acquire` waits for locks, by repeated requests or in the queue.
+
+mod acquire;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use crate::client::leased::{Notices, Session};
+use crate::client::{self, Lease, Options, Standing, Way};
+use crate::cluster::Cluster;
+use crate::paxos::{ClientId, Slot};
+use crate::services::lock::{Answer, Ask, Question, Said, Told};
+use crate::wire::drop::Loss;
+
+pub use crate::client::leased::Error;
+pub use acquire::{Outcome, Want};
+
+#[doc(hidden)]
+pub use crate::compat::lock_client::*;
+
+/// The default time to live of a session.
+pub const TTL_DEFAULT: Duration = Duration::from_secs(10);
+
+/// The default time limit for an answer.
+pub const PATIENCE_DEFAULT: Duration = Duration::from_secs(5);
+
+/// The settings of a session with the lock service.
+#[derive(Clone, Debug)]
+pub struct Terms {
+    /// The time without messages after which the session ends and its locks are free.
+    pub ttl: Duration,
+    /// The time limit for the answer to any call.
+    pub patience: Duration,
+    /// The replica through which requests are sent first.
+    pub way: Way,
+    /// The share of outgoing messages that are dropped, as fault injection for tests.
+    pub loss: Loss,
+    /// A name for the session that people can read.
+    pub label: Bytes,
+}
+
+impl Default for Terms {
+    fn default() -> Terms {
+        Terms {
+            ttl: TTL_DEFAULT,
+            patience: PATIENCE_DEFAULT,
+            way: Way::Leader,
+            loss: Loss::default(),
+            label: Bytes::new(),
+        }
+    }
+}
+
+/// A session with the lock service.
+#[derive(Debug)]
+pub struct LockClient {
+    session: Session,
+    terms: Terms,
+    ear: Ear,
+}
+
+/// The notices of the lock service.
+pub type Ear = Notices<Told>;
+
+impl LockClient {
+    /// Opens a session. Must be called within a tokio runtime.
+    #[must_use]
+    pub fn open(cluster: &Cluster, terms: Terms) -> LockClient {
+        let options = Options { ttl: terms.ttl, way: terms.way, loss: terms.loss };
+        let session = Session::open(cluster, options, terms.patience);
+        let ear = Ear::of(&session);
+        LockClient { session, terms, ear }
+    }
+
+    /// Returns the session's id. Anyone who knows this id can act as the holder of the locks.
+    #[must_use]
+    pub fn id(&self) -> ClientId {
+        self.session.id()
+    }
+
+    /// Returns the session's settings.
+    #[must_use]
+    pub fn terms(&self) -> &Terms {
+        &self.terms
+    }
+
+    /// Returns the status of the session with its lease, which the receiver can watch for changes.
+    #[must_use]
+    pub fn standing(&self) -> watch::Receiver<Standing> {
+        self.session.client().standing()
+    }
+
+    /// Returns the time until which the cluster will not end the session.
+    #[must_use]
+    pub fn lease(&self) -> Lease {
+        self.session.client().standing().borrow().lease
+    }
+
+    /// Sends a request, and returns its slot and the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time, or the session has ended.
+    pub async fn ask(&self, ask: &Ask) -> Result<(Slot, Said), Error> {
+        self.await_reply(self.submit(ask).await?).await
+    }
+
+    /// Sends a request without waiting for the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if too many requests stay unanswered for too long.
+    pub async fn submit(&self, ask: &Ask) -> Result<client::Ticket, Error> {
+        self.session.submit(ask).await
+    }
+
+    /// Waits for the reply to a submitted request, and returns its slot and the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time, or the session has ended.
+    pub async fn await_reply(&self, ticket: client::Ticket) -> Result<(Slot, Said), Error> {
+        self.session.reply(ticket).await
+    }
+
+    /// Sends a question. The answer reflects every earlier decision.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn question(&self, question: &Question) -> Result<Answer, Error> {
+        self.questions().question(question).await
+    }
+
+    /// Returns a handle for questions, which works while this session waits for a lock.
+    #[must_use]
+    pub fn questions(&self) -> Questions {
+        Questions(self.session.clone())
+    }
+
+    /// Returns the remaining time of a session if no more messages come from its client.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn left(&self, session: ClientId) -> Result<Option<Duration>, Error> {
+        self.session.in_time(self.session.client().left(session)).await
+    }
+
+    /// Returns the notices that the service sends from now on.
+    #[must_use]
+    pub fn ear(&self) -> Ear {
+        Ear::of(&self.session)
+    }
+
+    /// Ends the session, which releases all its locks at once.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time. The session then ends by itself after its time to live.
+    pub async fn end(&self) -> Result<(), Error> {
+        self.session.end().await
+    }
+}
+
+/// A handle for questions to the lock service, which change nothing.
+#[derive(Clone, Debug)]
+pub struct Questions(Session);
+
+impl Questions {
+    /// Sends a question. The answer reflects every earlier decision.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn question(&self, question: &Question) -> Result<Answer, Error> {
+        self.0.question(question).await
+    }
+}

@@ -1,0 +1,223 @@
+//! The wait-for graph: which session waits for which, and how that decides a request for locks.
+//!
+//! Two kinds of edges lead away from a waiting session:
+//!
+//! - *hard*: to the holder of a lock that the session wants;
+//! - *soft*: to a session whose request is earlier in the queue and wants one of the same locks.
+//!
+//! ```text
+//!            hard
+//!       A ─────────▶ B        B holds a. A waits for a, and C, behind A, for a and c.
+//!       ▲            ▲
+//!  soft └──── C ─────┘ hard   Now B asks for c, which is free. It must not wait behind C, which
+//!                             cannot have c before B has let go of a: B overtakes C.
+//!
+//!                             Or B asks for what A holds: it is refused, for that is a deadlock.
+//! ```
+//!
+//! A cycle with a soft edge is only a matter of order, and the order can change: if C is ahead of B
+//! but cannot go on before B does, then B may overtake C. A cycle of hard edges never resolves, so
+//! the request that would close the cycle is refused. (A request with `Mode::Now` may close a
+//! cycle, but only through a session that retries, and the next retry of that session is refused.)
+//!
+//! So no set of queued sessions is blocked only by its own members. Such a set would contain a
+//! cycle of blocking edges. Soft edges in a cycle do not block, so all its edges would be hard, and
+//! the request that closes such a cycle is refused.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use super::table::Table;
+use super::waiting::{Entry, Waiting, Wish};
+use crate::paxos::{ClientId, Slot};
+use crate::services::lock::messages::{By, Edge, Line};
+
+/// The position of a new request: after every request in the queue.
+pub(super) const LAST: Slot = Slot(u64::MAX);
+
+/// Sessions by the slots of their requests.
+pub(super) type InOrder = BTreeMap<Slot, ClientId>;
+
+/// The wait-for graph. The edges are derived from the lock holders and the waiting requests.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Graph<'a> {
+    pub(super) table: &'a Table,
+    pub(super) waiting: &'a Waiting,
+}
+
+impl<'a> Graph<'a> {
+    /// Returns the lock that keeps a request from being granted, and the session that blocks it. In
+    /// the queue, only requests from before slot `before` can block it.
+    ///
+    /// A request can be granted if all its names are free or already its own, and if it overtakes
+    /// nobody. The request may overtake sessions that wait for the asker, unless `stays` is set.
+    pub(super) fn hindrance(&self, wish: &Wish, before: Slot, stays: bool) -> Option<(Bytes, By)> {
+        for name in &wish.names {
+            let hold = self.table.hold(name).filter(|hold| hold.session != wish.session);
+            if let Some(hold) = hold {
+                return Some((name.clone(), By::Held(hold.clone())));
+            }
+        }
+        for name in &wish.names {
+            let mut earlier = self.waiting.wanting(Line::Queued, name, Slot(0)..before);
+            // The first session is enough, because those behind it wait for it.
+            let first = earlier.find(|(_, session)| *session != wish.session);
+            if let Some((_, session)) = first
+                && let Some(entry) = self.waiting.entry(session)
+                && (stays || !self.reaches(session, wish.session))
+            {
+                return Some((name.clone(), By::Reserved(entry.waiter())));
+            }
+        }
+        None
+    }
+
+    /// Whether session `from` waits for session `to`, directly or through others.
+    fn reaches(&self, from: ClientId, to: ClientId) -> bool {
+        let is_reached = self.is_waited_for(to) || self.waiting.line(to) == Some(Line::Queued);
+        is_reached && self.reach(from).any(|session| session == to)
+    }
+
+    /// Whether any session waits for a lock that this session holds.
+    pub(super) fn is_waited_for(&self, session: ClientId) -> bool {
+        self.table.of_session(session, None).any(|(name, _)| self.waiting.is_wanted(name))
+    }
+
+    /// Returns a session and all sessions that it waits for, directly or through others.
+    fn reach(&self, from: ClientId) -> impl Iterator<Item = ClientId> {
+        let (mut met, mut to_do) = (BTreeSet::from([from]), vec![from]);
+        std::iter::from_fn(move || {
+            let session = to_do.pop()?;
+            to_do.extend(self.edges(session).filter(|to| met.insert(*to)));
+            Some(session)
+        })
+    }
+
+    /// The sessions to which edges of a session lead. For each name, only the soft edge to the
+    /// nearest earlier request is returned. Edges from there lead to the rest, so a long queue
+    /// stays cheap.
+    fn edges(&self, session: ClientId) -> impl Iterator<Item = ClientId> {
+        self.waiting.entry(session).into_iter().flat_map(move |entry| {
+            entry.wish.names.iter().flat_map(move |name| {
+                let hard = self.table.hold(name).map(|hold| hold.session);
+                let mut earlier = self.waiting.wanting(Line::Queued, name, Slot(0)..entry.since);
+                let soft = earlier.next_back().map(|(_, session)| session);
+                hard.into_iter().chain(soft)
+            })
+        })
+    }
+
+    /// The shortest cycle of hard edges that this request would close. Of equally short cycles,
+    /// prefers the one through the first names of the request.
+    pub(super) fn cycle(&self, wish: &'a Wish) -> Option<Vec<Edge>> {
+        let mut came: BTreeMap<ClientId, (&Wish, &Bytes)> = BTreeMap::new();
+        let mut to_do = VecDeque::from([wish]);
+        while let Some(waits) = to_do.pop_front() {
+            for name in &waits.names {
+                let Some(hold) = self.table.hold(name) else { continue };
+                let (holder, waiter) = (hold.session, waits.session);
+                if holder == waiter {
+                    continue;
+                }
+                if holder == wish.session {
+                    return Some(self.path(&came, waits, name));
+                }
+                if let Some(entry) = self.waiting.entry(holder)
+                    && !came.contains_key(&holder)
+                {
+                    came.insert(holder, (waits, name));
+                    to_do.push_back(&entry.wish);
+                }
+            }
+        }
+        None
+    }
+
+    /// The path of a search, as edges, up to the given edge.
+    fn path<'b>(
+        &self,
+        came: &BTreeMap<ClientId, (&'b Wish, &'b Bytes)>,
+        waits: &'b Wish,
+        name: &'b Bytes,
+    ) -> Vec<Edge> {
+        let before = std::iter::successors(Some((waits, name)), |(waits, _)| {
+            came.get(&waits.session).copied()
+        });
+        let edges = before.filter_map(|(waits, name)| {
+            self.table.hold(name).map(|hold| Edge {
+                session: waits.session,
+                label: waits.label.clone(),
+                name: name.clone(),
+                holder: hold.session,
+                holder_label: hold.label.clone(),
+            })
+        });
+        let mut edges: Vec<Edge> = edges.collect();
+        edges.reverse();
+        edges
+    }
+
+    /// Returns the sessions in `line` whose requests may succeed after these names were freed, or
+    /// after a session stopped waiting for them.
+    ///
+    /// For each name, these are the first session in the queue and the sessions that it waits for,
+    /// since no other session may overtake the first. So a long queue costs nothing.
+    pub(super) fn next_for<'b>(
+        &self,
+        line: Line,
+        names: impl IntoIterator<Item = &'b Bytes>,
+    ) -> InOrder {
+        let mut next = InOrder::new();
+        for name in names.into_iter().filter(|name| self.table.hold(name).is_none()) {
+            match self.waiting.wanting(Line::Queued, name, Slot(0)..LAST).next() {
+                Some((_, first)) => {
+                    let entries =
+                        self.reach(first).filter_map(|session| self.waiting.entry(session));
+                    next.extend(in_order(entries.filter(|entry| entry.wants(name)), line));
+                }
+                None => next.extend(self.waiting.wanting(line, name, Slot(0)..LAST)),
+            }
+        }
+        next
+    }
+
+    /// Returns the sessions in `line` whose requests may succeed after `session` got new edges.
+    /// These are `session` and the sessions it waits for, since the sessions behind it now wait for
+    /// them too.
+    ///
+    /// A queued session may overtake only a session that waits for it. So in the queue, only
+    /// sessions on a cycle with this one count.
+    pub(super) fn next_after(&self, session: ClientId, line: Line) -> InOrder {
+        if !self.is_waited_for(session) {
+            return InOrder::new();
+        }
+        let next: BTreeSet<ClientId> = match line {
+            Line::Queued => self.knot(session),
+            Line::Trying => self.reach(session).collect(),
+        };
+        in_order(next.into_iter().filter_map(|other| self.waiting.entry(other)), line).collect()
+    }
+
+    /// Returns a session and all sessions on a cycle with it, over edges of any kind.
+    fn knot(&self, session: ClientId) -> BTreeSet<ClientId> {
+        let mut back: BTreeMap<ClientId, Vec<ClientId>> = BTreeMap::new();
+        for from in self.reach(session) {
+            self.edges(from).for_each(|to| back.entry(to).or_default().push(from));
+        }
+        let (mut knot, mut to_do) = (BTreeSet::from([session]), vec![session]);
+        while let Some(to) = to_do.pop() {
+            let from = back.get(&to).into_iter().flatten();
+            to_do.extend(from.filter(|from| knot.insert(**from)));
+        }
+        knot
+    }
+}
+
+fn in_order<'a>(
+    entries: impl Iterator<Item = &'a Entry>,
+    line: Line,
+) -> impl Iterator<Item = (Slot, ClientId)> {
+    let in_line = entries.filter(move |entry| entry.line == line);
+    in_line.map(|entry| (entry.since, entry.wish.session))
+}

@@ -1,0 +1,324 @@
+//! The state machine of the lock service. The guarantees are in the [parent module](super).
+
+mod answers;
+mod graph;
+pub(super) mod table;
+mod waiting;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use self::graph::{Graph, InOrder, LAST};
+use self::table::Table;
+use self::waiting::{Entry, Waiting, Wish};
+use super::messages::{
+    Answer, Ask, Broken, Edge, Hold, Line, Mode, Question, Refusal, Said, Told, Word,
+};
+use super::messages::{EDGES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX, NAMES_MAX, REASON_BYTES_MAX};
+use crate::paxos::{ClientId, Slot};
+use crate::rsm::{Archive, Context, Guard, StateMachine};
+use crate::wire::codec;
+
+/// The state of the lock service: the held locks and the waiting requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Locks {
+    table: Table,
+    waiting: Waiting,
+}
+
+/// The maximum number of retrying sessions that are notified when their locks become free. The
+/// sessions with the oldest requests come first. Only one session will get the locks, and all retry
+/// anyway.
+pub const TOLD_MAX: usize = 128;
+
+impl StateMachine for Locks {
+    /// Removes blanks around the names of locks.
+    fn admit(&self, command: &Bytes) -> Bytes {
+        super::names::admit(command, &self.table)
+    }
+
+    /// Only operators take locks away.
+    fn guard(&self) -> Guard {
+        |caller, command| match Ask::decode(command) {
+            Some(Ask::Break { .. }) => caller.must_be_admin_to("take a lock away"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies an [`Ask`], replies with a [`Said`], and notifies other sessions with [`Told`].
+    fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        let said = match Ask::decode(command) {
+            Some(Ask::Lock { names, label, mode }) => self.lock(context, names, label, mode),
+            Some(Ask::Unlock { name, token, session }) => {
+                let of = session.unwrap_or(context.session);
+                self.unlock(context, &name, token, of)
+            }
+            Some(Ask::Cancel) => self.cancel(context),
+            Some(Ask::Break { name, token, reason, label }) => {
+                self.break_off(context, name, token, reason, label)
+            }
+            None => Said::Unreadable,
+        };
+        codec::encode(&said)
+    }
+
+    /// Frees all locks of the session and removes its waiting request.
+    fn end(&mut self, context: &mut Context<'_>) {
+        let mut touched = self.table.free_all(context.session);
+        if let Some(entry) = self.waiting.remove(context.session) {
+            touched.extend(given_up(entry));
+        }
+        self.go_on(context, &touched);
+    }
+
+    /// Answers a [`Question`] with an [`Answer`].
+    fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
+        let answer = match Question::decode(query) {
+            Some(question) => self.answer(question, archive),
+            None => Answer::Unreadable,
+        };
+        codec::encode(&answer)
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        let entries: Vec<&Entry> = self.waiting.entries().collect();
+        codec::encode(&(self.table.holds(), entries))
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) {
+        self.try_restore(snapshot).expect("a snapshot of the lock service");
+    }
+
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        let (holds, entries): (BTreeMap<Bytes, Hold>, Vec<Entry>) =
+            codec::decode(snapshot).map_err(|error| error.to_string())?;
+        *self = Locks { table: Table::of(holds), waiting: Waiting::of(entries) };
+        Ok(())
+    }
+}
+
+impl Locks {
+    fn lock(
+        &mut self,
+        context: &mut Context<'_>,
+        names: Vec<Bytes>,
+        label: Bytes,
+        mode: Mode,
+    ) -> Said {
+        if let Some(refusal) = refusal(&names, &label) {
+            return Said::Refused(refusal);
+        }
+        let (session, ttl_ms) = (context.session, context.ttl_ms);
+        let wish = Wish { session, names: each_once(names), label, ttl_ms };
+        match mode {
+            Mode::Now => self.take(context, &wish),
+            Mode::Retry => self.take_or_wait(context, wish, Line::Trying),
+            Mode::Queue => self.take_or_wait(context, wish, Line::Queued),
+        }
+    }
+
+    /// Grants a request at once or not at all. A waiting request of the same session keeps waiting,
+    /// unless it is a retrying request whose locks the session now holds.
+    fn take(&mut self, context: &mut Context<'_>, wish: &Wish) -> Said {
+        let waits = self.waiting.line(wish.session);
+        let stays = waits == Some(Line::Queued);
+        if let Some((name, by)) = self.graph().hindrance(wish, LAST, stays) {
+            return Said::Busy { name, by };
+        }
+        let tokens = self.grant(context, wish);
+        if let Some(entry) = self.waiting.entry(wish.session) {
+            let is_own = |name: &Bytes| self.is_own(wish.session, name);
+            if entry.line == Line::Trying && entry.wish.names.iter().all(is_own) {
+                self.waiting.remove(wish.session);
+            } else if tokens.iter().any(|(_, token)| *token == context.at) {
+                self.give_way(context, wish.session);
+            }
+        }
+        Said::Granted { tokens }
+    }
+
+    fn take_or_wait(&mut self, context: &mut Context<'_>, wish: Wish, line: Line) -> Said {
+        let session = wish.session;
+        if self.waiting.line(session) == Some(Line::Queued) {
+            return Said::Pending;
+        }
+        self.waiting.remove(session);
+        let Some((name, by)) = self.graph().hindrance(&wish, LAST, false) else {
+            return Said::Granted { tokens: self.grant(context, &wish) };
+        };
+        if let Some(cycle) = self.graph().cycle(&wish) {
+            return deadlock(cycle);
+        }
+        let names = wish.names.clone();
+        self.waiting.insert(Entry { wish, line, since: context.at });
+        self.give_way(context, session);
+        match line {
+            Line::Trying => Said::Busy { name, by },
+            Line::Queued => Said::Queued { ahead: self.waiting.ahead(&names, context.at) },
+        }
+    }
+
+    fn unlock(
+        &mut self,
+        context: &mut Context<'_>,
+        name: &Bytes,
+        token: Option<Slot>,
+        of: ClientId,
+    ) -> Said {
+        match self.table.hold(name) {
+            Some(hold) if hold.session == of && token.is_none_or(|token| token == hold.token) => {
+                self.table.free(name);
+                self.go_on(context, &BTreeSet::from([name.clone()]));
+                Said::Unlocked
+            }
+            holder => Said::NotOwner { holder: holder.cloned() },
+        }
+    }
+
+    fn cancel(&mut self, context: &mut Context<'_>) -> Said {
+        match self.waiting.remove(context.session) {
+            Some(entry) => {
+                self.go_on(context, &given_up(entry).into_iter().collect());
+                Said::Cancelled
+            }
+            None => Said::Idle,
+        }
+    }
+
+    fn break_off(
+        &mut self,
+        context: &mut Context<'_>,
+        name: Bytes,
+        token: Slot,
+        reason: Bytes,
+        by: Bytes,
+    ) -> Said {
+        if by.len() > LABEL_BYTES_MAX {
+            return Said::Refused(Refusal::LongLabel);
+        }
+        if reason.len() > REASON_BYTES_MAX {
+            return Said::Refused(Refusal::LongReason);
+        }
+        let holder = match self.table.hold(&name) {
+            Some(hold) if hold.token == token => hold.clone(),
+            other => return Said::NotOwner { holder: other.cloned() },
+        };
+        self.table.free(&name);
+        let told =
+            Told::Broken { name: name.clone(), token, by: by.clone(), reason: reason.clone() };
+        context.tell(holder.session, codec::encode(&told));
+        let touched = BTreeSet::from([name.clone()]);
+        let (by_session, time_ms) = (context.session, context.time_ms);
+        let record = Broken { name, holder, by, by_session, reason, time_ms };
+        context.archive.append(context.at, record.encode());
+        self.go_on(context, &touched);
+        Said::Broken
+    }
+
+    /// Gives a session all locks of its request. Locks that it already holds keep their tokens.
+    fn grant(&mut self, context: &Context<'_>, wish: &Wish) -> Vec<(Bytes, Slot)> {
+        let give = |name: &Bytes| {
+            if let Some(hold) = self.table.hold(name) {
+                assert_eq!(hold.session, wish.session, "only what is free is granted");
+                return (name.clone(), hold.token);
+            }
+            let (label, token, since_ms) = (wish.label.clone(), context.at, context.time_ms);
+            let (session, ttl_ms) = (wish.session, wish.ttl_ms);
+            self.table.give(name.clone(), Hold { session, label, token, since_ms, ttl_ms });
+            (name.clone(), token)
+        };
+        wish.names.iter().map(give).collect()
+    }
+
+    /// Grants queued requests after these names were freed, or a session stopped waiting for them.
+    fn go_on(&mut self, context: &mut Context<'_>, touched: &BTreeSet<Bytes>) {
+        let queued = self.graph().next_for(Line::Queued, touched);
+        self.grant_in_turn(context, &queued);
+        let trying = self.graph().next_for(Line::Trying, touched);
+        self.tell_in_turn(context, &trying);
+    }
+
+    /// Grants requests that may overtake after this session got new edges.
+    fn give_way(&mut self, context: &mut Context<'_>, session: ClientId) {
+        let queued = self.graph().next_after(session, Line::Queued);
+        self.grant_in_turn(context, &queued);
+        let trying = self.graph().next_after(session, Line::Trying);
+        self.tell_in_turn(context, &trying);
+    }
+
+    /// Grants these queued requests in order, as far as possible.
+    ///
+    /// One pass is enough: a grant takes names and removes all edges of its session, so it never
+    /// makes another request grantable.
+    fn grant_in_turn(&mut self, context: &mut Context<'_>, queued: &InOrder) {
+        for (slot, session) in queued {
+            let Some(entry) = self.waiting.entry(*session) else { continue };
+            if self.graph().hindrance(&entry.wish, *slot, false).is_some() {
+                continue;
+            }
+            if let Some(entry) = self.waiting.remove(*session) {
+                let tokens = self.grant(context, &entry.wish);
+                context.tell(*session, codec::encode(&Told::Granted { tokens }));
+            }
+        }
+    }
+
+    /// Notifies the retrying sessions whose locks are free now.
+    fn tell_in_turn(&self, context: &mut Context<'_>, trying: &InOrder) {
+        let entries = trying.values().filter_map(|session| self.waiting.entry(*session));
+        let free =
+            entries.filter(|entry| self.graph().hindrance(&entry.wish, LAST, false).is_none());
+        for Entry { wish, .. } in free.take(TOLD_MAX) {
+            let told = Told::Free { names: wish.names.clone() };
+            context.tell(wish.session, codec::encode(&told));
+        }
+    }
+
+    fn is_own(&self, session: ClientId, name: &[u8]) -> bool {
+        self.table.hold(name).is_some_and(|hold| hold.session == session)
+    }
+
+    fn graph(&self) -> Graph<'_> {
+        Graph { table: &self.table, waiting: &self.waiting }
+    }
+}
+
+/// Returns the rule that a request for locks breaks, if any.
+fn refusal(names: &[Bytes], label: &[u8]) -> Option<Refusal> {
+    let cases = [
+        (names.is_empty(), Refusal::NoNames),
+        (names.len() > NAMES_MAX, Refusal::TooManyNames),
+        (names.iter().any(Bytes::is_empty), Refusal::EmptyName),
+        (names.iter().any(|name| name.len() > NAME_BYTES_MAX), Refusal::LongName),
+        (label.len() > LABEL_BYTES_MAX, Refusal::LongLabel),
+    ];
+    cases.into_iter().find_map(|(is_so, refusal)| is_so.then_some(refusal))
+}
+
+/// The names that become available to other sessions when this request is withdrawn. A retrying
+/// request blocks nobody.
+fn given_up(entry: Entry) -> Vec<Bytes> {
+    match entry.line {
+        Line::Queued => entry.wish.names,
+        Line::Trying => Vec::new(),
+    }
+}
+
+/// Removes repeated names and keeps the order.
+fn each_once(names: Vec<Bytes>) -> Vec<Bytes> {
+    let mut seen = BTreeSet::new();
+    names.into_iter().filter(|name| seen.insert(name.clone())).collect()
+}
+
+/// Refuses a request that would close this cycle. The reply omits the middle of a long cycle.
+fn deadlock(mut cycle: Vec<Edge>) -> Said {
+    let left_out = cycle.len().saturating_sub(EDGES_MAX);
+    if left_out > 0 {
+        cycle.drain(EDGES_MAX - 1..cycle.len() - 1);
+    }
+    Said::Deadlock { cycle, left_out: left_out as u64 }
+}

@@ -1,0 +1,75 @@
+//! The table of held locks.
+//!
+//! A lock has at most one holder because its name is a key. Restoring a snapshot rebuilds the index
+//! by session from the names, so the index cannot disagree with the table.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use crate::paxos::{ClientId, Slot};
+use crate::services::lock::messages::Hold;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Table {
+    holds: BTreeMap<Bytes, Hold>,
+    /// The names of the held locks, by session. No set is empty.
+    names: BTreeMap<ClientId, BTreeSet<Bytes>>,
+}
+
+impl Table {
+    pub(crate) fn of(holds: BTreeMap<Bytes, Hold>) -> Table {
+        let mut names: BTreeMap<ClientId, BTreeSet<Bytes>> = BTreeMap::new();
+        for (name, hold) in &holds {
+            names.entry(hold.session).or_default().insert(name.clone());
+        }
+        Table { holds, names }
+    }
+
+    pub(crate) fn holds(&self) -> &BTreeMap<Bytes, Hold> {
+        &self.holds
+    }
+
+    pub(crate) fn hold(&self, name: &[u8]) -> Option<&Hold> {
+        self.holds.get(name)
+    }
+
+    pub(crate) fn give(&mut self, name: Bytes, hold: Hold) {
+        self.names.entry(hold.session).or_default().insert(name.clone());
+        let former = self.holds.insert(name, hold);
+        assert_eq!(former, None, "a lock has one holder at most");
+    }
+
+    pub(crate) fn free(&mut self, name: &[u8]) -> Option<Hold> {
+        let hold = self.holds.remove(name)?;
+        if let Some(names) = self.names.get_mut(&hold.session) {
+            names.remove(name);
+            if names.is_empty() {
+                self.names.remove(&hold.session);
+            }
+        }
+        Some(hold)
+    }
+
+    pub(crate) fn free_all(&mut self, session: ClientId) -> BTreeSet<Bytes> {
+        let names = self.names.remove(&session).unwrap_or_default();
+        for name in &names {
+            self.holds.remove(name);
+        }
+        names
+    }
+
+    /// The locks that a session holds after the given name, with their tokens, ascending by name.
+    pub(crate) fn of_session(
+        &self,
+        session: ClientId,
+        after: Option<&Bytes>,
+    ) -> impl Iterator<Item = (&Bytes, Slot)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let names = self.names.get(&session).into_iter();
+        names
+            .flat_map(move |names| names.range::<Bytes, _>((start, Bound::Unbounded)))
+            .filter_map(|name| self.hold(name).map(|hold| (name, hold.token)))
+    }
+}

@@ -1,0 +1,87 @@
+//! Tests of the limits that keep every message within a frame.
+
+use bytes::Bytes;
+
+use super::{Room, lock, session};
+use crate::paxos::{ClientId, Slot};
+use crate::rsm::StateMachine;
+use crate::services::lock::{Ask, Locks, Mode, Refusal, Said, TOLD_MAX, Told, Word};
+
+/// Fails if a limit is off by one or not checked.
+#[test]
+fn what_breaks_a_rule_changes_nothing() {
+    let of = |count: usize, bytes: usize, label: usize| Ask::Lock {
+        names: (0..count).map(|at| Bytes::from(vec![at as u8; bytes])).collect(),
+        label: Bytes::from(vec![0; label]),
+        mode: Mode::Queue,
+    };
+    let (reason, long) = (Bytes::from(vec![0; 1024]), Bytes::from(vec![0; 1025]));
+    let break_off = |reason: &Bytes, label: usize| Ask::Break {
+        name: Bytes::from_static(b"free"),
+        token: Slot(0),
+        reason: reason.clone(),
+        label: Bytes::from(vec![0; label]),
+    };
+    let cases = [
+        (of(0, 1, 0), Some(Refusal::NoNames)),
+        (of(65, 1, 0), Some(Refusal::TooManyNames)),
+        (of(1, 0, 0), Some(Refusal::EmptyName)),
+        (of(2, 1025, 0), Some(Refusal::LongName)),
+        (of(1, 1, 257), Some(Refusal::LongLabel)),
+        (break_off(&long, 0), Some(Refusal::LongReason)),
+        (break_off(&reason, 257), Some(Refusal::LongLabel)),
+        (break_off(&reason, 256), None),
+        (of(64, 1024, 256), None),
+    ];
+    let mut room = Room::default();
+    for (ask, refusal) in cases {
+        assert_eq!(room.locks, Locks::default(), "nothing has changed");
+        let (said, _) = room.ask(session('A'), &ask);
+        match refusal {
+            Some(refusal) => assert_eq!(said, Said::Refused(refusal)),
+            None => assert!(!matches!(said, Said::Refused(_)), "{said:?}"),
+        }
+    }
+    assert_eq!(room.locks.table.holds().len(), 64);
+    let before = room.locks.clone();
+    let (reply, told) =
+        room.turn(session('A'), |locks, context| Some(locks.apply(context, b"no command")));
+    assert_eq!(reply.as_deref(), Some(&Said::Unreadable.encode()[..]));
+    assert_eq!((told, room.locks), (Vec::new(), before));
+}
+
+/// Fails if the report of a long cycle lacks its first or last edge, or does not fit into a reply.
+#[test]
+fn of_a_long_cycle_the_middle_is_left_out() {
+    let mut room = Room::default();
+    let name = |at: u128| format!("lock {at}");
+    (0..40).for_each(|at| {
+        room.ask(ClientId(at), &lock(&[&name(at)], Mode::Now));
+    });
+    (0..39).for_each(|at| {
+        room.ask(ClientId(at), &lock(&[&name(at + 1)], Mode::Queue));
+    });
+    let (said, _) = room.ask(ClientId(39), &lock(&[&name(0)], Mode::Queue));
+    let Said::Deadlock { cycle, left_out } = said else { panic!("{said:?}") };
+    let waits: Vec<u128> = cycle.iter().map(|edge| edge.session.0).collect();
+    let shown: Vec<u128> = std::iter::once(39).chain(0..30).chain([38]).collect();
+    assert_eq!((waits, left_out), (shown, 8));
+    assert_eq!(cycle.last().map(|edge| edge.holder), Some(ClientId(39)));
+}
+
+/// Fails if a free lock notifies all sessions of a crowd at once, or prefers the sessions that
+/// asked most recently.
+#[test]
+fn of_a_crowd_that_tries_some_are_told() {
+    let mut room = Room::default();
+    let crowd = || (1000..1000 + TOLD_MAX as u128 + 9).map(ClientId);
+    room.ask(session('A'), &lock(&["a"], Mode::Now));
+    crowd().rev().for_each(|who| drop(room.ask(who, &lock(&["a"], Mode::Retry))));
+    let (_, told) = room.ask(
+        session('A'),
+        &Ask::Unlock { name: Bytes::from_static(b"a"), token: Some(Slot(0)), session: None },
+    );
+    let names = vec![Bytes::from_static(b"a")];
+    let free = |who| (who, Told::Free { names: names.clone() });
+    assert!(told.into_iter().eq(crowd().rev().take(TOLD_MAX).map(free)));
+}

@@ -1,0 +1,286 @@
+//! A session with the poll service for programs, and the file that keeps the results.
+//!
+//! A [`PollClient`] is a client with a lease. A request without an answer in time may still be
+//! decided later. Repeating a request is harmless, except for the opening of a poll.
+//!
+//! A [`Results`] file is the only lasting memory of a poll client.
+
+mod results;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::client::leased::{Notices, Session};
+use crate::client::{Lease, Options};
+use crate::cluster::Cluster;
+use crate::paxos::NodeId;
+use crate::services::poll::{
+    Answer, Ask, Member, Office, Poll, PollId, Question, Refusal, Row, Said, Tally, Told,
+};
+use crate::wire::drop::Loss;
+
+pub use crate::client::leased::Error;
+pub use results::{Kept, ResultError, Results};
+
+#[doc(hidden)]
+pub use crate::compat::poll_client::*;
+
+/// The settings of a session with the poll service.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    /// The time without messages after which the session ends and its name is no longer joined.
+    pub ttl: Duration,
+    /// The time limit for the answer to any call.
+    pub patience: Duration,
+    /// The share of outgoing messages that are dropped, as fault injection for tests.
+    pub loss: Loss,
+}
+
+impl Default for Terms {
+    fn default() -> Terms {
+        let (ttl, patience) = (Duration::from_secs(10), Duration::from_secs(5));
+        Terms { ttl, patience, loss: Loss::default() }
+    }
+}
+
+/// The result of a vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Vote {
+    /// The service has recorded this answer for the name, perhaps from an earlier vote.
+    Recorded(bool),
+    /// The poll had already closed.
+    Late,
+    /// The name now belongs to another session.
+    NotJoined,
+}
+
+/// A session with the poll service.
+#[derive(Debug)]
+pub struct PollClient {
+    session: Session,
+    notices: Notices<Told>,
+}
+
+impl PollClient {
+    /// Opens a session. Must be called within a tokio runtime.
+    #[must_use]
+    pub fn open(cluster: &Cluster, terms: Terms) -> PollClient {
+        let options = Options { ttl: terms.ttl, loss: terms.loss, ..Options::default() };
+        let session = Session::open(cluster, options, terms.patience);
+        let notices = Notices::of(&session);
+        PollClient { session, notices }
+    }
+
+    /// Waits for the next notice of the service. Notices can be lost or arrive twice. This method
+    /// is cancel safe.
+    pub async fn told(&mut self) -> Told {
+        self.notices.told().await
+    }
+
+    /// Sends a request, and returns the reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time, or the session has ended.
+    pub async fn ask(&self, ask: &Ask) -> Result<Said, Error> {
+        Ok(self.session.reply(self.session.submit(ask).await?).await?.1)
+    }
+
+    /// Joins under a name, and takes the name over if another session has it. The inner error is
+    /// the reason why the service refuses the name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time, or the session has ended.
+    pub async fn join(&self, name: &Bytes) -> Result<Result<(), Refusal>, Error> {
+        match self.ask(&Ask::Join { name: name.clone() }).await? {
+            Said::Joined => Ok(Ok(())),
+            Said::Refused(refusal) => Ok(Err(refusal)),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Votes in a poll that asks the session's name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time, the session has ended, or the poll does not ask this
+    /// name.
+    pub async fn vote(&self, poll: PollId, yes: bool) -> Result<Vote, Error> {
+        match self.ask(&Ask::Vote { poll, yes }).await? {
+            Said::Recorded { yes, .. } => Ok(Vote::Recorded(yes)),
+            Said::Closed { .. } => Ok(Vote::Late),
+            Said::NotJoined => Ok(Vote::NotJoined),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Confirms that the results up to this poll are on disk. Returns whether the session still has
+    /// the name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time, or the session has ended.
+    pub async fn confirm(&self, name: &Bytes, up_to: PollId) -> Result<bool, Error> {
+        match self.ask(&Ask::Confirm { name: name.clone(), up_to }).await? {
+            Said::Confirmed => Ok(true),
+            Said::NotJoined => Ok(false),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Returns the results of the polls after `after` that asked this name, in order, up to the
+    /// first open poll. If there are too many for one answer, also returns the poll after which the
+    /// next call must continue.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn results(
+        &self,
+        name: &Bytes,
+        after: PollId,
+    ) -> Result<(Vec<Row>, Option<PollId>), Error> {
+        self.page(&Question::Results { name: name.clone(), after }).await
+    }
+
+    /// Returns all polls after `after`. If there are too many for one answer, also returns the poll
+    /// after which the next call must continue.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn list(&self, after: PollId) -> Result<(Vec<Row>, Option<PollId>), Error> {
+        self.page(&Question::List { after }).await
+    }
+
+    async fn page(&self, question: &Question) -> Result<(Vec<Row>, Option<PollId>), Error> {
+        match self.question(question).await? {
+            Answer::Page { rows, next } => Ok((rows, next)),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Returns the open polls that ask this name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn open_for(&self, name: &Bytes) -> Result<Vec<Row>, Error> {
+        self.open_of(Some(name.clone())).await
+    }
+
+    /// Returns all open polls.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn all_open(&self) -> Result<Vec<Row>, Error> {
+        self.open_of(None).await
+    }
+
+    async fn open_of(&self, name: Option<Bytes>) -> Result<Vec<Row>, Error> {
+        match self.question(&Question::Open { name }).await? {
+            Answer::Open(rows) => Ok(rows),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Returns the complete record of a poll, or `None` if there is no such poll.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn show(&self, poll: PollId) -> Result<Option<Poll>, Error> {
+        match self.question(&Question::Show { poll }).await? {
+            Answer::Show(poll) => Ok(poll),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Returns the joined members, by name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn joined(&self) -> Result<Vec<(Bytes, Member)>, Error> {
+        match self.question(&Question::Joined).await? {
+            Answer::Joined(joined) => Ok(joined.into_iter().collect()),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Closes a poll and returns its result, or `None` if there is no such poll.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time, or the session has ended.
+    pub async fn close(&self, poll: PollId) -> Result<Option<Tally>, Error> {
+        match self.ask(&Ask::Close { poll }).await? {
+            Said::Closed { tally: Some(tally), .. } => Ok(Some(tally)),
+            Said::Closed { tally: None, .. } => {
+                Ok(self.show(poll).await?.and_then(|it| it.tally()))
+            }
+            Said::NoSuchPoll => Ok(None),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Waits until a poll is closed. Returns its result, or `None` if there is no such poll.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn closed(&self, poll: PollId) -> Result<Option<Tally>, Error> {
+        /// The interval between two queries.
+        const LOOK: Duration = Duration::from_millis(250);
+        loop {
+            let Some(held) = self.show(poll).await? else { return Ok(None) };
+            if let Some(tally) = held.tally() {
+                return Ok(Some(tally));
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// Returns the primary and the backups of the service, as recorded in the log.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time.
+    pub async fn office(&self) -> Result<Office, Error> {
+        match self.question(&Question::Office).await? {
+            Answer::Office(office) => Ok(office),
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Sends each new request to the primary and all backups from now on, whichever of them leads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the session cannot be used.
+    pub async fn send_to(&self, office: &Office) -> Result<(), Error> {
+        Ok(self.session.client().copy_to(office.servers().map(NodeId).collect()).await?)
+    }
+
+    async fn question(&self, question: &Question) -> Result<Answer, Error> {
+        self.session.question(question).await
+    }
+
+    /// Whether the session is known to have ended, for example while this machine slept.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.session.client().standing().borrow().lease == Lease::Over
+    }
+
+    /// Ends the session.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no answer arrives in time. The session then ends by itself after its time to live.
+    pub async fn end(&self) -> Result<(), Error> {
+        self.session.end().await
+    }
+}

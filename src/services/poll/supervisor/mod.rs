@@ -1,0 +1,307 @@
+//! Runs beside each replica of the poll service and keeps the primary and the backups in the log up
+//! to date.
+//!
+//! The supervisor runs in the node's process and is a client of the cluster. At each heartbeat it
+//! asks its own node for its status, and writes changes of primary and backups to the log.
+//!
+//! | its node | the supervisor reports |
+//! | --- | --- |
+//! | leads | to the log: this node is primary; these backups missed five heartbeats |
+//! | follows, and has caught up | to the log: this node is backup (the join entry) |
+//! | has missed a leader for five heartbeats | to the operator: suspended, no quorum since hh:mm |
+//!
+//! The supervisor uses the heartbeats of the protocol, so it never disagrees with the protocol
+//! about which node is alive. Each report counts only in the view that it names. So a late,
+//! repeated or outdated report does no harm, and no client ever sees two primaries at once.
+//!
+//! A failed backup returns in these steps:
+//!
+//! ```text
+//! backup                                primary              log
+//!   opens its store: its own promises
+//!   Recall: what do others know of it?
+//!   CatchUpAsk, or a snapshot  ------->
+//!   <----------------------- the tail
+//!   Probe: what is decided?   -------->
+//!   (applied all of that)
+//!   Attend, in this view --------------------------------->  the join entry
+//!                                                            -> clients: backup b:7000 (joined ..)
+//! ```
+//!
+//! If primary and backup run on one host, the primary can restart a failed backup: see `revival`.
+
+mod revival;
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::client::Probe;
+use crate::cluster::Cluster;
+use crate::paxos::{NodeId, Slot};
+use crate::services::poll::client::{Error, PollClient, Terms};
+use crate::services::poll::{Ask, Office, Said, Server};
+use crate::wire::client::{NodeStatus, Role};
+
+pub use revival::{Launch, Revival, note_start, note_stop};
+
+const LOG_TARGET: &str = "indelible::poll_supervisor";
+
+/// The settings of a supervisor.
+#[derive(Debug)]
+pub struct Options {
+    /// The member whose process the supervisor runs in.
+    pub node: NodeId,
+    /// The address that the member listens on.
+    pub address: String,
+    /// The other members that the supervisor restarts when they fail.
+    pub revival: Revival,
+}
+
+/// The number of missed heartbeats after which a member counts as failed.
+pub const MISSED: u32 = 5;
+
+/// The interval between heartbeats of this cluster.
+#[must_use]
+pub fn heartbeat(cluster: &Cluster) -> Duration {
+    cluster.election / 8
+}
+
+/// Supervises the member until the future is dropped. Must be called within a tokio runtime.
+pub async fn run(cluster: &Cluster, options: Options) {
+    let mut beat = interval(heartbeat(cluster));
+    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut supervisor = Supervisor::new(cluster, options);
+    loop {
+        beat.tick().await;
+        if let Err(error) = supervisor.look().await {
+            // The supervisor tries again at the next heartbeat.
+            tracing::debug!(target: LOG_TARGET, "the supervisor of polls: {error}");
+        }
+    }
+}
+
+struct Supervisor {
+    /// The cluster with its present members.
+    cluster: Cluster,
+    /// The number of the last change of members that the supervisor knows of.
+    configuration: u32,
+    options: Options,
+    polls: PollClient,
+    /// The connection to the supervisor's own node.
+    own: Option<Probe>,
+    /// The time at which the supervisor's node began to lead.
+    leads_since: Option<Instant>,
+    /// The slot below which the node must have applied everything before it becomes a backup.
+    goal: Option<Slot>,
+    told: Told,
+}
+
+/// The problems that the operator already knows from the log.
+#[derive(Debug, Default)]
+struct Told {
+    suspended: bool,
+    unheard: Vec<NodeId>,
+}
+
+impl Supervisor {
+    fn new(cluster: &Cluster, options: Options) -> Supervisor {
+        let polls = PollClient::open(cluster, terms(cluster));
+        let (own, leads_since, goal, told) = (None, None, None, Told::default());
+        let (cluster, configuration) = (cluster.clone(), 0);
+        Supervisor { cluster, configuration, options, polls, own, leads_since, goal, told }
+    }
+
+    /// Returns the time without messages after which a member counts as failed.
+    fn limit(&self) -> Duration {
+        heartbeat(&self.cluster) * MISSED
+    }
+
+    async fn look(&mut self) -> Result<(), Error> {
+        self.options.revival.reap();
+        if self.polls.is_over() {
+            self.polls = PollClient::open(&self.cluster, terms(&self.cluster));
+        }
+        let Some(status) = self.own_status().await else { return Ok(()) };
+        self.learn_members(&status).await;
+        self.tell_standing(&status);
+        let leads = status.role == Role::Leader;
+        let since = self.leads_since.unwrap_or_else(Instant::now);
+        self.leads_since = leads.then_some(since);
+        if leads {
+            self.goal = None;
+            self.preside(&status, since).await
+        } else if status.role == Role::Follower && status.votes && status.leader.is_some() {
+            self.attend(&status).await
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn own_status(&mut self) -> Option<NodeStatus> {
+        let patience = heartbeat(&self.cluster).max(Duration::from_secs(1));
+        if self.own.is_none() {
+            let name = self.cluster.identity();
+            self.own = Probe::dial(&self.options.address, &name, patience).await.ok();
+        }
+        let status = self.own.as_mut()?.status().await.ok();
+        if status.is_none() {
+            self.own = None;
+        }
+        status
+    }
+
+    /// Goes over to the members that the supervisor's node knows, if they have changed.
+    async fn learn_members(&mut self, status: &NodeStatus) {
+        if status.ballot.is_none_or(|ballot| ballot.configuration() <= self.configuration) {
+            return;
+        }
+        let Some(own) = &mut self.own else { return };
+        if let Ok(present) = own.present(&self.cluster).await {
+            self.configuration = present.configuration();
+            self.cluster = present.cluster;
+        }
+    }
+
+    /// Records the supervisor's node as primary, and removes failed backups and former members from
+    /// the log's record.
+    async fn preside(&mut self, status: &NodeStatus, since: Instant) -> Result<(), Error> {
+        let (id, address) = (self.options.node.0, self.options.address.clone());
+        let server = Server { id, address: Bytes::from(address) };
+        let mut office = self.polls.office().await?;
+        if office.primary.as_ref() != Some(&server) {
+            office = self.say(Ask::Preside { server, view: office.view }).await?;
+        }
+        let unheard = self.unheard(status, since.elapsed());
+        let recorded = office.backups.keys().copied().map(NodeId);
+        let former: Vec<NodeId> = recorded.filter(|node| self.has_left(*node)).collect();
+        for node in unheard.iter().chain(&former) {
+            if office.backups.contains_key(&node.0) {
+                office = self.say(Ask::Dismiss { id: node.0, view: office.view }).await?;
+            }
+        }
+        self.tell_unheard(status, &unheard);
+        self.options.revival.tend(&self.cluster, self.options.node, &unheard).await;
+        Ok(())
+    }
+
+    /// Whether a node was a member before the last change.
+    fn has_left(&self, node: NodeId) -> bool {
+        self.configuration > 0 && self.cluster.member(node).is_none()
+    }
+
+    /// Returns the members that have been silent for so long that they count as failed. Only
+    /// silence since the node began to lead counts.
+    fn unheard(&self, status: &NodeStatus, led: Duration) -> Vec<NodeId> {
+        let silences = status.silences.iter();
+        let failed = silences.filter(|(_, ms)| Duration::from_millis(*ms).min(led) > self.limit());
+        failed.map(|(node, _)| *node).collect()
+    }
+
+    /// Records the supervisor's node as backup. First the node must have applied everything that
+    /// the primary had decided at the first attempt, and the primary must receive the node's
+    /// messages. Otherwise a node that only receives would be dismissed and join again for ever.
+    async fn attend(&mut self, status: &NodeStatus) -> Result<(), Error> {
+        let office = self.polls.office().await?;
+        let (id, address) = (self.options.node.0, Bytes::from(self.options.address.clone()));
+        let has_joined = office.backups.get(&id).is_some_and(|it| it.address == address);
+        let Some(primary) = office.primary.as_ref().filter(|it| it.id != id && !has_joined) else {
+            self.goal = None;
+            return Ok(());
+        };
+        let Some(of_primary) = self.status_of(NodeId(primary.id)).await else { return Ok(()) };
+        let goal = *self.goal.get_or_insert(of_primary.decided);
+        let hears = |(node, ms): &(NodeId, u64)| {
+            *node == self.options.node && Duration::from_millis(*ms) <= self.limit()
+        };
+        let is_heard = of_primary.silences.iter().any(hears);
+        if is_heard && status.applied >= goal && !status.catching_up {
+            self.say(Ask::Attend { server: Server { id, address }, view: office.view }).await?;
+        }
+        Ok(())
+    }
+
+    async fn status_of(&self, node: NodeId) -> Option<NodeStatus> {
+        let patience = Duration::from_secs(1);
+        let mut probe = Probe::find_node(&self.cluster, node, patience).await.ok()?;
+        probe.status().await.ok()
+    }
+
+    async fn say(&self, ask: Ask) -> Result<Office, Error> {
+        match self.polls.ask(&ask).await? {
+            Said::Office(office) => {
+                tracing::info!(target: LOG_TARGET, "{office}");
+                Ok(office)
+            }
+            _ => Err(Error::Foreign),
+        }
+    }
+
+    /// Logs a warning when the supervisor's node is cut off, and when it is connected again.
+    fn tell_standing(&mut self, status: &NodeStatus) {
+        let silence = status.leaderless.map(Duration::from_millis);
+        let suspended = silence.filter(|silence| *silence > self.limit());
+        match (suspended, self.told.suspended) {
+            (Some(silence), false) => {
+                let since = clock(silence);
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "suspended: no quorum since {since}. This member reaches no primary, and too \
+                     few members to become one. It answers no client until it reaches a majority"
+                );
+                self.told.suspended = true;
+            }
+            (None, true) if status.leaderless.is_none() => {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "no longer suspended: this member reaches a quorum again"
+                );
+                self.told.suspended = false;
+            }
+            (Some(_) | None, _) => (),
+        }
+    }
+
+    /// Logs a warning when a member fails, and when it returns. For a new primary no member has
+    /// missed heartbeats yet, but that does not prove that a failed member has returned.
+    fn tell_unheard(&mut self, status: &NodeStatus, unheard: &[NodeId]) {
+        let kind = |node: &NodeId| match self.cluster.witnesses().contains(node) {
+            true => "witness",
+            false => "backup",
+        };
+        let is_told = |node: &&NodeId| self.told.unheard.contains(node);
+        let news: Vec<NodeId> = unheard.iter().filter(|node| !is_told(node)).copied().collect();
+        for node in &news {
+            let (id, kind) = (node.0, kind(node));
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the {kind}, node {id}, has missed {MISSED} heartbeats. The service goes on \
+                 without it, and stops if another member fails"
+            );
+        }
+        let silent = self.unheard(status, Duration::MAX);
+        let back = self.told.unheard.extract_if(.., |node| !silent.contains(node));
+        for node in back {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the {}, node {}, answers again", kind(&node), node.0
+            );
+        }
+        self.told.unheard.extend(news);
+    }
+}
+
+fn terms(cluster: &Cluster) -> Terms {
+    let patience = cluster.election.max(Duration::from_secs(1));
+    Terms { ttl: patience * 10, patience, ..Terms::default() }
+}
+
+/// Returns the time of day `ago` before now, like `22:07:04 UTC`.
+#[must_use]
+pub fn clock(ago: Duration) -> String {
+    let at = std::time::SystemTime::now().checked_sub(ago).unwrap_or(std::time::UNIX_EPOCH);
+    let text = humantime::format_rfc3339_seconds(at).to_string();
+    let time = text.split_once('T').map_or(text.as_str(), |(_, time)| time);
+    format!("{} UTC", time.trim_end_matches('Z'))
+}

@@ -1,0 +1,217 @@
+//! Restarts a failed backup, if the primary runs on the same host.
+//!
+//! The primary starts the same program on the backup's own store, but never creates a store. Five
+//! conditions must hold first:
+//!
+//! - The primary has missed the backup for five heartbeats, and since then the configured delay and
+//!   two election timeouts have passed.
+//! - At least one other member answers, and all that answer have missed the backup for as long. If
+//!   only the link between primary and backup is cut, the others still receive the backup's
+//!   requests to follow it.
+//! - Nobody stopped the backup on purpose: a member that is asked to end notes this in its store
+//!   ([`note_stop`]).
+//! - No process holds the lock of the backup's store. A held lock means that the link is cut or the
+//!   process is paused, not that it is dead.
+//! - No process that this primary started for the backup is still running.
+//!
+//! The new process itself takes the lock, so two processes never use one store, even if these
+//! checks are wrong. If the process dies during its start, the primary tries again after the same
+//! delay. The backup has its own process group, so it survives the end of its primary.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::client::Probe;
+use crate::cluster::Cluster;
+use crate::paxos::NodeId;
+use crate::storage::wal::Store;
+
+const LOG_TARGET: &str = "indelible::poll_supervisor::revival";
+
+/// The command that starts a member.
+#[derive(Clone, Debug)]
+pub struct Launch {
+    /// The path of the member's store.
+    pub store: PathBuf,
+    /// The path of the program.
+    pub program: PathBuf,
+    /// The arguments of the program.
+    pub args: Vec<OsString>,
+}
+
+/// The members that are restarted when they fail.
+#[derive(Debug, Default)]
+pub struct Revival {
+    delay: Duration,
+    launches: BTreeMap<NodeId, Launch>,
+    /// For each failed member: the time since which it is missed.
+    missed: BTreeMap<NodeId, Instant>,
+    children: BTreeMap<NodeId, Child>,
+    /// For each failed member: the last message in the log.
+    told: BTreeMap<NodeId, String>,
+}
+
+impl Revival {
+    /// Restarts these members, each after it has been missed for `delay`.
+    #[must_use]
+    pub fn new(delay: Duration, launches: BTreeMap<NodeId, Launch>) -> Revival {
+        Revival { delay, launches, ..Revival::default() }
+    }
+
+    /// Returns the commands that start the members.
+    pub fn launches(&self) -> impl Iterator<Item = &Launch> {
+        self.launches.values()
+    }
+
+    /// Removes processes that have ended, and logs how they ended.
+    pub(super) fn reap(&mut self) {
+        for (node, child) in &mut self.children {
+            if let Ok(Some(status)) = child.try_wait() {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "node {}, which this member has restarted, has ended: {status}",
+                    node.0
+                );
+            }
+        }
+        self.children.retain(|_, child| matches!(child.try_wait(), Ok(None)));
+    }
+
+    /// Restarts those of the failed members for which all conditions hold.
+    pub(super) async fn tend(&mut self, cluster: &Cluster, me: NodeId, failed: &[NodeId]) {
+        self.missed.retain(|node, _| failed.contains(node));
+        self.told.retain(|node, _| failed.contains(node));
+        for node in failed {
+            let Some(launch) = self.launches.get(node).cloned() else { continue };
+            let since = *self.missed.entry(*node).or_insert_with(Instant::now);
+            if since.elapsed() < self.delay.max(patience(cluster)) {
+                continue;
+            }
+            let running = self.children.get(node).map(|child| {
+                format!("process {}, which this member has started, still runs", child.id())
+            });
+            let hindrance = match running {
+                Some(running) => Some(running),
+                None if launch.store.join(STOPPED).exists() => {
+                    Some("somebody has stopped it. To bring it back, start it yourself".to_owned())
+                }
+                None => hindrance(cluster, me, *node, failed, &launch.store).await,
+            };
+            let done = match hindrance {
+                Some(hindrance) => format!("is not restarted: {hindrance}"),
+                None => match launch.start() {
+                    Ok(child) => {
+                        let id = child.id();
+                        self.children.insert(*node, child);
+                        // If this process dies as well, the delay begins again.
+                        self.missed.insert(*node, Instant::now());
+                        format!("is restarted as process {id}, and logs to {}", launch.log())
+                    }
+                    Err(error) => format!("cannot be restarted: {error}"),
+                },
+            };
+            if self.told.insert(*node, done.clone()).as_ref() != Some(&done) {
+                tracing::warn!(target: LOG_TARGET, "the backup, node {}, {done}", node.0);
+            }
+        }
+    }
+}
+
+/// The name of the file in a store which notes that the member was stopped on purpose.
+const STOPPED: &str = "stopped";
+
+/// Notes in a store that its member was asked to end, so that no primary restarts it.
+///
+/// # Errors
+///
+/// Fails if the disk fails.
+pub fn note_stop(store: &Path) -> io::Result<()> {
+    File::create(store.join(STOPPED)).map(drop)
+}
+
+/// Removes the note of [`note_stop`] from the store of a member that starts.
+///
+/// # Errors
+///
+/// Fails if the disk fails.
+pub fn note_start(store: &Path) -> io::Result<()> {
+    match std::fs::remove_file(store.join(STOPPED)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Returns the time within which the other members receive a message from any live member that has
+/// lost its primary.
+fn patience(cluster: &Cluster) -> Duration {
+    cluster.election * 2
+}
+
+/// Returns the reason why a member must not be restarted, if there is one.
+async fn hindrance(
+    cluster: &Cluster,
+    me: NodeId,
+    node: NodeId,
+    failed: &[NodeId],
+    store: &Path,
+) -> Option<String> {
+    let mut is_missed = false;
+    for other in &cluster.nodes {
+        if other.id == me || failed.contains(&other.id) {
+            continue;
+        }
+        let Ok(mut probe) = Probe::find(cluster, other, Duration::from_secs(1)).await else {
+            continue;
+        };
+        let Ok(status) = probe.status().await else { continue };
+        let silence = status.silences.iter().find(|(of, _)| *of == node);
+        let Some((_, silence)) = silence else { continue };
+        if Duration::from_millis(*silence) < patience(cluster) {
+            return Some(format!(
+                "node {} reaches it, so only the link from here is cut",
+                other.id.0
+            ));
+        }
+        is_missed = true;
+    }
+    if !is_missed {
+        return Some("no other member has reported that it misses this member".to_owned());
+    }
+    match Store::is_free(store, &cluster.identity(), node) {
+        Ok(true) => None,
+        Ok(false) => {
+            let store = store.display();
+            Some(format!(
+                "its store {store} is in use, so its process still exists: the link is cut, or the \
+                 process is stopped"
+            ))
+        }
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+impl Launch {
+    fn log(&self) -> String {
+        format!("{}.log", self.store.display())
+    }
+
+    fn start(&self) -> io::Result<Child> {
+        let log = File::options().create(true).append(true).open(self.log())?;
+        let mut command = Command::new(&self.program);
+        command.args(&self.args).process_group(0);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        // The command line contains all settings, so the environment must not change them.
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with("INDELIBLE_") {
+                command.env_remove(name);
+            }
+        }
+        command.spawn()
+    }
+}

@@ -1,0 +1,87 @@
+//! Audits the end of a simulated run. The auditor sees only the disks, the archives and snapshots,
+//! and the replies that clients received.
+
+use crate::node::{self, Pace, RecoveredFiles};
+use crate::paxos::{NodeId, Record, Slot};
+use crate::rsm::{Executor, Shelf, SnapshotStore};
+use crate::services::chat;
+use crate::sim::world::World;
+use crate::sim::world::state_machine::{Asked, Room, message};
+use crate::tools::audit::{self, Acknowledged, Book, Ledger};
+use crate::wire::client::Entry;
+
+impl World {
+    /// Checks every invariant of the audit on all disks, except disks that are gone, rolled back or
+    /// formatted in place of a lost one, and those of nodes whose state has diverged.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the disks break an invariant, and shows the records that break it.
+    pub(crate) fn audit(&mut self) {
+        let members = self.weather.members;
+        let is_there = |node: &NodeId| {
+            let is_gone = self.machines[usize::from(node.0)].gone.is_some();
+            let is_astray = self.astray.is_wrong(*node);
+            let disk = self.disk(*node);
+            let is_sound = !is_astray && !disk.is_rolled_back() && !disk.is_reformatted();
+            !is_gone && is_sound && self.is_present(*node)
+        };
+        let nodes: Vec<NodeId> = self.members().filter(is_there).collect();
+        let records = |node: &NodeId| (*node, self.disk(*node).records());
+        let logs: Vec<(NodeId, Vec<(u64, Record)>)> = nodes.iter().map(records).collect();
+        let books = logs.iter().map(|(node, records)| self.book(*node, records));
+        let books = books.collect::<Result<Vec<Book<'_>>, audit::Failed>>();
+        let proof = books.and_then(|it| audit::compare(members, &it, self.acknowledged()));
+        if let Err(failed) = proof {
+            let exhibits = match &failed {
+                audit::Failed::Refuted(refuted) => refuted.exhibits.as_slice(),
+                audit::Failed::Shelf(_) | audit::Failed::Replaced { .. } => &[],
+            };
+            let shown: Vec<String> = exhibits.iter().map(|it| format!("\n  {it}")).collect();
+            panic!("the audit refutes {failed}{}", shown.concat());
+        }
+    }
+
+    /// Returns the log, archive and snapshots that a node would find after a restart.
+    fn book<'a>(
+        &'a self,
+        node: NodeId,
+        records: &'a [(u64, Record)],
+    ) -> Result<Book<'a>, audit::Failed> {
+        let ledger = Ledger::read("disk", self.disk(node).store(), records)?;
+        let shelf = &self.machines[usize::from(node.0)].shelf;
+        let snapshots = shelf.kept()?;
+        let beside = RecoveredFiles {
+            shelf: shelf.clone_box(),
+            snapshots: snapshots.clone(),
+            pace: Pace::NEVER,
+        };
+        let digest = match self.weather.is_witness(node) {
+            true => node::copied(ledger.state(), beside),
+            false => node::replay(ledger.state(), beside, Room::default())
+                .map(|executor: Executor<Room>| executor.digest()),
+        };
+        let digest = digest.unwrap_or_else(|error: node::Error<std::fmt::Error>| {
+            panic!("{node} would not start again: {error}")
+        });
+        // With polls, the archive also holds entries that are not commands of the log.
+        let (is_whole, applied) = (self.voters.is_empty(), digest.slot);
+        Ok(Book { ledger, archive: shelf, is_whole, applied, digest, snapshots })
+    }
+
+    /// Returns the chat messages whose replies reached their clients.
+    fn acknowledged(&self) -> Vec<Acknowledged> {
+        let told = self.history.operations().iter().filter_map(|operation| {
+            let (Asked::Say(client, number), Some(answer)) = (operation.input, &operation.answer)
+            else {
+                return None;
+            };
+            Some((answer.at, message(client, number)))
+        });
+        let line = |(place, (slot, body)): (u64, (Slot, Vec<u8>))| {
+            let line = chat::logged(&Entry { slot, body: body.into() });
+            Acknowledged { slot, line: line.expect("a message"), place }
+        };
+        (1..).zip(told).map(line).collect()
+    }
+}

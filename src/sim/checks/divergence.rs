@@ -1,0 +1,319 @@
+//! Finds nodes whose state has diverged because a bit flipped in their memory.
+//!
+//! An executor that no fault touches applies the log a second time. Each node must be in the same
+//! state as that executor was at the same slot (R3), except the few nodes whose memory suffers bit
+//! flips. Such a node is *wrong* until it restarts from a correct snapshot. Once a majority has
+//! reported a hash that differs from its own, a wrong node must stay silent from that turn on.
+//! Earlier answers of a wrong node are ignored, since nobody could know that they were wrong.
+//! Snapshots from a wrong node are dropped, since they would make the receivers wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fastrand::Rng;
+
+use super::{Checks, demand};
+use crate::node::{self, Event, Output};
+use crate::paxos::invariants;
+use crate::paxos::{
+    Ballot, Config, Difference, Digest, Echo, Incarnation, Members, Message, NodeId, Slot,
+};
+use crate::rsm::{Executor, Flip, Flipped, Rolling, StateMachine};
+use crate::sim::faults::scenario::Weather;
+use crate::sim::lock::checks::News;
+use crate::sim::world::World;
+use crate::sim::world::disk::DiskError;
+use crate::sim::world::machine::Running;
+use crate::sim::world::state_machine::Room;
+use crate::wire::client::Outcome;
+
+/// The correct states, and the nodes whose state differs.
+pub(crate) struct Astray {
+    rng: Rng,
+    /// The nodes whose memory suffers bit flips: a minority of the replicas, and none in most runs.
+    victims: BTreeSet<NodeId>,
+    /// The probability of a bit flip after an affected node starts.
+    share: f64,
+    truth: Executor<Room>,
+    /// The results of applying the log since the last call of `news`, if a check needs them.
+    news: Option<Vec<News>>,
+    /// The hashes of the correct state: after each number of applied slots, and at the checkpoints
+    /// where nodes compare their states.
+    states: BTreeMap<Slot, u64>,
+    checkpoints: BTreeMap<Slot, u64>,
+    /// For each node: the number of slots it had applied at the last check.
+    looked: BTreeMap<NodeId, Slot>,
+    wrong: BTreeSet<NodeId>,
+    /// The nodes that were already wrong when they started, because their snapshot was wrong.
+    from_snapshot: BTreeSet<NodeId>,
+    /// Whether any node ever had a wrong state.
+    ever: bool,
+    /// For each leader: its ballot, and the digests that the echoes of that ballot reported.
+    echoes: BTreeMap<NodeId, (Ballot, Echoes)>,
+}
+
+/// For each node: the incarnation of its store, and the digest that it reported.
+type Echoes = BTreeMap<NodeId, (Incarnation, Digest)>;
+
+/// The digests that a node receives in a turn, and the node's own state before the turn.
+#[derive(Default)]
+pub(crate) struct Told {
+    /// The slot of the node's last checkpoint, if that checkpoint is wrong.
+    wrong: Option<Slot>,
+    heartbeat: Option<(Ballot, Vec<(NodeId, Digest)>)>,
+    leads: Option<Ballot>,
+}
+
+/// The number of slots within which a planned bit flip happens.
+const SOON_SLOTS: u64 = 48;
+
+impl Astray {
+    pub(crate) fn new(seed: u64, weather: &Weather) -> Astray {
+        let mut rng = Rng::with_seed(seed ^ 0xF11B);
+        let share = weather.process.flips;
+        let count = if share > 0.0 { (weather.replicas() - 1) / 2 } else { 0 };
+        let replicas = (0..weather.members).filter(|node| !weather.witnesses.contains(node));
+        let victims = rng.choose_multiple(replicas, count.into());
+        let truth = Executor::new(Room::default()).with_checkpoints(weather.checkpoint_slots);
+        Astray {
+            rng,
+            victims: victims.into_iter().map(NodeId).collect(),
+            share,
+            states: [(Slot(0), hash(&truth))].into(),
+            truth,
+            news: (weather.tenancy.holders + weather.polling.voters > 0).then(Vec::new),
+            checkpoints: BTreeMap::new(),
+            looked: BTreeMap::new(),
+            wrong: BTreeSet::new(),
+            from_snapshot: BTreeSet::new(),
+            ever: false,
+            echoes: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the state machine for a node that starts, perhaps with a planned bit flip.
+    pub(crate) fn machine(&mut self, node: NodeId, decided: u64) -> Flipped<Room> {
+        let is_struck = self.victims.contains(&node) && self.rng.f64() < self.share;
+        let flip = is_struck.then(|| Flip {
+            at: Slot(decided.saturating_sub(SOON_SLOTS / 2) + self.rng.u64(0..SOON_SLOTS)),
+            bit: self.rng.u8(0..8),
+        });
+        Flipped::new(Room::default(), flip)
+    }
+
+    /// Whether the memory of this node suffers bit flips.
+    pub(crate) fn may_go_astray(&self, node: NodeId) -> bool {
+        self.victims.contains(&node)
+    }
+
+    /// Whether the nodes that suffer bit flips are a minority of these replicas. Otherwise no
+    /// comparison can tell which state is right.
+    pub(crate) fn is_outvoted_among(&self, members: &Members) -> bool {
+        let replicas = || members.seats.iter().filter(|seat| seat.votes && !seat.is_witness);
+        replicas().filter(|seat| self.victims.contains(&seat.id)).count() * 2 < replicas().count()
+    }
+
+    pub(crate) fn is_wrong(&self, node: NodeId) -> bool {
+        self.wrong.contains(&node)
+    }
+
+    pub(crate) fn ever(&self) -> bool {
+        self.ever
+    }
+
+    /// Whether this node's state is wrong and already was when the node started.
+    pub(crate) fn has_wrong_snapshot(&self, node: NodeId) -> bool {
+        self.is_wrong(node) && self.from_snapshot.contains(&node)
+    }
+
+    /// Whether the node's last checkpoint was wrong. Only then can other nodes detect the
+    /// difference.
+    pub(crate) fn shows(&self, node: &Running) -> bool {
+        let last = node.executor().checkpoint();
+        last.is_some_and(|last| self.checkpoints.get(&last.slot) != Some(&last.hash))
+    }
+
+    pub(crate) fn on_restart(&mut self, node: &Running, checks: &Checks) {
+        let id = node.replica().config().node;
+        self.echoes.remove(&id);
+        self.looked.remove(&id);
+        // If the snapshot reaches beyond a hole in the log, the replica does not yet report the
+        // slots below the snapshot as decided. The state is then checked after the node's first
+        // event.
+        if node.executor().applied() <= node.replica().decided() {
+            self.after(node, checks);
+        }
+        self.from_snapshot.remove(&id);
+        if self.is_wrong(id) {
+            self.from_snapshot.insert(id);
+        }
+    }
+
+    /// Compares a node's state with the correct one after each event.
+    pub(crate) fn after(&mut self, node: &Running, checks: &Checks) {
+        let (id, executor) = (node.replica().config().node, node.executor());
+        if self.looked.insert(id, executor.applied()) == Some(executor.applied()) {
+            return;
+        }
+        self.learn(checks);
+        let state = Digest { slot: executor.applied(), hash: hash(executor) };
+        let is_known = self.states.contains_key(&state.slot);
+        assert!(is_known, "{id} has applied {} slots, more than are decided", state.slot);
+        if self.victims.contains(&id) && self.states.get(&state.slot) != Some(&state.hash) {
+            self.ever = true;
+            self.wrong.insert(id);
+            return;
+        }
+        self.wrong.remove(&id);
+        demand(id, invariants::r3(&mut self.states, state));
+        if let Some(last) = executor.checkpoint() {
+            demand(id, invariants::r3(&mut self.checkpoints, last));
+        }
+    }
+
+    fn learn(&mut self, checks: &Checks) {
+        for (slot, command) in checks.log_from(self.truth.applied()) {
+            if slot != self.truth.applied() {
+                return;
+            }
+            let applied = self.truth.apply(slot, command);
+            if let Some(news) = &mut self.news {
+                news.push(News { slot, command: command.clone(), applied });
+            }
+            self.states.insert(slot.next(), hash(&self.truth));
+        }
+        let passed = self.truth.take_checkpoints();
+        self.checkpoints.extend(passed.into_iter().map(|digest| (digest.slot, digest.hash)));
+    }
+
+    /// Returns the results of applying the slots that were decided since the last call.
+    pub(crate) fn news(&mut self, checks: &Checks) -> Vec<News> {
+        self.learn(checks);
+        self.news.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    pub(crate) fn truth(&self) -> &Executor<Room> {
+        &self.truth
+    }
+
+    /// Records the digests that a node is about to receive in this turn.
+    pub(crate) fn overhear(&mut self, node: &Running, events: &[Event]) -> Told {
+        if self.victims.is_empty() {
+            return Told::default();
+        }
+        let (id, replica) = (node.replica().config().node, node.replica());
+        let leads = replica.tenure().map(|tenure| tenure.ballot);
+        let mut heartbeats = Vec::new();
+        for event in events {
+            let Event::Message(envelope) = event else { continue };
+            if let Message::Heartbeat(it) = &envelope.message {
+                heartbeats.push((it.ballot, it.digests.clone()));
+            }
+            if let Message::Echo(echo) = &envelope.message
+                && leads == Some(echo.ballot)
+                && replica.state().incarnation(envelope.from) == Some(echo.seal.incarnation)
+            {
+                self.hear(id, envelope.from, echo);
+            }
+        }
+        let is_replaced = events.iter().any(|event| matches!(event, Event::Kept(..)));
+        let last = node.executor().checkpoint().filter(|_| self.shows(node) && !is_replaced);
+        // If several heartbeats arrive, only the node decides which counts last, so this check uses
+        // none.
+        let heartbeat = heartbeats.pop().filter(|_| heartbeats.is_empty());
+        Told { wrong: last.map(|last| last.slot), heartbeat, leads }
+    }
+
+    fn hear(&mut self, leader: NodeId, from: NodeId, echo: &Echo) {
+        let (ballot, told) = self.echoes.entry(leader).or_insert((echo.ballot, BTreeMap::new()));
+        if *ballot != echo.ballot {
+            (*ballot, *told) = (echo.ballot, BTreeMap::new());
+        }
+        match echo.digest {
+            Some(digest) => told.insert(from, (echo.seal.incarnation, digest)),
+            None => told.remove(&from),
+        };
+    }
+
+    /// Checks that a node stops once a majority has reported that the node's state is wrong.
+    pub(crate) fn goes_on(&self, node: &Running, told: &Told) {
+        let Some(slot) = told.wrong else { return };
+        let config = node.replica().config();
+        let (id, majority) = (config.node, config.majority_of_replicas());
+        let right = Digest { slot, hash: self.checkpoints[&slot] };
+        let of = |digests: &[(NodeId, Digest)]| {
+            let counts = |from: NodeId| from != id && config.is_member(from);
+            let others = digests.iter().filter(|(from, digest)| counts(*from) && *digest == right);
+            others.map(|(from, _)| *from).collect::<BTreeSet<_>>().len()
+        };
+        if let Some((ballot, digests)) = &told.heartbeat
+            && ballot.configuration() == config.configuration()
+            && Some(*ballot) >= node.replica().state().promised()
+            && node.replica().state().incarnation(ballot.node) <= Some(ballot.incarnation)
+        {
+            assert!(of(digests) < majority, "{id} goes on, though its leader told it: {digests:?}");
+        }
+        let leads = node.replica().tenure().map(|tenure| tenure.ballot);
+        if let Some((ballot, echoes)) = self.echoes.get(&id)
+            && leads == Some(*ballot)
+            && told.leads == leads
+        {
+            // The node may have learnt of a newer store in this turn, before the older store's echo
+            // arrived.
+            let is_newest = |from, store| node.replica().state().incarnation(from) == Some(store);
+            let told = echoes.iter().filter(|(from, (store, _))| is_newest(**from, *store));
+            let digests: Vec<_> = told.map(|(from, (_, digest))| (*from, *digest)).collect();
+            assert!(of(&digests) < majority, "{id} goes on, though echoes told it: {digests:?}");
+        }
+    }
+
+    /// Checks that a node that stops because of a differing state has a reason to stop.
+    pub(crate) fn stops(&self, config: &Config, difference: &Difference) {
+        let (node, majority) = (config.node, config.majority_of_replicas());
+        // A bit may flip in the very turn in which the node stops.
+        let may_differ = self.ever || self.may_go_astray(node);
+        assert!(may_differ, "{node} stops, and all states are one: {difference}");
+        let alike = difference.alike.len() + 1;
+        assert!(alike < majority, "{node} stops, and a majority is like it: {difference}");
+        let is_wrong = |digest: &Digest| self.checkpoints.get(&digest.slot) != Some(&digest.hash);
+        let own = Digest { slot: difference.to, hash: difference.own };
+        let someone = is_wrong(&own) || difference.others.iter().any(|(_, told)| is_wrong(told));
+        assert!(someone, "{node} stops, and all that was told is right: {difference}");
+    }
+}
+
+impl World {
+    /// Handles a node that ends by itself: a commit failed, or its state differs from the others'.
+    pub(crate) fn end(&mut self, node: NodeId, error: &node::Error<DiskError>) {
+        let node::Error::Differs(difference) = error else {
+            self.crash(node, "a commit fails");
+            return;
+        };
+        let running = self.machines[usize::from(node.0)].node.as_ref().expect("it has just run");
+        self.astray.stops(running.replica().config(), difference);
+        self.report.stopped += 1;
+        self.note(node, "stops", || difference.to_string());
+        let has_wrong_snapshot = self.astray.has_wrong_snapshot(node);
+        self.crash(node, "its state is not that of the others");
+        if has_wrong_snapshot {
+            self.machine(node).gone = Some("its snapshot holds the wrong state".to_owned());
+        }
+    }
+}
+
+/// Whether this output reveals part of the service's state.
+pub(crate) fn tells_a_state(output: &Output) -> bool {
+    match output {
+        Output::Reply { outcome, .. } => matches!(outcome, Outcome::Applied(_)),
+        Output::Answer { result, .. } => result.is_ok(),
+        Output::Notice { .. } => true,
+        _ => false,
+    }
+}
+
+/// Hashes all applied commands and the room's state. The archive is left out, because a transfer
+/// writes entries there before the transferred snapshot is installed.
+fn hash<M: StateMachine>(executor: &Executor<M>) -> u64 {
+    let mut hash = Rolling::from_value(executor.digest().hash);
+    hash.mix(&executor.machine().snapshot());
+    hash.value()
+}

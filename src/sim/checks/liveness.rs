@@ -1,0 +1,336 @@
+//! Ends a simulated run: the faults stop, and the cluster must recover within a stated time.
+
+use super::history::History;
+use super::linearizability::Verdict;
+use crate::paxos::{AcceptorState, Command, NodeId, Slot};
+use crate::rsm::{Archive, SnapshotStore};
+use crate::sim::report::Report;
+use crate::sim::world::World;
+use crate::sim::world::machine::Running;
+use crate::sim::world::state_machine::Seen;
+
+/// The number of election timeouts within which the cluster must recover after the faults stop.
+const PATIENCE_ELECTIONS: u64 = 40;
+
+/// The number of times to live within which a lock holder must get its locks.
+const LIVES: u64 = 3;
+
+/// An upper limit for the number of chunks of a snapshot, however small the chunks are.
+const SNAPSHOT_CHUNKS: u64 = 256;
+
+impl World {
+    /// Runs the simulation with faults until their time is over.
+    pub(crate) fn storm(&mut self) {
+        while self.now < self.weather.storm_ticks {
+            self.next();
+        }
+    }
+
+    /// Stops the faults and runs until everything is decided and every node knows it.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the cluster does not recover in time, and shows which node waits for which.
+    pub(crate) fn calm(&mut self) {
+        self.stop_faults();
+        for node in self.members() {
+            let is_gone = self.machines[usize::from(node.0)].gone.is_some();
+            let disk = self.disk(node);
+            let is_unsound = is_gone || disk.is_rolled_back() || disk.is_reformatted();
+            if is_unsound && self.may_lose(node) {
+                self.replace(node, false);
+            }
+            self.heal(node);
+        }
+        self.report.lost = !self.recovers(World::is_lost);
+    }
+
+    /// Ends the faults of the network and of clients, and plans no new ones.
+    pub(crate) fn stop_faults(&mut self) {
+        self.faults = false;
+        self.net.heal(self.weather.election_ticks);
+        self.kept.stop();
+        self.calm_holders();
+        self.calm_voters();
+        if !self.weather.load.skip_slots.is_empty() {
+            // The first leader leaves its skipped slots empty while it leads, so it must crash
+            // here.
+            self.crash(NodeId(0), "the first view ends");
+        }
+        self.ghosts.clear();
+        if self.weather.joiners > 0 {
+            self.members().for_each(|node| self.upgrade(node));
+        }
+    }
+
+    /// Ends the faults of a machine, and starts its node.
+    pub(crate) fn heal(&mut self, node: NodeId) {
+        self.disk(node).spare();
+        let machine = self.machine(node);
+        machine.shelf.spare();
+        machine.set_right();
+        machine.busy_until = 0;
+        self.restart(node);
+        self.inform(node);
+        self.pause(node, 0);
+    }
+
+    /// Runs until everything is decided and every node knows it. Returns `false` if the cluster
+    /// turns out to be unable to recover.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the cluster does not recover in time.
+    pub(crate) fn recovers(&mut self, is_lost: impl Fn(&World) -> bool) -> bool {
+        if is_lost(self) {
+            return false;
+        }
+        // A connection reset loses messages, which clients send again at their next turn.
+        let turns = self.weather.load.request_ticks * 2 * 64;
+        // The session of a dead client ends after its time to live, which frees its locks.
+        let tenancy = &self.weather.tenancy;
+        let lives = tenancy.ttl_ticks_max * LIVES * u64::from(tenancy.holders);
+        let patience = self.weather.election_ticks * PATIENCE_ELECTIONS + turns + lives;
+        let patience = patience + self.polls_take();
+        let mut end = self.now + patience;
+        // A transfer takes a round trip and a tick for each chunk, which may hold only one entry.
+        let chunks = self.checks.decided() + SNAPSHOT_CHUNKS;
+        let last = end + chunks * (2 + self.weather.election_ticks / 2);
+        while !self.is_well() {
+            self.next();
+            // Nodes with wrong snapshots never return, so the cluster can be lost here, too.
+            if is_lost(self) {
+                return false;
+            }
+            if self.is_transferring() {
+                end = end.max(last.min(self.now + patience));
+            }
+            if self.now >= end && self.hangs_on_one_astray() {
+                return false;
+            }
+            assert!(
+                self.now < end,
+                "not well {patience} ticks after the last fault:\n{}",
+                self.standing()
+            );
+        }
+        true
+    }
+
+    /// Whether the cluster can never recover: fewer nodes than a quorum can return, or a decided
+    /// value is on no disk any more.
+    fn is_lost(&self) -> bool {
+        let decided = self.disks.iter().map(|disk| disk.inspect(AcceptorState::mark)).max();
+        self.able_voters().len() < self.quorum() || !self.is_held_below(decided.unwrap_or_default())
+    }
+
+    /// Returns the present members that can start and vote.
+    pub(crate) fn able_voters(&self) -> Vec<NodeId> {
+        let present = self.present();
+        let votes = |node: &NodeId| {
+            let disk = self.disk(*node);
+            let is_gone = self.machines[usize::from(node.0)].gone.is_some();
+            let is_sound = !disk.is_rolled_back() && !disk.is_reformatted();
+            // The first store of a new member votes as soon as it has learnt the slots before.
+            let seat = present.seat(*node).filter(|seat| seat.votes);
+            let may_vote = |store| disk.inspect(AcceptorState::is_fit) || disk.store().1 == store;
+            !is_gone && is_sound && seat.is_some_and(|seat| may_vote(seat.store))
+        };
+        self.members().filter(votes).collect()
+    }
+
+    /// Whether every slot below `to` is still on the disk of a member or a learner that can start.
+    /// A value can be damaged on one disk while the others that held it are lost, or belong to
+    /// members that have left.
+    pub(crate) fn is_held_below(&self, to: Slot) -> bool {
+        let present = self.present();
+        let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
+        let known =
+            self.members().filter(is_on).map(|it| self.disk(it).inspect(AcceptorState::known));
+        let from = known.min().unwrap_or_default();
+        (from.0..to.0).map(Slot).all(|slot| {
+            let holds = |it: &AcceptorState| {
+                it.trimmed() > slot || (it.mark() > slot && it.vote(slot).is_some())
+            };
+            let mut left = present.seats.iter().map(|seat| seat.id).filter(|node| is_on(node));
+            left.any(|node| self.disk(node).inspect(holds))
+        })
+    }
+
+    fn is_transferring(&self) -> bool {
+        let mut nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
+        nodes.any(|node| node.transfer().is_some())
+    }
+
+    /// Whether all requests are answered and all available nodes have applied the same log. Nodes
+    /// whose state diverged must have stopped, unless others cannot detect the difference yet.
+    fn is_well(&self) -> bool {
+        let replicas = self.machines.iter().filter(|it| !self.weather.is_witness(it.id));
+        let replicas = replicas.filter(|machine| self.is_present(machine.id));
+        let mut nodes = replicas.filter(|machine| machine.gone.is_none());
+        let digest = self.right_nodes().next().map(|node| node.executor().digest());
+        let Some(digest) = digest else { return false };
+        self.clients.iter().all(crate::sim::world::client::Client::is_done)
+            && self.is_vacant()
+            && self.polls_are_well()
+            && self.members_are_well()
+            && self.witnesses_are_well(digest.slot)
+            && nodes.all(|machine| {
+                machine.node.as_ref().is_some_and(|node| match self.astray.is_wrong(machine.id) {
+                    true => node.replica().is_behind() || !self.astray.shows(node),
+                    false if self.waits_for_one_astray(node) => true,
+                    false => {
+                        let decided = node.replica().decided();
+                        node.executor().digest() == digest && decided == digest.slot
+                    }
+                })
+            })
+    }
+
+    /// Whether every witness has learnt all decided slots and has trimmed its log as far as the
+    /// snapshots of a quorum allow.
+    fn witnesses_are_well(&self, decided: Slot) -> bool {
+        let held = self.held();
+        let witnesses = self.machines.iter().filter(|it| self.weather.is_witness(it.id));
+        let witnesses = witnesses.filter(|machine| self.is_present(machine.id));
+        witnesses.filter(|machine| machine.gone.is_none()).all(|machine| {
+            machine.node.as_ref().is_some_and(|node| {
+                let trimmed = node.replica().state().trimmed();
+                // The members report their snapshots only to members.
+                let is_short = !self.is_member(machine.id)
+                    || trimmed.plus(self.weather.margin_slots) >= held.min(decided);
+                node.replica().decided() == decided && is_short
+            })
+        })
+    }
+
+    /// Returns the slot up to which the older snapshots of a quorum reach.
+    fn held(&self) -> Slot {
+        let running = self.machines.iter().filter(|machine| machine.node.is_some());
+        let running = running.filter(|machine| self.is_member(machine.id));
+        let older = running.filter_map(|it| Some(it.shelf.kept().ok()?.get(1)?.0));
+        let mut all: Vec<Slot> = older.collect();
+        all.sort_unstable_by(|one, other| other.cmp(one));
+        all.get(self.quorum() - 1).copied().unwrap_or_default()
+    }
+
+    /// Iterates over the running replicas that have the correct state and do not wait for a node
+    /// whose state diverged.
+    fn right_nodes(&self) -> impl Iterator<Item = &Running> {
+        let nodes = self.machines.iter().filter(|machine| !self.astray.is_wrong(machine.id));
+        let nodes = nodes.filter(|machine| !self.weather.is_witness(machine.id));
+        let nodes = nodes.filter(|machine| self.is_present(machine.id));
+        let nodes = nodes.filter_map(|machine| machine.node.as_ref());
+        nodes.filter(|node| !self.waits_for_one_astray(node))
+    }
+
+    /// Whether this node waits for a snapshot from a node whose wrong state is not detected yet.
+    /// The simulation drops such snapshots, so the transfer never ends.
+    fn waits_for_one_astray(&self, node: &Running) -> bool {
+        node.transfer().is_some_and(|transfer| self.astray.is_wrong(transfer.from))
+    }
+
+    /// Whether some nodes wait for a diverged node's snapshot, and fewer than a quorum remain.
+    fn hangs_on_one_astray(&self) -> bool {
+        let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
+        let (waiting, others): (Vec<_>, Vec<_>) =
+            nodes.partition(|it| self.waits_for_one_astray(it));
+        let voters = others.iter().filter(|node| node.replica().may_vote()).count();
+        !waiting.is_empty() && voters < self.quorum()
+    }
+
+    /// Describes which client or node waits for which, for a panic message.
+    pub(crate) fn standing(&self) -> String {
+        let mut lines = Vec::new();
+        for client in self.clients.iter().filter(|client| !client.is_done()) {
+            let first = client.unanswered().next().map(|request| request.number);
+            let number = first.map_or(0, |number| number.0);
+            lines.push(format!(
+                "client {} waits for {} to answer request {number}",
+                client.id,
+                client.target()
+            ));
+        }
+        for machine in &self.machines {
+            lines.push(match (&machine.node, &machine.gone) {
+                (Some(node), _) => format!("{:?}", node.status()),
+                (None, Some(why)) => format!("{} stays away: {why}", machine.id),
+                (None, None) => format!("{} is not running", machine.id),
+            });
+        }
+        lines.extend(self.tenants_standing());
+        lines.extend(self.polls_standing());
+        lines.join("\n")
+    }
+
+    /// Checks that all archives are equal and that the history of the clients is linearizable.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the archives differ or the history is not linearizable.
+    pub(crate) fn judge(mut self) -> Report {
+        if !self.report.lost {
+            self.archives_are_equal();
+            self.locks_are_as_told();
+            self.polls_are_as_told();
+        }
+        self.tell_decided();
+        if let Err(contradiction) = self.history.check_witness(Seen::default()) {
+            panic!("the history contradicts its slots: {contradiction}");
+        }
+        match self.history.check_linear(Seen::default()) {
+            Verdict::Linear { .. } => (),
+            Verdict::Refused { why } => panic!("the history is not linearizable: {why}"),
+            Verdict::TooWide { .. } | Verdict::TooLong => self.report.unjudged += 1,
+        }
+        self.audit();
+        self.report.ticks = self.now;
+        self.report.decided = self.checks.decided();
+        self.report.trims = self.checks.trims;
+        self.report.installs = self.checks.installs;
+        self.report.rejoined = self.checks.rejoined;
+        self.report.changes = self.checks.changes();
+        self.report.answered =
+            self.clients.iter().map(crate::sim::world::client::Client::heard).sum();
+        self.report.grants = self.tenants.grants;
+        self.report.ended = self.tenants.ends;
+        self.report.deadlocks = self.tenants.deadlocks;
+        self.report.polls = self.returns.closed();
+        self.report.trace = self.trace.hash();
+        self.report
+    }
+
+    fn archives_are_equal(&self) {
+        let mut nodes = self.right_nodes();
+        let Some(first) = nodes.next() else { return };
+        for node in nodes {
+            let (one, other) = (first.executor().archive(), node.executor().archive());
+            let whole = |archive: &Archive| archive.page(Slot(0), usize::MAX);
+            assert!(one.extent() == other.extent(), "the archives differ");
+            assert!(whole(one) == whole(other), "the archives differ");
+        }
+    }
+
+    /// Adds to the history the slots of requests that were decided without a reply to their client.
+    fn tell_decided(&mut self) {
+        let World { checks, clients, history, .. } = self;
+        tell(history, checks.log(), |request| {
+            let client = clients.get(request.client.0 as usize)?;
+            client.op(request.number)
+        });
+    }
+}
+
+fn tell<'a>(
+    history: &mut History<Seen>,
+    log: impl Iterator<Item = (Slot, &'a Command)>,
+    op: impl Fn(&crate::paxos::Request) -> Option<super::history::OpId>,
+) {
+    for (slot, command) in log {
+        if let Some(request) = command.request()
+            && let Some(op) = op(request)
+        {
+            history.decided(op, slot);
+        }
+    }
+}

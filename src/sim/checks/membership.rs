@@ -1,0 +1,166 @@
+//! The members of each configuration, as the nodes record them, and the laws of their changes.
+//!
+//! Configurations are numbered without a gap, and each differs from the one before in one seat. All
+//! nodes agree on them. An id that has left never returns. When the members of a configuration have
+//! a leader, a majority of them holds every slot before their first. Each disk names the members
+//! that decide its next slot. A replacement store votes only after a majority of the other members
+//! has testified to it in its own configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::configuration;
+use super::votes::Store;
+use crate::paxos::{AcceptorState, Members, NodeId, Seat, Slot};
+use crate::sim::faults::scenario::Weather;
+use crate::sim::faults::stores::Stores;
+use crate::sim::world::disk::Disk;
+
+#[derive(Debug)]
+pub(crate) struct Roster {
+    /// All configurations by number, each with its first slot and its voters.
+    all: Vec<Entry>,
+    /// The highest configuration whose members have had a leader.
+    led: usize,
+    /// The latest configuration in which a node has testified to a replacement store.
+    testified: BTreeMap<(Store, NodeId), u32>,
+    /// The replacement stores that vote, each with the configuration in which it began.
+    admitted: BTreeMap<Store, u32>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    since: Slot,
+    voters: BTreeSet<NodeId>,
+    /// The full list; `None` for the members at the start of the run.
+    members: Option<Members>,
+}
+
+impl Roster {
+    pub(crate) fn new(weather: &Weather) -> Roster {
+        let voters = (0..weather.members).map(NodeId).collect();
+        let all = vec![Entry { since: Slot(0), voters, members: None }];
+        Roster { all, led: 0, testified: BTreeMap::new(), admitted: BTreeMap::new() }
+    }
+
+    /// Returns the number of changes.
+    pub(crate) fn changes(&self) -> u64 {
+        self.all.len() as u64 - 1
+    }
+
+    /// Records that a disk names these members. Returns whether they are new.
+    pub(crate) fn learn(&mut self, since: Slot, members: &Members) -> bool {
+        let number = members.number as usize;
+        if let Some(known) = self.all.get(number) {
+            let is_same = known.since == since && known.members.as_ref() == Some(members);
+            assert!(is_same, "members: {members} from {since}, and {known:?}");
+            return false;
+        }
+        let before = self.all.last().expect("the first configuration");
+        assert_eq!(number, self.all.len(), "members: numbers rise by one: {members}");
+        assert!(since > before.since, "members: {members} from {since}, after {before:?}");
+        if let Some(before) = &before.members {
+            let is_new = |members: &Members, seat: &Seat| !members.seats.contains(seat);
+            let came = members.seats.iter().filter(|seat| is_new(before, seat)).count();
+            let went = before.seats.iter().filter(|seat| is_new(members, seat)).count();
+            assert!(
+                came <= 1 && went <= 1,
+                "members: more than one seat: {before}, then {members}"
+            );
+            let returns = |seat: &&Seat| before.has_removed(seat.id);
+            let returned = members.seats.iter().find(returns);
+            assert!(returned.is_none(), "members: {returned:?} returns after {before}");
+        }
+        let voters = members.voters().collect();
+        self.all.push(Entry { since, voters, members: Some(members.clone()) });
+        true
+    }
+
+    /// Whether there has been only one voter in this configuration or since.
+    pub(crate) fn had_one_member_since(&self, configuration: u32) -> bool {
+        self.all[configuration as usize..].iter().any(|entry| entry.voters.len() == 1)
+    }
+
+    /// Returns the voters of a configuration that some disk knows.
+    pub(crate) fn voters(&self, configuration: u32) -> &BTreeSet<NodeId> {
+        &self.all[configuration as usize].voters
+    }
+
+    /// Returns the size of a majority in a configuration.
+    pub(crate) fn quorum(&self, configuration: u32) -> usize {
+        self.voters(configuration).len() / 2 + 1
+    }
+
+    /// Returns the number of the configuration that decides a slot, as far as known.
+    pub(crate) fn configuration_of(&self, slot: Slot) -> u32 {
+        self.all.partition_point(|entry| entry.since <= slot) as u32 - 1
+    }
+
+    /// Records that the members of a configuration have a leader. Stores that were replaced
+    /// meanwhile count, because their members have testified since.
+    pub(crate) fn lead(&mut self, configuration: u32, stores: &Stores) {
+        let number = configuration as usize;
+        if number <= self.led {
+            return;
+        }
+        self.led = number;
+        let Entry { since, voters, .. } = &self.all[number];
+        let whole: BTreeSet<NodeId> = stores.inspect(|stores| {
+            let whole = stores.iter().filter(|(_, disk)| disk.mark() >= *since);
+            whole.map(|(node, _)| *node).filter(|node| voters.contains(node)).collect()
+        });
+        assert!(
+            whole.len() >= self.quorum(configuration),
+            "members: {voters:?} have a leader, and only {whole:?} hold all below {since}"
+        );
+    }
+
+    /// Checks that a disk names the members that decide its next slot, and the replacement stores
+    /// of these members that began to vote two configurations before or earlier. Only majorities of
+    /// neighbouring configurations always meet.
+    pub(crate) fn knows(&self, disk: &Disk) {
+        let (node, mark) = (disk.node(), disk.inspect(AcceptorState::mark));
+        // A witness that joins may begin between two changes. It does not vote before the last one
+        // that it knows (seed 1292).
+        let newest = disk.inspect(|image| image.members().map(|(since, _)| since));
+        if newest > Some(mark) || disk.is_rolled_back() {
+            return;
+        }
+        let (known, due) = (configuration(disk), self.configuration_of(mark));
+        assert_eq!(known, due, "members: {node} has decided {mark}, and knows other members");
+        for ((other, store), since) in &self.admitted {
+            let counts = since + 2 <= known && *other != node && self.voters(known).contains(other);
+            let newest = disk.inspect(|image| image.incarnation(*other));
+            let is_known = !counts || newest >= Some(*store);
+            assert!(is_known, "members: {node} knows {newest:?} of {other}, not {store:?}");
+        }
+    }
+
+    /// Records that a node testifies to a replacement store.
+    pub(crate) fn testify(&mut self, to: Store, from: NodeId, configuration: u32) {
+        let latest = self.testified.entry((to, from)).or_default();
+        *latest = configuration.max(*latest);
+    }
+
+    /// Checks that a replacement store that begins to vote in this configuration has enough
+    /// testimonies. Those of earlier members, or given among these, do not count.
+    pub(crate) fn admits(&mut self, store: Store, number: u32) {
+        let counts = |from: &&NodeId| {
+            let given_in = self.testified.get(&(store, **from));
+            **from != store.0 && given_in.is_some_and(|given_in| *given_in >= number)
+        };
+        let count = self.voters(number).iter().filter(counts).count();
+        let enough = count >= self.quorum(number);
+        assert!(enough, "members: {store:?} votes with {count} testimonies of {number}");
+        self.admitted.insert(store, number);
+    }
+
+    /// Whether the newest members have had a leader.
+    pub(crate) fn is_change_complete(&self) -> bool {
+        self.led + 1 == self.all.len()
+    }
+
+    /// Whether a node may end because it has left: the others have had a leader without it.
+    pub(crate) fn may_end(&self, node: NodeId) -> bool {
+        self.all[self.led].members.as_ref().is_some_and(|members| members.has_removed(node))
+    }
+}

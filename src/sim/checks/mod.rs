@@ -1,0 +1,353 @@
+//! Invariants that must hold after every event of a run. Each check is named after its theorem.
+
+pub(super) mod audit;
+pub(super) mod claims;
+pub(super) mod divergence;
+pub mod history;
+pub mod linearizability;
+pub(super) mod liveness;
+pub(super) mod membership;
+pub mod slot_order;
+pub(super) mod snapshot_coverage;
+pub(super) mod snapshot_schedule;
+pub(super) mod votes;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::faults::scenario::Weather;
+use super::faults::stores::Stores;
+use super::world::archive::SimShelf;
+use super::world::disk::Disk;
+use crate::node::Node;
+use crate::paxos::claims::persist_before_send;
+use crate::paxos::invariants::{self, Broken, Proposed};
+use crate::paxos::{
+    AcceptorState, Ballot, ClientId, Command, Envelope, Message, NodeId, PValue, Record,
+    RequestNumber, Run, Slot,
+};
+use crate::rsm::StateMachine;
+use membership::Roster;
+use snapshot_coverage::Holdings;
+use votes::{Store, Votes};
+
+/// The maximum number of slots that a leader may leave empty above the decided mark. The simulation
+/// leaves far fewer.
+const LEFT_EMPTY: u64 = 1 << 12;
+
+/// Everything that any node, running or crashed, has ever written, sent or decided.
+#[derive(Debug)]
+pub(super) struct Checks {
+    votes: Votes,
+    decided: BTreeMap<Slot, Command>,
+    requests: BTreeMap<(ClientId, RequestNumber), Slot>,
+    promises: BTreeMap<Store, Ballot>,
+    proposed: Proposed,
+    /// The highest watermark that was claimed in each ballot.
+    watermarks: BTreeMap<Ballot, Slot>,
+    /// For each unanswered read: the number of slots that were decided anywhere when the read
+    /// arrived. Clients repeat reads under the same id, so one id may have several numbers.
+    asked: BTreeMap<(NodeId, u64), VecDeque<Slot>>,
+    /// The number of times that a node trimmed its log below its own snapshot.
+    pub(super) trims: u64,
+    pub(super) installs: u64,
+    /// The number of replacement stores that were admitted to vote.
+    pub(super) rejoined: u64,
+    /// For each store: the slot up to which its decided log was checked since the node started.
+    compared: BTreeMap<Store, Slot>,
+    holdings: Holdings,
+    roster: Roster,
+}
+
+impl Checks {
+    pub(super) fn new(weather: &Weather) -> Checks {
+        Checks {
+            votes: Votes::new(),
+            holdings: Holdings::new(weather),
+            roster: Roster::new(weather),
+            decided: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            promises: BTreeMap::new(),
+            proposed: Proposed::new(),
+            watermarks: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            compared: BTreeMap::new(),
+            trims: 0,
+            installs: 0,
+            rejoined: 0,
+        }
+    }
+
+    /// Forgets the promise of a store that was rolled back: the older copy may hold a lower one.
+    pub(super) fn forget(&mut self, store: Store) {
+        self.promises.remove(&store);
+        self.compared.remove(&store);
+    }
+
+    /// Records that a node that joins is a witness.
+    pub(super) fn note_witness(&mut self, node: NodeId) {
+        self.holdings.note_witness(node);
+    }
+
+    /// Returns the number of changes of members.
+    pub(super) fn changes(&self) -> u64 {
+        self.roster.changes()
+    }
+
+    /// Whether the cluster has had only one member in this configuration or since.
+    pub(super) fn had_one_member_since(&self, configuration: u32) -> bool {
+        self.roster.had_one_member_since(configuration)
+    }
+
+    /// Whether the newest members have had a leader.
+    pub(super) fn is_change_complete(&self) -> bool {
+        self.roster.is_change_complete()
+    }
+
+    /// Whether a node may end because it has left the cluster.
+    pub(super) fn may_end(&self, node: NodeId) -> bool {
+        self.roster.may_end(node)
+    }
+
+    /// Returns the number of slots that are known to be decided.
+    pub(super) fn decided(&self) -> u64 {
+        self.decided.len() as u64
+    }
+
+    /// Iterates over all slots that any node has ever known to be decided.
+    pub(super) fn log(&self) -> impl Iterator<Item = (Slot, &Command)> {
+        self.decided.iter().map(|(slot, command)| (*slot, command))
+    }
+
+    pub(super) fn log_from(&self, from: Slot) -> impl Iterator<Item = (Slot, &Command)> {
+        self.decided.range(from..).map(|(slot, command)| (*slot, command))
+    }
+
+    /// Checks that a restarted node recovered everything that its disk held. The node's decided
+    /// slots are then compared again from the start.
+    pub(super) fn on_restart(&mut self, node: NodeId, disk: &Disk, recovered: &AcceptorState) {
+        self.compared.remove(&disk.store());
+        self.asked.retain(|(asked, _), _| *asked != node);
+        demand(node, disk.inspect(|image| invariants::a3(image, recovered)));
+    }
+
+    /// Checks the invariants of a node after each event.
+    pub(super) fn after<M: StateMachine>(&mut self, node: &Node<Disk, M>) {
+        let replica = node.replica();
+        let (id, store) = (replica.config().node, node.wal().store());
+        let from = self.compared.get(&store).copied().unwrap_or_default();
+        let promised = node.wal().inspect(AcceptorState::promised);
+        demand(id, invariants::a1(self.promises.get(&store).copied(), promised));
+        self.promises.extend(promised.map(|promised| (store, promised)));
+        demand(id, invariants::r5(replica, LEFT_EMPTY));
+        demand(id, invariants::r4(from, replica.decided()));
+        let is_new = !self.compared.contains_key(&store);
+        if is_new || from < replica.decided() {
+            demand(id, invariants::r2(replica, from));
+            demand(id, invariants::r1(&mut self.decided, replica, from));
+            self.each_on_a_quorum(id, from, replica.decided());
+            self.each_request_once(from, replica.decided());
+            self.compared.insert(store, replica.decided());
+        }
+    }
+
+    fn each_on_a_quorum(&self, node: NodeId, from: Slot, to: Slot) {
+        if from < to {
+            for (slot, command) in self.decided.range(from..to) {
+                demand(node, self.votes.rests_on_a_quorum(*slot, command));
+            }
+        }
+    }
+
+    /// Checks that no request is decided in two slots; slots in `from..to` are new. This invariant
+    /// is our own, not one from a paper.
+    fn each_request_once(&mut self, from: Slot, to: Slot) {
+        if from >= to {
+            return;
+        }
+        for (slot, command) in self.decided.range(from..to) {
+            if let Some(request) = command.request() {
+                let key = (request.client, request.number);
+                let first = self.requests.entry(key).or_insert(*slot);
+                assert_eq!(first, slot, "a request is decided once: {key:?}");
+            }
+        }
+    }
+
+    /// Checks the records that reached the disk in the last commit. Even a failed commit may have
+    /// written all its records, and then the node finds them when it restarts.
+    pub(super) fn committed(&mut self, disk: &Disk, shelf: &SimShelf) {
+        let written = disk.take_written();
+        if written.is_empty() {
+            return;
+        }
+        demand(disk.node(), disk.inspect(|image| invariants::a2(image, image.mark())));
+        let store = disk.store();
+        for record in &written {
+            if let Record::Members { at, members } = record
+                && self.roster.learn(*at, members)
+            {
+                demand(store.0, self.votes.enter(&self.roster, *at));
+            }
+        }
+        self.roster.knows(disk);
+        self.holdings.written(&self.roster, (disk, shelf), &written);
+        for (at, record) in written.iter().enumerate() {
+            match record {
+                Record::Accepted(run) => {
+                    demand(store.0, self.votes.accepted(&self.roster, store, run));
+                }
+                Record::Imported { promised, accepted, .. } => {
+                    self.rejoined += 1;
+                    // The same commit may have gone on to the next members (seed 14176).
+                    let next = written[at..].iter().find_map(number_of_members);
+                    let number = next.map_or_else(|| configuration(disk), |next| next - 1);
+                    self.roster.admits(store, number);
+                    // A replaced store never votes below its promise, so imported pvalues below it
+                    // do not count.
+                    for pvalue in accepted.iter().filter(|p| Some(p.ballot) >= *promised) {
+                        let vote = alone(pvalue);
+                        demand(store.0, self.votes.accepted(&self.roster, store, &vote));
+                    }
+                }
+                Record::Incarnation { node, incarnation }
+                | Record::Heard { node, incarnation, .. }
+                | Record::Testified { node, incarnation }
+                | Record::Moved { node, incarnation, .. } => {
+                    self.votes.met(store, *node, *incarnation);
+                }
+                Record::Trimmed { below, mark, .. } if below == mark => self.installs += 1,
+                Record::Trimmed { .. } => self.trims += 1,
+                _ => (),
+            }
+        }
+    }
+
+    /// Checks that an outgoing message claims only what is already on its sender's disk.
+    pub(super) fn released(
+        &mut self,
+        (disk, shelf): (&Disk, &SimShelf),
+        stores: &Stores,
+        envelope: &Envelope,
+    ) {
+        demand(envelope.from, disk.inspect(|image| persist_before_send(image, envelope)));
+        of_own_members(disk, envelope);
+        if claims::counts(disk, &envelope.message) {
+            disk.may_be_counted();
+        }
+        self.holdings.released(disk, shelf, envelope);
+        match &envelope.message {
+            Message::Heartbeat(it) => self.roster.lead(it.ballot.configuration(), stores),
+            Message::Removed(_) => self.roster.lead(configuration(disk), stores),
+            Message::Testimony(it) => {
+                let to = (envelope.to, it.to);
+                self.roster.testify(to, envelope.from, configuration(disk));
+            }
+            _ => (),
+        }
+        self.proposed(envelope);
+        self.claimed(stores, envelope);
+    }
+
+    /// Checks that every slot below a leader's claimed watermark is really decided.
+    fn claimed(&mut self, stores: &Stores, envelope: &Envelope) {
+        let (ballot, to) = match &envelope.message {
+            Message::Accept(accept) => (accept.run.ballot, accept.watermark),
+            Message::Decide(decide) => (decide.ballot, decide.watermark),
+            Message::Heartbeat(heartbeat) => (heartbeat.ballot, heartbeat.watermark),
+            _ => return,
+        };
+        let from = self.watermarks.get(&ballot).copied().unwrap_or_default();
+        if from < to {
+            let (claim, proposed) = ((ballot, from, to), &self.proposed);
+            let voters = self.roster.voters(ballot.configuration());
+            let quorum = self.roster.quorum(ballot.configuration());
+            let lawful = stores.inspect(|stores| {
+                let members = stores.iter().filter(|(node, _)| voters.contains(node));
+                let members: Vec<_> = members.copied().collect();
+                invariants::watermark(&members, quorum, proposed, claim)
+            });
+            demand(envelope.from, lawful);
+            self.watermarks.insert(ballot, to);
+        }
+    }
+
+    pub(super) fn asked(&mut self, node: NodeId, id: u64) {
+        let decided = Slot(self.decided());
+        self.asked.entry((node, id)).or_default().push_back(decided);
+    }
+
+    /// Checks that a node's answer to a read includes every slot that any node knew to be decided
+    /// when the read arrived. This check is stronger than linearizability, which covers only
+    /// decisions that a client has seen.
+    pub(super) fn answers(&mut self, node: NodeId, id: u64, applied: Slot) {
+        let asked = self.asked.get_mut(&(node, id));
+        let Some(decided) = asked.and_then(VecDeque::pop_front) else { return };
+        assert!(
+            decided <= applied,
+            "stale read: {node} answers from {applied} slots, {decided} were decided when asked"
+        );
+    }
+
+    /// Records a leader's proposal when it is sent, which may be before the leader's own commit.
+    fn proposed(&mut self, envelope: &Envelope) {
+        let Message::Accept(accept) = &envelope.message else { return };
+        demand(envelope.from, invariants::l1(&mut self.proposed, &accept.run));
+        demand(envelope.from, self.votes.proposed(&accept.run));
+    }
+}
+
+/// Checks that a node promises and votes only in a configuration that its disk leads to.
+fn of_own_members(disk: &Disk, envelope: &Envelope) {
+    let ballot = match &envelope.message {
+        Message::Prepare(it) => it.ballot,
+        Message::Promise(it) => it.ballot,
+        Message::Accepted(it) => it.ballot,
+        _ => return,
+    };
+    let is_own = ballot.configuration() <= configuration(disk);
+    assert!(is_own, "members: {} goes along with {ballot}", envelope.from);
+}
+
+/// Returns the number of the configuration that decides the next slot of a disk.
+pub(super) fn configuration(disk: &Disk) -> u32 {
+    disk.inspect(configuration_in)
+}
+
+/// Returns the number of the configuration that decides the next slot of a state.
+pub(super) fn configuration_in(state: &AcceptorState) -> u32 {
+    state.members_at(state.mark()).map_or(0, |(_, it)| it.number)
+}
+
+fn number_of_members(record: &Record) -> Option<u32> {
+    if let Record::Members { members, .. } = record { Some(members.number) } else { None }
+}
+
+/// Converts an imported pvalue to a vote for one slot.
+fn alone(pvalue: &PValue) -> Run {
+    let PValue { ballot, slot, command } = pvalue.clone();
+    Run { ballot, after: slot, first: slot, commands: vec![command] }
+}
+
+pub(super) fn demand(node: NodeId, verdict: Result<(), Broken>) {
+    if let Err(broken) = verdict {
+        panic!("{node}: {broken}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the answer to the first copy of a read is compared with the slots decided at the
+    /// second copy, or if the second answer is not checked.
+    #[test]
+    fn each_copy_of_a_question_has_a_time_of_its_own() {
+        let mut checks = Checks::new(&Weather::calm(3, 64));
+        checks.asked(NodeId(0), 7);
+        checks.decided.insert(Slot(0), Command::Noop);
+        checks.asked(NodeId(0), 7);
+        checks.answers(NodeId(0), 7, Slot(0));
+        let second = || checks.answers(NodeId(0), 7, Slot(0));
+        assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(second)).is_err());
+    }
+}

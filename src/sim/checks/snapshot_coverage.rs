@@ -1,0 +1,107 @@
+//! Checks what nodes claim about their snapshots, and what witnesses trim from their logs because
+//! of these claims.
+//!
+//! A claim must be true when it is sent: the sender has a snapshot and an archive that reach that
+//! far and survive a power cut, and also a newer snapshot. A witness may trim only slots that a
+//! quorum has claimed to hold, or that a snapshot on its own disk covers. A claim counts only if
+//! the witness knows no newer store of the claiming node. This check counts every claim that was
+//! ever sent, received or not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::membership::Roster;
+use super::votes::Store;
+use crate::paxos::{Envelope, Incarnation, Message, NodeId, Record, Slot};
+use crate::rsm::SnapshotStore;
+use crate::sim::faults::scenario::Weather;
+use crate::sim::world::archive::SimShelf;
+use crate::sim::world::disk::Disk;
+
+/// The claims that each store has made about its snapshots.
+#[derive(Debug)]
+pub(crate) struct Holdings {
+    witnesses: BTreeSet<NodeId>,
+    claimed: BTreeMap<Store, Slot>,
+}
+
+impl Holdings {
+    pub(crate) fn new(weather: &Weather) -> Holdings {
+        Holdings {
+            witnesses: weather.witnesses.iter().copied().map(NodeId).collect(),
+            claimed: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn note_witness(&mut self, node: NodeId) {
+        self.witnesses.insert(node);
+    }
+
+    /// Checks and records the claim in an outgoing message.
+    pub(crate) fn released(&mut self, disk: &Disk, shelf: &SimShelf, envelope: &Envelope) {
+        let holds = match &envelope.message {
+            Message::Holds(holds) => holds,
+            Message::HoldsAmong(among) => &among.holds,
+            _ => return,
+        };
+        let older = shelf.kept().ok().and_then(|kept| kept.get(1).map(|(slot, _)| *slot));
+        let (from, below) = (envelope.from, holds.below);
+        assert!(
+            older >= Some(below),
+            "{from} claims to hold all below {below}, but its older snapshot is at {older:?}"
+        );
+        let claimed = self.claimed.entry(disk.store()).or_default();
+        *claimed = below.max(*claimed);
+    }
+
+    /// Checks the trims among the records that a witness has written.
+    pub(crate) fn written(
+        &self,
+        roster: &Roster,
+        (disk, shelf): (&Disk, &SimShelf),
+        written: &[Record],
+    ) {
+        if !self.witnesses.contains(&disk.node()) {
+            return;
+        }
+        let known = disk.inspect(|image| image.members().map_or(0, |(_, it)| it.number));
+        // A trim may be just before the change of members in the same commit.
+        let has_entered = written.iter().any(|record| matches!(record, Record::Members { .. }));
+        let before = known - u32::from(has_entered && known > 0);
+        let quorum = roster.quorum(known).min(roster.quorum(before));
+        for (nth, record) in written.iter().enumerate() {
+            if let Record::Trimmed { below, .. } = record {
+                self.may_trim((disk, shelf), quorum, *below, &written[nth..]);
+            }
+        }
+    }
+
+    /// Checks one trim of a witness. Stores that the same commit records after the trim do not
+    /// count as known to the witness.
+    fn may_trim(
+        &self,
+        (witness, shelf): (&Disk, &SimShelf),
+        quorum: usize,
+        below: Slot,
+        after: &[Record],
+    ) {
+        let (me, copies) = (witness.node(), shelf.kept().unwrap_or_default());
+        let has_copy = copies.first().is_some_and(|(slot, _)| *slot >= below);
+        let is_newest = |(node, store): &Store| {
+            let newest = witness.inspect(|image| image.incarnation(*node));
+            newest.is_none_or(|newest| newest <= *store || after.contains(&met(*node, newest)))
+        };
+        let claims = self
+            .claimed
+            .iter()
+            .filter(|(store, claimed)| store.0 != me && **claimed >= below && is_newest(store));
+        let holders: BTreeSet<NodeId> = claims.map(|((node, _), _)| *node).collect();
+        assert!(
+            has_copy || holders.len() >= quorum,
+            "the log of witness {me} is trimmed below {below}, which {holders:?} alone hold"
+        );
+    }
+}
+
+fn met(node: NodeId, incarnation: Incarnation) -> Record {
+    Record::Incarnation { node, incarnation }
+}

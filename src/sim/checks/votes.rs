@@ -1,0 +1,241 @@
+//! Every vote that was ever cast, by nodes that run or have crashed.
+//!
+//! PMMC's A4, A5 and L2 concern *all* acceptances, but a disk holds only the latest one for each
+//! slot. This module forgets no acceptance. A command that a quorum accepted in one ballot is
+//! decided from then on, whether or not any node ever learns of it. All later states of the disks
+//! are checked against this decision.
+//!
+//! A member may vote from several stores, one after the other. A vote from its older store never
+//! counts together with a vote whose sender already knew of the newer store: see `paxos::stores`.
+
+use std::collections::BTreeMap;
+
+use super::membership::Roster;
+use crate::paxos::invariants::{Broken, Verdict};
+use crate::paxos::{Ballot, Command, Incarnation, NodeId, Run, Slot};
+
+/// A store of a member.
+pub(crate) type Store = (NodeId, Incarnation);
+
+/// The newest store of each other member that a store knows.
+type Table = BTreeMap<NodeId, Incarnation>;
+
+/// All votes, and the decisions that follow from them.
+#[derive(Debug)]
+pub(crate) struct Votes {
+    tables: BTreeMap<Store, Table>,
+    cast: BTreeMap<(Slot, Ballot), Cast>,
+    /// For each decided slot: the lowest ballot that decided it, and the command.
+    decided: BTreeMap<Slot, (Ballot, Command)>,
+}
+
+/// The votes of one ballot for one slot.
+#[derive(Debug)]
+struct Cast {
+    command: Command,
+    /// The stores that voted, each with the stores of other members that it knew at the time.
+    votes: Vec<(Store, Table)>,
+}
+
+impl Votes {
+    pub(crate) fn new() -> Votes {
+        Votes { tables: BTreeMap::new(), cast: BTreeMap::new(), decided: BTreeMap::new() }
+    }
+
+    /// Records that `store` has learnt of a store of another member.
+    pub(crate) fn met(&mut self, store: Store, node: NodeId, incarnation: Incarnation) {
+        let known = self.tables.entry(store).or_default().entry(node).or_insert(incarnation);
+        *known = incarnation.max(*known);
+    }
+
+    /// Records that a store has this run on its disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails with A4 if the ballot already has another command for one of the slots. Fails with A5
+    /// if an earlier ballot decided another command, or if this vote completes a decision and a
+    /// later ballot has another command. Fails if the voter is no member in the ballot's
+    /// configuration, or if the vote decides a slot of other members.
+    pub(crate) fn accepted(&mut self, roster: &Roster, store: Store, run: &Run) -> Verdict {
+        let ballot = run.ballot;
+        let is_voter = roster.voters(ballot.configuration()).contains(&store.0);
+        hold(is_voter, "members", || format!("{} votes in {ballot}, and is no member", store.0))?;
+        let quorum = roster.quorum(ballot.configuration());
+        for (slot, command) in run.iter() {
+            self.not_against("A5", ballot, slot, command)?;
+            let cast = self.cast.entry((slot, ballot));
+            let cast = cast.or_insert_with(|| Cast { command: command.clone(), votes: Vec::new() });
+            let first = &cast.command;
+            let detail = || format!("slot {slot} in {ballot}: {first} and {command}");
+            hold(first == command, "A4", detail)?;
+            if cast.votes.iter().any(|(voter, _)| *voter == store) {
+                continue;
+            }
+            let table = self.tables.get(&store).cloned().unwrap_or_default();
+            cast.votes.push((store, table));
+            if is_quorum(&cast.votes, quorum) {
+                self.decide(ballot, slot, command)?;
+                self.belongs(roster, slot)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks L2: a leader proposes nothing that contradicts a decision of an earlier ballot.
+    pub(crate) fn proposed(&self, run: &Run) -> Verdict {
+        run.iter().try_for_each(|(slot, command)| self.not_against("L2", run.ballot, slot, command))
+    }
+
+    /// Checks R1: a quorum accepted each command in one ballot before any replica decides it.
+    pub(crate) fn rests_on_a_quorum(&self, slot: Slot, command: &Command) -> Verdict {
+        let decided = self.decided.get(&slot).map(|(_, decided)| decided);
+        let detail = || format!("{command} counts as decided in slot {slot}, it is {decided:?}");
+        hold(decided == Some(command), "R1", detail)
+    }
+
+    /// Checks that new members decide no slot before their first, and earlier ones none after it.
+    pub(crate) fn enter(&self, roster: &Roster, since: Slot) -> Verdict {
+        self.decided.range(since..).try_for_each(|(slot, _)| self.belongs(roster, *slot))
+    }
+
+    /// Checks that a slot was decided by its own members.
+    fn belongs(&self, roster: &Roster, slot: Slot) -> Verdict {
+        let Some((ballot, command)) = self.decided.get(&slot) else { return Ok(()) };
+        let due = roster.configuration_of(slot);
+        let detail = || format!("{ballot} decides {command} in {slot}, a slot of {due}");
+        hold(ballot.configuration() == due, "members", detail)
+    }
+
+    fn decide(&mut self, ballot: Ballot, slot: Slot, command: &Command) -> Verdict {
+        let later = self.cast.range((slot, ballot)..).take_while(|((at, _), _)| *at == slot);
+        for ((_, later), cast) in later {
+            let other = &cast.command;
+            let detail = || format!("{ballot} decides {command} in {slot}, {later} has {other}");
+            hold(other == command, "A5", detail)?;
+        }
+        let lowest = self.decided.entry(slot).or_insert_with(|| (ballot, command.clone()));
+        if ballot < lowest.0 {
+            *lowest = (ballot, command.clone());
+        }
+        Ok(())
+    }
+
+    fn not_against(
+        &self,
+        invariant: &'static str,
+        ballot: Ballot,
+        slot: Slot,
+        command: &Command,
+    ) -> Verdict {
+        let Some((earlier, decided)) = self.decided.get(&slot) else { return Ok(()) };
+        let detail = || format!("{ballot} has {command} in {slot}, {earlier} decided {decided}");
+        hold(*earlier >= ballot || decided == command, invariant, detail)
+    }
+}
+
+/// Whether a quorum of members voted, none of which knew a newer store of another voter.
+fn is_quorum(votes: &[(Store, Table)], quorum: usize) -> bool {
+    let clash = |((node, store), _): &(Store, Table), (_, table): &(Store, Table)| {
+        table.get(node).is_some_and(|newest| newest > store)
+    };
+    let fits = |one: &(Store, Table), other: &(Store, Table)| {
+        one.0.0 != other.0.0 && !clash(one, other) && !clash(other, one)
+    };
+    // Sets of votes that can count together, as indices.
+    let mut sets: Vec<Vec<usize>> = vec![Vec::new()];
+    for (at, vote) in votes.iter().enumerate() {
+        // A vote that conflicts with no other belongs to every set.
+        if votes.iter().enumerate().all(|(other, it)| other == at || fits(vote, it)) {
+            sets.iter_mut().for_each(|set| set.push(at));
+            continue;
+        }
+        for set in 0..sets.len() {
+            if sets[set].iter().all(|other| fits(vote, &votes[*other])) {
+                let more = sets[set].iter().copied().chain([at]).collect();
+                sets.push(more);
+            }
+        }
+    }
+    sets.iter().any(|set| set.len() >= quorum)
+}
+
+fn hold(holds: bool, invariant: &'static str, detail: impl FnOnce() -> String) -> Verdict {
+    if holds { Ok(()) } else { Err(Broken { invariant, detail: detail() }) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::testing::{ballot, command};
+
+    fn roster(members: u16) -> Roster {
+        Roster::new(&crate::sim::faults::scenario::Weather::calm(members, 64))
+    }
+
+    fn run(round: u64, number: u64) -> Run {
+        let commands = vec![command(number)];
+        Run { ballot: ballot(round, 0), after: Slot(0), first: Slot(0), commands }
+    }
+
+    fn store(node: u16) -> Store {
+        (NodeId(node), Incarnation(1))
+    }
+
+    fn broken(verdict: Verdict) -> &'static str {
+        verdict.expect_err("it is broken").invariant
+    }
+
+    #[test]
+    fn what_a_quorum_accepted_binds_all_later_ballots_for_ever() {
+        let (mut votes, roster) = (Votes::new(), roster(3));
+        let (mine, other) = (command(1), command(2));
+        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()), "twice is no quorum");
+        assert_eq!(broken(votes.rests_on_a_quorum(Slot(0), &mine)), "R1");
+        assert_eq!(votes.proposed(&run(2, 2)), Ok(()), "nothing is decided");
+        assert_eq!(votes.accepted(&roster, store(1), &run(1, 1)), Ok(()));
+        assert_eq!(votes.rests_on_a_quorum(Slot(0), &mine), Ok(()));
+        assert_eq!(broken(votes.rests_on_a_quorum(Slot(0), &other)), "R1");
+        assert_eq!(broken(votes.proposed(&run(2, 2))), "L2");
+        assert_eq!(broken(votes.accepted(&roster, store(2), &run(2, 2))), "A5");
+        assert_eq!(
+            votes.accepted(&roster, store(2), &run(0, 2)),
+            Ok(()),
+            "a minority below may differ"
+        );
+    }
+
+    #[test]
+    fn one_ballot_has_one_command() {
+        let (mut votes, roster) = (Votes::new(), roster(5));
+        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(broken(votes.accepted(&roster, store(1), &run(1, 2))), "A4");
+    }
+
+    #[test]
+    fn a_late_quorum_below_another_vote_is_noticed() {
+        let (mut votes, roster) = (Votes::new(), roster(3));
+        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&roster, store(2), &run(2, 2)), Ok(()));
+        assert_eq!(broken(votes.accepted(&roster, store(1), &run(1, 1))), "A5");
+    }
+
+    /// Fails if votes are counted without regard to the stores that the voter knew, or with regard
+    /// to stores that it learnt of only later.
+    #[test]
+    fn a_lost_stores_vote_counts_only_beside_those_that_knew_no_newer_one() {
+        let (newer, roster) = (Incarnation(2), roster(3));
+        let mut votes = Votes::new();
+        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
+        votes.met(store(1), NodeId(0), newer);
+        assert_eq!(votes.accepted(&roster, store(1), &run(1, 1)), Ok(()));
+        assert_eq!(votes.proposed(&run(2, 2)), Ok(()), "nothing is decided");
+        assert_eq!(votes.accepted(&roster, (NodeId(0), newer), &run(1, 1)), Ok(()));
+        assert_eq!(broken(votes.proposed(&run(2, 2))), "L2", "the newer store counts");
+        let mut votes = Votes::new();
+        assert_eq!(votes.accepted(&roster, store(1), &run(1, 1)), Ok(()));
+        votes.met(store(1), NodeId(0), newer);
+        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(broken(votes.proposed(&run(2, 2))), "L2", "it voted before it knew");
+    }
+}

@@ -1,0 +1,327 @@
+//! The state of a node between two events: the real node on a disk in memory, and all outcomes of
+//! one event.
+//!
+//! An event is everything that a server does between two waits: the node handles one input and its
+//! own messages to itself, in as many commits as that takes. The power can fail in each commit.
+//! After a power cut, early messages have left, any prefix of the commit's records is on disk, and
+//! the node restarts from there. A power cut *after* a commit, but before the messages that depend
+//! on it leave, needs no event of its own: a message may stay in flight for ever.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::Trial;
+use super::global_invariants;
+use super::interner::Yes;
+use crate::node::{self, Event, Node, RecoveredFiles};
+use crate::paxos::claims::persist_before_send;
+use crate::paxos::invariants::{self, Verdict};
+use crate::paxos::{
+    AcceptorState, Ballot, CanvassAnswer, Change, ClientId, Config, Envelope, Incarnation, Network,
+    NodeId, Record, Released, Request, RequestNumber, Seal, Slot, Timing, Wal,
+};
+use crate::rsm::{Archive, Context, StateMachine};
+
+/// The incarnation of every node's store: no store is ever replaced here.
+const STORE: Incarnation = Incarnation(1);
+
+/// The length of a tick, longer than every timer, so that clocks are not part of a state.
+const LONG_TICKS: u64 = 1 << 10;
+
+/// The shortest election timeout. All other timers derive from it and are far shorter than a tick.
+const ELECTION_TICKS: u64 = 16;
+
+/// An input to a node.
+#[derive(Clone, Debug)]
+pub(super) enum Cue {
+    Deliver(Envelope),
+    /// The node's timers run out, it canvasses, these peers answer yes, and it campaigns.
+    Campaign(Vec<Yes>),
+    Propose(Request),
+    /// The node takes the order to remove the last member.
+    Change,
+    /// The node crashes between two events and restarts.
+    Restart,
+}
+
+/// The state of a node after an event, and the messages that it sent during the event.
+#[derive(Debug)]
+pub(super) struct After {
+    pub(super) moment: Moment,
+    pub(super) sent: Vec<Envelope>,
+    /// Whether the power failed during the event and the node has restarted.
+    pub(super) is_crash: bool,
+}
+
+/// The state of a node between two events, and the settings with which it restarts.
+#[derive(Clone, Debug)]
+pub(super) struct Moment(Node<Disk, Echo>, Config);
+
+impl Moment {
+    /// Creates a node that knows its peers' stores and nothing else.
+    pub(super) fn first(node: NodeId, trial: &Trial) -> Moment {
+        let world = trial.world;
+        let others = (0..world.members).map(NodeId).filter(|other| *other != node);
+        let met = others.map(|node| Record::Incarnation { node, incarnation: STORE });
+        let timing = Timing::from_election(ELECTION_TICKS);
+        let mut config = Config::new(node, STORE, world.members, timing);
+        config.limits.window_runs = usize::from(world.window);
+        // Disks never lose acknowledged data here, so the search for rolled-back stores is off.
+        config.recalls = false;
+        Moment::start(config, Disk::holding(AcceptorState::replay(met), trial.is_lying))
+    }
+
+    fn start(config: Config, disk: Disk) -> Moment {
+        let opened = Node::open(config.clone(), disk, RecoveredFiles::default(), Echo);
+        Moment(opened.expect("a disk whose power is on"), config)
+    }
+
+    pub(super) fn node(&self) -> &Node<Disk, Echo> {
+        &self.0
+    }
+
+    /// Returns the state that a crash would leave on disk, which is also the replica's current one.
+    pub(super) fn state(&self) -> &AcceptorState {
+        self.0.replica().state()
+    }
+
+    /// Returns the ballot in which the node campaigns or leads. This ballot equals the node's
+    /// promise, since a node that promises a higher ballot steps down.
+    pub(super) fn office(&self) -> Option<Ballot> {
+        let replica = self.0.replica();
+        let is_in_office = replica.is_leading() || replica.is_campaigning();
+        self.state().promised().filter(|_| is_in_office)
+    }
+
+    /// Returns all possible outcomes of an input: the normal one, and one for each power cut.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node broke one of its own invariants, or sent a claim that was not yet on disk.
+    pub(super) fn follow(&self, cue: &Cue) -> Result<Vec<After>, invariants::Broken> {
+        if matches!(cue, Cue::Restart) {
+            let moment = self.restarted();
+            self.lawful(&moment, true)?;
+            return Ok(vec![After { moment, sent: Vec::new(), is_crash: true }]);
+        }
+        let (whole, commits) = self.play(cue, None)?;
+        let mut all = vec![whole];
+        for (commit, records) in commits.into_iter().enumerate() {
+            for written in 0..records {
+                all.push(self.play(cue, Some(Doom { commit, written }))?.0);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Runs the node on an input, perhaps with a power cut. Also returns the size of each commit.
+    fn play(
+        &self,
+        cue: &Cue,
+        doom: Option<Doom>,
+    ) -> Result<(After, Vec<usize>), invariants::Broken> {
+        let Moment(mut node, config) = self.clone();
+        let disk = node.wal().same();
+        disk.prepare(doom);
+        let mut wire = Wire { disk: disk.same(), sent: Vec::new(), verdict: Ok(()) };
+        let played = perform(&mut node, cue, &mut wire);
+        wire.verdict?;
+        let is_crash = played.is_err();
+        let moment = match played {
+            Ok(()) => Moment(node, config),
+            Err(_) => Moment(node, config).restarted(),
+        };
+        self.lawful(&moment, is_crash)?;
+        Ok((After { moment, sent: wire.sent, is_crash }, disk.commits()))
+    }
+
+    fn restarted(&self) -> Moment {
+        Moment::start(self.1.clone(), self.0.wal().clone())
+    }
+
+    /// Checks the laws that a single node must keep, whatever the other nodes do.
+    fn lawful(&self, after: &Moment, is_crash: bool) -> Verdict {
+        let (before, now) = (self.state(), after.state());
+        invariants::a1(before.promised(), now.promised())?;
+        invariants::a2(now, Slot(0))?;
+        invariants::a3(before, now)?;
+        invariants::r2(after.0.replica(), Slot(0))?;
+        let decided = after.0.replica().decided();
+        let floor = if is_crash { before.mark() } else { self.0.replica().decided() };
+        invariants::r4(floor, decided)?;
+        global_invariants::fresh_ballot(before.promised(), self.office(), after.office())?;
+        global_invariants::all_on_disk(now, &after.0.wal().image())
+    }
+}
+
+pub(super) fn request(client: u64) -> Request {
+    Request {
+        client: ClientId(u128::from(client + 1) << 96),
+        number: RequestNumber(1),
+        low_water: RequestNumber(1),
+        ttl_ms: 0,
+        time_ms: 0,
+        body: Bytes::from(vec![client as u8]),
+    }
+}
+
+fn perform(
+    node: &mut Node<Disk, Echo>,
+    cue: &Cue,
+    wire: &mut Wire,
+) -> Result<(), node::Error<PowerCut>> {
+    match cue {
+        Cue::Deliver(envelope) => drop(node.handle([Event::Message(envelope.clone())], wire)?),
+        Cue::Propose(request) => drop(node.handle([Event::Request(request.clone())], wire)?),
+        Cue::Campaign(answers) => campaign(node, answers, wire)?,
+        Cue::Change => {
+            let replica = node.replica();
+            let last = replica.config().nodes().last().expect("a cluster has members");
+            if let Ok(members) = replica.members_after(&Change::Remove(last)) {
+                node.handle([Event::Change(members)], wire)?;
+            }
+        }
+        Cue::Restart => unreachable!("a restart is no event of a node that runs"),
+    }
+    Ok(())
+}
+
+/// Lets time pass until the node canvasses, and then delivers the answers.
+fn campaign(
+    node: &mut Node<Disk, Echo>,
+    answers: &[Yes],
+    wire: &mut Wire,
+) -> Result<(), node::Error<PowerCut>> {
+    let to = node.replica().config().node;
+    // A node that leads or campaigns steps down in the first tick and canvasses in the second.
+    for _ in 0..2 {
+        if !node.replica().is_canvassing() {
+            node.handle([Event::Tick { elapsed: LONG_TICKS }], wire)?;
+        }
+    }
+    let mut asked = wire.sent.iter().filter_map(global_invariants::canvass_round);
+    let Some(round) = asked.next_back() else { return Ok(()) };
+    for (from, promised, decided) in answers.iter().copied() {
+        let seal = Seal { incarnation: STORE, known: Vec::new() };
+        let answer = CanvassAnswer { round, yes: true, promised, decided, seal };
+        let envelope = Envelope { from, to, message: answer.into() };
+        node.handle([Event::Message(envelope)], wire)?;
+    }
+    Ok(())
+}
+
+/// A state machine that replies to each command with the command itself.
+#[derive(Clone, Debug)]
+pub(super) struct Echo;
+
+impl StateMachine for Echo {
+    fn apply(&mut self, _context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        command.to_vec()
+    }
+
+    fn query(&self, _query: &[u8], _archive: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn restore(&mut self, _snapshot: &[u8]) {}
+}
+
+/// Collects the messages that a node sends in one event, and checks their claims against the disk.
+struct Wire {
+    disk: Disk,
+    sent: Vec<Envelope>,
+    verdict: Verdict,
+}
+
+impl Network for Wire {
+    fn send(&mut self, released: Released) {
+        for envelope in released.into_messages() {
+            let claims = persist_before_send(&self.disk.image(), &envelope);
+            self.verdict = std::mem::replace(&mut self.verdict, Ok(())).and(claims);
+            self.sent.push(envelope);
+        }
+    }
+}
+
+/// A disk in memory that can lose power during a commit. A clone is an independent copy.
+#[derive(Debug)]
+pub(super) struct Disk(Rc<RefCell<Platter>>);
+
+#[derive(Clone, Debug, Default)]
+struct Platter {
+    image: AcceptorState,
+    /// The number of records in each commit of the current event.
+    commits: Vec<usize>,
+    doom: Option<Doom>,
+    /// Whether the disk acknowledges records without keeping them. The search must detect this.
+    is_lying: bool,
+}
+
+/// A planned power cut: the commit during which the power fails, and the number of records that are
+/// already written.
+#[derive(Clone, Copy, Debug)]
+struct Doom {
+    commit: usize,
+    written: usize,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("power cut")]
+pub(super) struct PowerCut;
+
+impl Disk {
+    fn holding(image: AcceptorState, is_lying: bool) -> Disk {
+        Disk(Rc::new(RefCell::new(Platter { image, is_lying, ..Platter::default() })))
+    }
+
+    /// Returns a handle to the same disk, for inspection while a node uses the disk.
+    fn same(&self) -> Disk {
+        Disk(Rc::clone(&self.0))
+    }
+
+    fn prepare(&self, doom: Option<Doom>) {
+        let mut platter = self.0.borrow_mut();
+        platter.commits.clear();
+        platter.doom = doom;
+    }
+
+    fn image(&self) -> AcceptorState {
+        self.0.borrow().image.clone()
+    }
+
+    fn commits(&self) -> Vec<usize> {
+        self.0.borrow().commits.clone()
+    }
+}
+
+impl Clone for Disk {
+    fn clone(&self) -> Disk {
+        Disk(Rc::new(RefCell::new(self.0.borrow().clone())))
+    }
+}
+
+impl Wal for Disk {
+    type Error = PowerCut;
+
+    fn commit(&mut self, records: &[Record]) -> Result<(), PowerCut> {
+        let mut platter = self.0.borrow_mut();
+        let commit = platter.commits.len();
+        platter.commits.push(records.len());
+        let doom = platter.doom.filter(|doom| doom.commit == commit);
+        let kept = if platter.is_lying { 0 } else { records.len() };
+        let written = doom.map_or(kept, |doom| doom.written);
+        let image = std::mem::take(&mut platter.image);
+        platter.image = image.then(records[..written].iter().cloned());
+        if doom.is_some() { Err(PowerCut) } else { Ok(()) }
+    }
+
+    fn load(&mut self) -> Result<AcceptorState, PowerCut> {
+        Ok(self.0.borrow().image.clone())
+    }
+}

@@ -1,0 +1,81 @@
+//! Ends a share of the runs with a bare majority: all other machines stay dead for ever.
+//!
+//! The survivors are a majority of the present members whose stores may vote and whose memory is
+//! sound. They must elect a leader and decide a new request. The protocol cannot promise that in
+//! two cases, which `docs/members.md` states. Only then do the dead machines return:
+//!
+//! - A reconfiguration is not complete. The survivors must be a majority of the newest members
+//!   that one of them knows, and must have the log up to these members.
+//! - A disk is damaged, so that a survivor does not start, or a decided value is on none of them.
+
+use crate::paxos::{AcceptorState, NodeId, Slot};
+use crate::sim::world::World;
+
+impl World {
+    /// Ends the run with a bare majority, in a quarter of the runs with crashes, or in half of them
+    /// if the members change. Returns whether the run has ended.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the survivors do not elect a leader and decide.
+    pub(crate) fn end_with_bare_majority(&mut self) -> bool {
+        let one_in = if self.weather.joiners > 0 { 2 } else { 4 };
+        if self.weather.process.restart_ticks == 0 || self.rng.u8(0..one_in) > 0 {
+            return false;
+        }
+        let Some(survivors) = self.choose_survivors() else { return false };
+        let (number, is_complete) = (self.present().number, self.checks.is_change_complete());
+        let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
+        let dead: Vec<_> =
+            self.members().filter(is_on).filter(|it| !survivors.contains(it)).collect();
+        self.stop_faults();
+        for node in &dead {
+            self.crash(*node, "stays dead");
+            self.machine(*node).gone = Some("only a bare majority runs".to_owned());
+        }
+        for node in &survivors {
+            // A node that starts must pass the rollback check with the survivors alone.
+            if self.rng.bool() {
+                self.crash(*node, "restarts");
+            }
+            self.heal(*node);
+        }
+        let is_stuck = |world: &World| !world.can_go_on(&survivors);
+        if self.recovers(is_stuck) {
+            self.clients[0].issue(self.now, &mut self.history);
+            if self.recovers(is_stuck) {
+                return true;
+            }
+        }
+        let is_damaged = |node: &NodeId| {
+            self.disk(*node).is_rotten() || self.machines[usize::from(node.0)].shelf.is_rotten()
+        };
+        let was_changing = !is_complete || self.present().number != number;
+        let is_excused = was_changing || survivors.iter().any(is_damaged);
+        assert!(is_excused, "the majority {survivors:?} needs others:\n{}", self.standing());
+        dead.into_iter().for_each(|node| self.machine(node).gone = None);
+        false
+    }
+
+    /// Chooses a majority of the present members, if enough of them are sound. Half of the choices
+    /// are the member that has missed the most, and those that have joined last.
+    fn choose_survivors(&mut self) -> Option<Vec<NodeId>> {
+        let mut sound = self.able_voters();
+        sound.retain(|node| !self.astray.may_go_astray(*node));
+        self.rng.shuffle(&mut sound);
+        let mark = |node: &NodeId| self.disk(*node).inspect(AcceptorState::mark);
+        let stalest = sound.iter().copied().min_by_key(mark)?;
+        if self.rng.bool() {
+            sound.sort_by_key(|node| (*node != stalest, std::cmp::Reverse(*node)));
+        }
+        sound.get(..self.quorum()).map(<[NodeId]>::to_vec)
+    }
+
+    /// Whether the survivors are a majority of the newest members that they know, and hold every
+    /// slot that they know to be decided.
+    fn can_go_on(&self, survivors: &[NodeId]) -> bool {
+        let decided = |it: &AcceptorState| it.members().map_or(Slot(0), |it| it.0).max(it.mark());
+        let decided = survivors.iter().map(|node| self.disk(*node).inspect(decided)).max();
+        self.able_voters().len() >= self.quorum() && self.is_held_below(decided.unwrap_or_default())
+    }
+}

@@ -1,0 +1,67 @@
+//! Damages the values on a simulated disk while its node is down.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+/// Damage to stored values.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rot {
+    /// The lowest number of a damaged value.
+    pub(crate) lowest: u64,
+    /// Whether the damage looks like an interrupted commit: the last value is damaged, or all
+    /// values from some point on are missing.
+    pub(crate) is_like_a_torn_tail: bool,
+}
+
+/// Damages these values at random, and returns a description. Values with numbers below
+/// `acknowledged` were certainly acknowledged, and `foreign` are the values of another node, with
+/// whether some of them may be damaged or torn.
+pub(crate) fn strike(
+    rng: &mut Rng,
+    values: &mut BTreeMap<u64, Vec<u8>>,
+    (foreign, may_be_torn): (&BTreeMap<u64, Vec<u8>>, bool),
+    acknowledged: u64,
+) -> Option<(&'static str, Rot)> {
+    let numbers: Vec<u64> = values.keys().copied().collect();
+    let victim = *rng.choice(&numbers)?;
+    let other = *rng.choice(&numbers)?;
+    let is_last = numbers.last() == Some(&victim);
+    let (what, lowest, is_like_a_torn_tail) = match rng.u8(0..7) {
+        0 => {
+            let value = values.get_mut(&victim)?;
+            let bit = rng.usize(0..value.len().max(1) * 8);
+            *value.get_mut(bit / 8)? ^= 1 << (bit % 8);
+            ("a bit flips", victim, is_last)
+        }
+        1 => {
+            let moved = values.get(&other)?.clone();
+            values.insert(victim, moved);
+            ("a value lies where another was", victim, false)
+        }
+        2 => {
+            let moved = foreign.get(&victim)?.clone();
+            values.insert(victim, moved);
+            ("a value of another node", victim, is_last && may_be_torn)
+        }
+        3 => {
+            values.remove(&victim);
+            ("a value is gone", victim, is_last)
+        }
+        4 => {
+            values.split_off(&victim);
+            ("the tail is gone", victim, true)
+        }
+        5 => {
+            // Restores a slightly older copy, which lacks values that had just been acknowledged.
+            let from = acknowledged.saturating_sub(rng.u64(1..=4));
+            values.split_off(&from);
+            ("the last values are gone", from, true)
+        }
+        _ => {
+            values.clear();
+            ("the log is empty", 0, true)
+        }
+    };
+    Some((what, Rot { lowest, is_like_a_torn_tail }))
+}

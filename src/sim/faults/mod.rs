@@ -1,0 +1,281 @@
+//! Random faults of a run: each kind strikes independently, at its own rate.
+
+pub(super) mod bare_majority;
+pub(super) mod bit_rot;
+pub(super) mod late_duplicates;
+pub(super) mod reconfiguration;
+pub(super) mod restart;
+pub mod scenario;
+pub(super) mod stores;
+
+use super::poll::voter::Voter;
+use super::world::World;
+use super::world::machine::Machine;
+use super::world::queue::Happening;
+use crate::node::Event;
+use crate::paxos::NodeId;
+
+/// A fault that strikes at random times. The module `disk` handles faults of commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// One node crashes, or all nodes do.
+    Crash,
+    /// A node crashes and stays away until the others have trimmed what it missed.
+    Away,
+    Cut,
+    /// A link becomes very slow.
+    Clog,
+    /// A node stands still for a while.
+    Pause,
+    Jump,
+    /// A clock stands still for a while.
+    Stop,
+    /// Another node replaces the leader, which does not notice.
+    Depose,
+    Client,
+    /// The leader leaves slots empty.
+    Skip,
+    /// The leader hands over, perhaps to a node that cannot lead.
+    Handover,
+    /// A store is lost, and the node returns with a replacement store.
+    Wipe,
+    /// A replica is away for a long time. When it returns, another replica's store is lost.
+    Forsake,
+    /// A store is rolled back to an earlier copy.
+    RollBack,
+    /// A store is lost, and somebody formats its replacement as if the node were new.
+    Reformat,
+    /// A machine joins, becomes a member, or is removed.
+    Change,
+}
+
+impl Fault {
+    pub(super) const ALL: [Fault; 16] = [
+        Fault::Crash,
+        Fault::Away,
+        Fault::Cut,
+        Fault::Clog,
+        Fault::Pause,
+        Fault::Jump,
+        Fault::Stop,
+        Fault::Depose,
+        Fault::Client,
+        Fault::Skip,
+        Fault::Handover,
+        Fault::Wipe,
+        Fault::Forsake,
+        Fault::RollBack,
+        Fault::Reformat,
+        Fault::Change,
+    ];
+}
+
+impl World {
+    /// Plans the next time at which this fault strikes, if the weather includes it.
+    pub(super) fn plan_fault(&mut self, fault: Fault) {
+        let weather = &self.weather;
+        let mean = match fault {
+            Fault::Crash => weather.process.crash_ticks,
+            Fault::Away => weather.process.away_ticks,
+            Fault::Cut => weather.network.cut_ticks,
+            Fault::Clog => weather.network.clog_ticks,
+            Fault::Pause => weather.process.pause_ticks,
+            Fault::Jump => weather.process.jump_ticks,
+            Fault::Stop => weather.process.stop_ticks,
+            Fault::Depose => weather.network.depose_ticks,
+            Fault::Client => weather.load.crash_ticks,
+            Fault::Skip => weather.load.skip_ticks,
+            Fault::Handover => weather.load.handover_ticks,
+            Fault::Wipe => weather.process.wipe_ticks,
+            Fault::Forsake => weather.process.forsake_ticks,
+            Fault::RollBack => weather.process.roll_back_ticks,
+            Fault::Reformat => weather.process.reformat_ticks,
+            Fault::Change => weather.load.change_ticks,
+        };
+        if mean > 0 {
+            let after = 1 + self.rng.u64(0..mean * 2);
+            self.plan(after, Happening::Fault(fault));
+        }
+    }
+
+    /// Makes a fault happen now.
+    pub(super) fn strike(&mut self, fault: Fault) {
+        let node = NodeId(self.rng.u16(0..self.count()));
+        match fault {
+            Fault::Crash if self.rng.f64() < self.weather.process.all => {
+                self.members().for_each(|node| self.crash(node, "all crash"));
+            }
+            Fault::Crash => self.crash(node, "crashes"),
+            Fault::Away => {
+                let elections = self.rng.u64(2..16);
+                self.crash_for(node, "stays away", elections * self.weather.election_ticks);
+            }
+            Fault::Cut => {
+                let until = self.now + 1 + self.rng.u64(0..self.weather.network.heal_ticks);
+                let what = self.net.cut(&mut self.rng, node, until);
+                self.note(node, "cut", || format!("{what} until {until}"));
+            }
+            Fault::Clog => {
+                let until = self.now + 1 + self.rng.u64(0..self.weather.network.heal_ticks);
+                self.net.clog(&mut self.rng, until);
+                self.note(node, "clog", || format!("until {until}"));
+            }
+            Fault::Pause => {
+                let ticks = 1 + self.rng.u64(0..self.weather.process.paused_ticks);
+                self.note(node, "pauses", || format!("for {ticks}"));
+                self.pause(node, ticks);
+            }
+            Fault::Jump => {
+                let ticks = self.rng.u64(0..self.weather.election_ticks * 10);
+                self.note(node, "clock jumps", || format!("by {ticks}"));
+                self.leapt += ticks;
+                self.machine(node).jump(ticks);
+            }
+            Fault::Stop => {
+                let (now, ticks) = (self.now, self.rng.u64(0..self.weather.election_ticks * 10));
+                self.note(node, "clock stops", || format!("for {ticks}"));
+                self.machine(node).stop_clock(now, now + ticks);
+            }
+            Fault::Depose => self.depose(),
+            Fault::Handover => self.hand_over(node),
+            Fault::Client => {
+                let client = self.rng.usize(0..self.clients.len());
+                self.clients[client].crash(&mut self.rng);
+            }
+            Fault::Wipe => self.wipe(node),
+            Fault::Forsake => self.forsake(),
+            Fault::RollBack => self.roll_back(node),
+            Fault::Reformat => self.reformat(node),
+            Fault::Change => self.change_members(),
+            Fault::Skip => {
+                let count = self.rng.u64(1..=3);
+                self.members().for_each(|node| self.arrive(node, Event::Skip(count)));
+            }
+        }
+    }
+
+    /// Creates a dangerous situation on purpose: two leaders at once. The leader is cut off from
+    /// the other nodes, or receives their messages late, but clients still reach it. Another node
+    /// takes over, and the old leader's clock may stop, so that it notices late.
+    pub(super) fn depose(&mut self) {
+        let Some(leader) = self.leader() else { return };
+        let elections = self.weather.election_ticks * (2 + self.rng.u64(0..8));
+        let (now, until) = (self.now, self.now + elections);
+        self.note(leader, "deposed", || format!("cut off until {until}"));
+        if self.rng.bool() {
+            self.net.isolate(leader, until);
+        } else {
+            self.net.clog_into(leader, until);
+        }
+        if self.rng.bool() {
+            // An empty slot that the old leader must fill after the cut may make it campaign again
+            // before it learns of the new leader.
+            self.arrive(leader, Event::Skip(1));
+            let ends = elections + self.rng.u64(0..self.weather.election_ticks);
+            self.plan(ends, Happening::Ask(leader, Box::new(Event::Heal)));
+        }
+        let stops = self.rng.u64(0..elections);
+        self.machine(leader).stop_clock(now, now + stops);
+        self.lure(leader);
+        // Clients whose sessions the old leader does not know turn to it later. Voters restart to
+        // have such sessions.
+        self.voters.iter_mut().filter(|_| self.rng.bool()).for_each(Voter::start);
+        let later = self.rng.u64(0..elections);
+        self.plan(later, Happening::Lure(leader));
+    }
+
+    /// Makes the leader hand over: to the node that it chooses or, in half of the cases, to the
+    /// given one, which may lag, have no vote, or be down.
+    fn hand_over(&mut self, any: NodeId) {
+        let Some(leader) = self.leader() else { return };
+        let chosen = self.machine(leader).node.as_ref().and_then(|node| node.heir(None).ok());
+        let heir = chosen.filter(|_| self.rng.bool()).unwrap_or(any);
+        self.arrive(leader, Event::Handover(heir));
+    }
+
+    /// Creates a dangerous situation on purpose. Witnesses trim slots that an absent replica has
+    /// missed. When that replica returns, another replica, which has those slots, loses its store.
+    fn forsake(&mut self) {
+        let mut replicas: Vec<NodeId> =
+            self.members().filter(|node| !self.weather.is_witness(*node)).collect();
+        self.rng.shuffle(&mut replicas);
+        if let [away, lost, ..] = replicas[..] {
+            let ticks = self.weather.election_ticks * self.rng.u64(4..16);
+            self.plan(ticks, Happening::Lose(lost));
+            self.crash_for(away, "is forsaken", ticks);
+        }
+    }
+
+    /// Makes a random half of the clients, lock holders and voters turn to this node.
+    pub(super) fn lure(&mut self, node: NodeId) {
+        for voter in &mut self.voters {
+            if self.rng.bool() {
+                voter.turn_to(node);
+            }
+        }
+        for holder in &mut self.holders {
+            if self.rng.bool() {
+                holder.turn_to(node);
+            }
+        }
+        for client in &mut self.clients {
+            if self.rng.bool() {
+                client.turn_to(node);
+            }
+        }
+    }
+
+    /// Returns a random node that believes it is the leader.
+    pub(super) fn leader(&mut self) -> Option<NodeId> {
+        let leads = |machine: &&Machine| {
+            machine.node.as_ref().is_some_and(|node| node.replica().is_leading())
+        };
+        let leaders: Vec<NodeId> =
+            self.machines.iter().filter(leads).map(|machine| machine.id).collect();
+        self.rng.choice(leaders)
+    }
+
+    /// Crashes a node for a random time, in the middle of its work.
+    pub(super) fn crash(&mut self, node: NodeId, why: &'static str) {
+        let away = 1 + self.rng.u64(0..self.weather.process.restart_ticks.max(1));
+        self.crash_for(node, why, away);
+    }
+
+    /// Crashes a node, and restarts it after `away` ticks.
+    pub(super) fn crash_for(&mut self, node: NodeId, why: &'static str, away: u64) {
+        let unread = self.machine(node).take_inbox();
+        self.show_lost(&unread);
+        if !self.machines[usize::from(node.0)].stop(&mut self.rng) {
+            return;
+        }
+        self.note(node, "ends", || why.to_owned());
+        self.report.crashes += 1;
+        if self.faults && self.rng.f64() < self.weather.disk.rot {
+            let other = self.rng.usize(0..self.disks.len());
+            let shelf = self.machine(node).shelf.clone();
+            let rot = match self.rng.u8(0..4) {
+                0 => shelf.rot(),
+                _ => self.disk(node).rot(&self.disks[other].clone()),
+            };
+            if let Some(what) = rot {
+                self.note(node, "rot", || what.to_owned());
+            }
+        }
+        self.plan(away, Happening::Restart(node));
+        // The operating system closes the sockets of a killed process, so most peers notice soon.
+        for peer in self.members().filter(|peer| *peer != node) {
+            if self.rng.u8(0..4) > 0 {
+                self.plan(1, Happening::Ask(peer, Box::new(Event::Reset(node))));
+            }
+        }
+    }
+
+    /// Creates a dangerous situation on purpose: sometimes crashes a node right after it has sent a
+    /// Prepare, has asked for decided slots or a transfer, or has made a snapshot durable.
+    pub(super) fn after_question(&mut self, node: NodeId) {
+        let share = self.weather.process.crash_after_question;
+        if self.faults && share > 0.0 && self.rng.f64() < share {
+            self.plan(0, Happening::End(node));
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! Changes the members of a simulated cluster, as an operator does.
+//!
+//! A new machine first learns, and then becomes a member or a witness. Members and learners are
+//! removed, also the leader and nodes that are down. A machine that has left runs on until another
+//! node reports that the others have a leader, or is switched off then. A lost store is replaced in
+//! a cluster whose members may have changed since its cluster file was written. Nodes of release
+//! 0.1.0 are upgraded one by one meanwhile, and some only after the first change.
+
+use crate::node::Event;
+use crate::paxos::{Change, Config, Incarnation, Members, NodeId, Seat, Slot, Timing};
+use crate::sim::world::World;
+use crate::sim::world::archive::SimShelf;
+use crate::sim::world::disk::Disk;
+use crate::sim::world::machine::{Machine, Running, TRUE_RATE};
+use crate::sim::world::queue::Happening;
+
+impl World {
+    /// Returns the number of machines that were ever set up.
+    pub(crate) fn count(&self) -> u16 {
+        self.machines.len() as u16
+    }
+
+    /// Orders a random change at the latest leader.
+    pub(crate) fn change_members(&mut self) {
+        if self.rng.bool() {
+            self.switch_off();
+        }
+        if let Some(node) = self.rng.choice(self.weather.process.released.clone()) {
+            self.upgrade(NodeId(node));
+        }
+        let (older, Some(leader)) = self.leaders() else { return };
+        if self.is_earlier_release(leader) {
+            return;
+        }
+        let Some(node) = self.machines[usize::from(leader.0)].node.as_ref() else { return };
+        let present = node.replica().config().present();
+        let learner = present.seats.iter().find(|seat| !seat.votes).map(|seat| seat.id);
+        let places = self.weather.members + self.weather.joiners;
+        let has_room = present.next_id.0 < places;
+        let change = match learner {
+            Some(learner) if self.rng.u8(0..8) > 0 => Change::Vote(learner),
+            Some(_) | None if has_room && self.rng.bool() => Change::Learn(Seat {
+                id: present.next_id,
+                address: bytes::Bytes::new(),
+                is_witness: match present.next_id.0 < self.count() {
+                    true => self.weather.is_witness(present.next_id),
+                    false => self.rng.u8(0..4) == 0,
+                },
+                votes: false,
+                store: Incarnation(1),
+            }),
+            Some(_) | None => {
+                // Half of the removals replace the oldest machine that runs.
+                let seats = || present.seats.iter().map(|seat| seat.id);
+                let oldest = seats().find(|it| self.machines[usize::from(it.0)].node.is_some());
+                let chosen =
+                    oldest.filter(|_| self.rng.bool()).or_else(|| self.rng.choice(seats()));
+                Change::Remove(chosen.expect("a cluster has members"))
+            }
+        };
+        let node = self.machines[usize::from(leader.0)].node.as_ref();
+        let Some(Ok(members)) = node.map(|node| node.members_after(&change)) else { return };
+        if !self.astray.is_outvoted_among(&members) {
+            return;
+        }
+        self.note(leader, "changes members", || format!("{change:?}"));
+        if let Change::Learn(seat) = change {
+            self.set_up(&seat);
+        }
+        if self.weather.process.restart_ticks > 0 && self.rng.u32(0..2 * members.number) == 0 {
+            self.miss_changes(leader, &present);
+        }
+        self.arrive(leader, Event::Change(members));
+        match older {
+            Some(older) => self.interrupt(leader, older),
+            None if self.rng.u8(0..8) == 0 => self.depose(),
+            None => (),
+        }
+    }
+
+    /// Creates a dangerous situation on purpose: a member stays down until the faults stop, and so
+    /// misses this change and all later ones. A majority without it remains.
+    fn miss_changes(&mut self, leader: NodeId, present: &Members) {
+        let runs = |node: &NodeId| self.machines[usize::from(node.0)].node.is_some();
+        let others: Vec<NodeId> =
+            present.voters().filter(runs).filter(|it| *it != leader).collect();
+        if others.len() >= self.quorum()
+            && let Some(node) = self.rng.choice(others)
+        {
+            let rest = self.weather.storm_ticks.saturating_sub(self.now);
+            self.crash_for(node, "misses the changes", rest + 1);
+        }
+    }
+
+    /// Returns the nodes that believe they lead: an earlier leader, if there is one, and the last.
+    fn leaders(&self) -> (Option<NodeId>, Option<NodeId>) {
+        let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
+        let tenure =
+            |node: &Running| Some((node.replica().tenure()?.ballot, node.replica().config().node));
+        let mut leaders: Vec<_> = nodes.filter_map(tenure).collect();
+        leaders.sort_unstable();
+        let latest = leaders.pop().map(|(_, node)| node);
+        (leaders.pop().map(|(_, node)| node), latest)
+    }
+
+    /// Creates a dangerous situation on purpose: the leader is cut off while its change of members
+    /// is under way. An earlier leader has left slots empty, also behind the change, and returns to
+    /// fill them. Those behind the change belong to the new members.
+    fn interrupt(&mut self, leader: NodeId, earlier: NodeId) {
+        let end = |node: NodeId| {
+            let running = self.machines[usize::from(node.0)].node.as_ref();
+            running.map_or(Slot(0), |it| it.replica().end())
+        };
+        let lacks = end(leader).since(end(earlier));
+        let until = self.now + self.weather.election_ticks * 4;
+        self.net.isolate(leader, until);
+        self.net.rejoin(earlier);
+        self.note(earlier, "fills slots", || format!("instead of {leader}"));
+        self.arrive(earlier, Event::Skip(lacks + 2));
+        let soon = self.rng.u64(0..=self.weather.network.delay_ticks);
+        self.plan(soon, Happening::Ask(earlier, Box::new(Event::Heal)));
+    }
+
+    /// Sets up the machine of a new node, unless an earlier attempt did.
+    fn set_up(&mut self, seat: &Seat) {
+        let id = seat.id;
+        if id.0 < self.count() {
+            return;
+        }
+        if seat.is_witness {
+            self.weather.witnesses.push(id.0);
+            self.checks.note_witness(id);
+        }
+        let seed = self.rng.u64(..);
+        let disk = Disk::joining(id, seed, self.weather.disk.clone());
+        self.stores.add(disk.clone());
+        self.disks.push(disk);
+        let shelf = SimShelf::new(seed, self.weather.disk.flips);
+        self.machines.push(Machine::new(id, TRUE_RATE, shelf));
+        self.restart(id);
+        self.plan(1, Happening::Tick(id));
+    }
+
+    /// Switches off a machine that has left, as operators do once the others have a leader.
+    fn switch_off(&mut self) {
+        let present = self.present();
+        let is_left = |node: &NodeId| {
+            let is_on = self.machines[usize::from(node.0)].gone.is_none();
+            is_on && present.has_removed(*node) && self.checks.may_end(*node)
+        };
+        if let Some(node) = self.members().find(is_left) {
+            self.leaves(node);
+        }
+    }
+
+    /// Gives a store that does not vote yet the present members, as the commands `join` and
+    /// `replace` do. While faults happen, some stores get only the old cluster file.
+    pub(crate) fn inform(&mut self, node: NodeId) {
+        if self.weather.joiners == 0 || self.is_earlier_release(node) || !self.needs_members(node) {
+            return;
+        }
+        let is_in_file = node.0 < self.weather.members;
+        if self.faults && is_in_file && self.rng.bool() {
+            return;
+        }
+        if let Some((since, members)) = self.newest_members() {
+            self.arrive(node, Event::Members(since, members));
+        }
+    }
+
+    /// Whether a node must be informed of the members: it is new, or nobody that it knows is a
+    /// member any more.
+    fn needs_members(&self, node: NodeId) -> bool {
+        let present = self.present();
+        self.disk(node).inspect(|disk| {
+            let known = disk.members().map_or(0, |(_, members)| members.number);
+            known < present.number && (!disk.is_fit() || present.has_removed(node))
+        })
+    }
+
+    /// Returns the newest members that a machine knows, unless the members have never changed.
+    fn newest_members(&self) -> Option<(Slot, Members)> {
+        let machines = self.machines.iter().filter(|machine| machine.gone.is_none());
+        let number = |machine: &&Machine| {
+            self.disk(machine.id).inspect(|disk| disk.members().map(|(_, members)| members.number))
+        };
+        let newest = machines.max_by_key(number)?;
+        self.disk(newest.id)
+            .inspect(|disk| disk.members().map(|(since, members)| (since, members.clone())))
+    }
+
+    /// Returns the newest members that a machine knows.
+    pub(crate) fn present(&self) -> Members {
+        self.newest_members().map_or_else(|| Members::first(&self.config()), |(_, members)| members)
+    }
+
+    fn config(&self) -> Config {
+        let timing = Timing::from_election(self.weather.election_ticks);
+        let mut config = Config::new(NodeId(0), Incarnation(1), self.weather.members, timing);
+        config.witnesses = self.weather.witnesses.iter().copied().map(NodeId).collect();
+        config
+    }
+
+    /// Returns the size of a majority of the present members.
+    pub(crate) fn quorum(&self) -> usize {
+        match self.weather.joiners {
+            0 => usize::from(self.weather.members) / 2 + 1,
+            _ => self.present().voters().count() / 2 + 1,
+        }
+    }
+
+    /// Whether a node is a member at present.
+    pub(crate) fn is_member(&self, node: NodeId) -> bool {
+        self.weather.joiners == 0 || self.present().voters().any(|voter| voter == node)
+    }
+
+    /// Whether a node follows the log at present, as a member or as a learner.
+    pub(crate) fn is_present(&self, node: NodeId) -> bool {
+        self.weather.joiners == 0 || self.present().seat(node).is_some()
+    }
+
+    /// Returns the node that a client asks if its own is gone for good: a client that cannot
+    /// connect tries the other present members.
+    pub(crate) fn in_place_of(&self, node: NodeId) -> NodeId {
+        let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
+        if is_on(&node) {
+            return node;
+        }
+        let voters: Vec<NodeId> = self.present().voters().filter(is_on).collect();
+        voters.get(usize::from(node.0) % voters.len().max(1)).copied().unwrap_or(node)
+    }
+
+    /// Ends the machine of a node that has left.
+    pub(crate) fn leaves(&mut self, node: NodeId) {
+        assert!(self.checks.may_end(node), "{node} ends, and the others have no leader yet");
+        let index = usize::from(node.0);
+        self.machines[index].stop(&mut self.rng);
+        self.machines[index].gone = Some("it was removed".to_owned());
+        self.note(node, "has left", String::new);
+    }
+
+    /// Whether all nodes that have left have ended, and all others know the present members.
+    pub(crate) fn members_are_well(&self) -> bool {
+        if self.weather.joiners == 0 {
+            return true;
+        }
+        let present = self.present();
+        self.machines.iter().filter(|machine| machine.gone.is_none()).all(|machine| {
+            let number = machine.node.as_ref().map(|it| it.replica().config().configuration());
+            !present.has_removed(machine.id)
+                && (present.seat(machine.id).is_none() || number == Some(present.number))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::scenario::Weather;
+    use crate::node::Event;
+    use crate::paxos::{Change, NodeId};
+    use crate::sim::report::trace::Ears;
+    use crate::sim::run::run_in;
+    use crate::sim::tests::departing_clients::leader;
+    use crate::sim::world::World;
+
+    /// Fails if a change of members needs an election, if a machine that joins cannot vote, or if
+    /// one that has left does not end.
+    #[test]
+    fn members_come_and_go_in_a_calm_world() {
+        for seed in 0..8 {
+            let mut weather = Weather::calm(1 + seed as u16 % 4, 64);
+            (weather.joiners, weather.load.change_ticks) = (4, 64);
+            // A witness beside a single member gets no vote, and most orders are in vain then.
+            weather.storm_ticks *= 4;
+            let report = run_in(seed, weather);
+            assert!(report.changes > 4, "seed {seed}: {report:?}");
+        }
+    }
+
+    /// Fails if the next leader waits for a timer before it can lead, or if the old one does not
+    /// name it to its clients. The messages of the two overtake each other.
+    #[test]
+    fn when_a_leader_is_removed_the_next_one_leads_before_a_heartbeat() {
+        const ELECTION: u64 = 1 << 14;
+        for seed in 0..20 {
+            let mut weather = Weather::calm(4, ELECTION);
+            (weather.joiners, weather.network.delay_ticks) = (1, 16);
+            let mut world = World::new(seed, weather, Ears::default());
+            let old = leader(&mut world);
+            let replica = |world: &World, node: NodeId| {
+                let machine = &world.machines[usize::from(node.0)];
+                machine.node.as_ref().map(|node| node.replica().clone()).expect("nobody crashes")
+            };
+            let members = loop {
+                let node = world.machine(old).node.as_ref().expect("nobody crashes");
+                match node.members_after(&Change::Remove(old)) {
+                    Ok(members) => break members,
+                    Err(_) => world.next(),
+                }
+            };
+            let start = world.now;
+            world.arrive(old, Event::Change(members));
+            let new = loop {
+                let ready = |node: &NodeId| replica(&world, *node).is_ready();
+                match world.members().find(|node| *node != old && ready(node)) {
+                    Some(new) => break new,
+                    None => world.next(),
+                }
+            };
+            let took = world.now - start;
+            assert!(took < ELECTION / 16, "seed {seed}: node {new} leads after {took} ticks");
+            assert_eq!(replica(&world, old).leader(), Some(new), "seed {seed}");
+        }
+    }
+}

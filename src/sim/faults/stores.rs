@@ -1,0 +1,298 @@
+//! All stores that the members of a cluster ever had, and replaced machines that still run.
+//!
+//! A member whose store is lost gets a new, empty store, which replaces the lost one by the
+//! protocol (`paxos::stores::replacement`). But the old store may still exist. Then its machine
+//! goes on as a *ghost*: it receives the messages for its member, and answers them. Some ghosts are
+//! in another part of the network than their replacement. Such a ghost can be the only node that an
+//! isolated leader reaches.
+
+use fastrand::Rng;
+
+use crate::node::Event;
+use crate::paxos::{AcceptorState, Envelope, NodeId};
+use crate::sim::checks::configuration_in;
+use crate::sim::checks::votes::Store;
+use crate::sim::world::World;
+use crate::sim::world::archive::SimShelf;
+use crate::sim::world::disk::Disk;
+use crate::sim::world::machine::{Machine, TRUE_RATE};
+use crate::sim::world::queue::Happening;
+
+/// All stores of a cluster, past and present.
+#[derive(Debug)]
+pub(crate) struct Stores {
+    all: Vec<Disk>,
+}
+
+/// A machine that was replaced and still runs.
+#[derive(Debug)]
+pub(crate) struct Ghost {
+    pub(crate) machine: Machine,
+    pub(crate) disk: Disk,
+    /// The time at which the ghost becomes the only node that a leader can reach, if planned.
+    secluded_at: Option<u64>,
+    company: Option<Company>,
+}
+
+/// A leader that only one ghost can reach.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Company {
+    partner: NodeId,
+    until: u64,
+}
+
+/// The number of election timeouts for which a leader can reach only a ghost, or an old copy of a
+/// store only another one.
+const SECLUDED_ELECTIONS: u64 = 6;
+
+impl Ghost {
+    /// Passes the ghost an event for its node, unless the ghost is in another part of the network.
+    /// Events about snapshots are left out, since the ghost has its own snapshots.
+    pub(crate) fn overhear(&mut self, node: NodeId, event: &Event, now: u64) {
+        let is_apart = self.company.is_some_and(|company| now < company.until);
+        if self.machine.id == node && !is_apart && !matches!(event, Event::Kept(..)) {
+            self.machine.keep(event.clone());
+        }
+    }
+}
+
+impl Company {
+    /// Whether this message goes from the ghost to the isolated leader.
+    fn hears(self, envelope: &Envelope, now: u64) -> bool {
+        envelope.to == self.partner && now < self.until
+    }
+}
+
+impl Stores {
+    pub(crate) fn new(disks: &[Disk]) -> Stores {
+        Stores { all: disks.to_vec() }
+    }
+
+    pub(crate) fn add(&mut self, disk: Disk) {
+        self.all.push(disk);
+    }
+
+    pub(crate) fn newest(&self, node: NodeId) -> Store {
+        let stores = self.all.iter().map(Disk::store);
+        stores.filter(|(of, _)| *of == node).max().expect("a member has a store")
+    }
+
+    /// Passes `look` the states of all stores.
+    pub(crate) fn inspect<T>(&self, look: impl FnOnce(&[(NodeId, &AcceptorState)]) -> T) -> T {
+        Disk::inspect_all(&self.all, look)
+    }
+}
+
+impl World {
+    /// Loses a node's store, if enough other nodes can help to replace it. The old machine may go
+    /// on as a ghost.
+    pub(crate) fn wipe(&mut self, node: NodeId) {
+        let is_gone = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_some();
+        let victim = self.members().find(|node| is_gone(node) && self.is_member(*node));
+        let node = victim.unwrap_or(node);
+        if self.may_lose(node) {
+            let runs_on = self.rng.bool() && !self.astray.may_go_astray(node);
+            self.replace(node, runs_on);
+        }
+    }
+
+    /// Loses a node's store, if faults still happen and the other nodes can tolerate the loss.
+    pub(crate) fn lose(&mut self, node: NodeId) {
+        if self.faults && self.may_lose(node) {
+            self.replace(node, false);
+        }
+    }
+
+    /// Whether enough other nodes can help to replace this node's store. While any other store is
+    /// rolled back, no store may be lost, since only the other nodes' memory reveals the rollback.
+    pub(crate) fn may_lose(&self, node: NodeId) -> bool {
+        self.is_member(node)
+            && self.fit_others(node) >= self.quorum()
+            && !self.members().any(|other| other != node && self.disk(other).is_rolled_back())
+    }
+
+    /// Counts the other members that can help to replace this node's store.
+    fn fit_others(&self, node: NodeId) -> usize {
+        let is_fit = |other: &NodeId| {
+            let is_reformatted = self.disk(*other).is_reformatted();
+            let is_fit = self.disk(*other).inspect(AcceptorState::is_fit);
+            !is_reformatted && is_fit && self.is_member(*other)
+        };
+        self.others(node).filter(is_fit).count()
+    }
+
+    /// Replaces a node's store with a new, empty one.
+    pub(crate) fn replace(&mut self, node: NodeId, runs_on: bool) {
+        let seed = self.rng.u64(..);
+        let disk = Disk::in_place_of(self.disk(node), seed);
+        self.report.replaced += 1;
+        self.put(node, disk, seed, runs_on);
+    }
+
+    /// Loses a node's store, and formats an empty one as if the node were new, if all other nodes
+    /// know the lost store. The old machine may go on as a ghost.
+    pub(crate) fn reformat(&mut self, node: NodeId) {
+        let newest = self.stores.newest(node).1;
+        let is_in_file = node.0 < self.weather.members;
+        let is_known = is_in_file
+            && !self.checks.had_one_member_since(0)
+            && self.others(node).all(|other| {
+                let disk = self.disk(other);
+                !disk.is_reformatted() && disk.inspect(|it| it.incarnation(node) == Some(newest))
+            });
+        let is_whole = self.machines[usize::from(node.0)].gone.is_none();
+        if is_known && is_whole && self.may_lose(node) && !self.astray.may_go_astray(node) {
+            let (seed, runs_on) = (self.rng.u64(..), self.rng.bool());
+            let disk = Disk::reformatted(self.disk(node), seed);
+            self.put(node, disk, seed, runs_on);
+        }
+    }
+
+    /// Iterates over the other nodes, except those that have ended for good.
+    fn others(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        let is_on = |other: &NodeId| self.machines[usize::from(other.0)].gone.is_none();
+        self.members().filter(move |other| *other != node && is_on(other))
+    }
+
+    /// Gives a node another disk. The node's old machine may go on as a ghost.
+    fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
+        let index = usize::from(node.0);
+        let machine = Machine::new(node, TRUE_RATE, SimShelf::new(seed, self.weather.disk.flips));
+        self.note(node, "loses its store", || format!("now {:?}, ghost {runs_on}", disk.store()));
+        self.stores.add(disk.clone());
+        let disk = std::mem::replace(&mut self.disks[index], disk);
+        let machine = std::mem::replace(&mut self.machines[index], machine);
+        if runs_on && machine.node.is_some() {
+            let mut rng = Rng::with_seed(seed);
+            let soon = self.now + rng.u64(0..self.weather.election_ticks * SECLUDED_ELECTIONS);
+            let secluded_at = rng.bool().then_some(soon);
+            self.ghosts.push(Ghost { machine, disk, secluded_at, company: None });
+            if self.ghosts.len() == 1 {
+                self.plan(1, Happening::Haunt);
+            }
+        }
+        let away = 1 + self.rng.u64(0..self.weather.process.restart_ticks.max(1));
+        self.plan(away, Happening::Restart(node));
+    }
+
+    /// Runs each ghost for a moment in place of its node.
+    pub(crate) fn haunt(&mut self) {
+        let mut ghosts = std::mem::take(&mut self.ghosts);
+        for ghost in &mut ghosts {
+            let (node, index, now) = (ghost.machine.id, usize::from(ghost.machine.id.0), self.now);
+            self.seclude(ghost);
+            if ghost.machine.is_busy(now) {
+                continue;
+            }
+            std::mem::swap(&mut self.machines[index], &mut ghost.machine);
+            std::mem::swap(&mut self.disks[index], &mut ghost.disk);
+            let mut events = self.machines[index].take_inbox();
+            events.extend(self.tick_of(node));
+            self.haunting = ghost.company;
+            self.handle(node, events);
+            self.haunting = None;
+            std::mem::swap(&mut self.machines[index], &mut ghost.machine);
+            std::mem::swap(&mut self.disks[index], &mut ghost.disk);
+        }
+        ghosts.retain(|ghost| ghost.machine.node.is_some());
+        self.ghosts = ghosts;
+        if !self.ghosts.is_empty() {
+            let soon = 1 + self.rng.u64(0..1 + self.weather.election_ticks / 8);
+            self.plan(soon, Happening::Haunt);
+        }
+    }
+
+    /// Leaves a leader alone with a ghost when the planned time has come.
+    fn seclude(&mut self, ghost: &mut Ghost) {
+        let is_due = self.faults && ghost.secluded_at.is_some_and(|at| at <= self.now);
+        let leads = |id: &NodeId| {
+            let node = self.machines[usize::from(id.0)].node.as_ref();
+            *id != ghost.machine.id && node.is_some_and(|node| node.replica().tenure().is_some())
+        };
+        if is_due && let Some(partner) = self.members().find(leads) {
+            let until = self.now + self.weather.election_ticks * SECLUDED_ELECTIONS;
+            self.net.isolate(partner, until);
+            self.note(partner, "is left alone with", || format!("a ghost of {}", ghost.machine.id));
+            (ghost.secluded_at, ghost.company) = (None, Some(Company { partner, until }));
+        }
+    }
+
+    /// Delivers messages between a ghost and its isolated leader. Returns whether this message goes
+    /// from the ghost to that leader.
+    pub(crate) fn goes_apart(&mut self, envelope: &Envelope) -> bool {
+        let now = self.now;
+        if self.haunting.is_some_and(|company| company.hears(envelope, now)) {
+            return true;
+        }
+        for ghost in &mut self.ghosts {
+            let hears = |it: Company| it.partner == envelope.from && now < it.until;
+            if ghost.machine.id == envelope.to && ghost.company.is_some_and(hears) {
+                ghost.machine.keep(Event::Message(envelope.clone()));
+            }
+        }
+        false
+    }
+
+    /// Rolls a node's store back to its backup, if the others can detect that. If a quorum remains,
+    /// a second store may go back with it. Then the two reach only each other for a while.
+    pub(crate) fn roll_back(&mut self, node: NodeId) {
+        if !self.may_roll_back(node) {
+            return;
+        }
+        let has_spare = self.fit_others(node) > self.quorum();
+        let second = self.others(node).find(|other| has_spare && self.may_roll_back(*other));
+        self.restore_backup(node);
+        if let Some(second) = second
+            && self.rng.bool()
+        {
+            self.restore_backup(second);
+            let until = self.now + self.weather.election_ticks * SECLUDED_ELECTIONS;
+            self.net.isolate_pair([node, second], until);
+        }
+    }
+
+    /// Whether all other nodes remember later votes than the node's backup holds, and the node has
+    /// had others to ask ever since.
+    fn may_roll_back(&self, node: NodeId) -> bool {
+        let index = usize::from(node.0);
+        let (store, disk) = (self.disks[index].store(), &self.disks[index]);
+        let in_backup = |it: &AcceptorState| (it.pledges(), configuration_in(it));
+        let Some((pledges, number)) = disk.in_backup(in_backup) else { return false };
+        let remembers = |other: NodeId| {
+            let rejoins = |image: &AcceptorState| !image.is_fit() && self.is_member(other);
+            self.disk(other).inspect(|image| image.heard(node, store.1) > pledges || rejoins(image))
+        };
+        self.machines[index].gone.is_none()
+            && self.others(node).count() > 0
+            && !self.checks.had_one_member_since(number)
+            && self.others(node).all(remembers)
+            && !self.members().any(|other| self.disk(other).is_rolled_back())
+            && self.may_lose(node)
+    }
+
+    fn restore_backup(&mut self, node: NodeId) {
+        self.crash(node, "is rolled back");
+        let disk = &self.disks[usize::from(node.0)];
+        // Decisions that counted this store's later votes stay valid, so a copy of it is kept.
+        self.stores.add(disk.copy());
+        disk.roll_back();
+        self.checks.forget(disk.store());
+    }
+
+    /// Handles a node that has detected that its store must not be used any more.
+    pub(crate) fn ends_for_good(&mut self, node: NodeId) {
+        let index = usize::from(node.0);
+        let (is_rolled_back, newest) =
+            (self.disks[index].is_rolled_back(), self.stores.newest(node));
+        let is_replaced = self.disks[index].store() != newest;
+        let is_reformatted = self.disks[index].is_reformatted();
+        let is_lost = is_rolled_back || is_replaced || is_reformatted;
+        assert!(is_lost, "{node} stops, though nothing was lost");
+        self.machines[index].stop(&mut self.rng);
+        self.note(node, "ends for good", String::new);
+        if is_rolled_back || is_reformatted {
+            self.report.found_out += 1;
+            self.machines[index].gone = Some("it was rolled back, or formatted".to_owned());
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! A simulated lock holder: a client that takes locks, and whose session ends if the client sends
+//! nothing for too long.
+//!
+//! The holder's real session sends the keep-alives, and computes the lease. Some holders run their
+//! session's timers often, and others so rarely that a keep-alive leaves at the last moment.
+//! Sometimes the holder ends the session and begins another, or dies silently, and another holder
+//! takes its place. A holder can also be *stopped* for a while, like any real process. Messages
+//! that arrive during a stop wait, and afterwards the holder may act before it reads them.
+//!
+//! The holder submits its requests without waiting for earlier answers.
+
+mod belief;
+mod promise;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use fastrand::Rng;
+
+use super::workload::Tenancy;
+use crate::client::stepped::Delivery;
+use crate::client::{Notice, Reply};
+use crate::node::{Event, Output};
+use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
+use crate::services::lock::{Ask, Line, Mode, Question, Said, Word};
+use crate::sim::world::connection::{Connection, Occasion, Party, Sent};
+use crate::sim::world::state_machine;
+use belief::{Belief, Waits};
+use promise::Promise;
+
+#[derive(Debug)]
+pub(crate) struct Holder {
+    index: usize,
+    tenancy: Tenancy,
+    connection: Connection,
+    belief: Belief,
+    pub(crate) promise: Promise,
+    /// The number of sessions that the holder has begun.
+    begun: u64,
+    /// The sessions whose end the client library has reported.
+    ended: BTreeSet<ClientId>,
+    ttl_ticks: u64,
+    /// The average time between two turns.
+    turn_ticks: u64,
+    /// The requests that are waiting for their replies.
+    calls: BTreeMap<RequestNumber, Ask>,
+    /// The time until which the holder is stopped. Messages that arrive during the stop wait.
+    stopped_until: u64,
+    waiting: Vec<Output>,
+    /// Set while a read is waiting for its answer: whether a request is concurrent with the read.
+    reading: Option<bool>,
+    is_dead: bool,
+    /// Whether the session neither holds nor awaits a lock, according to the latest answer, and has
+    /// no request outstanding.
+    has_nothing: bool,
+}
+
+/// The maximum number of unanswered requests of a holder.
+const IN_FLIGHT: usize = 3;
+
+/// The names of all locks.
+pub(crate) const NAMES: [&[u8]; 3] = [b"a", b"b", b"c"];
+
+impl Holder {
+    pub(crate) fn new(index: usize, party: Party, tenancy: Tenancy, rng: &mut Rng) -> Holder {
+        let mut holder = Holder {
+            index,
+            tenancy,
+            connection: Connection::new(party, state_machine::tenant(index, 0), 0),
+            belief: Belief::default(),
+            promise: Promise::default(),
+            begun: 0,
+            ended: BTreeSet::new(),
+            ttl_ticks: 1,
+            turn_ticks: 1,
+            calls: BTreeMap::new(),
+            stopped_until: 0,
+            waiting: Vec::new(),
+            reading: None,
+            is_dead: false,
+            has_nothing: false,
+        };
+        holder.begin(rng);
+        holder
+    }
+
+    fn begin(&mut self, rng: &mut Rng) {
+        let (short, long) = (self.tenancy.ttl_ticks_min as f64, self.tenancy.ttl_ticks_max as f64);
+        self.ttl_ticks = (short * (long / short).powf(rng.f64())) as u64;
+        let believed = self.ttl_ticks / self.tenancy.fastest;
+        self.turn_ticks = 1 + believed / *rng.choice(&[16, 8, 4]).expect("three");
+        self.connection.reopen(state_machine::tenant(self.index, self.begun), self.ttl_ticks);
+        (self.belief, self.promise) = (Belief::default(), Promise::new(self.ttl_ticks));
+        self.begun += 1;
+        (self.calls, self.reading) = (BTreeMap::new(), None);
+        (self.is_dead, self.has_nothing) = (false, false);
+    }
+
+    /// Returns the id of the holder's latest session.
+    pub(crate) fn session(&self) -> ClientId {
+        self.connection.id()
+    }
+
+    /// Returns the average time until the holder's next turn, in ticks.
+    pub(crate) fn turn_ticks(&self) -> u64 {
+        self.turn_ticks
+    }
+
+    /// Lets a stopped holder continue.
+    pub(crate) fn go_on(&mut self, now: u64) {
+        self.stopped_until = self.stopped_until.min(now);
+    }
+
+    /// Connects to `node`, which gets a keep-alive at the holder's next turn.
+    pub(crate) fn turn_to(&mut self, node: NodeId) {
+        self.connection.turn_to(node);
+    }
+
+    /// Returns the holder's session if it is alive, so that the nodes must not end it.
+    pub(crate) fn living(&self) -> Option<ClientId> {
+        (!self.is_dead && !self.connection.is_over()).then(|| self.session())
+    }
+
+    /// Whether this session is the holder's, and the holder wants to keep it.
+    pub(crate) fn keeps(&self, session: ClientId) -> bool {
+        self.living() == Some(session) && !self.connection.is_ending()
+    }
+
+    /// Whether the client library has reported the end of this session.
+    pub(crate) fn has_seen_end(&self, session: ClientId) -> bool {
+        self.ended.contains(&session)
+    }
+
+    /// Whether the nodes have promised not to end the session yet, even if the holder does not know
+    /// of the promise.
+    pub(crate) fn is_promised(&self, clock: u64) -> bool {
+        !self.connection.is_ending() && self.promise.until() > Some(clock)
+    }
+
+    pub(crate) fn believes_to_hold(&self, name: &[u8], clock: u64) -> bool {
+        !self.is_dead && self.belief.held().contains_key(name) && self.connection.has_lease(clock)
+    }
+
+    /// Whether the holder neither waits for anything nor has a lock to give back.
+    pub(crate) fn is_done(&self) -> bool {
+        let is_free = self.has_nothing && !self.connection.is_ending() && self.calls.is_empty();
+        self.living().is_none() || is_free || !self.connection.is_begun()
+    }
+
+    pub(crate) fn die(&mut self) {
+        self.is_dead = true;
+    }
+
+    /// Runs one turn of the holder, and returns the messages that it sends.
+    pub(crate) fn turn(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+        let now = occasion.now;
+        if now < self.stopped_until && occasion.faults {
+            return Vec::new();
+        }
+        let is_blind = rng.bool();
+        if !is_blind {
+            self.catch_up(occasion);
+        }
+        if occasion.faults && !occasion.is_hushed {
+            self.fare(occasion, rng);
+        }
+        let mut sent = Vec::new();
+        if self.living().is_some() && now >= self.stopped_until {
+            self.connection.wake(occasion, rng);
+            if !occasion.is_hushed && !self.connection.is_ending() {
+                self.plan(occasion, rng);
+                self.read(occasion, rng);
+            }
+            sent = self.flush(occasion, rng);
+        }
+        if is_blind && now >= self.stopped_until {
+            self.catch_up(occasion);
+        }
+        sent
+    }
+
+    /// Picks a random event in the holder's life: a new session, its end, a stop, or death.
+    fn fare(&mut self, occasion: &Occasion, rng: &mut Rng) {
+        let happens = |rng: &mut Rng, share: f64| share > 0.0 && rng.f64() < share;
+        if self.living().is_none() {
+            self.begin(rng);
+        } else if happens(rng, self.tenancy.dies) {
+            self.die();
+        } else if happens(rng, self.tenancy.ends) {
+            if self.connection.is_begun() {
+                self.connection.end(occasion);
+            }
+        } else if happens(rng, self.tenancy.stops) {
+            self.stopped_until = occasion.now + rng.u64(0..self.ttl_ticks * 2);
+        }
+    }
+
+    /// Submits a new request, if the holder has one and may send it.
+    fn plan(&mut self, occasion: &Occasion, rng: &mut Rng) {
+        if self.calls.len() >= IN_FLIGHT {
+            return;
+        }
+        let ask = if occasion.faults { self.wish(rng) } else { self.wind_up(rng) };
+        let Some(ask) = ask else { return };
+        let number = self.connection.submit(state_machine::of_locks(&ask), occasion);
+        self.promise.note_request(number, occasion.clock);
+        self.belief.on_asked(&ask);
+        self.calls.insert(number, ask);
+        self.has_nothing = false;
+        self.reading = self.reading.map(|_| true);
+    }
+
+    /// Chooses any request at random while faults happen.
+    fn wish(&self, rng: &mut Rng) -> Option<Ask> {
+        if !self.connection.is_begun() {
+            return Some(lock(rng));
+        }
+        if rng.f64() >= self.tenancy.busy {
+            return None;
+        }
+        match (rng.u8(0..8), &self.belief.waits) {
+            (0, _) => unlock(rng.choice(self.belief.let_go()), rng),
+            (1 | 2, Some(Waits { names, line: Line::Trying, .. })) => {
+                let (names, label) = (names.clone(), label());
+                Some(Ask::Lock { names, label, mode: Mode::Retry })
+            }
+            (3, Some(_)) => Some(Ask::Cancel),
+            (1..=4, None) => unlock(rng.choice(self.belief.held()), rng),
+            (5, _) => unlock(rng.choice(self.belief.held()), rng),
+            (1..=7, Some(_)) => None,
+            (_, None) => Some(lock(rng)),
+            (8.., Some(_)) => None,
+        }
+    }
+
+    /// Chooses a request that gives back a lock or stops waiting, after the faults have stopped.
+    fn wind_up(&self, rng: &mut Rng) -> Option<Ask> {
+        match &self.belief.waits {
+            Some(Waits { line: Line::Trying, .. }) => Some(Ask::Cancel),
+            Some(Waits { line: Line::Queued, .. }) => None,
+            None => unlock(rng.choice(self.belief.held()), rng),
+        }
+    }
+
+    /// Sometimes starts a read of the session's locks, because notices can be lost.
+    fn read(&mut self, occasion: &Occasion, rng: &mut Rng) {
+        let is_curious = match occasion.faults {
+            true => self.belief.waits.is_some() && rng.u8(0..4) == 0,
+            false => !self.has_nothing,
+        };
+        if is_curious && self.reading.is_none() && self.connection.lease().is_some() {
+            self.reading = Some(!self.calls.is_empty());
+            let body = Question::Mine { session: self.session(), after: None }.encode();
+            self.connection.query(body, occasion);
+        }
+    }
+
+    /// Returns the session's messages, and tells the oracle when each keep-alive is sent.
+    fn flush(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+        let mut sent = self.connection.flush(occasion, rng);
+        sent.retain(|(_, event)| match event {
+            Event::KeepAlive { id, .. } => {
+                self.promise.note_keep_alive(*id, occasion.clock);
+                true
+            }
+            _ => !occasion.is_hushed,
+        });
+        sent
+    }
+
+    /// Receives a message, which waits if the holder is stopped.
+    pub(crate) fn take(&mut self, output: Output, occasion: &Occasion) {
+        if occasion.now < self.stopped_until {
+            self.waiting.push(output);
+        } else {
+            self.hear(output, occasion);
+        }
+    }
+
+    /// Reads the messages that arrived while the holder was stopped.
+    fn catch_up(&mut self, occasion: &Occasion) {
+        for output in std::mem::take(&mut self.waiting) {
+            self.hear(output, occasion);
+        }
+    }
+
+    fn hear(&mut self, output: Output, occasion: &Occasion) {
+        let Some(session) = self.living() else { return };
+        for delivery in self.connection.hear(output, occasion) {
+            match delivery {
+                Delivery::Reply(number, reply) => self.on_reply(number, reply),
+                Delivery::Answer(body) => {
+                    let is_last = self.reading.take() == Some(false);
+                    self.has_nothing = self.belief.on_mine(&body, is_last);
+                }
+                Delivery::Notice(Notice { slot, body }) => self.belief.on_notice(slot, &body),
+                Delivery::Ended => {
+                    self.ended.insert(session);
+                }
+            }
+        }
+        let (lease, promise) = (self.connection.lease(), self.promise.until());
+        assert!(
+            lease <= promise,
+            "lease: {session} counts on more than was promised: until {lease:?}, not {promise:?}"
+        );
+    }
+
+    fn on_reply(&mut self, number: RequestNumber, Reply { slot, body }: Reply) {
+        let ask = self.calls.remove(&number).expect("one reply for each request");
+        let Some(body) = body else {
+            panic!("request {number} is forgotten, and its reply never came");
+        };
+        self.belief.on_said(slot, ask, Said::decode(&body).expect("the locks' own words"));
+    }
+}
+
+/// Returns a request for one to three locks. A name may occur twice.
+fn lock(rng: &mut Rng) -> Ask {
+    let count = 1 + rng.usize(0..6) / 3 + rng.usize(0..6) / 5;
+    let name = |rng: &mut Rng| Bytes::from_static(rng.choice(NAMES).expect("there are names"));
+    let names = (0..count).map(|_| name(rng)).collect();
+    let mode = *rng.choice(&[Mode::Now, Mode::Retry, Mode::Queue, Mode::Queue]).expect("four");
+    Ask::Lock { names, label: label(), mode }
+}
+
+/// Returns a request that gives back a lock, usually by its token and sometimes without one.
+fn unlock(hold: Option<(&Bytes, &Slot)>, rng: &mut Rng) -> Option<Ask> {
+    let is_blind = rng.u8(0..8) == 0;
+    let token = |token: &Slot| (!is_blind).then_some(*token);
+    hold.map(|(name, it)| Ask::Unlock { name: name.clone(), token: token(it), session: None })
+}
+
+fn label() -> Bytes {
+    Bytes::from_static(b"l")
+}

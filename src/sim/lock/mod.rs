@@ -1,0 +1,202 @@
+//! Runs the lock holders of a world, and compares what they believe with the log at the moment when
+//! the first node learns of each decision.
+//!
+//! - *Lease*: no session ends while its client believes that the lease is valid, or could still
+//!   come to believe so. An answer from the nodes may still be on its way to the client. No request
+//!   is applied after the client library has reported the end of its session.
+//! - *Mutual exclusion*, in simulated time: no session is granted a lock while another session's
+//!   client believes that it holds this lock.
+//! - *At most once*: every copy of a request gets the first reply.
+//! - *No lost waiter*: after the faults have stopped, the sessions of dead holders end, and every
+//!   waiting holder is granted its locks.
+
+pub(super) mod checks;
+pub(super) mod holder;
+pub(super) mod orphaned_expiry;
+pub(super) mod workload;
+
+use super::world::World;
+use super::world::connection::Party;
+use super::world::queue::Happening;
+use super::world::state_machine;
+use crate::node::{Event, Output};
+use crate::paxos::{ClientId, NodeId};
+use crate::rsm::StateMachine;
+use crate::services::lock::{Answer, Question, Word};
+use crate::wire::client::Outcome;
+use checks::{Change, News};
+use holder::{Holder, NAMES};
+
+/// The maximum delay of duplicate messages from holders and voters, in election timeouts.
+pub(super) const LATE_ELECTIONS: u64 = 40;
+
+impl World {
+    /// Creates the lock holders.
+    pub(super) fn let_in(&mut self) {
+        for index in 0..usize::from(self.weather.tenancy.holders) {
+            let (tenancy, election_ticks) = (self.weather.tenancy, self.weather.election_ticks);
+            let party =
+                Party { index: self.clients.len() + index, election_ticks, posts: tenancy.posts };
+            let holder = Holder::new(index, party, tenancy, &mut self.rng);
+            self.holders.push(holder);
+            let late = 1 + self.rng.u64(0..self.weather.election_ticks * 4);
+            self.plan(late, Happening::Turn(party.index));
+        }
+    }
+
+    pub(super) fn turn_holder(&mut self, index: usize) {
+        self.act(index);
+        let wait = 1 + self.rng.u64(0..self.holders[index].turn_ticks() * 2);
+        self.plan(wait, Happening::Turn(self.clients.len() + index));
+    }
+
+    /// Lets a holder act and sends its messages.
+    pub(super) fn act(&mut self, index: usize) {
+        let occasion = self.occasion();
+        let said = self.holders[index].turn(&occasion, &mut self.rng);
+        for (node, event) in said {
+            self.carry(node, event);
+        }
+    }
+
+    /// Sends a message from a holder or voter to a node. The message may be lost, and a duplicate
+    /// may arrive much later.
+    pub(super) fn carry(&mut self, node: NodeId, event: Event) {
+        let duplicates = self.weather.network.duplicates;
+        if self.faults && duplicates > 0.0 && self.rng.f64() < duplicates {
+            let most = (self.weather.election_ticks * LATE_ELECTIONS) as f64;
+            let late = 1 + (most * 10f64.powf(-2.0 * self.rng.f64())) as u64;
+            self.plan(late, Happening::Ask(node, Box::new(event.clone())));
+        }
+        if let Some(delay) = self.net.client_delay(&mut self.rng) {
+            self.plan(delay, Happening::Ask(node, Box::new(event)));
+        }
+    }
+
+    /// Records a node's answer to a holder. The nodes must keep the promise in this answer from now
+    /// on, even before the answer arrives.
+    pub(super) fn note_promise(&mut self, index: usize, output: &Output) {
+        let Some(holder) = self.holders.get_mut(index) else { return };
+        match output {
+            Output::Alive { client, id } if *client == holder.session() => {
+                holder.promise.on_alive(*id)
+            }
+            Output::Reply { client, number, slot, outcome: Outcome::Applied(reply) } => {
+                let first = self.tenants.reply(*client, *number);
+                let same = first.is_some_and(|(at, first)| at == slot && first == reply);
+                assert!(
+                    same,
+                    "at most once: request {number} of {client} is answered {reply:?} in {slot}, \
+                     and was applied with {first:?}"
+                );
+            }
+            _ => (),
+        }
+    }
+
+    pub(super) fn answer_holder(&mut self, index: usize, output: Output) {
+        let occasion = self.occasion();
+        if let Some(holder) = self.holders.get_mut(index) {
+            holder.take(output, &occasion);
+        }
+    }
+
+    /// Compares a new decision with what the holders believe.
+    pub(super) fn judge_beliefs(&mut self, news: &News) {
+        let clock = self.occasion().clock;
+        for change in self.tenants.learn(news) {
+            self.judge_change(&change, clock);
+        }
+    }
+
+    fn judge_change(&mut self, change: &Change, clock: u64) {
+        match change {
+            Change::Applied(session, number) => {
+                let holder =
+                    state_machine::holder(*session).and_then(|at| self.holders.get_mut(at));
+                let Some(holder) = holder else { return };
+                let law = "is applied after its client was told of the session's end";
+                assert!(
+                    !holder.has_seen_end(*session),
+                    "lease: request {number} of {session} {law}"
+                );
+                if holder.session() == *session {
+                    holder.promise.on_applied(*number);
+                }
+            }
+            Change::Ended(session) => {
+                for holder in self.holders.iter().filter(|it| it.session() == *session) {
+                    let law = "is ended while its time to live runs";
+                    assert!(!holder.is_promised(clock), "lease: {session} {law}");
+                }
+            }
+            Change::Granted(session, name) => {
+                for holder in self.holders.iter().filter(|it| it.session() != *session) {
+                    assert!(
+                        !holder.believes_to_hold(name, clock),
+                        "mutual exclusion: {} believes to hold {name:?}, and {session} has it",
+                        holder.session()
+                    );
+                }
+            }
+        }
+    }
+
+    /// Ends some holders for ever when the faults stop. The others then finish their work.
+    pub(super) fn calm_holders(&mut self) {
+        for holder in &mut self.holders {
+            if self.rng.f64() < self.weather.tenancy.left_behind {
+                holder.die();
+            }
+        }
+    }
+
+    /// Whether all dead sessions have ended and the other holders neither hold nor await a lock.
+    /// Also true under a leader whose state has diverged, since its clients never receive an
+    /// answer.
+    pub(super) fn is_vacant(&self) -> bool {
+        if self.is_led_astray() {
+            return true;
+        }
+        let living: Vec<ClientId> = self.holders.iter().filter_map(Holder::living).collect();
+        self.holders.iter().all(Holder::is_done)
+            && self.tenants.open().iter().all(|session| living.contains(session))
+            && self.tenants.waiting().is_empty()
+    }
+
+    /// Describes the holders and sessions that are not finished, for a panic message.
+    pub(super) fn tenants_standing(&self) -> Vec<String> {
+        let tenants = &self.tenants;
+        let mut lines: Vec<String> = (self.holders.iter())
+            .filter(|holder| !holder.is_done())
+            .map(|holder| format!("no lost waiter: {holder:?}"))
+            .collect();
+        if !self.is_vacant() {
+            lines.push(format!(
+                "no lost waiter: open {:?}, waiting {:?}",
+                tenants.open(),
+                tenants.waiting()
+            ));
+        }
+        lines
+    }
+
+    /// Checks at the end of a run that the lock service names the holders and waiters that follow
+    /// from its earlier replies.
+    pub(super) fn locks_are_as_told(&self) {
+        for name in NAMES {
+            let question = Question::Show { name: bytes::Bytes::from_static(name) }.encode();
+            let truth = self.astray.truth();
+            let answer = truth.machine().query(&question, truth.archive());
+            let Some(Answer::Show { holder, waiting, .. }) = Answer::decode(&answer) else {
+                panic!("the locks' own words");
+            };
+            let told = holder.map(|hold| (hold.session, hold.token));
+            let held = self.tenants.holder(name);
+            assert_eq!(told, held, "no lost waiter: who holds {name:?} at the end");
+            let known = self.tenants.waiting();
+            let lost = waiting.iter().find(|waiter| !known.contains_key(&waiter.session));
+            assert_eq!(lost, None, "no lost waiter: who waits for {name:?} at the end");
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Runs the voters of a world, and compares the results in their files with the log.
+//!
+//! - *Results*: each file lists the results of the polls that asked its voter, in order and without
+//!   gaps. After the faults have stopped, the files of all living voters are complete up to the
+//!   first open poll, and the cluster has their confirmation.
+//! - *Deadlines*: after the faults have stopped, every poll with a deadline closes.
+
+pub(super) mod archive;
+pub(super) mod checks;
+pub(super) mod voter;
+pub(super) mod workload;
+
+use super::lock::LATE_ELECTIONS;
+use super::world::World;
+use super::world::clocks::Clocks;
+use super::world::connection::{Party, Sent};
+use super::world::queue::Happening;
+use crate::node::Output;
+use crate::rsm::StateMachine;
+use crate::services::poll::{Answer, Member, PollId, Question, Word};
+use crate::wire::client::Outcome;
+use voter::Voter;
+
+/// The number of turns within which a voter completes all its remaining work.
+const TURNS: u64 = 64;
+
+/// The approximate number of polls that are checked individually at the end of a run.
+const SHOWN: usize = 16;
+
+impl World {
+    pub(super) fn let_voters_in(&mut self) {
+        for index in 0..usize::from(self.weather.polling.voters) {
+            let (polling, election_ticks) = (self.weather.polling, self.weather.election_ticks);
+            let party =
+                Party { index: self.place_of_voter(index), election_ticks, posts: polling.posts };
+            self.voters.push(Voter::new(index, party, polling));
+            let late = 1 + self.rng.u64(0..self.weather.election_ticks * 4);
+            self.plan(late, Happening::Turn(party.index));
+        }
+    }
+
+    pub(super) fn turn_voter(&mut self, index: usize) {
+        if !self.is_hushed() {
+            let occasion = self.occasion();
+            let said = self.voters[index].turn(&occasion, &mut self.rng);
+            self.carry_all(said);
+        }
+        let wait = 1 + self.rng.u64(0..self.weather.polling.turn_ticks * 2);
+        self.plan(wait, Happening::Turn(self.place_of_voter(index)));
+    }
+
+    fn carry_all(&mut self, said: Sent) {
+        for (node, event) in said {
+            self.carry(node, event);
+        }
+    }
+
+    /// Checks that a node's reply to a voter equals the first reply to the same request.
+    pub(super) fn note_reply(&self, output: &Output) {
+        if let Output::Reply { client, number, slot, outcome: Outcome::Applied(reply) } = output
+            && super::world::state_machine::voter(*client).is_some()
+        {
+            let first = self.returns.reply(*client, *number);
+            let same = first.is_some_and(|(at, first)| at == slot && first == reply);
+            assert!(
+                same,
+                "at most once: request {number} of {client} is answered {reply:?} in {slot}, and \
+                 was applied with {first:?}"
+            );
+        }
+    }
+
+    /// Delivers a message to a voter and sends the voter's next messages.
+    pub(super) fn answer_voter(&mut self, index: usize, output: Output) {
+        if index >= self.voters.len() {
+            return;
+        }
+        if let Output::Answer { result: Ok(body), .. } = &output {
+            self.judge_answer(index, body);
+        }
+        let (occasion, voter) = (self.occasion(), &mut self.voters[index]);
+        let written = voter.file.len();
+        voter.hear(output, &occasion, &mut self.rng);
+        self.judge_file(index, written);
+        if !self.is_hushed() {
+            let said = self.voters[index].go_on(&occasion, &mut self.rng);
+            self.carry_all(said);
+        }
+    }
+
+    fn judge_answer(&self, index: usize, body: &[u8]) {
+        let name = &self.voters[index].name;
+        match Answer::decode(body).expect("the polls' own words") {
+            Answer::Page { rows, .. } => {
+                rows.iter().for_each(|row| self.returns.judge_row(Some(name), row));
+            }
+            // The service lists the polls that ask this member, or all open polls.
+            Answer::Open(rows) => {
+                for row in rows {
+                    self.returns.judge_row(row.own.map(|_| name), &row);
+                }
+            }
+            Answer::Show(_) | Answer::Joined(_) | Answer::Office(_) | Answer::Unreadable => {
+                panic!("nobody asks that here")
+            }
+        }
+    }
+
+    /// Checks that the lines that a voter has just written are the next results from the log.
+    fn judge_file(&mut self, index: usize, written: usize) {
+        let voter = &self.voters[index];
+        let lines = voter.file.iter().skip(written);
+        let mut due = self.returns.results(&voter.name).skip(written);
+        for line in lines {
+            let due = due.next();
+            assert_eq!(Some(*line), due, "results: what {:?} writes, and is to write", voter.name);
+            self.report.results += 1;
+        }
+    }
+
+    /// Ends some voters for ever when the faults stop. The others then finish their work.
+    pub(super) fn calm_voters(&mut self) {
+        self.clocks.set_right();
+        for voter in &mut self.voters {
+            voter.come_back();
+            voter.speak_up();
+            if self.rng.f64() < self.weather.polling.left_behind {
+                voter.die();
+            }
+        }
+    }
+
+    /// Returns the time until the last poll with a deadline has closed and all voters know its
+    /// result.
+    pub(super) fn polls_take(&self) -> u64 {
+        let polling = &self.weather.polling;
+        if polling.voters == 0 {
+            return 0;
+        }
+        let late = self.weather.election_ticks * LATE_ELECTIONS;
+        let lasts = self.clocks.was_ahead(self.now) + polling.for_ticks;
+        late + lasts + polling.ttl_ticks * 2 + polling.turn_ticks * 2 * TURNS
+    }
+
+    fn living_voters(&self) -> impl Iterator<Item = &Voter> {
+        self.voters.iter().filter(|voter| !voter.is_dead)
+    }
+
+    /// Whether all polls with deadlines are closed and all living voters are finished. Also true
+    /// under a leader whose state has diverged, since its clients never receive an answer.
+    pub(super) fn polls_are_well(&self) -> bool {
+        if self.voters.is_empty() || self.is_led_astray() {
+            return true;
+        }
+        let is_left_open = !self.weather.polling.tidies || self.living_voters().next().is_none();
+        (is_left_open || self.returns.are_complete())
+            && !self.returns.waits_for_a_deadline()
+            && self.living_voters().all(|voter| self.is_up_to_date(voter))
+    }
+
+    fn is_up_to_date(&self, voter: &Voter) -> bool {
+        let has = Member { session: voter.session(), confirmed: voter.last() };
+        self.returns.joined().get(&voter.name) == Some(&has)
+            && !self.returns.waits_for(&voter.name)
+            && self.returns.results(&voter.name).count() == voter.file.len()
+    }
+
+    /// Describes the voters and polls that are not finished, for a panic message.
+    pub(super) fn polls_standing(&self) -> Vec<String> {
+        if self.polls_are_well() {
+            return Vec::new();
+        }
+        let late = self.living_voters().filter(|voter| !self.is_up_to_date(voter));
+        let mut lines: Vec<String> = late.map(|voter| format!("results: {voter:?}")).collect();
+        let hour = Clocks::right(self.now);
+        lines.push(format!("deadlines: it is {hour}, and there are {:?}", self.returns));
+        lines
+    }
+
+    /// Checks at the end of a run that the poll service returns what follows from the log.
+    pub(super) fn polls_are_as_told(&self) {
+        if self.voters.is_empty() {
+            return;
+        }
+        let ask = |question: &Question| {
+            let truth = self.astray.truth();
+            let body = super::world::state_machine::about_polls(question);
+            Answer::decode(&truth.machine().query(&body, truth.archive()))
+        };
+        let ids: Vec<PollId> = self.returns.ids_and_next().collect();
+        for id in ids.iter().rev().step_by(1 + ids.len() / SHOWN) {
+            let Some(Answer::Show(shown)) = ask(&Question::Show { poll: *id }) else {
+                panic!("the polls' own words");
+            };
+            self.returns.judge_poll(*id, shown.as_ref());
+        }
+        let Some(Answer::Page { rows, .. }) = ask(&Question::List { after: PollId(0) }) else {
+            panic!("the polls' own words");
+        };
+        let listed = rows.iter().map(|row| row.poll);
+        assert!(listed.eq(ids[1..ids.len() - 1].iter().copied()), "ids: {rows:?}");
+        rows.iter().for_each(|row| self.returns.judge_row(None, row));
+        let Some(Answer::Joined(joined)) = ask(&Question::Joined) else {
+            panic!("the polls' own words");
+        };
+        assert_eq!(&joined, self.returns.joined(), "joined, and what each has confirmed");
+    }
+}

@@ -1,0 +1,264 @@
+//! A simulated voter: a client of the poll service that remembers only its file of results.
+//!
+//! The voter behaves like the real one (`cli::poll::client`). The voter joins under its name,
+//! fetches the results after the last line of its file, writes them, and confirms them. Then the
+//! voter asks for open polls and answers them. These steps are repeated after each notice, and also
+//! now and then. The voter makes one call at a time, and starts again if no answer comes. A voter
+//! can be killed, even while it writes, and returns in a new session. A voter also begins a new
+//! session when the old one has ended.
+//!
+//! While faults happen, the voter also opens polls and closes some by hand. Sometimes the voter
+//! changes its answer, or votes in polls that did not ask it.
+
+mod receive;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use fastrand::Rng;
+
+use super::workload::Polling;
+use crate::paxos::{ClientId, NodeId, RequestNumber};
+use crate::services::poll::{Ask, PollId, Question, Tally};
+use crate::sim::world::connection::{Connection, Occasion, Party, Sent};
+use crate::sim::world::state_machine;
+
+#[derive(Debug)]
+pub(crate) struct Voter {
+    index: usize,
+    pub(crate) name: Bytes,
+    polling: Polling,
+    /// The results in the voter's file. Each line is synced before the next.
+    pub(crate) file: Vec<Tally>,
+    /// The number of sessions that the voter has begun.
+    begun: u64,
+    connection: Connection,
+    mind: Mind,
+    /// The time until which the voter is not running.
+    away_until: u64,
+    pub(crate) is_dead: bool,
+}
+
+/// The memory of a running voter, which a crash clears.
+#[derive(Debug, Default)]
+struct Mind {
+    /// The request that is waiting for its reply (`call`), and the query that is waiting for its
+    /// answer (`reading`).
+    call: Option<(RequestNumber, Ask)>,
+    reading: Option<Look>,
+    next: Option<Look>,
+    is_joined: bool,
+    /// The last poll whose result the voter need not request again.
+    seen: PollId,
+    confirmed: PollId,
+    /// The open polls, with the voter's planned answers. `None` means that it gives no answer.
+    open: BTreeMap<PollId, Option<bool>>,
+    /// The polls that the voter must close.
+    to_close: Vec<PollId>,
+    /// The latest poll that the voter knows.
+    last: PollId,
+    /// A request that the voter makes of its own accord.
+    wish: Option<Ask>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Look {
+    /// Asks for the results of the polls that asked this voter.
+    Results,
+    /// Asks for the open polls that ask this voter.
+    Open,
+    /// Asks for all open polls.
+    All,
+}
+
+/// The maximum number of unanswered requests of a voter.
+const UNANSWERED_MAX: usize = 3;
+
+/// The maximum number of open polls that a voter may know when it opens another.
+const OPEN_MAX: usize = 4;
+
+impl Voter {
+    pub(crate) fn new(index: usize, party: Party, polling: Polling) -> Voter {
+        let mut voter = Voter {
+            index,
+            name: Bytes::from(format!("voter {index}")),
+            polling,
+            file: Vec::new(),
+            begun: 0,
+            connection: Connection::new(party, state_machine::attendance(index, 0), 0),
+            mind: Mind::default(),
+            away_until: 0,
+            is_dead: false,
+        };
+        voter.start();
+        voter
+    }
+
+    /// Returns the id of the voter's latest session.
+    pub(crate) fn session(&self) -> ClientId {
+        self.connection.id()
+    }
+
+    pub(crate) fn last(&self) -> PollId {
+        self.file.last().map_or(PollId(0), |tally| tally.poll)
+    }
+
+    /// Starts the voter's process, which knows only the contents of its file.
+    pub(crate) fn start(&mut self) {
+        self.mind = Mind { seen: self.last(), ..Mind::default() };
+        self.begin();
+    }
+
+    fn begin(&mut self) {
+        self.connection
+            .reopen(state_machine::attendance(self.index, self.begun), self.polling.ttl_ticks);
+        self.begun += 1;
+        let Mind { seen, open, last, .. } = std::mem::take(&mut self.mind);
+        self.mind = Mind { seen, open, last, next: Some(Look::Results), ..Mind::default() };
+    }
+
+    /// Kills the voter, and restarts it at the given time.
+    fn crash(&mut self, until: u64) {
+        self.away_until = until;
+        self.start();
+    }
+
+    pub(crate) fn die(&mut self) {
+        self.is_dead = true;
+    }
+
+    /// Restarts the voter if it is not running.
+    pub(crate) fn come_back(&mut self) {
+        self.away_until = 0;
+    }
+
+    pub(crate) fn turn_to(&mut self, node: NodeId) {
+        self.connection.turn_to(node);
+    }
+
+    /// Runs one turn of the voter, and returns the messages that it sends.
+    pub(crate) fn turn(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+        if self.is_dead || occasion.now < self.away_until {
+            return Vec::new();
+        }
+        if occasion.faults {
+            self.fare(occasion, rng);
+        }
+        if occasion.now < self.away_until {
+            return Vec::new();
+        }
+        if self.connection.is_over() || (self.connection.is_ending() && !occasion.faults) {
+            self.begin();
+        }
+        self.connection.wake(occasion, rng);
+        if self.connection.is_ending() {
+            return self.connection.flush(occasion, rng);
+        }
+        if self.waits()
+            && rng.u8(0..8) == 0
+            && self.connection.unanswered().count() < UNANSWERED_MAX
+        {
+            // The voter stops waiting for an answer and starts again.
+            (self.mind.call, self.mind.reading) = (None, None);
+            self.connection.cancel_query();
+            self.mind.next = Some(Look::Results);
+        }
+        if !self.waits() {
+            if self.mind.next.is_none() && rng.bool() {
+                self.mind.next = Some(Look::Results);
+            }
+            self.wish(occasion.faults, rng);
+        }
+        self.go_on(occasion, rng)
+    }
+
+    /// Picks a random event in the voter's life: a crash, or the end of its session.
+    fn fare(&mut self, occasion: &Occasion, rng: &mut Rng) {
+        let happens = |rng: &mut Rng, share: f64| share > 0.0 && rng.f64() < share;
+        if happens(rng, self.polling.crashes) {
+            let away = match rng.bool() {
+                true => self.polling.turn_ticks * 2,
+                false => self.polling.ttl_ticks * 2,
+            };
+            self.crash(occasion.now + rng.u64(0..away));
+        } else if happens(rng, self.polling.ends) && self.connection.is_begun() {
+            self.connection.end(occasion);
+        }
+    }
+
+    fn waits(&self) -> bool {
+        self.mind.call.is_some() || self.mind.reading.is_some()
+    }
+
+    /// Chooses a request that the voter makes of its own accord, perhaps.
+    fn wish(&mut self, faults: bool, rng: &mut Rng) {
+        let Polling { opens, timed, for_ticks, closes, changes, tidies, .. } = self.polling;
+        let mind = &mut self.mind;
+        if !faults {
+            let looks = tidies && mind.next.is_none() && rng.bool();
+            mind.next = if looks { Some(Look::All) } else { mind.next };
+        } else if mind.open.len() < OPEN_MAX && rng.f64() < opens {
+            let for_ms = (rng.f64() < timed).then(|| rng.u64(0..=for_ticks));
+            mind.wish = Some(Ask::Open { question: Bytes::from_static(b"?"), for_ms });
+        } else if closes > 0.0 && rng.f64() < closes {
+            let poll = PollId(rng.u64(0..=mind.last.0 + 1));
+            mind.wish = Some(Ask::Close { poll });
+        } else if changes > 0.0 && rng.f64() < changes {
+            let poll = PollId(rng.u64(0..=mind.last.0 + 1));
+            mind.wish = Some(Ask::Vote { poll, yes: rng.bool() });
+        }
+    }
+
+    /// Makes the next call if the voter is free, and returns the messages that it sends.
+    pub(crate) fn go_on(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+        let is_running = !self.is_dead && occasion.now >= self.away_until;
+        if is_running && !self.waits() && !self.connection.is_over() {
+            self.call(occasion);
+        }
+        self.connection.flush(occasion, rng)
+    }
+
+    /// Makes the next call, if there is something to do.
+    fn call(&mut self, occasion: &Occasion) {
+        let (last, mind) = (self.last(), &mut self.mind);
+        let answer = mind.open.iter().find_map(|(poll, answer)| Some((*poll, (*answer)?)));
+        if let Some(wish) = mind.wish.take() {
+            self.ask(wish, occasion);
+        } else if !mind.is_joined {
+            self.ask(Ask::Join { name: self.name.clone() }, occasion);
+        } else if mind.next == Some(Look::Results) {
+            self.look(Look::Results, occasion);
+        } else if last > mind.confirmed {
+            self.ask(Ask::Confirm { name: self.name.clone(), up_to: last }, occasion);
+        } else if let Some(look) = mind.next {
+            self.look(look, occasion);
+        } else if let Some((poll, yes)) = answer {
+            self.ask(Ask::Vote { poll, yes }, occasion);
+        } else if let Some(poll) = self.mind.to_close.pop() {
+            self.ask(Ask::Close { poll }, occasion);
+        }
+    }
+
+    fn ask(&mut self, ask: Ask, occasion: &Occasion) {
+        let number = self.connection.submit(state_machine::of_polls(&ask), occasion);
+        self.mind.call = Some((number, ask));
+    }
+
+    fn look(&mut self, look: Look, occasion: &Occasion) {
+        self.connection.query(state_machine::about_polls(&self.question(look)), occasion);
+        (self.mind.reading, self.mind.next) = (Some(look), None);
+    }
+
+    fn question(&self, look: Look) -> Question {
+        match look {
+            Look::Results => Question::Results { name: self.name.clone(), after: self.mind.seen },
+            Look::Open => Question::Open { name: Some(self.name.clone()) },
+            Look::All => Question::Open { name: None },
+        }
+    }
+
+    /// Makes the voter answer every poll that asks it, because the faults have stopped.
+    pub(crate) fn speak_up(&mut self) {
+        self.polling.silent = 0.0;
+    }
+}

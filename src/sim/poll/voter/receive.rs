@@ -1,0 +1,140 @@
+//! Handles the messages that reach a voter.
+
+use fastrand::Rng;
+
+use super::{Look, Voter};
+use crate::client::stepped::Delivery;
+use crate::node::Output;
+use crate::paxos::RequestNumber;
+use crate::services::poll::{Answer, Ask, PollId, Row, Said, Told, Word};
+use crate::sim::world::connection::Occasion;
+
+impl Voter {
+    pub(in crate::sim) fn hear(&mut self, output: Output, occasion: &Occasion, rng: &mut Rng) {
+        let now = occasion.now;
+        if self.is_dead || now < self.away_until {
+            return;
+        }
+        for delivery in self.connection.hear(output, occasion) {
+            match delivery {
+                Delivery::Reply(number, reply) => self.on_reply(number, reply.body.as_deref(), now),
+                Delivery::Answer(body) => {
+                    let look = self.mind.reading.take().expect("one answer for each query");
+                    self.on_answer(look, &body, now, rng);
+                }
+                Delivery::Notice(notice) => self.on_told(&notice.body, now, rng),
+                // A voter that ended its session on purpose stays away for a while.
+                Delivery::Ended if self.connection.is_ending() => {
+                    self.crash(now + rng.u64(0..self.polling.ttl_ticks));
+                }
+                Delivery::Ended => (),
+            }
+        }
+    }
+
+    fn on_answer(&mut self, look: Look, body: &[u8], now: u64, rng: &mut Rng) {
+        match (look, Answer::decode(body).expect("the polls' own words")) {
+            (Look::Results, Answer::Page { rows, next }) => {
+                self.mind.next = Some(if next.is_some() { Look::Results } else { Look::Open });
+                self.write(&rows, next, now, rng);
+            }
+            (Look::Open, Answer::Open(rows)) => {
+                self.mind.open.retain(|poll, _| rows.iter().any(|row| row.poll == *poll));
+                rows.iter().for_each(|row| self.on_open(row.poll, row.own, rng));
+            }
+            (Look::All, Answer::Open(rows)) => {
+                let for_ever = rows.iter().filter(|row| row.closes_ms.is_none());
+                self.mind.to_close = for_ever.map(|row| row.poll).collect();
+            }
+            (_, answer) => panic!("{look:?} is answered with {answer:?}"),
+        }
+    }
+
+    /// Writes new results to the file. If the voter is killed meanwhile, a torn line remains, which
+    /// the next start removes.
+    fn write(&mut self, rows: &[Row], next: Option<PollId>, now: u64, rng: &mut Rng) {
+        let torn = self.polling.torn;
+        for row in rows {
+            let Some(tally) = row.tally else { break };
+            if torn > 0.0 && rng.f64() < torn {
+                self.crash(now);
+                return;
+            }
+            if tally.poll > self.last() {
+                self.file.push(tally);
+            }
+            self.mind.seen = row.poll;
+            self.mind.open.remove(&row.poll);
+        }
+        self.mind.seen = next.unwrap_or(self.mind.seen);
+    }
+
+    /// Handles an open poll that asks this voter. `own` is the voter's recorded answer, if any.
+    fn on_open(&mut self, poll: PollId, own: Option<bool>, rng: &mut Rng) {
+        self.mind.last = self.mind.last.max(poll);
+        if own.is_some() {
+            self.mind.open.insert(poll, None);
+            return;
+        }
+        let is_silent = self.polling.silent > 0.0 && rng.f64() < self.polling.silent;
+        let answer = (!is_silent).then(|| rng.bool());
+        let given = self.mind.open.entry(poll).or_insert(answer);
+        *given = given.or(answer);
+    }
+
+    fn on_reply(&mut self, number: RequestNumber, body: Option<&[u8]>, now: u64) {
+        let Some(body) = body else {
+            panic!("request {number} is forgotten, and its reply never came");
+        };
+        let said = Said::decode(body).expect("the polls' own words");
+        if let Some((_, ask)) = self.mind.call.take_if(|(call, _)| *call == number) {
+            self.on_said(ask, &said, now);
+        }
+    }
+
+    fn on_said(&mut self, ask: Ask, said: &Said, now: u64) {
+        match (ask, said) {
+            (Ask::Join { .. }, Said::Joined) => self.mind.is_joined = true,
+            (Ask::Vote { poll, .. }, Said::Recorded { .. }) => {
+                self.mind.open.insert(poll, None);
+            }
+            (Ask::Vote { poll, .. }, Said::Closed { .. }) => {
+                self.mind.open.remove(&poll);
+                self.mind.next = Some(Look::Results);
+            }
+            (Ask::Confirm { up_to, .. }, Said::Confirmed) => self.mind.confirmed = up_to,
+            (_, Said::Opened { poll, .. }) => self.mind.last = self.mind.last.max(*poll),
+            (Ask::Vote { .. } | Ask::Confirm { .. }, Said::NotJoined) if self.mind.is_joined => {
+                self.crash(now);
+            }
+            (ask @ (Ask::Join { .. } | Ask::Confirm { .. }), said) => {
+                panic!("{:?} asked {ask:?}, and is told {said:?}", self.name)
+            }
+            (
+                Ask::Leave
+                | Ask::Open { .. }
+                | Ask::Close { .. }
+                | Ask::Vote { .. }
+                | Ask::Preside { .. }
+                | Ask::Attend { .. }
+                | Ask::Dismiss { .. },
+                _,
+            ) => (),
+        }
+    }
+
+    /// Handles a notice from the poll service. `TakenOver` can reach a living voter when a very
+    /// late request from one of its earlier sessions takes over its name. In that case the
+    /// supervisor of a real client restarts the client.
+    fn on_told(&mut self, body: &[u8], now: u64, rng: &mut Rng) {
+        match Told::decode(body).expect("the polls' own words") {
+            Told::Asked { poll, .. } => {
+                self.on_open(poll, None, rng);
+                self.mind.next = Some(Look::Results);
+            }
+            Told::Result(_) => self.mind.next = Some(Look::Results),
+            Told::Voted { .. } | Told::Office(_) => (),
+            Told::TakenOver => self.crash(now),
+        }
+    }
+}

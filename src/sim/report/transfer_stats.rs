@@ -1,0 +1,36 @@
+//! Counts the data that transfers bring, and how much of it a node already had.
+
+use super::Report;
+use crate::paxos::Slot;
+use crate::sim::world::machine::Running;
+
+/// The progress of a node's transfer before an event, if a transfer is under way.
+pub(crate) struct Brought(Option<Now>);
+
+struct Now {
+    /// The number of archive entries, and the number kept from before a restart.
+    entries: u64,
+    regained: u64,
+    applied: Slot,
+}
+
+impl Brought {
+    pub(crate) fn by(node: &Running) -> Brought {
+        let entries = node.executor().archive().extent().entries;
+        let now = |regained| Now { entries, regained, applied: node.applied() };
+        Brought(node.transfer().map(|transfer| now(transfer.regained)))
+    }
+
+    /// Adds the entries that have arrived to the report. If the node has applied commands
+    /// meanwhile, its entries come from the log and do not count.
+    pub(crate) fn count(&self, node: &Running, report: &mut Report) {
+        let Some(before) = self.0.as_ref().filter(|it| it.applied == node.applied()) else {
+            return;
+        };
+        let came = node.executor().archive().extent().entries.saturating_sub(before.entries);
+        let regained = node.transfer().map_or(before.regained, |transfer| transfer.regained);
+        let again = regained.saturating_sub(before.regained).min(came);
+        report.regained += again;
+        report.fetched += came - again;
+    }
+}

@@ -1,0 +1,84 @@
+//! Tests clients that send one request and leave. Afterwards no member may keep their sessions, or
+//! decide a late copy of a request again.
+
+use bytes::Bytes;
+
+use crate::node::Event;
+use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
+use crate::sim::faults::scenario::Weather;
+use crate::sim::report::trace::Ears;
+use crate::sim::world::World;
+
+/// The id of the first visitor, above those of the world's own clients.
+const FIRST: u128 = 1000;
+
+const VISITORS: u128 = 30;
+
+fn request(visitor: u128) -> Request {
+    Request {
+        client: ClientId(visitor),
+        number: RequestNumber(1),
+        low_water: RequestNumber(1),
+        ttl_ms: 0,
+        time_ms: 0,
+        body: Bytes::from(crate::sim::world::state_machine::message(
+            ClientId(visitor),
+            RequestNumber(1),
+        )),
+    }
+}
+
+/// Runs the world until a node leads, and returns this node.
+pub(crate) fn leader(world: &mut World) -> NodeId {
+    loop {
+        let mut nodes = world.machines.iter().filter_map(|machine| machine.node.as_ref());
+        if let Some(node) = nodes.find(|node| node.replica().is_leading()) {
+            return node.replica().config().node;
+        }
+        world.next();
+    }
+}
+
+/// Runs the world until `slots` more slots are decided.
+fn pass(world: &mut World, slots: u64) {
+    let until = world.checks.decided() + slots;
+    while world.checks.decided() < until {
+        world.next();
+    }
+}
+
+/// Runs a world with visitors. Returns the maximum number of sessions that a node keeps at the end.
+fn visited(seed: u64) -> usize {
+    let mut weather = Weather::calm(3, 64);
+    weather.load.request_ticks = 4;
+    (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 10, 4096);
+    let mut world = World::new(seed, weather, Ears::default());
+    for visitor in FIRST..FIRST + VISITORS {
+        let leader = leader(&mut world);
+        world.arrive(leader, Event::Request(request(visitor)));
+        pass(&mut world, 10);
+        world.arrive(leader, Event::Leave(ClientId(visitor)));
+        pass(&mut world, 2);
+        // Late copies of the first and the latest request reach the leader and another node.
+        for late in [visitor, FIRST] {
+            world.arrive(leader, Event::Request(request(late)));
+            let other = NodeId((leader.0 + 1) % 3);
+            world.arrive(other, Event::Post(request(late)));
+        }
+    }
+    // After a restart, the replay and the snapshot must not bring back sessions.
+    world.crash_for(NodeId(1), "starts again", 1);
+    pass(&mut world, 50);
+    let nodes = world.machines.iter().filter_map(|machine| machine.node.as_ref());
+    nodes.map(|node| node.executor().sessions().len()).max().unwrap_or_default()
+}
+
+/// Fails if the session of a client that left is kept, or if it is forgotten so completely that a
+/// late copy of its request is decided in another slot.
+#[test]
+fn who_leaves_is_forgotten_and_heard_once() {
+    for seed in 0..10 {
+        let sessions = visited(seed);
+        assert!(sessions <= 3, "seed {seed}: {sessions} sessions are kept");
+    }
+}

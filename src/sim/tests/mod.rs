@@ -1,0 +1,6 @@
+//! Simulations of chosen scenarios that random seeds would rarely reach.
+
+pub(super) mod departing_clients;
+mod topologies;
+mod transfers;
+mod witness_trim;

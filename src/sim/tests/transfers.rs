@@ -1,0 +1,129 @@
+//! Tests a node that crashes repeatedly while it receives a snapshot. After each restart it must
+//! not request data again that its disk already holds, unless the earlier transfer failed.
+
+use crate::paxos::NodeId;
+use crate::sim::faults::scenario::Weather;
+use crate::sim::report::Report;
+use crate::sim::report::trace::Ears;
+use crate::sim::world::World;
+use crate::wire::client::Transfer;
+
+const RECEIVER: NodeId = NodeId(2);
+
+/// The number of decided slots at which the receiver returns.
+const MISSED: u64 = 400;
+
+/// The number of new archive entries after which the receiver crashes again.
+const CRASH_AFTER: u64 = 40;
+
+/// The record of a run until the first snapshot is complete.
+struct Story {
+    world: World,
+    /// The number of transferred entries that crashes have destroyed.
+    lost: u64,
+    crashes: u64,
+    /// The number of entries that survived a crash but were not used afterwards.
+    left: u64,
+    /// The number of entries that survived the last crash, until the node requests the rest.
+    found: Option<u64>,
+    /// The number of entries in the archive before the transfer (`own`) and at its end (`whole`).
+    own: u64,
+    whole: u64,
+}
+
+/// Runs three nodes without faults until the other nodes have trimmed the slots that the receiver
+/// still needs.
+fn stranded(seed: u64, flips: f64) -> World {
+    let mut weather = Weather::calm(3, 64);
+    weather.disk.flips = flips;
+    weather.load.request_ticks = 4;
+    (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 20, 200);
+    let mut world = World::new(seed, weather, Ears::default());
+    while world.checks.decided() < 30 {
+        world.next();
+    }
+    world.crash_for(RECEIVER, "stays away", u64::MAX / 2);
+    while world.checks.decided() < MISSED {
+        world.next();
+    }
+    // Requests now arrive more slowly than a transfer proceeds.
+    world.weather.load.request_ticks = 1000;
+    world.restart(RECEIVER);
+    world
+}
+
+impl Story {
+    fn play(seed: u64, flips: f64) -> Story {
+        let world = stranded(seed, flips);
+        let (found, own) = (None, 0);
+        let mut story = Story { world, lost: 0, crashes: 0, left: 0, found, own, whole: 0 };
+        while story.world.checks.installs == 0 {
+            story.world.next();
+            story.look();
+        }
+        story
+    }
+
+    fn look(&mut self) {
+        let Some((transfer, held)) = self.transfer() else { return };
+        if self.whole == 0 {
+            self.own = held - transfer.done;
+        }
+        self.whole = held + transfer.to_come;
+        if transfer.done > transfer.regained
+            && let Some(found) = self.found.take()
+        {
+            self.left += self.own.max(found) - self.own - transfer.regained;
+        }
+        if transfer.done >= transfer.regained + CRASH_AFTER {
+            self.world.crash_for(RECEIVER, "has got some", 1);
+            let found = self.world.machine(RECEIVER).shelf.found();
+            self.crashes += 1;
+            // Entries of a failed transfer may still be stored above the end of the archive.
+            self.lost += held.saturating_sub(found.max(self.own));
+            self.found = Some(found);
+        }
+    }
+
+    /// Returns the receiver's current transfer, and the number of entries in its archive.
+    fn transfer(&mut self) -> Option<(Transfer, u64)> {
+        let node = self.world.machine(RECEIVER).node.as_ref()?;
+        Some((node.transfer()?, node.executor().archive().extent().entries))
+    }
+
+    fn end(mut self) -> Report {
+        self.world.calm();
+        self.world.judge()
+    }
+}
+
+/// Fails if a restarted node discards entries that had already arrived, or uses only some of them.
+/// Only entries that crashes destroyed may be transferred twice.
+#[test]
+fn what_came_before_a_crash_is_not_asked_for_again() {
+    let (mut crashes, mut regained) = (0, 0);
+    for seed in 0..20 {
+        let story = Story::play(seed, 0.0);
+        let (own, whole, lost) = (story.own, story.whole, story.lost);
+        let fetched = story.world.report.fetched;
+        assert_eq!((fetched, story.left), (whole - own + lost, 0), "seed {seed}");
+        crashes += story.crashes;
+        regained += story.end().regained;
+    }
+    assert!(crashes > 60 && regained > 1000, "{crashes} crashes, {regained} regained");
+}
+
+/// Flips a bit in some transferred pages, which makes the whole transfer wrong. Fails if the next
+/// transfer uses the damaged entries again, or if they stay in the archive because they were
+/// recovered after a restart.
+#[test]
+fn what_came_to_nothing_is_asked_for_again() {
+    let (mut useless, mut regained) = (0, 0);
+    for seed in 0..20 {
+        let story = Story::play(seed, 0.02);
+        let needed = story.whole - story.own + story.lost;
+        useless += u64::from(story.world.report.fetched > needed);
+        regained += story.end().regained;
+    }
+    assert!(useless > 5 && regained > 1000, "{useless} in vain, {regained} regained");
+}

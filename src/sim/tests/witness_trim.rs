@@ -1,0 +1,147 @@
+//! Tests a witness that must trim its log while one replica is away. Then the other replica is
+//! lost, and every decided slot must survive.
+
+use crate::paxos::{AcceptorState, NodeId, Slot};
+use crate::rsm::SnapshotStore;
+use crate::sim::faults::scenario::Weather;
+use crate::sim::report::trace::Ears;
+use crate::sim::world::World;
+
+/// The replica that works with the witness until its store is lost.
+const LOST: NodeId = NodeId(0);
+
+/// The replica that is away while the other one works.
+const AWAY: NodeId = NodeId(1);
+
+const WITNESS: NodeId = NodeId(2);
+
+/// The number of slots that are decided by the time the absent replica returns.
+const MISSED: u64 = 300;
+
+/// The number of slots that the witness may keep in its log.
+const LOG_SLOTS: u64 = 60;
+
+/// An upper limit for the slots in the witness' log: two snapshots, the margin, and the slots that
+/// arrive until a copy is durable.
+const HELD_MAX: u64 = 180;
+
+/// Runs two replicas and a witness without faults. One replica is away while the other decides many
+/// slots with the witness alone.
+fn pressed(seed: u64, log_slots: u64) -> World {
+    let mut world = begun(seed, log_slots);
+    world.crash_for(AWAY, "stays away", u64::MAX / 2);
+    decided(world, MISSED)
+}
+
+/// Runs two replicas and a witness without faults, all of them present.
+fn well(seed: u64) -> World {
+    decided(begun(seed, MISSED), MISSED)
+}
+
+fn begun(seed: u64, log_slots: u64) -> World {
+    let mut weather = Weather::calm(3, 64);
+    weather.witnesses = vec![WITNESS.0];
+    weather.load.request_ticks = 4;
+    (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 10, 4096);
+    weather.witness_log_slots = log_slots;
+    decided(World::new(seed, weather, Ears::default()), 30)
+}
+
+/// Runs the world until `slots` slots are decided.
+fn decided(mut world: World, slots: u64) -> World {
+    while world.checks.decided() < slots {
+        world.next();
+    }
+    world
+}
+
+/// Returns the range of slots that the witness' log holds.
+fn held(world: &World) -> (Slot, Slot) {
+    world.disk(WITNESS).inspect(|image: &AcceptorState| (image.trimmed(), image.mark()))
+}
+
+/// Brings the absent replica back, loses the other one's store, and checks the recovery.
+fn goes_on(mut world: World) {
+    let decided = world.checks.decided();
+    world.crash_for(LOST, "for good", u64::MAX / 2);
+    world.restart(AWAY);
+    while world.machine(AWAY).node.as_ref().is_none_or(|node| node.applied().0 < decided) {
+        world.next();
+    }
+    world.replace(LOST, false);
+    world.calm();
+    let report = world.judge();
+    assert!(report.replaced == 1 && !report.lost, "{report:?}");
+    assert!(report.decided >= decided, "{report:?}");
+}
+
+/// Fails if the witness trims slots that only one replica holds, takes no copy of a snapshot, or
+/// does not pass that copy on.
+#[test]
+fn a_copy_takes_the_place_of_the_log_and_outlives_the_last_replica() {
+    for seed in 0..10 {
+        let world = pressed(seed, LOG_SLOTS);
+        let (trimmed, mark) = held(&world);
+        let copies = world.report.copies;
+        assert!(copies >= 2, "seed {seed}: {copies} copies");
+        assert!(mark.since(trimmed) < HELD_MAX, "seed {seed}: the log holds {trimmed}..{mark}");
+        goes_on(world);
+    }
+}
+
+/// Fails if the witness trims any slot that only one replica holds.
+#[test]
+fn where_there_is_room_the_log_is_kept() {
+    for seed in 0..10 {
+        let world = pressed(seed, u64::MAX);
+        let (trimmed, _) = held(&world);
+        assert!(trimmed < Slot(30), "seed {seed}: it lost all below {trimmed}");
+        assert_eq!(world.report.copies, 0, "seed {seed}");
+        goes_on(world);
+    }
+}
+
+/// Fails if the witness applies commands, takes snapshots, or never trims what both replicas hold.
+#[test]
+fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
+    for seed in 0..10 {
+        let mut world = well(seed);
+        world.calm();
+        let (trimmed, mark) = held(&world);
+        assert!(mark.since(trimmed) < HELD_MAX, "seed {seed}: the log holds {trimmed}..{mark}");
+        let witness = world.machine(WITNESS);
+        let kept = witness.shelf.kept().expect("a simulated shelf can be read");
+        let applied = witness.node.as_ref().map(crate::sim::world::machine::Running::applied);
+        assert_eq!((kept.len(), applied), (0, Some(Slot(0))), "seed {seed}");
+        let report = world.judge();
+        assert_eq!(report.copies, 0, "seed {seed}");
+    }
+}
+
+/// Fails if the witness fetches slots without need, or waits for slots that its peers have trimmed.
+#[test]
+fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
+    let mut judged = 0;
+    for seed in 0..10 {
+        let mut world = well(seed);
+        // The clients finish, and the last snapshots become durable.
+        world.calm();
+        let until = world.now + world.weather.election_ticks * 4;
+        while world.now < until {
+            world.next();
+        }
+        let older = [LOST, AWAY].map(|node| world.machine(node).shelf.kept().expect("read")[1].0);
+        world.replace(WITNESS, false);
+        world.calm();
+        let (trimmed, mark) = held(&world);
+        assert!(trimmed > Slot(100), "seed {seed}: the log holds {trimmed}..{mark}");
+        // A copy may be needed if one replica has trimmed beyond the other's older snapshot.
+        let trims = [LOST, AWAY].map(|node| world.disk(node).inspect(AcceptorState::trimmed));
+        let needs_no_copy = trims.iter().max() <= older.iter().min();
+        let report = world.judge();
+        assert_eq!(report.replaced, 1, "seed {seed}");
+        assert!(!needs_no_copy || report.copies == 0, "seed {seed}: {} copies", report.copies);
+        judged += u32::from(needs_no_copy);
+    }
+    assert!(judged > 0, "a copy may be needed with every seed");
+}

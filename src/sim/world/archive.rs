@@ -1,0 +1,259 @@
+//! A simulated archive and snapshot store. A power cut shortens or tears the unsynced end of the
+//! archive. Snapshots are renamed into place, so each one is either complete or absent. As in the
+//! real store (`shelf`), checksums detect damage whenever data is read, but do not protect an entry
+//! afterwards.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use fastrand::Rng;
+
+use crate::paxos::Slot;
+use crate::rsm::{Extent, Shelf, ShelfError, SnapshotStore};
+
+/// The archive and snapshots of one node, which survive its crashes. Clones share the contents.
+#[derive(Clone, Debug)]
+pub(crate) struct SimShelf(Arc<Mutex<Boards>>);
+
+#[derive(Debug)]
+struct Boards {
+    rng: Rng,
+    /// All stored entries, including those above the point where the archive was cut.
+    entries: Vec<(Slot, Bytes)>,
+    /// The extent of the archive before each entry, and after the last.
+    extents: Vec<Extent>,
+    /// The number of entries that belong to the archive now.
+    end: usize,
+    synced: usize,
+    snapshots: BTreeMap<Slot, Saved>,
+    /// The index of an entry that was damaged on the disk.
+    rotten: Option<usize>,
+    /// The index of an unsynced entry that a crash tore.
+    torn: Option<usize>,
+    /// The share of pages in which a bit flips after reading.
+    flips: f64,
+}
+
+#[derive(Debug)]
+struct Saved {
+    archive: Extent,
+    bytes: Bytes,
+    is_whole: bool,
+}
+
+/// The maximum number of entries that are recovered at a time.
+const PIECE: usize = 3;
+
+impl SimShelf {
+    pub(crate) fn new(seed: u64, flips: f64) -> SimShelf {
+        SimShelf(Arc::new(Mutex::new(Boards {
+            rng: Rng::with_seed(seed),
+            entries: Vec::new(),
+            extents: vec![Extent::default()],
+            end: 0,
+            synced: 0,
+            snapshots: BTreeMap::new(),
+            rotten: None,
+            torn: None,
+            flips,
+        })))
+    }
+
+    fn boards(&self) -> MutexGuard<'_, Boards> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Simulates the end of the process. In half of the cases the power fails as well, which
+    /// shortens or tears the unsynced end of the archive.
+    pub(crate) fn crash(&self) {
+        let mut boards = self.boards();
+        let synced = boards.synced;
+        if boards.rng.bool() {
+            let all = boards.entries.len();
+            let left = boards.rng.usize(synced..=all);
+            boards.shorten(left);
+            if left > synced && boards.rng.bool() {
+                boards.torn = Some(boards.rng.usize(synced..left));
+            }
+        }
+        boards.end = boards.entries.len();
+    }
+
+    /// Returns the number of readable entries, including those above the end of the archive.
+    #[cfg(test)]
+    pub(crate) fn found(&self) -> u64 {
+        let boards = self.boards();
+        let bad = [boards.rotten, boards.torn].into_iter().flatten().min();
+        bad.unwrap_or(usize::MAX).min(boards.entries.len()) as u64
+    }
+
+    /// Ends the bit flips in pages for the rest of the run.
+    pub(crate) fn spare(&self) {
+        self.boards().flips = 0.0;
+    }
+
+    /// Damages a snapshot or an archive entry while the node is down. Returns a description.
+    pub(crate) fn rot(&self) -> Option<&'static str> {
+        let mut boards = self.boards();
+        let at = boards.rng.usize(0..2);
+        if at == 0 {
+            // Damages the newest snapshot most of the time, because it matters most.
+            let slots: Vec<Slot> = boards.snapshots.keys().rev().copied().collect();
+            let older = slots.len() > 1 && boards.rng.u8(0..4) == 0;
+            let victim = *slots.get(usize::from(older))?;
+            boards.snapshots.get_mut(&victim)?.is_whole = false;
+            return Some("a bit of a snapshot flips");
+        }
+        let synced = boards.synced;
+        if synced == 0 {
+            return None;
+        }
+        let victim = boards.rng.usize(0..synced);
+        boards.rotten = Some(victim);
+        Some("a bit of the archive flips")
+    }
+
+    /// Whether the store has damage that a log cannot repair.
+    pub(crate) fn is_rotten(&self) -> bool {
+        let boards = self.boards();
+        boards.rotten.is_some() || boards.snapshots.values().any(|saved| !saved.is_whole)
+    }
+}
+
+impl Boards {
+    fn shorten(&mut self, entries: usize) {
+        self.entries.truncate(entries);
+        self.extents.truncate(entries + 1);
+        self.end = self.end.min(entries);
+        self.synced = self.synced.min(entries);
+        self.rotten = self.rotten.filter(|at| *at < entries);
+        self.torn = self.torn.filter(|at| *at < entries);
+    }
+
+    fn extent(&self) -> Extent {
+        self.extents[self.end]
+    }
+
+    /// Returns the number of entries at this extent, or `None` if the archive never had this
+    /// extent.
+    fn place(&self, extent: Extent) -> Option<usize> {
+        let place = usize::try_from(extent.entries).ok()?;
+        (self.extents[..=self.end].get(place) == Some(&extent)).then_some(place)
+    }
+
+    fn whole(&self, from: usize, to: usize) -> Result<(), ShelfError> {
+        match self.rotten {
+            Some(at) if (from..to).contains(&at) => Err(damaged(&format!("entry {at}"))),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+fn damaged(what: &str) -> ShelfError {
+    ShelfError::Damaged { path: PathBuf::from("sim"), what: what.to_owned() }
+}
+
+impl Shelf for SimShelf {
+    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ShelfError> {
+        let mut boards = self.boards();
+        if !entries.is_empty() {
+            let end = boards.end;
+            boards.shorten(end);
+        }
+        boards.end += entries.len();
+        for (slot, body) in entries {
+            let extent = boards.extents[boards.entries.len()].then(*slot, body);
+            boards.entries.push((*slot, body.clone()));
+            boards.extents.push(extent);
+        }
+        Ok(())
+    }
+
+    fn extent(&self) -> Extent {
+        self.boards().extent()
+    }
+
+    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+        let mut boards = self.boards();
+        let archive = &boards.entries[..boards.end];
+        let first = archive.partition_point(|(slot, _)| *slot < from);
+        let mut bytes = 0_usize;
+        let fits = archive[first..].iter().take_while(|(_, body)| {
+            bytes = bytes.saturating_add(body.len());
+            bytes <= bytes_max
+        });
+        let count = fits.count().max(1).min(archive.len() - first);
+        boards.whole(first, first + count)?;
+        let mut page = boards.entries[first..first + count].to_vec();
+        if count > 0 && boards.flips > 0.0 && boards.rng.f64() < boards.flips {
+            let (_, body) = &mut page[boards.rng.usize(0..count)];
+            let flipped = body.iter().rev().enumerate().map(|(at, byte)| byte ^ u8::from(at == 0));
+            *body = flipped.rev().collect();
+        }
+        Ok(page)
+    }
+
+    fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+        let mut boards = self.boards();
+        let place = boards.place(to).ok_or_else(|| damaged("it does not go so far"))?;
+        boards.whole(0, place)?;
+        boards.end = place;
+        let gone = |saved: &Saved| saved.archive.entries > to.entries;
+        boards.snapshots.retain(|_, saved| !gone(saved));
+        Ok(())
+    }
+
+    fn regain(&mut self) -> Result<bool, ShelfError> {
+        let mut boards = self.boards();
+        let from = boards.end;
+        let all = boards.entries.len().min(from + PIECE);
+        let bad = [boards.rotten, boards.torn].into_iter().flatten().filter(|at| *at >= from).min();
+        boards.end = all.min(bad.unwrap_or(all));
+        boards.synced = boards.synced.max(boards.end);
+        Ok(boards.end > from)
+    }
+
+    fn clone_box(&self) -> Box<dyn Shelf> {
+        Box::new(self.clone())
+    }
+}
+
+impl SnapshotStore for SimShelf {
+    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ShelfError> {
+        let mut boards = self.boards();
+        let place = boards.place(archive).expect("what a snapshot names is appended before");
+        boards.synced = boards.synced.max(place);
+        let saved = Saved { archive, bytes: Bytes::copy_from_slice(snapshot), is_whole: true };
+        boards.snapshots.split_off(&slot.next());
+        boards.snapshots.insert(slot, saved);
+        while boards.snapshots.len() > 2 {
+            boards.snapshots.pop_first();
+        }
+        Ok(())
+    }
+
+    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+        let boards = self.boards();
+        let usable = |saved: &&Saved| saved.is_whole && boards.place(saved.archive).is_some();
+        let kept = boards.snapshots.iter().rev().filter(|(_, saved)| usable(saved));
+        Ok(kept.map(|(slot, saved)| (*slot, saved.bytes.clone())).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rsm::archive_store::contract;
+
+    #[test]
+    fn it_keeps_the_contract_of_every_shelf() {
+        let shelf = SimShelf::new(7, 0.0);
+        let tear = || {
+            let mut boards = shelf.boards();
+            boards.torn = boards.entries.len().checked_sub(1);
+        };
+        contract::run(|| shelf.clone(), tear);
+    }
+}

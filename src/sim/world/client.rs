@@ -1,0 +1,171 @@
+//! A simulated chat client: sends messages and reads through a real session, and records the
+//! results in the history.
+//!
+//! After a crash the client resumes its session from its saved notes: its requests, and the number
+//! up to which they were answered. The notes may lack the last few answers.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use fastrand::Rng;
+
+use super::connection::{Connection, Occasion, Party, Sent};
+use super::state_machine::{self, Asked, Seen};
+use crate::client::Reply;
+use crate::client::stepped::Delivery;
+use crate::node::Output;
+use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
+use crate::sim::checks::history::{History, OpId};
+use crate::sim::faults::scenario::Weather;
+use crate::wire::client::Outcome;
+
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) id: ClientId,
+    connection: Connection,
+    /// The client's requests, from number 1 on.
+    requests: Vec<OpId>,
+    /// The number up to which the session has the requests. A crash lowers it.
+    submitted: u64,
+    /// The number up to which all requests were answered, as the client remembers it after crashes.
+    answered: u64,
+    /// The answered requests above `answered`.
+    early: BTreeSet<u64>,
+    /// The number up to which all requests were ever answered.
+    known: u64,
+    /// The read that is waiting for its answer.
+    reading: Option<OpId>,
+}
+
+impl Client {
+    pub(crate) fn new(index: u16, weather: &Weather) -> Client {
+        let (id, election_ticks) = (ClientId(index.into()), weather.election_ticks);
+        let party = Party { index: index.into(), election_ticks, posts: weather.tenancy.posts };
+        Client {
+            id,
+            connection: Connection::new(party, id, 0),
+            requests: Vec::new(),
+            submitted: 0,
+            answered: 0,
+            early: BTreeSet::new(),
+            known: 0,
+            reading: None,
+        }
+    }
+
+    /// Runs one turn of the client, and returns the messages that it sends.
+    pub(crate) fn turn(
+        &mut self,
+        occasion: &Occasion,
+        weather: &Weather,
+        history: &mut History<Seen>,
+        rng: &mut Rng,
+    ) -> Sent {
+        self.connection.wake(occasion, rng);
+        let busy = weather.tenancy.busy;
+        if occasion.faults && (busy >= 1.0 || rng.f64() < busy) {
+            if (self.requests.len() as u64) < self.answered + weather.load.in_flight {
+                self.issue(occasion.now, history);
+            }
+            if self.reading.is_none() && rng.f64() < weather.load.reads {
+                self.reading = Some(history.invoke(self.id, occasion.now, Asked::Read));
+                self.connection.query(Bytes::new(), occasion);
+            }
+        }
+        while self.submitted < self.requests.len() as u64 {
+            self.submitted += 1;
+            let body = state_machine::message(self.id, RequestNumber(self.submitted));
+            self.connection.submit(body.into(), occasion);
+        }
+        self.connection.flush(occasion, rng)
+    }
+
+    /// Creates a request, which the next turn submits.
+    pub(crate) fn issue(&mut self, now: u64, history: &mut History<Seen>) {
+        let asked = Asked::Say(self.id, RequestNumber(self.requests.len() as u64 + 1));
+        self.requests.push(history.invoke(self.id, now, asked));
+    }
+
+    pub(crate) fn heard(&self) -> u64 {
+        self.known
+    }
+
+    /// Whether all requests and reads are answered.
+    pub(crate) fn is_done(&self) -> bool {
+        self.answered == self.requests.len() as u64 && self.reading.is_none()
+    }
+
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = Request> {
+        self.connection.unanswered()
+    }
+
+    /// Returns the node that this client takes for the leader.
+    pub(crate) fn target(&self) -> NodeId {
+        self.connection.target()
+    }
+
+    pub(crate) fn turn_to(&mut self, node: NodeId) {
+        self.connection.turn_to(node);
+    }
+
+    /// Simulates a crash and immediate restart of the client, which forgets up to three answers.
+    pub(crate) fn crash(&mut self, rng: &mut Rng) {
+        self.answered = rng.u64(self.answered.saturating_sub(3)..=self.answered);
+        (self.submitted, self.reading) = (self.answered, None);
+        self.early.clear();
+        self.connection.resume(self.answered);
+    }
+
+    /// Handles an output of a node. `history` is `None` if the node's state may be wrong: the
+    /// client goes on, but its results are not recorded.
+    pub(crate) fn on_output(
+        &mut self,
+        output: Output,
+        occasion: &Occasion,
+        mut history: Option<&mut History<Seen>>,
+    ) {
+        let mut record = |op: Option<OpId>, slot: Option<_>, body: &[u8]| {
+            let Some(history) = &mut history else { return };
+            let seen = Seen::decode(body).expect("the room's own words");
+            let op = op.expect("an answer to an operation never invoked");
+            history.answer(op, occasion.now, slot.unwrap_or(seen.slots), seen);
+        };
+        // The session drops all copies of a reply but the first, so the copies are checked here.
+        if let Output::Reply { number, slot, outcome, .. } = &output {
+            match outcome {
+                Outcome::Applied(body) => record(self.op(*number), Some(*slot), body),
+                // The low-water mark has passed this reply, which the client once had.
+                Outcome::Forgotten if number.0 <= self.known => (),
+                Outcome::Forgotten | Outcome::UnknownSession => {
+                    panic!("request {number} of {} was not applied: {outcome:?}", self.id)
+                }
+            }
+        }
+        for delivery in self.connection.hear(output, occasion) {
+            match delivery {
+                Delivery::Reply(number, Reply { slot, body }) => {
+                    if let Some(body) = body {
+                        record(self.op(number), Some(slot), &body);
+                    }
+                    self.note_answered(number);
+                }
+                Delivery::Answer(body) => record(self.reading.take(), None, &body),
+                Delivery::Notice(_) => (),
+                Delivery::Ended => panic!("the session of {} was forgotten", self.id),
+            }
+        }
+    }
+
+    fn note_answered(&mut self, number: RequestNumber) {
+        self.early.insert(number.0);
+        while self.early.remove(&(self.answered + 1)) {
+            self.answered += 1;
+        }
+        self.known = self.known.max(self.answered);
+    }
+
+    /// Returns the id that the history gave to the request with this number.
+    pub(crate) fn op(&self, number: RequestNumber) -> Option<OpId> {
+        self.requests.get((number.0 as usize).wrapping_sub(1)).copied()
+    }
+}

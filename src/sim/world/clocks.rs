@@ -1,0 +1,102 @@
+//! Simulated wall clocks of the nodes. Polls close by these clocks; everything else uses the time
+//! elapsed between two ticks (`machine`).
+//!
+//! Each clock has an offset, runs too fast or too slow, and is sometimes set to another time, as
+//! the weather configures. When the faults stop, all clocks are right.
+
+use fastrand::Rng;
+
+use super::World;
+use super::state_machine;
+use crate::node::Event;
+use crate::paxos::NodeId;
+use crate::sim::poll::workload::Polling;
+
+#[derive(Debug)]
+pub(crate) struct Clocks {
+    rng: Rng,
+    polling: Polling,
+    hands: Vec<Hand>,
+    are_right: bool,
+    /// The latest time that any clock has ever shown.
+    latest: u64,
+}
+
+/// The errors of a node's clock: its offset and its speed.
+#[derive(Clone, Copy, Debug)]
+struct Hand {
+    /// How far the clock is ahead, in ticks, plus `skew_ticks`, so that the sum is never negative.
+    ahead: u64,
+    /// How far the clock advances in one tick, in sixteenths of a tick.
+    rate: u64,
+}
+
+/// The time that a right clock shows at the start of a run.
+const BEGIN: u64 = 1 << 40;
+
+/// The rate of a clock that is neither fast nor slow.
+const TRUE_RATE: u64 = 16;
+
+impl Clocks {
+    pub(crate) fn new(seed: u64, members: u16, polling: Polling) -> Clocks {
+        let mut rng = Rng::with_seed(seed ^ 0x0000_C10C);
+        let (slow, fast) = (TRUE_RATE - polling.drift, TRUE_RATE + polling.drift);
+        let hand =
+            |_| Hand { ahead: rng.u64(0..=polling.skew_ticks * 2), rate: rng.u64(slow..=fast) };
+        let hands = (0..members).map(hand).collect();
+        Clocks { rng, polling, hands, are_right: false, latest: 0 }
+    }
+
+    pub(crate) fn right(now: u64) -> u64 {
+        BEGIN + now
+    }
+
+    fn show(&mut self, node: NodeId, now: u64) -> u64 {
+        if self.are_right {
+            return Clocks::right(now);
+        }
+        let Polling { skew_ticks, steps, .. } = self.polling;
+        let hand = &mut self.hands[usize::from(node.0)];
+        if steps > 0.0 && self.rng.f64() < steps {
+            hand.ahead = self.rng.u64(0..=skew_ticks * 2);
+        }
+        let shown = BEGIN + now * hand.rate / TRUE_RATE + hand.ahead - skew_ticks;
+        self.latest = self.latest.max(shown);
+        shown
+    }
+
+    pub(crate) fn set_right(&mut self) {
+        self.are_right = true;
+    }
+
+    /// Returns the difference between the latest time that any clock has shown and the true time
+    /// now.
+    pub(crate) fn was_ahead(&self, now: u64) -> u64 {
+        self.latest.saturating_sub(Clocks::right(now))
+    }
+}
+
+impl World {
+    /// Returns a tick event for a machine, and a clock event if its node waits for a deadline.
+    pub(crate) fn tick_of(&mut self, node: NodeId) -> Vec<Event> {
+        let now = self.now;
+        let machine = self.machine(node);
+        let tick = machine.tick(now);
+        let is_asked = machine.node.as_ref().is_some_and(|node| node.deadline().is_some());
+        let mut events = vec![tick];
+        if is_asked {
+            events.push(Event::Clock(self.clocks.show(node, now)));
+        }
+        events
+    }
+
+    /// Delivers a client's request to a node, which puts a timestamp on requests for the polls.
+    pub(crate) fn asked(&mut self, node: NodeId, mut event: Event) {
+        if let Event::Request(request) | Event::Post(request) = &mut event
+            && state_machine::voter(request.client).is_some()
+        {
+            request.time_ms = self.clocks.show(node, self.now);
+        }
+        self.arrive(node, event);
+    }
+}

@@ -1,0 +1,391 @@
+//! A simulated disk: holds the same bytes as a real log, and fails as real disks do.
+//!
+//! The code of the real store (`wal::ledger`) writes and reads the bytes on this disk. The disk
+//! also keeps the *image*: the acceptor state that a node would recover after a crash now. The
+//! checks read this image, and compare each restart with it.
+//!
+//! A power cut leaves a prefix of the values of the current commit. The last value may be torn,
+//! since sled's own log ends at the first incomplete record. The high-water mark is either the old
+//! or the new one.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use fastrand::Rng;
+
+use crate::paxos::{AcceptorState, Incarnation, NodeId, Record, Wal};
+use crate::sim::checks::votes::Store;
+use crate::sim::faults::bit_rot::{self, Rot};
+use crate::sim::faults::scenario;
+use crate::storage::wal::Identity;
+use crate::storage::wal::log_codec::{self, Fault, Ledger, Mark, Reading};
+
+/// The disk of one node. Clones share the same contents, and the disk survives crashes of the node.
+#[derive(Clone, Debug)]
+pub(crate) struct Disk(Rc<RefCell<Platter>>);
+
+#[derive(Clone, Debug)]
+struct Platter {
+    node: NodeId,
+    rng: Rng,
+    weather: scenario::Disk,
+    faults: bool,
+    incarnation: Incarnation,
+    fingerprint: u32,
+    values: BTreeMap<u64, Vec<u8>>,
+    water: Mark,
+    ledger: Ledger,
+    image: AcceptorState,
+    /// The records written since the last call of `take_written`.
+    written: Vec<Record>,
+    /// Whether an error has occurred. Errors are final: the disk accepts no more writes afterwards.
+    failed: bool,
+    /// How long the commits of the current turn took, in ticks.
+    busy_ticks: u64,
+    rot: Option<Rot>,
+    /// A copy of the whole store, taken at some earlier time.
+    backup: Option<Box<Backup>>,
+    /// Whether the store was rolled back to its backup. Other nodes remember later votes, so this
+    /// store's messages must not count towards a quorum.
+    is_rolled_back: bool,
+    /// Whether the store is empty and stands in place of a lost store that other nodes remember.
+    /// This store's messages must not count towards a quorum.
+    is_reformatted: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Backup {
+    values: BTreeMap<u64, Vec<u8>>,
+    water: Mark,
+    image: AcceptorState,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DiskError {
+    /// The power failed, or the disk did, during a commit.
+    #[error("a commit failed")]
+    Commit,
+    /// The log lacks acknowledged data, or holds damaged data.
+    #[error("refused: {0}")]
+    Refused(String),
+}
+
+/// The average number of commits between two writes of the high-water mark that are not due.
+const WATER_EVERY: u32 = 32;
+
+/// The average number of commits between two backups of the whole store.
+const BACKUP_EVERY: u32 = 64;
+
+impl Disk {
+    pub(crate) fn new(node: NodeId, seed: u64, weather: scenario::Disk) -> Disk {
+        Disk::of((node, Incarnation(1)), seed, weather)
+    }
+
+    /// Creates the disk of a store that replaces a lost one.
+    pub(crate) fn in_place_of(lost: &Disk, seed: u64) -> Disk {
+        let platter = lost.0.borrow();
+        let store = (platter.node, Incarnation(platter.incarnation.0 + 1));
+        let disk = Disk::of(store, seed, platter.weather.clone()).without_vote();
+        disk.0.borrow_mut().faults = platter.faults;
+        disk
+    }
+
+    /// Writes the first commit of a store that may not vote at first.
+    fn without_vote(self) -> Disk {
+        let born = [Record::Standing { pledges: 0, votes: false }];
+        {
+            let mut new = self.0.borrow_mut();
+            let writing = new.ledger.write(&born);
+            new.keep(writing.first, &writing.values);
+            new.note(&born);
+        }
+        self
+    }
+
+    /// Creates the disk of a machine that joins the cluster, and does not vote yet.
+    pub(crate) fn joining(node: NodeId, seed: u64, weather: scenario::Disk) -> Disk {
+        Disk::of((node, Incarnation(1)), seed, weather).without_vote()
+    }
+
+    /// Creates the disk of a store that was formatted as new, although it should have been created
+    /// as the replacement of a lost store.
+    pub(crate) fn reformatted(lost: &Disk, seed: u64) -> Disk {
+        let platter = lost.0.borrow();
+        let store = (platter.node, Incarnation(platter.incarnation.0 + 1));
+        let disk = Disk::of(store, seed, platter.weather.clone());
+        {
+            let mut new = disk.0.borrow_mut();
+            (new.faults, new.is_reformatted) = (platter.faults, true);
+        }
+        disk
+    }
+
+    fn of((node, incarnation): Store, seed: u64, weather: scenario::Disk) -> Disk {
+        let fingerprint = Identity::new("sim", node, incarnation).fingerprint();
+        Disk(Rc::new(RefCell::new(Platter {
+            node,
+            incarnation,
+            rng: Rng::with_seed(seed),
+            weather,
+            faults: true,
+            fingerprint,
+            values: BTreeMap::new(),
+            water: Mark::default(),
+            ledger: Ledger::fresh(fingerprint),
+            image: AcceptorState::default(),
+            written: Vec::new(),
+            failed: false,
+            busy_ticks: 0,
+            rot: None,
+            backup: None,
+            is_rolled_back: false,
+            is_reformatted: false,
+        })))
+    }
+
+    /// Ends all disk faults for the rest of the run.
+    pub(crate) fn spare(&self) {
+        self.0.borrow_mut().faults = false;
+    }
+
+    /// Returns how long the commits took since the last call, in ticks.
+    pub(crate) fn take_busy(&self) -> u64 {
+        std::mem::take(&mut self.0.borrow_mut().busy_ticks)
+    }
+
+    pub(crate) fn busy(&self) -> u64 {
+        self.0.borrow().busy_ticks
+    }
+
+    /// Passes `look` the state that a node would recover after a crash now.
+    pub(crate) fn inspect<T>(&self, look: impl FnOnce(&AcceptorState) -> T) -> T {
+        look(&self.0.borrow().image)
+    }
+
+    /// Returns the records that reached the disk since the last call.
+    pub(crate) fn take_written(&self) -> Vec<Record> {
+        std::mem::take(&mut self.0.borrow_mut().written)
+    }
+
+    /// Returns the numbered records that a node would read after a crash now.
+    pub(crate) fn records(&self) -> Vec<(u64, Record)> {
+        self.0.borrow().reading().expect("it was read at the start").records
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        self.0.borrow().node
+    }
+
+    pub(crate) fn store(&self) -> Store {
+        let platter = self.0.borrow();
+        (platter.node, platter.incarnation)
+    }
+
+    /// Checks that this store may send messages that count towards a quorum.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the store was rolled back, or is empty in place of a lost store that others
+    /// remember.
+    pub(crate) fn may_be_counted(&self) {
+        let platter = self.0.borrow();
+        let store = (platter.node, platter.incarnation);
+        assert!(!platter.is_rolled_back, "{store:?} was rolled back, and is counted");
+        assert!(!platter.is_reformatted, "{store:?} was never admitted, and is counted");
+    }
+
+    /// Returns an independent copy of this disk.
+    pub(crate) fn copy(&self) -> Disk {
+        Disk(Rc::new(RefCell::new(self.0.borrow().clone())))
+    }
+
+    /// Passes `look` the state in the backup, if there is one.
+    pub(crate) fn in_backup<T>(&self, look: impl FnOnce(&AcceptorState) -> T) -> Option<T> {
+        self.0.borrow().backup.as_ref().map(|backup| look(&backup.image))
+    }
+
+    /// Replaces the contents with the backup, although other nodes remember later votes.
+    pub(crate) fn roll_back(&self) {
+        let platter = &mut *self.0.borrow_mut();
+        if let Some(backup) = platter.backup.take() {
+            let Backup { values, water, image } = *backup;
+            (platter.values, platter.water, platter.image) = (values, water, image);
+            platter.is_rolled_back = true;
+        }
+    }
+
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.0.borrow().is_rolled_back
+    }
+
+    pub(crate) fn is_reformatted(&self) -> bool {
+        self.0.borrow().is_reformatted
+    }
+
+    /// Describes how a recovered state differs from the state that this disk held, if it does.
+    pub(crate) fn lacks(&self, found: &AcceptorState) -> Option<String> {
+        let image = &self.0.borrow().image;
+        let told = |state: &AcceptorState| {
+            let (promised, mark, end) = (state.promised(), state.mark(), state.end());
+            format!("promised {promised:?}, decided {mark}, end {end}")
+        };
+        (image != found).then(|| format!("{}; it was {}", told(found), told(image)))
+    }
+
+    /// Whether a recovered state lacks only data that the node can learn again from others. If so,
+    /// the recovered state becomes the image of this disk.
+    pub(crate) fn is_mended(&self, found: &AcceptorState) -> bool {
+        let platter = &mut *self.0.borrow_mut();
+        let is_mended = found.is_mended(&platter.image);
+        if is_mended {
+            platter.image = found.clone();
+        }
+        is_mended
+    }
+
+    /// Passes `look` the states that all nodes would recover.
+    pub(crate) fn inspect_all<T>(
+        disks: &[Disk],
+        look: impl FnOnce(&[(NodeId, &AcceptorState)]) -> T,
+    ) -> T {
+        let platters: Vec<_> = disks.iter().map(|disk| disk.0.borrow()).collect();
+        let images: Vec<_> =
+            platters.iter().map(|platter| (platter.node, &platter.image)).collect();
+        look(&images)
+    }
+
+    /// Damages the stored values while the node is down. Returns a description of the damage.
+    pub(crate) fn rot(&self, other: &Disk) -> Option<&'static str> {
+        let foreign = other.0.borrow().values.clone();
+        let may_be_torn = other.is_rotten() || other.0.borrow().failed;
+        self.0.borrow_mut().rot((&foreign, may_be_torn))
+    }
+
+    /// Whether a loss that the node did not notice was *impossible* to notice. Such a loss looks
+    /// like the end of an unacknowledged commit, and is not covered by the high-water mark.
+    pub(crate) fn is_beyond_notice(&self) -> bool {
+        let platter = self.0.borrow();
+        platter.rot.is_some_and(|rot| rot.is_like_a_torn_tail && rot.lowest >= platter.water.next)
+    }
+
+    /// Whether the stored values were ever damaged other than by crashes.
+    pub(crate) fn is_rotten(&self) -> bool {
+        self.0.borrow().rot.is_some()
+    }
+}
+
+impl Platter {
+    fn happens(&mut self, share: f64) -> bool {
+        self.faults && share > 0.0 && self.rng.f64() < share
+    }
+
+    fn write(&mut self, records: &[Record]) -> Result<(), DiskError> {
+        assert!(!self.failed, "an error of the disk is final");
+        self.wait();
+        if self.happens(self.weather.lies) {
+            return Ok(());
+        }
+        let writing = self.ledger.write(records);
+        let (power, failing) = (self.weather.power, self.weather.failing);
+        if self.happens(power) || self.happens(failing) {
+            self.failed = true;
+            return self.cut_off(writing.first, &writing.values, records);
+        }
+        self.keep(writing.first, &writing.values);
+        self.note(records);
+        let mark = self.ledger.mark();
+        let covered = mark.is_due_after(self.water);
+        if covered && self.happens(power) {
+            self.failed = true;
+            return Err(DiskError::Commit);
+        }
+        if covered || self.rng.u32(0..WATER_EVERY) == 0 {
+            self.water = mark;
+        }
+        for number in writing.trimmed {
+            self.values.remove(&number);
+        }
+        if self.faults && self.rng.u32(0..BACKUP_EVERY) == 0 {
+            let (values, water) = (self.values.clone(), self.water);
+            self.backup = Some(Box::new(Backup { values, water, image: self.image.clone() }));
+        }
+        Ok(())
+    }
+
+    fn wait(&mut self) {
+        let (commit, stall) = (self.weather.commit_ticks, self.weather.stalled_ticks);
+        if self.faults && commit > 0 {
+            self.busy_ticks += self.rng.u64(0..=commit);
+        }
+        if self.happens(self.weather.stalls) {
+            self.busy_ticks += self.rng.u64(0..=stall);
+        }
+    }
+
+    fn keep(&mut self, first: u64, values: &[Vec<u8>]) {
+        self.values.extend((first..).zip(values.iter().cloned()));
+    }
+
+    fn note(&mut self, records: &[Record]) {
+        let image = std::mem::take(&mut self.image);
+        self.image = image.then(records.iter().cloned());
+        self.written.extend_from_slice(records);
+    }
+
+    /// Fails a commit after writing all, some or none of its values.
+    fn cut_off(
+        &mut self,
+        first: u64,
+        values: &[Vec<u8>],
+        records: &[Record],
+    ) -> Result<(), DiskError> {
+        let whole = self.rng.usize(0..=values.len());
+        self.keep(first, &values[..whole]);
+        if whole == values.len() {
+            self.note(records);
+        } else if self.rng.bool() {
+            let torn = self.rng.usize(0..values[whole].len());
+            self.values.insert(first + whole as u64, values[whole][..torn].to_vec());
+        }
+        Err(DiskError::Commit)
+    }
+
+    fn rot(&mut self, foreign: (&BTreeMap<u64, Vec<u8>>, bool)) -> Option<&'static str> {
+        let (what, rot) =
+            bit_rot::strike(&mut self.rng, &mut self.values, foreign, self.water.next)?;
+        self.rot = Some(rot);
+        Some(what)
+    }
+
+    fn reading(&self) -> Result<Reading, DiskError> {
+        let values: Vec<(u64, &[u8])> =
+            self.values.iter().map(|(number, value)| (*number, &value[..])).collect();
+        log_codec::read(&values, self.fingerprint, self.water).map_err(|fault| match fault {
+            Fault::Damaged(what) => DiskError::Refused(what),
+            Fault::Newer(version) => DiskError::Refused(format!("version {version}")),
+        })
+    }
+
+    fn read(&mut self) -> Result<AcceptorState, DiskError> {
+        let reading = self.reading()?;
+        for number in reading.torn.clone().chain(reading.left.clone()) {
+            self.values.remove(&number);
+        }
+        self.ledger = reading.ledger;
+        self.failed = false;
+        Ok(log_codec::replay(&reading.records))
+    }
+}
+
+impl Wal for Disk {
+    type Error = DiskError;
+
+    fn commit(&mut self, records: &[Record]) -> Result<(), DiskError> {
+        self.0.borrow_mut().write(records)
+    }
+
+    fn load(&mut self) -> Result<AcceptorState, DiskError> {
+        self.0.borrow_mut().read()
+    }
+}

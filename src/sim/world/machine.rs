@@ -1,0 +1,134 @@
+//! A member's machine: its node while it runs, its snapshots, its clock, and waiting events.
+
+use std::collections::VecDeque;
+
+use fastrand::Rng;
+
+use super::archive::SimShelf;
+use super::disk::Disk;
+use super::state_machine::Room;
+use crate::node::{Draft, Event, Node};
+use crate::paxos::NodeId;
+use crate::rsm::{Flipped, SnapshotStore};
+
+/// A node as it runs in the simulation.
+pub(crate) type Running = Node<Disk, Flipped<Room>>;
+
+/// The machine of one member, which survives the crashes of its node.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub(crate) id: NodeId,
+    pub(crate) node: Option<Running>,
+    pub(crate) shelf: SimShelf,
+    /// Snapshots that are being written and are not durable yet.
+    pub(crate) drafts: VecDeque<Draft>,
+    /// The events that arrived while the node was busy. The node handles all of them in one turn.
+    inbox: Vec<Event>,
+    /// The time until which the node is paused or waits for its disk.
+    pub(crate) busy_until: u64,
+    /// How far the machine's clock advances in one tick, in sixteenths of a tick.
+    rate: u64,
+    /// The time at which the machine's clock was last read.
+    ticked: u64,
+    /// The number of ticks that the clock has jumped ahead since it was last read.
+    jumped: u64,
+    /// The time until which the clock stands still.
+    stopped_until: u64,
+    /// The reason why the node will not return in this run.
+    pub(crate) gone: Option<String>,
+}
+
+/// The rate of a clock that is neither fast nor slow.
+pub(crate) const TRUE_RATE: u64 = 16;
+
+impl Machine {
+    pub(crate) fn new(id: NodeId, rate: u64, shelf: SimShelf) -> Machine {
+        Machine {
+            id,
+            node: None,
+            shelf,
+            drafts: VecDeque::new(),
+            inbox: Vec::new(),
+            busy_until: 0,
+            rate,
+            ticked: 0,
+            jumped: 0,
+            stopped_until: 0,
+            gone: None,
+        }
+    }
+
+    pub(crate) fn start(&mut self, node: Running, now: u64) {
+        self.node = Some(node);
+        self.ticked = now;
+        self.jumped = 0;
+        self.busy_until = now;
+    }
+
+    /// Ends the node, and returns whether there was one.
+    pub(crate) fn stop(&mut self, rng: &mut Rng) -> bool {
+        self.inbox.clear();
+        if self.node.take().is_none() {
+            return false;
+        }
+        // The oldest unfinished snapshot may have become durable just before the crash, without
+        // notice to the node.
+        if let Some(draft) = self.drafts.pop_front().filter(|_| rng.bool()) {
+            let kept = self.shelf.store(draft.slot, draft.archive, &draft.bytes);
+            kept.expect("a simulated shelf takes all");
+        }
+        self.drafts.clear();
+        self.shelf.crash();
+        true
+    }
+
+    /// Makes the oldest unfinished snapshot durable, and returns the event for the node.
+    pub(crate) fn keep_draft(&mut self) -> Option<Event> {
+        let draft = self.drafts.pop_front()?;
+        let older = self.shelf.keep(draft.slot, draft.archive, &draft.bytes);
+        Some(Event::Kept(draft.slot, older.expect("a simulated shelf takes all")))
+    }
+
+    pub(crate) fn is_busy(&self, now: u64) -> bool {
+        now < self.busy_until
+    }
+
+    /// Keeps an event until the node is free.
+    pub(crate) fn keep(&mut self, event: Event) {
+        self.inbox.push(event);
+    }
+
+    pub(crate) fn has_waiting_events(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
+    pub(crate) fn take_inbox(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.inbox)
+    }
+
+    pub(crate) fn tick(&mut self, now: u64) -> Event {
+        self.ticked = self.ticked.max(now.min(self.stopped_until));
+        let passed = (now - self.ticked) * self.rate / TRUE_RATE + std::mem::take(&mut self.jumped);
+        self.ticked = now;
+        Event::Tick { elapsed: passed }
+    }
+
+    pub(crate) fn jump(&mut self, ticks: u64) {
+        self.jumped += ticks;
+    }
+
+    /// Makes the clock stand still while the machine goes on. This also covers clocks that jump
+    /// back: a node looks only at the elapsed time, which is never negative.
+    pub(crate) fn stop_clock(&mut self, now: u64, until: u64) {
+        let tick = (now - self.ticked) * self.rate / TRUE_RATE;
+        self.jumped += tick;
+        self.ticked = now;
+        self.stopped_until = self.stopped_until.max(until);
+    }
+
+    pub(crate) fn set_right(&mut self) {
+        self.rate = TRUE_RATE;
+        self.jumped = 0;
+        self.stopped_until = 0;
+    }
+}

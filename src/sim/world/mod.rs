@@ -1,0 +1,417 @@
+//! The simulated world: machines, links and clients, driven by one queue of events.
+
+pub(super) mod archive;
+pub(super) mod client;
+pub(super) mod client_network;
+pub(super) mod clocks;
+pub(super) mod connection;
+pub(super) mod disk;
+pub(super) mod machine;
+pub(super) mod network;
+pub(super) mod queue;
+pub(super) mod releases;
+pub(super) mod slow_links;
+pub(super) mod state_machine;
+
+use fastrand::Rng;
+
+use super::checks::Checks;
+use super::checks::divergence::Astray;
+use super::checks::history::History;
+use super::checks::snapshot_schedule::Dues;
+use super::faults::Fault;
+use super::faults::late_duplicates::Kept;
+use super::faults::scenario::Weather;
+use super::faults::stores::{Company, Ghost, Stores};
+use super::lock::checks::Tenants;
+use super::lock::holder::Holder;
+use super::poll::checks::Returns;
+use super::poll::voter::Voter;
+use super::report::Report;
+use super::report::observer::{self, Shot};
+use super::report::trace::{self, Audience, Line, Trace};
+use super::report::transfer_stats::Brought;
+use crate::node::{self, Event, Output};
+use crate::paxos::{Envelope, Message, Network, NodeId, Pledged, Released};
+use crate::wire::codec;
+use archive::SimShelf;
+use client::Client;
+use clocks::Clocks;
+use disk::Disk;
+use machine::{Machine, TRUE_RATE};
+use network::Net;
+use queue::{Happening, Queue};
+use state_machine::Seen;
+
+pub(super) struct World {
+    pub(super) weather: Weather,
+    pub(super) rng: Rng,
+    pub(super) now: u64,
+    /// The sum of all jumps ahead of the nodes' clocks.
+    pub(super) leapt: u64,
+    /// The time until which all clients are silent.
+    pub(super) hushed_until: u64,
+    queue: Queue,
+    pub(super) disks: Vec<Disk>,
+    pub(super) machines: Vec<Machine>,
+    pub(super) stores: Stores,
+    pub(super) ghosts: Vec<Ghost>,
+    /// The leader that the ghost can reach, while a ghost runs in place of its node.
+    pub(super) haunting: Option<Company>,
+    pub(super) clients: Vec<Client>,
+    pub(super) holders: Vec<Holder>,
+    pub(super) tenants: Tenants,
+    pub(super) voters: Vec<Voter>,
+    pub(super) returns: Returns,
+    pub(super) clocks: Clocks,
+    pub(super) net: Net,
+    pub(super) kept: Kept,
+    pub(super) history: History<Seen>,
+    pub(super) checks: Checks,
+    pub(super) dues: Dues,
+    pub(super) astray: Astray,
+    pub(super) trace: Trace,
+    pub(super) faults: bool,
+    pub(super) report: Report,
+}
+
+/// Collects the messages that a node releases, and checks each against the node's disk.
+struct Gate<'a> {
+    now: u64,
+    from: &'a Disk,
+    shelf: &'a SimShelf,
+    stores: &'a Stores,
+    checks: &'a mut Checks,
+    passed: Vec<(u64, Envelope)>,
+}
+
+impl Network for Gate<'_> {
+    fn send(&mut self, released: Released) {
+        let departs = self.now + self.from.busy();
+        self.checks.committed(self.from, self.shelf);
+        for envelope in released.into_messages() {
+            self.checks.released((self.from, self.shelf), self.stores, &envelope);
+            self.passed.push((departs, envelope));
+        }
+    }
+}
+
+impl World {
+    pub(super) fn new(seed: u64, weather: Weather, audience: impl Into<Audience>) -> World {
+        let (members, clients) = (weather.members, weather.load.clients);
+        let machines_max = weather.machines();
+        let mut rng = Rng::with_seed(seed ^ 0x5EED);
+        let rate = |rng: &mut Rng| match weather.process.drift {
+            true => rng.u64(TRUE_RATE / 4..=TRUE_RATE * 4),
+            false => TRUE_RATE,
+        };
+        let machine = |id| {
+            let shelf = SimShelf::new(seed ^ u64::from(id) << 32, weather.disk.flips);
+            Machine::new(NodeId(id), rate(&mut rng), shelf)
+        };
+        let machines = (0..members).map(machine).collect();
+        let disk = |id: u16| {
+            let mut own = weather.disk.clone();
+            own.commit_ticks *= if own.uneven { rng.u64(1..=10) } else { 1 };
+            Disk::new(NodeId(id), rng.u64(..), own)
+        };
+        let disks: Vec<Disk> = (0..members).map(disk).collect();
+        let mut world = World {
+            stores: Stores::new(&disks),
+            ghosts: Vec::new(),
+            haunting: None,
+            disks,
+            machines,
+            clients: (0..clients).map(|id| Client::new(id, &weather)).collect(),
+            holders: Vec::new(),
+            tenants: Tenants::default(),
+            voters: Vec::new(),
+            returns: Returns::default(),
+            clocks: Clocks::new(seed, machines_max, weather.polling),
+            net: Net::new(machines_max, weather.election_ticks, weather.network.clone())
+                .with_bandwidth(seed),
+            kept: Kept::new(weather.network.kept),
+            rng: Rng::with_seed(seed ^ 0xC0FFEE),
+            now: 0,
+            leapt: 0,
+            hushed_until: 0,
+            queue: Queue::default(),
+            history: History::new(),
+            checks: Checks::new(&weather),
+            dues: Dues::default(),
+            astray: Astray::new(seed, &weather),
+            trace: Trace::new(seed, audience.into()),
+            faults: true,
+            report: Report::default(),
+            weather,
+        };
+        for node in world.members() {
+            world.restart(node);
+            world.plan(1, Happening::Tick(node));
+        }
+        for client in 0..world.clients.len() {
+            // Some clients begin late, after the leader has changed.
+            let late =
+                if world.rng.bool() { world.rng.u64(0..world.weather.storm_ticks) } else { 0 };
+            world.plan(1 + late, Happening::Turn(client));
+        }
+        Fault::ALL.into_iter().for_each(|fault| world.plan_fault(fault));
+        world.let_in();
+        world.let_voters_in();
+        world
+    }
+
+    /// Iterates over all machines, also those that have left.
+    pub(super) fn members(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (0..self.count()).map(NodeId)
+    }
+
+    pub(super) fn machine(&mut self, node: NodeId) -> &mut Machine {
+        &mut self.machines[usize::from(node.0)]
+    }
+
+    pub(super) fn disk(&self, node: NodeId) -> &Disk {
+        &self.disks[usize::from(node.0)]
+    }
+
+    pub(super) fn plan(&mut self, after: u64, happening: Happening) {
+        self.queue.push(self.now + after, happening);
+    }
+
+    pub(super) fn next(&mut self) {
+        let (at, happening) = self.queue.pop().expect("ticks never end");
+        self.now = at;
+        self.report.events += 1;
+        match happening {
+            Happening::Deliver(envelope) => self.deliver(*envelope),
+            Happening::Receiving { from, to } => self.receiving(from, to),
+            Happening::Ask(node, event) => self.asked(self.in_place_of(node), *event),
+            Happening::Answer(party, output) => self.answered(party, *output),
+            Happening::Misled(party, output) => self.misled(party, *output),
+            Happening::Tick(node) => self.tick(node),
+            Happening::Wake(node) => self.wake(node),
+            Happening::Keep(node) => {
+                if let Some(event) = self.machine(node).keep_draft() {
+                    self.report.copies += u64::from(self.weather.is_witness(node));
+                    self.after_question(node);
+                    self.arrive(node, event);
+                }
+            }
+            Happening::Restart(node) => self.restart(node),
+            Happening::End(node) => self.crash(node, "right after a question"),
+            Happening::Turn(party) => self.turn(party),
+            Happening::Lure(node) => self.lure(node),
+            Happening::Lose(node) => self.lose(node),
+            Happening::Orphan(node, stage) => self.orphan(node, stage),
+            Happening::Haunt => self.haunt(),
+            Happening::Fault(fault) => {
+                if self.faults {
+                    self.strike(fault);
+                    self.plan_fault(fault);
+                }
+            }
+        }
+    }
+
+    fn tick(&mut self, node: NodeId) {
+        self.plan(1 + self.weather.election_ticks / 16, Happening::Tick(node));
+        let now = self.now;
+        let machine = self.machine(node);
+        if machine.node.is_some() && !machine.is_busy(now) {
+            let events = self.tick_of(node);
+            self.handle(node, events);
+        }
+    }
+
+    pub(super) fn arrive(&mut self, node: NodeId, event: Event) {
+        let now = self.now;
+        self.ghosts.iter_mut().for_each(|ghost| ghost.overhear(node, &event, now));
+        let machine = self.machine(node);
+        if machine.node.is_none() {
+            self.show_lost([&event]);
+            return;
+        }
+        if machine.is_busy(now) {
+            machine.keep(event);
+        } else {
+            // In the tick in which a node wakes, a message can overtake those that wait for it.
+            if let Event::Message(envelope) = &event
+                && machine.has_waiting_events()
+            {
+                self.net.chunks.exempt(envelope);
+            }
+            self.handle(node, vec![event]);
+        }
+    }
+
+    /// Delivers a message. A node that behaves like release 0.1.0 (`ceb705f`) records any newer
+    /// store that sends it a Recall. Today's program does the same for a store that reports its
+    /// pledges, so such a report stands in for the old behaviour.
+    fn deliver(&mut self, envelope: Envelope) {
+        let (from, to) = (envelope.from, envelope.to);
+        if let Message::Recall(recall) = &envelope.message
+            && self.weather.process.released.contains(&to.0)
+        {
+            let (incarnation, others) = (recall.incarnation, Vec::new());
+            let message = Pledged { incarnation, pledges: 0, others }.into();
+            self.arrive(to, Event::Message(Envelope { from, to, message }));
+        }
+        self.arrive(to, Event::Message(envelope));
+    }
+
+    /// Lets a machine handle the events that arrived while it was busy. The machine may have paused
+    /// just after it read its clock, so it handles some of the events with an outdated time.
+    fn wake(&mut self, node: NodeId) {
+        let now = self.now;
+        let machine = self.machine(node);
+        if machine.node.is_none() || machine.is_busy(now) {
+            return;
+        }
+        let mut early = machine.take_inbox();
+        let late = early.split_off(self.rng.usize(0..=early.len()));
+        if !early.is_empty() {
+            self.handle(node, early);
+        }
+        if self.machine(node).is_busy(now) {
+            late.into_iter().for_each(|event| self.machine(node).keep(event));
+            return;
+        }
+        let mut events = self.tick_of(node);
+        events.extend(late);
+        self.handle(node, events);
+    }
+
+    pub(super) fn pause(&mut self, node: NodeId, ticks: u64) {
+        let until = self.now + ticks;
+        let machine = self.machine(node);
+        machine.busy_until = machine.busy_until.max(until);
+        let after = machine.busy_until - self.now;
+        self.plan(after, Happening::Wake(node));
+    }
+
+    pub(super) fn handle(&mut self, node: NodeId, events: Vec<Event>) {
+        let index = usize::from(node.0);
+        for event in &events {
+            self.note_event(node, event);
+            if let Event::Query { id, .. } = event {
+                self.checks.asked(node, *id);
+            }
+        }
+        // A ghost's state is always correct: nodes whose memory suffers bit flips never become
+        // ghosts.
+        let is_ghost = self.is_ghost(node);
+        if self.machines[index].node.is_none() {
+            return self.show_lost(&events);
+        }
+        let camera = self.trace.camera().filter(|_| !is_ghost).cloned();
+        if let Some(camera) = &camera {
+            observer::shoot(camera, Shot::Turn(self.now, node, &events));
+        }
+        let events = self.with_protocols(node, events);
+        let Machine { node: running, shelf, .. } = &mut self.machines[index];
+        let Some(running) = running.as_mut() else { return };
+        let brought = Brought::by(running);
+        let told = (!is_ghost).then(|| self.astray.overhear(running, &events));
+        let (checks, stores) = (&mut self.checks, &self.stores);
+        let (from, passed) = (&self.disks[index], Vec::new());
+        let mut gate = Gate { now: self.now, from, shelf, stores, checks, passed };
+        let outcome = running.handle(events, &mut gate);
+        let passed = gate.passed;
+        if let Some(camera) = &camera {
+            let replica = outcome.is_ok().then(|| running.replica());
+            self.disks[index]
+                .inspect(|disk| observer::shoot(camera, Shot::Done(node, replica, disk)));
+        }
+        self.checks.committed(&self.disks[index], shelf);
+        let busy = self.disks[index].take_busy();
+        let failed = match outcome {
+            Ok(outputs) => {
+                self.checks.after(running);
+                brought.count(running, &mut self.report);
+                if let Some(told) = &told {
+                    self.astray.after(running, &self.checks);
+                    self.astray.goes_on(running, told);
+                }
+                let applied = running.applied();
+                for output in &outputs {
+                    if let Output::Answer { id, result: Ok(_) } = output {
+                        self.checks.answers(node, *id, applied);
+                    }
+                }
+                self.judge_news();
+                self.reply(node, busy, outputs);
+                None
+            }
+            Err(error) => Some(error),
+        };
+        for (departs, envelope) in passed {
+            self.post(departs, envelope);
+        }
+        match failed {
+            Some(
+                node::Error::Forgot { .. }
+                | node::Error::Replaced(_)
+                | node::Error::Unadmitted { .. },
+            ) => self.ends_for_good(node),
+            Some(node::Error::Removed { .. }) => self.leaves(node),
+            Some(error) => self.end(node, &error),
+            None if busy > 0 => self.pause(node, busy),
+            None => (),
+        }
+    }
+
+    fn post(&mut self, departs: u64, envelope: Envelope) {
+        if !self.is_known(&envelope) {
+            return self.show_lost([&Event::Message(envelope)]);
+        }
+        self.note_end(&envelope);
+        if let Some(old) = self.kept.pass(&mut self.rng, &envelope) {
+            let delay = 1 + self.rng.u64(0..self.weather.network.delay_ticks * 2);
+            self.plan(departs - self.now + delay, Happening::Deliver(Box::new(old)));
+        }
+        if self.goes_apart(&envelope) {
+            self.plan(1, Happening::Deliver(Box::new(envelope)));
+            return;
+        }
+        let arrivals = self.route(departs, &envelope);
+        if arrivals.is_empty() {
+            return self.show_lost([&Event::Message(envelope)]);
+        }
+        // A wrong snapshot would make its receivers wrong, and no node could detect it, so the
+        // message is dropped.
+        let is_snapshot = matches!(envelope.message, Message::Transfer(_));
+        if is_snapshot && self.astray.is_wrong(envelope.from) {
+            return;
+        }
+        let (kind, from) = (&envelope.message, envelope.from);
+        if matches!(kind, Message::Prepare(_) | Message::CatchUpAsk(_) | Message::Transfer(_)) {
+            self.after_question(from);
+        }
+        // Each message is encoded and decoded, so that only encoded data arrives.
+        let bytes = codec::encode(&envelope);
+        for at in arrivals {
+            let copy = codec::decode(&bytes).expect("what was encoded can be decoded");
+            self.plan(at - self.now, Happening::Deliver(Box::new(copy)));
+        }
+    }
+
+    fn note_event(&mut self, node: NodeId, event: &Event) {
+        let (what, ballot, slot) = trace::about(event);
+        let disk = Some(self.disk(node).inspect(crate::paxos::AcceptorState::mark));
+        let note = match event {
+            Event::Message(envelope) if self.trace.is_read() => format!("from {}", envelope.from),
+            _ => String::new(),
+        };
+        let line = Line { at: self.now, node: Some(node), what, ballot, slot, disk, note };
+        self.trace.note(&line);
+    }
+
+    /// Adds a line to the trace for something that is not an event of its own.
+    pub(super) fn note(&mut self, node: NodeId, what: &'static str, note: impl FnOnce() -> String) {
+        let note = if self.trace.is_read() { note() } else { String::new() };
+        let (ballot, slot, disk) = (None, None, None);
+        let line = Line { at: self.now, node: Some(node), what, ballot, slot, disk, note };
+        self.trace.note(&line);
+        self.show_note(&line);
+    }
+}

@@ -1,0 +1,91 @@
+//! Slow links: passes messages to the network, reports their partial arrival as the transport does,
+//! and checks that no transfer wastes the bandwidth.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::World;
+use super::queue::Happening;
+use crate::node::{Parcel, parcel_in};
+use crate::paxos::{Envelope, Message, NodeId, Slot};
+
+/// The chunks that the link from each source to each receiver has carried since its last offer.
+#[derive(Debug, Default)]
+pub(crate) struct Chunks {
+    links: BTreeMap<(NodeId, NodeId), Carried>,
+    /// The links on which a fault may double chunks.
+    exempt: BTreeSet<(NodeId, NodeId)>,
+}
+
+#[derive(Debug, Default)]
+struct Carried {
+    /// The place of each chunk: a snapshot with an offset, or a slot of the archive.
+    places: BTreeSet<(Slot, Option<u64>)>,
+    /// The size of the different chunks, and of all their copies, in bytes.
+    size: usize,
+    sent: usize,
+}
+
+impl Chunks {
+    /// Ends the check of the two links between the sender and the receiver of a transfer message.
+    pub(crate) fn exempt(&mut self, envelope: &Envelope) {
+        if let Envelope { from, to, message: Message::Transfer(_) } = *envelope {
+            self.exempt.extend([(from, to), (to, from)]);
+        }
+    }
+
+    /// Counts a message that is not lost.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a transfer has sent more than 1.5 times its size.
+    pub(crate) fn count(&mut self, envelope: &Envelope) {
+        let Envelope { from, to, message: Message::Transfer(transfer) } = envelope else { return };
+        let (place, bytes) = match parcel_in(&transfer.body) {
+            // Each transfer, and each change of its source, begins with an offer.
+            Some(Parcel::Offer(_) | Parcel::OfferAmong(..)) => {
+                self.links.remove(&(*from, *to));
+                return;
+            }
+            Some(Parcel::SnapshotChunk(slot, offset, bytes)) => ((slot, Some(offset)), bytes.len()),
+            Some(Parcel::ArchiveChunk(slot, entries)) if !entries.is_empty() => {
+                ((slot, None), entries.iter().map(|(_, body)| body.len()).sum())
+            }
+            _ => return,
+        };
+        let Carried { places, size, sent } = self.links.entry((*from, *to)).or_default();
+        *sent += bytes;
+        if places.insert(place) {
+            *size += bytes;
+        }
+        assert!(
+            *sent * 2 <= *size * 3 || self.exempt.contains(&(*from, *to)),
+            "a transfer repeats chunks: {from} has sent {sent} bytes to {to} for {size}"
+        );
+    }
+}
+
+impl World {
+    /// Passes a message to the network, and returns the arrival times of its copies.
+    pub(crate) fn route(&mut self, departs: u64, envelope: &Envelope) -> Vec<u64> {
+        let (from, to) = (envelope.from, envelope.to);
+        // A ghost asks and answers beside its successor. Chunks of a wrong state are dropped later.
+        if !self.ghosts.is_empty() || self.is_ghost(from) || self.astray.is_wrong(from) {
+            self.net.chunks.exempt(envelope);
+        }
+        let route = self.net.route(&mut self.rng, departs, envelope);
+        for at in route.partial {
+            self.plan(at - self.now, Happening::Receiving { from, to });
+        }
+        route.arrivals
+    }
+
+    /// Reports to a node that a part of a message has arrived.
+    pub(crate) fn receiving(&mut self, from: NodeId, to: NodeId) {
+        if let Some(node) = &mut self.machine(to).node {
+            node.note_receiving(from);
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! Tests three nodes with the default timeouts and message sizes, one of them behind a slow link.
+//! All times are simulated milliseconds.
+
+use bytes::Bytes;
+use fastrand::Rng;
+
+use super::*;
+use crate::node::{Event, Node, Output, Pace, RecoveredFiles};
+use crate::paxos::{
+    ClientId, Config, Incarnation, Network, Released, Request, RequestNumber, Timing,
+};
+use crate::rsm::{Archive, Context, Shelf, SnapshotStore, StateMachine};
+use crate::sim::faults::scenario::Weather;
+use crate::sim::world::archive::SimShelf;
+use crate::sim::world::network::Net;
+use crate::storage::wal::MemoryWal;
+use crate::wire::codec;
+use crate::wire::frame::BODY_BYTES_MAX;
+
+const ELECTION: u64 = 400;
+const SLOW: NodeId = NodeId(2);
+
+/// A link: its bytes per millisecond, and its round trip.
+type Shape = (u64, u64);
+
+const MEGABIT: Shape = (125, 200);
+const MEGABYTE: Shape = (1000, 80);
+
+/// A pace at which the log holds a few seconds of writes.
+const SHORT_LOG: Pace = Pace { snapshot_slots: 10, ..Pace::NEVER };
+
+/// A state machine that archives each command, and has a snapshot of this size.
+struct Padded(usize);
+
+impl StateMachine for Padded {
+    fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        context.archive.append(context.at, Bytes::copy_from_slice(command));
+        Vec::new()
+    }
+    fn query(&self, _query: &[u8], _archive: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+    fn snapshot(&self) -> Vec<u8> {
+        vec![0; self.0]
+    }
+    fn restore(&mut self, _snapshot: &[u8]) {}
+}
+
+#[derive(Default)]
+struct Sent(Vec<Envelope>);
+
+impl Network for Sent {
+    fn send(&mut self, released: Released) {
+        self.0.extend(released.into_messages());
+    }
+}
+
+struct Cluster {
+    now: u64,
+    nodes: Vec<(Node<MemoryWal, Padded>, SimShelf)>,
+    /// The node that stands still, and whose messages are lost.
+    away: Option<NodeId>,
+    net: Net,
+    rng: Rng,
+    /// The messages on their way, by the time at which they arrive, or at which a part does.
+    arrivals: BTreeMap<u64, Vec<Envelope>>,
+    parts: BTreeMap<u64, Vec<(NodeId, NodeId)>>,
+    /// The size of all messages to the slow node, in bytes.
+    carried: u64,
+    written: u64,
+}
+
+impl Cluster {
+    /// Starts three nodes, of which node 0 leads.
+    fn new((rate, round_trip): Shape, pace: Pace, state_bytes: usize) -> Cluster {
+        let open = |id| {
+            let timing = Timing::from_election(ELECTION);
+            let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
+            let shelf = SimShelf::new(0, 0.0);
+            let files = RecoveredFiles { shelf: shelf.clone_box(), snapshots: Vec::new(), pace };
+            let node = Node::open(config, MemoryWal::default(), files, Padded(state_bytes));
+            (node.expect("an empty store"), shelf)
+        };
+        let mut weather = Weather::calm(3, ELECTION).network;
+        weather.delay_ticks = 1;
+        let mut cluster = Cluster {
+            now: 0,
+            nodes: (0..3).map(open).collect(),
+            away: None,
+            net: Net::new(3, ELECTION, weather),
+            rng: Rng::with_seed(0),
+            arrivals: BTreeMap::new(),
+            parts: BTreeMap::new(),
+            carried: 0,
+            written: 0,
+        };
+        cluster.net.throttle(SLOW, rate as f64, round_trip / 2);
+        cluster.run(2000);
+        assert!(cluster.node(NodeId(0)).replica().is_leading());
+        cluster
+    }
+
+    fn node(&self, id: NodeId) -> &Node<MemoryWal, Padded> {
+        &self.nodes[usize::from(id.0)].0
+    }
+
+    fn handle(&mut self, id: NodeId, event: Event) {
+        if self.away == Some(id) {
+            if let Event::Message(lost) = &event {
+                self.net.chunks.exempt(lost);
+            }
+            return;
+        }
+        let ((node, shelf), mut sent) = (&mut self.nodes[usize::from(id.0)], Sent::default());
+        let mut events = vec![event];
+        while !events.is_empty() {
+            for output in node.handle(std::mem::take(&mut events), &mut sent).expect("no fault") {
+                if let Output::Draft(draft) = output {
+                    let older = shelf.keep(draft.slot, draft.archive, &draft.bytes);
+                    events.push(Event::Kept(draft.slot, older.expect("no fault")));
+                }
+            }
+        }
+        for envelope in sent.0.into_iter().filter(|it| self.away != Some(it.to)) {
+            if envelope.to == SLOW {
+                self.carried += codec::encode(&envelope).len() as u64;
+            }
+            let route = self.net.route(&mut self.rng, self.now, &envelope);
+            for at in route.partial {
+                self.parts.entry(at).or_default().push((envelope.from, envelope.to));
+            }
+            for at in route.arrivals {
+                self.arrivals.entry(at).or_default().push(envelope.clone());
+            }
+        }
+    }
+
+    fn run(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            self.now += 1;
+            for (from, to) in self.parts.remove(&self.now).unwrap_or_default() {
+                self.nodes[usize::from(to.0)].0.note_receiving(from);
+            }
+            for envelope in self.arrivals.remove(&self.now).unwrap_or_default() {
+                self.handle(envelope.to, Event::Message(envelope));
+            }
+            if self.now.is_multiple_of(10) {
+                (0..3).for_each(|id| self.handle(NodeId(id), Event::Tick { elapsed: 10 }));
+            }
+        }
+    }
+
+    /// Sends a command of this size to a node.
+    fn write(&mut self, to: NodeId, bytes: usize) {
+        self.written += 1;
+        let (client, number) = (ClientId(1), RequestNumber(self.written));
+        let body = Bytes::from(vec![7; bytes]);
+        let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
+        self.handle(to, Event::Request(request));
+    }
+
+    /// Decides commands of this size, `total` bytes in all, while the slow node is away.
+    fn miss(&mut self, total: usize, bytes: usize) {
+        self.away = Some(SLOW);
+        for _ in 0..total.div_ceil(bytes) {
+            self.write(NodeId(0), bytes);
+            self.run(5);
+        }
+        self.away = None;
+    }
+
+    /// Sends a command of this size, and waits so long that it takes 48% of a megabit link.
+    fn write_at_half_rate(&mut self, to: NodeId, bytes: usize) {
+        self.write(to, bytes);
+        self.run(bytes as u64 / 60);
+    }
+
+    /// The number of written commands that the slow node has not applied.
+    fn lag(&self) -> u64 {
+        self.written - self.node(SLOW).executor().archive().extent().entries.min(self.written)
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.lag() == 0 && self.node(SLOW).applied() == self.node(NodeId(0)).applied()
+    }
+}
+
+/// Fails if a timeout repeats a request for a chunk, or if large commands leave chunks half empty.
+#[test]
+fn a_transfer_takes_at_most_half_as_long_again_as_the_link_needs() {
+    const TOTAL: usize = 4_000_000;
+    for shape in [MEGABIT, MEGABYTE] {
+        for (pace, bytes) in [(SHORT_LOG, 20_000), (SHORT_LOG, 132_000), (Pace::NEVER, 132_000)] {
+            let mut cluster = Cluster::new(shape, pace, 0);
+            cluster.miss(TOTAL, bytes);
+            let size = cluster.written * bytes as u64;
+            cluster.run(size / shape.0 * 3 / 2);
+            let (lag, carried) = (cluster.lag(), cluster.carried);
+            assert!(cluster.has_caught_up(), "{shape:?}, {bytes}: lacks {lag}");
+            assert!(carried < size * 11 / 10, "{shape:?}, {bytes}: {carried} bytes for {size}");
+        }
+    }
+}
+
+/// Fails if a follower loses its leader while a large Accept holds up the heartbeats.
+#[test]
+fn a_follower_keeps_up_and_keeps_its_leader() {
+    let mut cluster = Cluster::new(MEGABIT, SHORT_LOG, 0);
+    for _ in 0..5 {
+        cluster.write(NodeId(0), BODY_BYTES_MAX);
+        for _ in 0..BODY_BYTES_MAX / 600 {
+            cluster.run(10);
+            assert_eq!(cluster.node(SLOW).replica().leader(), Some(NodeId(0)));
+            assert!(cluster.node(NodeId(0)).replica().lag_of(SLOW).is_some(), "it answers");
+        }
+        assert!(cluster.has_caught_up());
+    }
+}
+
+/// Fails if the source drops the offered snapshot or trims the slots after it, or if the leader's
+/// proposals take the bandwidth from the transfer. Also fails if the log stays long afterwards.
+#[test]
+fn a_follower_catches_up_while_the_others_write_and_trim() {
+    const STATE_BYTES: usize = 500_000;
+    for (bytes, snapshot_slots) in [(10_000, 10), (BODY_BYTES_MAX, 1)] {
+        let pace = Pace { snapshot_slots, ..Pace::NEVER };
+        let mut cluster = Cluster::new(MEGABIT, pace, STATE_BYTES);
+        cluster.miss(500_000, bytes);
+        let deadline = cluster.now + 40_000;
+        while cluster.now < deadline {
+            cluster.write_at_half_rate(NodeId(0), bytes);
+        }
+        assert!(cluster.lag() <= 2, "{bytes}: lacks {}", cluster.lag());
+        let size = cluster.written * bytes as u64 + STATE_BYTES as u64;
+        assert!(cluster.carried < size * 5 / 4, "{bytes}: {} bytes for {size}", cluster.carried);
+        let leader = cluster.node(NodeId(0)).replica();
+        assert!(leader.decided().since(leader.state().trimmed()) <= 2 * snapshot_slots);
+    }
+}
+
+/// Fails if a source keeps more than its limit for a receiver, or keeps it for one that has gone.
+#[test]
+fn a_source_keeps_its_log_within_limits() {
+    const LOG_BYTES: u64 = 2_000_000;
+    let mut cluster = Cluster::new(MEGABIT, SHORT_LOG, 0);
+    cluster.nodes.iter_mut().for_each(|(node, _)| node.keep_log_within(LOG_BYTES));
+    let logged = |cluster: &Cluster| {
+        let leader = cluster.node(NodeId(0)).replica();
+        leader.decided().since(leader.state().trimmed()) * 10_000
+    };
+    cluster.miss(1_000_000, 10_000);
+    cluster.run(1000);
+    cluster.miss(1_000_000, 10_000);
+    assert!(logged(&cluster) >= 1_000_000, "the receiver needs them");
+    cluster.away = Some(SLOW);
+    cluster.run(10 * ELECTION);
+    assert!(logged(&cluster) <= 200_000, "the receiver has gone");
+    cluster.away = None;
+    cluster.run(10_000);
+    for _ in 0..30 {
+        cluster.miss(100_000, 10_000);
+        assert!(logged(&cluster) <= LOG_BYTES);
+    }
+}
+
+/// The leader dies after it has sent a large command to the slow node alone, whose Promise must
+/// list it. Fails if a canvass, a campaign or a leader times out while an answer is on its way, or
+/// if a timeout repeats a large Accept.
+#[test]
+fn a_majority_that_needs_the_slow_node_elects_and_decides() {
+    let mut cluster = Cluster::new(MEGABIT, Pace::NEVER, 0);
+    cluster.away = Some(NodeId(1));
+    cluster.write(NodeId(0), BODY_BYTES_MAX);
+    cluster.away = Some(NodeId(0));
+    cluster.run(20_000);
+    assert_eq!(cluster.lag(), 0);
+    let leader = cluster.node(SLOW).replica().leader().expect("a leader");
+    let (view, before) = (cluster.node(leader).replica().view(), cluster.carried);
+    for _ in 0..5 {
+        cluster.write_at_half_rate(leader, BODY_BYTES_MAX);
+    }
+    assert_eq!((cluster.lag(), cluster.node(leader).replica().view()), (0, view));
+    assert!(cluster.carried - before < 6 * BODY_BYTES_MAX as u64);
+}
+
+/// Fails if a large Accept that was lost is never sent again, or if it is sent again twice.
+#[test]
+fn a_lost_large_proposal_is_sent_again_once() {
+    let mut cluster = Cluster::new(MEGABIT, Pace::NEVER, 0);
+    cluster.away = Some(SLOW);
+    cluster.net.isolate(NodeId(1), u64::MAX);
+    cluster.write(NodeId(0), BODY_BYTES_MAX);
+    cluster.away = None;
+    cluster.run(2500);
+    assert!(cluster.has_caught_up());
+    assert!(cluster.carried < 2 * BODY_BYTES_MAX as u64);
+}
+
+/// Fails if a node waits for a peer that has fallen silent, or never repeats a lost request.
+#[test]
+fn a_follower_catches_up_despite_losses_and_a_silent_source() {
+    for pace in [SHORT_LOG, Pace::NEVER] {
+        let mut cluster = Cluster::new(MEGABYTE, pace, 0);
+        cluster.miss(2_000_000, 20_000);
+        cluster.net.set_loss(0.2);
+        cluster.run(1000);
+        assert!(cluster.lag() > 0);
+        cluster.net.isolate(NodeId(0), u64::MAX);
+        cluster.run(20_000);
+        assert_eq!(cluster.lag(), 0);
+    }
+}

@@ -1,0 +1,229 @@
+//! The handle of an archive store on disk. The node's thread appends with one clone, and the
+//! snapshot writer stores snapshots with another.
+//!
+//! Appends and page reads never wait for a sync: the snapshot writer locks the archive only to take
+//! the file descriptors, and syncs them afterwards.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+
+use super::segments::Segments;
+use super::snapshots::Snapshots;
+use crate::paxos::Slot;
+use crate::rsm::{Extent, Shelf, ShelfError, SnapshotStore};
+use crate::storage::disk::failure::FirstFailure;
+use crate::storage::disk::sync;
+
+const LOG_TARGET: &str = "indelible::shelf::disk_shelf";
+
+/// The archive and the snapshots of a store on disk. All clones share the same files.
+#[derive(Clone, Debug)]
+pub struct DiskShelf {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    path: PathBuf,
+    segments: Mutex<Segments>,
+    snapshots: Mutex<Snapshots>,
+    failure: FirstFailure,
+}
+
+/// The maximum size of a segment, in bytes. A thousand segments hold ten million short entries. A
+/// quarter of this size halves the time of a page read, but doubles the time of an append, since
+/// each file needs a sync of its own.
+const SEGMENT_BYTES: u64 = 1 << 20;
+
+const POISONED: &str = "nothing is written after a panic on the other thread";
+
+impl DiskShelf {
+    /// Creates empty folders for the archive and the snapshots in a store. Keeps existing files.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the disk.
+    pub fn format(store: &Path) -> Result<(), ShelfError> {
+        for folder in folders(store) {
+            fs::create_dir_all(&folder).map_err(|error| ShelfError::io(&folder, error))?;
+        }
+        sync::folder(store).map_err(|error| ShelfError::io(store, error))
+    }
+
+    /// Opens the archive and the snapshots of a store. The caller must hold the lock of the store.
+    /// The archive ends at the newest snapshot whose archive entries are complete; without any
+    /// snapshot it is empty. Removes no file before the first append.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a folder is missing or unreadable, or if every snapshot lacks archive entries.
+    pub fn open(store: &Path, fingerprint: u32) -> Result<DiskShelf, ShelfError> {
+        DiskShelf::with_segments(store, fingerprint, SEGMENT_BYTES)
+    }
+
+    /// Syncs the whole archive, and closes the files that are complete. A long archive has more
+    /// files than a process may keep open.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the disk, which is final.
+    pub fn sync(&self) -> Result<(), ShelfError> {
+        self.write(|| {
+            let mut segments = self.segments();
+            let extent = segments.extent();
+            segments.unsynced(extent).sync()
+        })
+    }
+
+    /// The first failed write or sync of any clone.
+    pub(crate) fn failure(&self) -> FirstFailure {
+        self.shared.failure.clone()
+    }
+
+    /// Whether a store has archive folders. A node creates the folders when it first opens the
+    /// store.
+    pub(super) fn is_there(store: &Path) -> Result<bool, ShelfError> {
+        let there = folders(store).map(|folder| is_folder(&folder));
+        Ok(there.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&true))
+    }
+
+    pub(super) fn with_segments(
+        store: &Path,
+        fingerprint: u32,
+        segment_bytes: u64,
+    ) -> Result<DiskShelf, ShelfError> {
+        let [archive, snapshots] = folders(store);
+        for folder in [&archive, &snapshots] {
+            if !is_folder(folder)? {
+                return Err(ShelfError::damaged(folder, "the folder is gone"));
+            }
+        }
+        let mut snapshots = Snapshots::new(&snapshots, fingerprint);
+        let mut segments = Segments::new(&archive, fingerprint, segment_bytes);
+        go_to_newest(&mut segments, &snapshots)?;
+        snapshots.cut(segments.extent());
+        let shared = Shared {
+            path: store.to_owned(),
+            segments: Mutex::new(segments),
+            snapshots: Mutex::new(snapshots),
+            failure: FirstFailure::default(),
+        };
+        Ok(DiskShelf { shared: Arc::new(shared) })
+    }
+
+    fn segments(&self) -> MutexGuard<'_, Segments> {
+        self.shared.segments.lock().expect(POISONED)
+    }
+
+    fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
+        self.shared.snapshots.lock().expect(POISONED)
+    }
+
+    /// Runs a write, or refuses it if an earlier write has failed.
+    fn write<T>(&self, act: impl FnOnce() -> Result<T, ShelfError>) -> Result<T, ShelfError> {
+        if self.shared.failure.get().is_some() {
+            let before = io::Error::other("it failed before, and that is final");
+            return Err(ShelfError::io(&self.shared.path, before));
+        }
+        act().inspect_err(|error| match error {
+            ShelfError::Io { path, source } => self.shared.failure.set(path, source),
+            ShelfError::Damaged { path, what } => {
+                self.shared.failure.set(path, &io::Error::other(what.clone()));
+            }
+        })
+    }
+}
+
+fn folders(store: &Path) -> [PathBuf; 2] {
+    [store.join("archive"), store.join("snapshots")]
+}
+
+/// Whether a path is a folder. A missing permission is an error, not a missing folder.
+fn is_folder(path: &Path) -> Result<bool, ShelfError> {
+    match fs::metadata(path) {
+        Ok(metadata) => Ok(metadata.is_dir()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(ShelfError::io(path, error)),
+    }
+}
+
+/// Moves the end of the archive to the newest snapshot with complete entries. Falling back to the
+/// older snapshot is safe, because the log still reaches back to it.
+fn go_to_newest(segments: &mut Segments, snapshots: &Snapshots) -> Result<(), ShelfError> {
+    let mut first = None;
+    for snapshot in snapshots.whole()? {
+        match segments.find(snapshot.archive) {
+            Ok(()) => return Ok(()),
+            Err(error @ ShelfError::Io { .. }) => return Err(error),
+            Err(damaged @ ShelfError::Damaged { .. }) => {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    slot = snapshot.slot.0,
+                    "this node ignores a damaged snapshot: {damaged}"
+                );
+                first.get_or_insert(damaged);
+            }
+        }
+    }
+    first.map_or(Ok(()), Err)
+}
+
+impl Shelf for DiskShelf {
+    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ShelfError> {
+        let from = self.extent();
+        self.append_up_to(entries, from.and_all(entries))
+    }
+
+    fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ShelfError> {
+        self.write(|| {
+            let is_settled = entries.is_empty() || self.segments().is_settled();
+            if !is_settled {
+                self.snapshots().settle()?;
+            }
+            self.segments().append(entries, to)
+        })
+    }
+
+    fn extent(&self) -> Extent {
+        self.segments().extent()
+    }
+
+    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+        self.segments().page(from, bytes_max)
+    }
+
+    fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+        self.segments().cut(to)?;
+        self.snapshots().cut(to);
+        Ok(())
+    }
+
+    fn regain(&mut self) -> Result<bool, ShelfError> {
+        // `regain` counts as a write because it syncs a file.
+        self.write(|| self.segments().regain())
+    }
+
+    fn clone_box(&self) -> Box<dyn Shelf> {
+        Box::new(self.clone())
+    }
+}
+
+impl SnapshotStore for DiskShelf {
+    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ShelfError> {
+        self.write(|| {
+            let mut snapshots = self.snapshots();
+            let unsynced = self.segments().unsynced(archive);
+            unsynced.sync()?;
+            snapshots.store(slot, archive, snapshot)
+        })
+    }
+
+    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+        let held = self.snapshots().held()?;
+        Ok(held.into_iter().map(|snapshot| (snapshot.slot, snapshot.state)).collect())
+    }
+}

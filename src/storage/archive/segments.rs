@@ -1,0 +1,320 @@
+//! The segments of the archive: appends at the end, reads anywhere, and can be cut back.
+//!
+//! A cut moves only the end of the archive. Later files are removed at the next append, so a
+//! program that opens a damaged archive only to look at it changes nothing.
+//!
+//! Nothing is appended to a segment after its sync, because a torn write would destroy the synced
+//! entries in its last block.
+
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::file::SEGMENT;
+use super::segment::{self, Segment};
+use crate::paxos::Slot;
+use crate::rsm::{Extent, ShelfError};
+use crate::storage::disk::sync;
+
+#[derive(Debug)]
+pub(super) struct Segments {
+    folder: PathBuf,
+    fingerprint: u32,
+    /// The maximum size of a segment, in bytes. An entry that would exceed it starts a new segment.
+    segment_bytes: u64,
+    /// The first slot of each segment, ascending. The first segment starts at slot 0.
+    starts: Vec<Slot>,
+    extent: Extent,
+    /// The number of valid bytes in the last segment.
+    offset: u64,
+    /// The last segment, opened for writing at the first append.
+    writer: Option<Arc<File>>,
+    /// Whether the last segment takes more entries: it was begun after the last sync or cut.
+    is_open: bool,
+    unsynced: Vec<Written>,
+}
+
+/// A segment with unsynced writes, and the file descriptor that wrote them. The kernel reports
+/// errors of delayed writes only on that descriptor.
+#[derive(Clone, Debug)]
+struct Written {
+    start: Slot,
+    file: Arc<File>,
+}
+
+/// The files that a sync must cover. The sync runs without a lock on the archive.
+#[derive(Debug)]
+pub(super) struct Unsynced {
+    folder: PathBuf,
+    written: Vec<Written>,
+}
+
+impl Segments {
+    /// The archive in a folder, with its end at slot 0.
+    pub(super) fn new(folder: &Path, fingerprint: u32, segment_bytes: u64) -> Segments {
+        Segments {
+            folder: folder.to_owned(),
+            fingerprint,
+            segment_bytes,
+            starts: Vec::new(),
+            extent: Extent::default(),
+            offset: 0,
+            writer: None,
+            is_open: false,
+            unsynced: Vec::new(),
+        }
+    }
+
+    pub(super) fn extent(&self) -> Extent {
+        self.extent
+    }
+
+    /// Appends entries after which the archive has the extent `to`.
+    pub(super) fn append(
+        &mut self,
+        entries: &[(Slot, Bytes)],
+        to: Extent,
+    ) -> Result<(), ShelfError> {
+        if !self.is_settled() && !entries.is_empty() {
+            self.settle()?;
+        }
+        let (mut batch, mut first) = (Vec::new(), 0);
+        for (at, (slot, body)) in entries.iter().enumerate() {
+            if !self.fits(batch.len(), segment::entry_bytes(body)) {
+                self.extent = self.extent.and_all(&entries[first..at]);
+                first = at;
+                self.write(&mut batch)?;
+                self.begin()?;
+            }
+            segment::encode(self.fingerprint, *slot, body, &mut batch);
+        }
+        self.extent = to;
+        self.write(&mut batch)
+    }
+
+    /// Whether an append has happened since the archive was opened or cut.
+    pub(super) fn is_settled(&self) -> bool {
+        self.writer.is_some()
+    }
+
+    /// Cuts the files to the end of the archive, from the last on, so an interruption leaves no
+    /// gap.
+    fn settle(&mut self) -> Result<(), ShelfError> {
+        let mut above = self.list()?;
+        above.drain(..above.partition_point(|start| *start < self.extent.end));
+        for start in above.into_iter().rev() {
+            let path = SEGMENT.path(&self.folder, start);
+            fs::remove_file(&path).map_err(|error| ShelfError::io(&path, error))?;
+        }
+        if self.starts.is_empty() {
+            return Ok(());
+        }
+        let file = self.open_last(false)?;
+        // Even a truncation to the same length may write the last block again.
+        if self.last_goes_on()? {
+            file.set_len(self.offset).map_err(|error| self.error(error))?;
+        }
+        Ok(())
+    }
+
+    /// Whether an entry fits into the last segment after a pending batch. The first entry of a
+    /// segment always fits.
+    fn fits(&self, batch: usize, entry: usize) -> bool {
+        let end = self.offset + batch as u64;
+        let is_first = end == segment::HEADER_BYTES as u64;
+        self.is_open && (is_first || end + entry as u64 <= self.segment_bytes)
+    }
+
+    fn begin(&mut self) -> Result<(), ShelfError> {
+        self.starts.push(self.extent.end);
+        self.open_last(true)?;
+        (self.offset, self.is_open) = (0, true);
+        self.write(&mut segment::header(self.fingerprint, self.extent))
+    }
+
+    fn open_last(&mut self, is_new: bool) -> Result<Arc<File>, ShelfError> {
+        let opened = OpenOptions::new().write(true).create_new(is_new).open(self.path());
+        let file = Arc::new(opened.map_err(|error| self.error(error))?);
+        self.writer = Some(Arc::clone(&file));
+        self.unsynced.push(Written { start: self.last(), file: Arc::clone(&file) });
+        Ok(file)
+    }
+
+    fn write(&mut self, batch: &mut Vec<u8>) -> Result<(), ShelfError> {
+        if let Some(file) = &self.writer {
+            file.write_all_at(batch, self.offset).map_err(|error| self.error(error))?;
+        }
+        self.offset += batch.len() as u64;
+        batch.clear();
+        Ok(())
+    }
+
+    pub(super) fn page(&self, from: Slot, max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        if self.extent.end <= from {
+            return Ok(page);
+        }
+        let first = self.starts.partition_point(|start| *start <= from).saturating_sub(1);
+        for index in first..self.starts.len() {
+            let segment = self.segment(index)?;
+            let mut entries = segment.entries();
+            for entry in &mut entries {
+                let (slot, body) = entry?;
+                if slot < from {
+                    continue;
+                }
+                bytes += body.len();
+                if bytes > max && !page.is_empty() {
+                    return Ok(page);
+                }
+                page.push((slot, Bytes::copy_from_slice(body)));
+            }
+            let next = self.starts.get(index + 1).copied();
+            segment.ends_at(entries.end(), next.unwrap_or(self.extent.end))?;
+        }
+        Ok(page)
+    }
+
+    fn segment(&self, index: usize) -> Result<Segment, ShelfError> {
+        let is_last = index + 1 == self.starts.len();
+        let limit = if is_last { self.offset } else { u64::MAX };
+        Segment::read(&self.folder, self.starts[index], self.fingerprint, limit)
+    }
+
+    pub(super) fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+        if to.entries > self.extent.entries {
+            let what = format!("it goes to {}, but {to} is asked for", self.extent);
+            return Err(ShelfError::damaged(&self.folder, what));
+        }
+        self.find(to)
+    }
+
+    /// Moves the end of the archive to an extent, in either direction. Reads only the last segment.
+    pub(super) fn find(&mut self, to: Extent) -> Result<(), ShelfError> {
+        let mut starts = self.list()?;
+        starts.truncate(starts.partition_point(|start| *start < to.end));
+        let offset = match starts.last() {
+            _ if starts.first().is_some_and(|first| *first != Slot(0)) => {
+                return Err(ShelfError::damaged(&self.folder, "its first segment is gone"));
+            }
+            Some(last) => {
+                Segment::read(&self.folder, *last, self.fingerprint, u64::MAX)?.reach(to)?
+            }
+            None if to == Extent::default() => 0,
+            None => {
+                let what = format!("there is nothing, but the snapshot names {to}");
+                return Err(ShelfError::damaged(&self.folder, what));
+            }
+        };
+        (self.starts, self.extent, self.offset, self.writer) = (starts, to, offset, None);
+        self.is_open = false;
+        let last = self.starts.last();
+        self.unsynced.retain(|written| Some(&written.start) <= last);
+        Ok(())
+    }
+
+    /// Recovers complete entries after the end of the archive, from the last segment or the segment
+    /// that follows it. Returns whether there were such entries.
+    ///
+    /// The process that wrote these entries may have died before a sync. If a sync failed, the page
+    /// cache may show data that the disk never received. So `regain` syncs the file and reads the
+    /// content again from the disk. Recovered entries are therefore durable, and later syncs need
+    /// no descriptor of this file. (Each sync covers the folder too.)
+    pub(super) fn regain(&mut self) -> Result<bool, ShelfError> {
+        if self.writer.is_some() {
+            return Ok(false);
+        }
+        let start = if self.last_goes_on()? { self.last() } else { self.extent.end };
+        let path = SEGMENT.path(&self.folder, start);
+        if !path.exists() {
+            return Ok(false);
+        }
+        sync::drop_cache(&path).map_err(|error| ShelfError::io(&path, error))?;
+        let read = Segment::read(&self.folder, start, self.fingerprint, u64::MAX);
+        let beyond = read.and_then(|segment| segment.beyond(self.extent));
+        // No message relied on these entries, so damage is not an error here.
+        let Some((extent, offset)) = beyond.ok().filter(|(to, _)| *to != self.extent) else {
+            return Ok(false);
+        };
+        if self.starts.last() != Some(&start) {
+            self.starts.push(start);
+        }
+        (self.extent, self.offset) = (extent, offset);
+        Ok(true)
+    }
+
+    /// Whether the last segment is longer than its valid part.
+    fn last_goes_on(&self) -> Result<bool, ShelfError> {
+        if self.starts.is_empty() {
+            return Ok(false);
+        }
+        let length = fs::metadata(self.path()).map_err(|error| self.error(error))?.len();
+        Ok(length > self.offset)
+    }
+
+    /// Takes the files that must be synced to make the archive durable up to an extent.
+    pub(super) fn unsynced(&mut self, up_to: Extent) -> Unsynced {
+        let is_held = up_to.entries <= self.extent.entries;
+        assert!(is_held, "what a snapshot names is appended before");
+        self.is_open = false;
+        Unsynced { folder: self.folder.clone(), written: std::mem::take(&mut self.unsynced) }
+    }
+
+    fn list(&self) -> Result<Vec<Slot>, ShelfError> {
+        SEGMENT.list(&self.folder).map_err(|error| ShelfError::io(&self.folder, error))
+    }
+
+    fn last(&self) -> Slot {
+        *self.starts.last().expect("an archive that is written to has a segment")
+    }
+
+    fn path(&self) -> PathBuf {
+        SEGMENT.path(&self.folder, self.last())
+    }
+
+    fn error(&self, error: std::io::Error) -> ShelfError {
+        ShelfError::io(&self.path(), error)
+    }
+}
+
+impl Unsynced {
+    pub(super) fn sync(&self) -> Result<(), ShelfError> {
+        for Written { start, file } in &self.written {
+            let path = SEGMENT.path(&self.folder, *start);
+            sync::data(file).map_err(|error| ShelfError::io(&path, error))?;
+        }
+        sync::folder(&self.folder).map_err(|error| ShelfError::io(&self.folder, error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a sync omits a full segment or the last segment. A snapshot would then count as
+    /// durable without its archive entries.
+    #[test]
+    fn all_that_was_written_is_to_be_synced() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut segments = Segments::new(folder.path(), 7, 100);
+        let mut take = |slots: std::ops::Range<u64>| {
+            let entry = |slot| (Slot(slot), Bytes::from(vec![0; 60]));
+            let entries: Vec<_> = slots.map(entry).collect();
+            let to = segments.extent().and_all(&entries);
+            segments.append(&entries, to).expect("appended");
+            let unsynced = segments.unsynced(segments.extent());
+            unsynced.sync().expect("synced");
+            unsynced.written.iter().map(|written| written.start.0).collect::<Vec<_>>()
+        };
+        assert_eq!(take(0..3), [0, 1, 2]);
+        assert_eq!(take(3..5), [3, 4]);
+        assert_eq!(take(5..5), [0; 0]);
+        let extent = Extent::default().then(Slot(0), &[0; 60]);
+        segments.cut(extent).expect("cut");
+        let unsynced = segments.unsynced(extent).written;
+        assert!(unsynced.is_empty(), "what was cut is not: {unsynced:?}");
+    }
+}

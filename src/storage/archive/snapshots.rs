@@ -1,0 +1,154 @@
+//! The snapshots: one file each, written under a temporary name and renamed. The two newest
+//! snapshots are kept.
+//!
+//! A sealed snapshot file has the node's fingerprint, the slot, the archive's extent, and the
+//! state.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::file::SNAPSHOT;
+use crate::paxos::Slot;
+use crate::rsm::{Extent, ShelfError};
+use crate::storage::disk::sync;
+use crate::wire::codec;
+
+const LOG_TARGET: &str = "indelible::shelf::snapshots";
+
+/// The content of a snapshot file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Snapshot {
+    fingerprint: u32,
+    /// The first slot that the state does not include.
+    pub(super) slot: Slot,
+    /// The extent of the archive at the time of the snapshot.
+    pub(super) archive: Extent,
+    /// The state, as encoded by the state machine.
+    pub(super) state: Bytes,
+}
+
+#[derive(Debug)]
+pub(super) struct Snapshots {
+    folder: PathBuf,
+    fingerprint: u32,
+    /// The maximum number of archive entries for a valid snapshot. A snapshot with more entries
+    /// belongs to a discarded history.
+    entries: u64,
+}
+
+/// The number of snapshots to keep. If one of two is damaged, the other suffices.
+const COUNT: usize = 2;
+
+impl Snapshots {
+    pub(super) fn new(folder: &Path, fingerprint: u32) -> Snapshots {
+        Snapshots { folder: folder.to_owned(), fingerprint, entries: u64::MAX }
+    }
+
+    /// Records that the archive was cut, since other entries may follow from there.
+    pub(super) fn cut(&mut self, to: Extent) {
+        self.entries = self.entries.min(to.entries);
+    }
+
+    /// Removes the snapshots that a cut has invalidated, before new entries replace theirs. If the
+    /// new entries were equal to the old ones, the next start would take such a snapshot as proof
+    /// that the entries are synced.
+    pub(super) fn settle(&mut self) -> Result<(), ShelfError> {
+        let whole = self.whole()?.into_iter();
+        let cut = whole.filter(|it| it.archive.entries > self.entries).map(|it| it.slot);
+        self.remove(&cut.collect::<Vec<_>>()).map_err(|error| self.error(error))
+    }
+
+    /// Stores a snapshot durably. Keeps the newest valid older snapshot, and removes all others and
+    /// the temporary files of a crash.
+    pub(super) fn store(
+        &mut self,
+        slot: Slot,
+        archive: Extent,
+        state: &[u8],
+    ) -> Result<(), ShelfError> {
+        let older = self.held()?.into_iter().map(|older| older.slot).find(|older| *older < slot);
+        remove_temporaries(&self.folder).map_err(|error| self.error(error))?;
+        let fingerprint = self.fingerprint;
+        let state = Bytes::copy_from_slice(state);
+        let content = codec::encode(&Snapshot { fingerprint, slot, archive, state });
+        let path = SNAPSHOT.path(&self.folder, slot);
+        sync::replace(&path, &SNAPSHOT.seal(&content))
+            .map_err(|error| ShelfError::io(&path, error))?;
+        self.entries = archive.entries;
+        self.remove_all_but([Some(slot), older]).map_err(|error| self.error(error))
+    }
+
+    fn remove_all_but(&self, keep: [Option<Slot>; COUNT]) -> io::Result<()> {
+        let mut others = SNAPSHOT.list(&self.folder)?;
+        others.retain(|slot| !keep.contains(&Some(*slot)));
+        self.remove(&others)
+    }
+
+    /// Removes these snapshots and syncs the folder, so that a snapshot of a discarded history
+    /// cannot reappear after a crash.
+    fn remove(&self, slots: &[Slot]) -> io::Result<()> {
+        for slot in slots {
+            fs::remove_file(SNAPSHOT.path(&self.folder, *slot))?;
+        }
+        if slots.is_empty() { Ok(()) } else { sync::folder(&self.folder) }
+    }
+
+    /// The two newest valid snapshots of the current history, newest first.
+    pub(super) fn held(&self) -> Result<Vec<Snapshot>, ShelfError> {
+        let mut held = self.whole()?;
+        held.retain(|snapshot| snapshot.archive.entries <= self.entries);
+        held.truncate(COUNT);
+        Ok(held)
+    }
+
+    /// All undamaged snapshots, newest first. Logs a warning for each damaged snapshot.
+    pub(super) fn whole(&self) -> Result<Vec<Snapshot>, ShelfError> {
+        let slots = SNAPSHOT.list(&self.folder).map_err(|error| self.error(error))?;
+        let mut whole = Vec::new();
+        for slot in slots.into_iter().rev() {
+            let path = SNAPSHOT.path(&self.folder, slot);
+            let sealed = fs::read(&path).map_err(|error| ShelfError::io(&path, error))?;
+            match self.read(slot, &sealed) {
+                Ok(snapshot) => whole.push(snapshot),
+                Err(what) => tracing::warn!(
+                    target: LOG_TARGET,
+                    "{}: this node ignores the damaged snapshot: {what}",
+                    path.display()
+                ),
+            }
+        }
+        Ok(whole)
+    }
+
+    fn read(&self, slot: Slot, sealed: &[u8]) -> Result<Snapshot, String> {
+        let content = SNAPSHOT.unseal(sealed)?;
+        let snapshot: Snapshot = codec::decode(content).map_err(|error| error.to_string())?;
+        if snapshot.fingerprint != self.fingerprint {
+            return Err("it is another node's".to_owned());
+        }
+        if snapshot.slot != slot {
+            return Err(format!("it is of slot {}, which its name does not say", snapshot.slot.0));
+        }
+        Ok(snapshot)
+    }
+
+    fn error(&self, error: io::Error) -> ShelfError {
+        ShelfError::io(&self.folder, error)
+    }
+}
+
+/// Removes temporary files. The names of temporary files start with the prefix that `tempfile`
+/// uses.
+fn remove_temporaries(folder: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(".tmp") {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,312 @@
+//! Tests of files that a crash leaves above the newest snapshot: they are harmless, not damage.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+
+use super::{Case, FINGERPRINT, append_and_keep, assert_holds, entries, extent, state};
+use crate::paxos::Slot;
+use crate::rsm::{Extent, Shelf, SnapshotStore};
+use crate::storage::archive::file::{SEGMENT, SNAPSHOT};
+use crate::storage::archive::{DiskShelf, segment};
+
+/// Creates an archive with 12 entries below a snapshot, and later ones up to `count`.
+fn grown(count: u64) -> Case {
+    let case = Case::kept(12);
+    case.shelf().append(&entries(12..count)).expect("appended");
+    case
+}
+
+/// Asserts that the archive continues from its snapshot, and that new entries survive a restart.
+#[track_caller]
+fn assert_goes_on(case: &Case) {
+    let mut shelf = case.shelf();
+    assert_holds(&shelf, 12);
+    shelf.append(&entries(12..30)).expect("appended");
+    assert_holds(&shelf, 30);
+    append_and_keep(&mut shelf, 30..31);
+    assert_holds(&case.shelf(), 31);
+}
+
+/// Fails if a torn end above the snapshot counts as damage, or if new entries are written after it.
+#[test]
+fn a_torn_tail_is_cut_at_every_length() {
+    let whole = grown(14);
+    let last = whole.segments().pop().expect("a segment");
+    let entry = segment::entry_bytes(&entries(13..14)[0].1) as u64;
+    let length = fs::metadata(last).expect("there").len();
+    for torn in length - entry..=length {
+        let case = grown(14);
+        let last = case.segments().pop().expect("a segment");
+        let file = fs::OpenOptions::new().write(true).open(last).expect("opens");
+        file.set_len(torn).expect("cut");
+        assert_goes_on(&case);
+    }
+}
+
+/// Fails if an append continues a synced segment, in the same life or after a restart. A torn write
+/// would then destroy entries below the snapshot.
+#[test]
+fn no_append_touches_a_synced_segment() {
+    let case = Case::fresh();
+    let mut shelf = case.shelf();
+    append_and_keep(&mut shelf, 0..2);
+    for count in 2..6 {
+        let synced: Vec<_> = case.segments().iter().map(|it| fs::read(it).expect("read")).collect();
+        if count % 2 == 1 {
+            shelf = case.shelf();
+        }
+        append_and_keep(&mut shelf, count..count + 1);
+        for (path, synced) in case.segments().iter().zip(synced) {
+            assert_eq!(fs::read(path).expect("read"), synced, "entry {count}");
+        }
+    }
+    assert_holds(&case.shelf(), 6);
+}
+
+/// Fails if `settle` does not shorten the file: the new entries may be shorter than the old data.
+#[test]
+fn what_lies_behind_is_cut_off() {
+    let case = Case::kept(12);
+    let last = case.segments().pop().expect("a segment");
+    let file = fs::OpenOptions::new().append(true).open(last).expect("opens");
+    (&file).write_all(&[7; 1000]).expect("planted");
+    assert_goes_on(&case);
+}
+
+/// Fails if an incomplete new segment prevents the creation of its successor.
+#[test]
+fn a_half_made_segment_is_in_nobodys_way() {
+    for length in 0..=segment::HEADER_BYTES {
+        let case = Case::kept(12);
+        let header = segment::header(FINGERPRINT, extent(12));
+        let path = SEGMENT.path(&case.archive(), extent(12).end);
+        fs::write(path, &header[..length]).expect("planted");
+        assert_goes_on(&case);
+    }
+}
+
+/// After a power failure, any of the unsynced files may be missing or full of zeros. Fails if
+/// `settle` leaves one of them, or stops at a gap.
+#[test]
+fn segments_above_are_removed_whatever_is_in_them() {
+    let expected = grown(13).segments().len();
+    let count = grown(80).segments().len();
+    assert!(count > expected + 2);
+    for lost in expected + 1..count {
+        let case = grown(80);
+        let segments = case.segments();
+        fs::remove_file(&segments[lost]).expect("lost");
+        let file = fs::OpenOptions::new().write(true).open(&segments[lost - 1]).expect("opens");
+        let length = file.metadata().expect("there").len() as usize;
+        file.write_all_at(&vec![0; length - 20], 20).expect("zeroed");
+        case.shelf().append(&entries(12..13)).expect("appended");
+        assert_eq!(case.segments(), segments[..expected], "nothing is left above");
+        assert_goes_on(&case);
+    }
+}
+
+/// Fails if opening removes entries: with damaged snapshots, a mere look would destroy the history.
+#[test]
+fn opening_removes_nothing() {
+    let case = grown(40);
+    for snapshot in case.snapshots() {
+        fs::write(snapshot, "damaged").expect("written");
+    }
+    let (segments, snapshots) = (case.segments(), case.snapshots());
+    let mut shelf = case.shelf();
+    assert_eq!(shelf.extent(), Extent::default());
+    shelf.cut(Extent::default()).expect("cut");
+    shelf.append(&[]).expect("nothing to append");
+    assert_eq!((case.segments(), case.snapshots()), (segments, snapshots));
+    shelf.append(&entries(0..2)).expect("appended");
+    assert_holds(&shelf, 2);
+    assert_eq!(case.segments().len(), 1);
+}
+
+/// Fails if a cut keeps later segments, or the rest of the segment in which it ends.
+#[test]
+fn a_cut_into_an_earlier_segment_removes_the_later() {
+    let case = Case::kept(100);
+    let before = case.segments();
+    let mut shelf = case.shelf();
+    for count in [71, 33, 5] {
+        shelf.cut(extent(count)).expect("cut");
+        assert_holds(&shelf, count);
+    }
+    shelf.append(&entries(5..6)).expect("appended");
+    assert_eq!(case.segments(), [before[0].clone(), SEGMENT.path(&case.archive(), extent(5).end)]);
+    append_and_keep(&mut shelf, 6..9);
+    assert_holds(&case.shelf(), 9);
+    let kept = case.shelf().kept().expect("read");
+    assert_eq!(
+        kept,
+        [(extent(9).end, state(extent(9)))],
+        "that of the history that was cut is gone"
+    );
+}
+
+/// A start returns to the older snapshot, writes the same entries again, and dies before their
+/// sync. Fails if the next start takes the newer snapshot as proof that the entries are synced.
+#[test]
+fn what_is_written_again_does_not_count_as_synced() {
+    let case = Case::kept(5);
+    append_and_keep(&mut case.shelf(), 5..25);
+    fs::write(case.segments().pop().expect("a segment"), "damaged").expect("written");
+    let mut shelf = case.shelf();
+    shelf.append(&entries(5..25)).expect("appended");
+    drop(shelf);
+    assert_holds(&case.shelf(), 5);
+}
+
+/// Fails if a temporary file is not removed: each crash would leave another one.
+#[test]
+fn a_half_written_snapshot_is_removed() {
+    let case = Case::kept(12);
+    let planted = case.folder.path().join("snapshots").join(".tmpAbC123");
+    fs::write(&planted, "half").expect("planted");
+    let mut shelf = case.shelf();
+    assert_eq!(shelf.kept().expect("read").len(), 1);
+    assert!(planted.exists(), "whoever only looks removes nothing");
+    append_and_keep(&mut shelf, 12..13);
+    assert!(!planted.exists());
+}
+
+/// Fails if a third snapshot is returned, which a crash before its removal leaves.
+#[test]
+fn a_third_snapshot_is_left_out() {
+    let case = Case::kept(3);
+    let oldest = case.snapshots().remove(0);
+    let content = fs::read(&oldest).expect("read");
+    append_and_keep(&mut case.shelf(), 3..6);
+    append_and_keep(&mut case.shelf(), 6..9);
+    assert!(!oldest.exists(), "two are kept");
+    fs::write(&oldest, content).expect("planted");
+    let kept = case.shelf().kept().expect("read");
+    assert_eq!(kept.iter().map(|it| it.0).collect::<Vec<_>>(), [extent(9).end, extent(6).end]);
+    append_and_keep(&mut case.shelf(), 9..12);
+    assert_eq!(SNAPSHOT.list(oldest.parent().expect("a folder")).expect("read").len(), 2);
+}
+
+/// Fails if a restart accepts entries that an earlier run appended without a snapshot or a sync, or
+/// if entries are lost or repeated.
+#[test]
+fn many_lives_without_a_snapshot_come_to_the_same() {
+    let case = Case::fresh();
+    for count in [50, 3, 80, 1] {
+        let mut shelf = case.shelf();
+        assert_holds(&shelf, 0);
+        for n in 0..count {
+            shelf.append(&entries(n..n + 1)).expect("appended");
+        }
+        assert_holds(&shelf, count);
+    }
+    assert_eq!(case.shelf().page(Slot(0), 100).expect("read"), []);
+}
+
+/// Recovers all entries after the end of the archive, checks them, and returns the total number.
+#[track_caller]
+fn regain(shelf: &mut DiskShelf) -> u64 {
+    while shelf.regain().expect("no fault") {}
+    let count = shelf.extent().entries;
+    assert_holds(shelf, count);
+    count
+}
+
+/// Fails if `beyond` counts a truncated entry or omits a complete one, or if later entries are
+/// written after the torn one.
+#[test]
+fn a_torn_end_is_taken_back_up_to_the_tear() {
+    let whole = grown(40);
+    let start = SEGMENT.list(&whole.archive()).expect("read").pop().expect("a segment");
+    let before = entries(0..40).iter().filter(|(slot, _)| *slot < start).count() as u64;
+    let last = whole.segments().pop().expect("a segment");
+    let length = fs::metadata(last).expect("there").len();
+    let mut ends = vec![segment::HEADER_BYTES as u64];
+    for (_, body) in &entries(before..40) {
+        ends.push(ends[ends.len() - 1] + segment::entry_bytes(body) as u64);
+    }
+    for torn in 0..=length {
+        let case = grown(40);
+        let last = case.segments().pop().expect("a segment");
+        fs::OpenOptions::new().write(true).open(last).expect("opens").set_len(torn).expect("cut");
+        let mut shelf = case.shelf();
+        let whole = ends.iter().filter(|end| **end <= torn).count().saturating_sub(1) as u64;
+        assert_eq!(regain(&mut shelf), before + whole, "{torn} bytes of the last segment");
+        shelf.append(&entries(before + whole..50)).expect("appended");
+        append_and_keep(&mut shelf, 50..51);
+        assert_holds(&case.shelf(), 51);
+    }
+}
+
+/// Fails if recovery does not check the checksum of an entry or of the header.
+#[test]
+fn what_is_taken_back_is_checked() {
+    let case = grown(40);
+    let above = case.segments().pop().expect("a segment");
+    let whole = fs::read(&above).expect("read");
+    for at in 0..whole.len() {
+        let mut flipped = whole.clone();
+        flipped[at] ^= 1;
+        fs::write(&above, &flipped).expect("written");
+        assert!(regain(&mut case.shelf()) < 40, "byte {at}");
+    }
+    fs::write(&above, &whole).expect("written");
+    assert_eq!(regain(&mut case.shelf()), 40, "nothing was changed by looking");
+}
+
+/// Fails if recovery accepts a segment only because of its start slot or its position. The header
+/// must match the extent of the archive before it.
+#[test]
+fn what_is_taken_back_goes_on_from_the_end() {
+    let (case, other) = (grown(40), Case::fresh());
+    let segments = case.segments();
+    let count = segments.len();
+    // The other archive has the same slots, but another first entry.
+    let mut shelf = other.shelf();
+    shelf.append(&[(Slot(0), "another".into())]).expect("appended");
+    shelf.append(&entries(1..40)).expect("appended");
+    let mut swapped = 0;
+    for (ours, theirs) in segments.iter().zip(other.segments()).skip(2) {
+        let held = fs::read(ours).expect("read");
+        fs::write(ours, fs::read(theirs).expect("read")).expect("swapped");
+        swapped += u64::from(regain(&mut case.shelf()) < 40);
+        fs::write(ours, held).expect("put back");
+    }
+    assert_eq!(swapped, count as u64 - 2);
+    fs::remove_file(&segments[count - 2]).expect("lost");
+    let regained = regain(&mut case.shelf());
+    assert!(12 < regained && regained < 40, "up to the gap: {regained}");
+}
+
+/// A power failure can undo a cut: the segment has its old length again, but the next segment
+/// continues from the cut. Fails if recovery accepts the next segment, since every later read would
+/// report the longer segment as damaged.
+#[test]
+fn nothing_is_taken_back_behind_an_end_that_is_not_whole() {
+    let case = Case::kept(12);
+    let path = SEGMENT.path(&case.archive(), extent(12).end);
+    let mut next = segment::header(FINGERPRINT, extent(12));
+    for (slot, body) in entries(12..14) {
+        segment::encode(FINGERPRINT, slot, &body, &mut next);
+    }
+    fs::write(path, next).expect("planted");
+    assert_eq!(regain(&mut case.shelf()), 14);
+    let segments = case.segments();
+    let cut_into = &segments[segments.len() - 2];
+    let file = fs::OpenOptions::new().append(true).open(cut_into).expect("opens");
+    (&file).write_all(&[7]).expect("planted");
+    assert_eq!(regain(&mut case.shelf()), 12);
+}
+
+/// Fails if recovered entries need another sync, or if later entries are not synced.
+#[test]
+fn what_is_taken_back_is_kept_like_all_else() {
+    let case = grown(40);
+    let mut shelf = case.shelf();
+    assert_eq!(regain(&mut shelf), 40);
+    shelf.keep(extent(40).end, extent(40), &state(extent(40))).expect("kept");
+    assert_holds(&case.shelf(), 40);
+    append_and_keep(&mut shelf, 40..44);
+    assert_holds(&case.shelf(), 44);
+}

@@ -1,0 +1,6 @@
+//! Everything that a node keeps on disk: the write-ahead log ([`wal`]), the archive with the
+//! snapshots ([`archive`]), and the file operations below both ([`disk`]).
+
+pub mod archive;
+pub mod disk;
+pub mod wal;

@@ -1,0 +1,222 @@
+//! The interface between the journal and the operating system: the file of the tail, sled, and the
+//! mover's thread. [`Folder`] is the real implementation, and `sim` has a simulated one.
+
+use std::fmt::Debug;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
+use std::thread::JoinHandle;
+
+use rustix::fs::Advice;
+
+use super::checkpointer;
+use super::error::Error;
+use super::journal::Step;
+use crate::storage::disk::sync;
+
+/// The unit in which a disk writes. A crash during a write may destroy each block that the write
+/// touches, including the bytes that it does not change.
+pub(super) const BLOCK_BYTES: usize = 4 << 10;
+
+/// The length of an area of the tail. Tests use short areas, so that they use each many times.
+pub(super) const AREA_BYTES: usize = if cfg!(test) { 256 << 10 } else { 2 << 20 };
+
+/// The number of zeros for each sync of [`Folder::create_tail_in_pieces`].
+const PIECE_BYTES: usize = 128 << 10;
+
+/// The place of a journal.
+pub(super) trait Device: Debug + Send {
+    /// The path of the tail, for messages.
+    fn tail_path(&self) -> &Path;
+
+    /// The length of an area of the tail, a multiple of [`BLOCK_BYTES`].
+    fn area_bytes(&self) -> usize;
+
+    /// The length of the tail; 0 if it is missing.
+    fn tail_bytes(&self) -> io::Result<usize>;
+
+    /// Replaces the tail by this number of zeros, atomically and durably.
+    fn create_tail(&self, bytes: usize) -> io::Result<()>;
+
+    /// Opens the tail for writing. Each call gives a separate open file.
+    fn open_tail(&self) -> io::Result<Arc<dyn TailFile>>;
+
+    /// Syncs the tail and reads it from the disk, not from the page cache.
+    fn read_tail(&self) -> io::Result<Vec<u8>>;
+
+    /// The free space on the disk; 0 if it is unknown.
+    fn free_bytes(&self) -> u64;
+
+    /// Returns a random number.
+    fn random(&self) -> u64;
+
+    /// Starts the thread that calls [`checkpointer::run`].
+    fn start_worker(&self, sled: Box<dyn Sled>) -> io::Result<Box<dyn Worker>>;
+}
+
+/// An open file of the tail.
+pub(super) trait TailFile: Debug + Send + Sync {
+    fn write(&self, bytes: &[u8], at: usize) -> io::Result<()>;
+
+    /// Makes all writes to the file durable, also those through other open files. Reports a failed
+    /// write-back of any block once for each open file.
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// The part of the log that is in sled.
+pub(super) trait Sled: Debug + Send {
+    /// Makes the changes of a step durable. A crash keeps the first changes, up to any one of them.
+    fn apply(&self, step: &Step) -> Result<(), Error>;
+}
+
+/// A thread that does one step at a time. Dropping the handle waits for the current step.
+pub(super) trait Worker: Debug + Send {
+    fn begin(&mut self, step: Step);
+
+    /// Returns the outcome of the current step if that has ended.
+    fn poll(&mut self) -> Option<Result<(), Error>>;
+
+    /// Waits for the outcome of the current step.
+    fn wait(&mut self) -> Result<(), Error>;
+}
+
+/// Writes zeros block by block. Linux then also caches the file page by page. With one long write,
+/// it would handle 2 MiB of the cache for each short commit.
+pub(super) fn write_zeros(file: &dyn TailFile, bytes: Range<usize>) -> io::Result<()> {
+    bytes.step_by(BLOCK_BYTES).try_for_each(|at| file.write(&[0; BLOCK_BYTES], at))
+}
+
+/// The folder of a store.
+#[derive(Debug)]
+pub(super) struct Folder {
+    tail: PathBuf,
+}
+
+impl Folder {
+    pub(super) fn new(store: &Path) -> Folder {
+        Folder { tail: store.join("tail") }
+    }
+
+    /// Creates the tail with many short syncs. That takes longer than one long sync, but other
+    /// nodes on the same disk can commit in between.
+    pub(super) fn create_tail_in_pieces(&self, bytes: usize) -> io::Result<()> {
+        self.create(bytes, PIECE_BYTES)
+    }
+
+    fn create(&self, bytes: usize, piece_bytes: usize) -> io::Result<()> {
+        let parent = sync::parent(&self.tail);
+        let new = tempfile::NamedTempFile::new_in(parent)?;
+        for at in (0..bytes).step_by(piece_bytes) {
+            write_zeros(new.as_file(), at..at + piece_bytes)?;
+            sync::data(new.as_file())?;
+        }
+        new.persist(&self.tail).map_err(|error| error.error)?;
+        sync::folder(parent)
+    }
+}
+
+impl Device for Folder {
+    fn tail_path(&self) -> &Path {
+        &self.tail
+    }
+
+    fn area_bytes(&self) -> usize {
+        AREA_BYTES
+    }
+
+    fn tail_bytes(&self) -> io::Result<usize> {
+        match fs::metadata(&self.tail) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+            metadata => Ok(metadata?.len() as usize),
+        }
+    }
+
+    fn create_tail(&self, bytes: usize) -> io::Result<()> {
+        self.create(bytes, bytes)
+    }
+
+    fn open_tail(&self) -> io::Result<Arc<dyn TailFile>> {
+        Ok(Arc::new(OpenOptions::new().write(true).open(&self.tail)?))
+    }
+
+    fn read_tail(&self) -> io::Result<Vec<u8>> {
+        sync::drop_cache(&self.tail)?;
+        let mut file = File::open(&self.tail)?;
+        // Without read-ahead, Linux caches the file page by page.
+        rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
+        let mut content = Vec::with_capacity(file.metadata()?.len() as usize + 1);
+        file.read_to_end(&mut content)?;
+        Ok(content)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        rustix::fs::statvfs(&self.tail).map_or(0, |disk| disk.f_bavail * disk.f_frsize)
+    }
+
+    fn random(&self) -> u64 {
+        fastrand::u64(..)
+    }
+
+    fn start_worker(&self, sled: Box<dyn Sled>) -> io::Result<Box<dyn Worker>> {
+        let (steps, inbox) = mpsc::channel::<Step>();
+        let (outbox, outcomes) = mpsc::channel();
+        let handle = std::thread::Builder::new().name("log".to_owned()).spawn(move || {
+            for step in inbox {
+                if outbox.send(checkpointer::run(sled.as_ref(), &step)).is_err() {
+                    break;
+                }
+            }
+        })?;
+        Ok(Box::new(Thread { steps: Some(steps), outcomes, handle: Some(handle) }))
+    }
+}
+
+impl TailFile for File {
+    fn write(&self, bytes: &[u8], at: usize) -> io::Result<()> {
+        self.write_all_at(bytes, at as u64)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        sync::data(self)
+    }
+}
+
+#[derive(Debug)]
+struct Thread {
+    steps: Option<Sender<Step>>,
+    outcomes: Receiver<Result<(), Error>>,
+    handle: Option<JoinHandle<()>>,
+}
+
+const PANICKED: &str = "sled does not panic while it is written to";
+
+impl Worker for Thread {
+    fn begin(&mut self, step: Step) {
+        self.steps.as_ref().expect("there until the end").send(step).expect(PANICKED);
+    }
+
+    fn poll(&mut self) -> Option<Result<(), Error>> {
+        match self.outcomes.try_recv() {
+            Err(TryRecvError::Empty) => None,
+            outcome => Some(outcome.expect(PANICKED)),
+        }
+    }
+
+    fn wait(&mut self) -> Result<(), Error> {
+        self.outcomes.recv().expect(PANICKED)
+    }
+}
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        self.steps = None;
+        if let Some(handle) = self.handle.take() {
+            // `poll` or `wait` has reported a panic.
+            let _ = handle.join();
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The errors of a store, distinguished by what an operator can do about them.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::storage::disk::verdict::{self, Verdict};
+
+/// The reason why a store cannot be used. Each message names the file, the event and the remedy.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// There is no store in this folder.
+    #[error(
+        "{}: there is no store here. `indelible format -f FILE --id ID --store DIR` creates the \
+         store of a new member, `indelible replace ID -f FILE --store DIR` replaces a lost one",
+        .0.display()
+    )]
+    Missing(PathBuf),
+    /// The creation of the store is not finished.
+    #[error(
+        "{}: this store is not finished. If `indelible format -f FILE --id ID --store DIR` or a \
+         restore was interrupted, run it again: nothing is lost",
+        .0.display()
+    )]
+    Unfinished(PathBuf),
+    /// The creation of a store that replaces a lost one is not finished.
+    #[error(
+        "{}: this store is not finished. If `indelible replace ID -f FILE --store DIR` or \
+         `indelible join ID -f FILE --store DIR` was interrupted, run it again: nothing is lost. \
+         Do not use `format`: this member may have voted",
+        .0.display()
+    )]
+    UnfinishedReplacement(PathBuf),
+    /// There is already a store in this folder.
+    #[error(
+        "{}: a store exists already and is never overwritten: choose another folder",
+        .0.display()
+    )]
+    Exists(PathBuf),
+    /// Another process uses the store.
+    #[error("{}: the store is in use by {}", path.display(), holder(*pid))]
+    Locked {
+        /// The path of the store.
+        path: PathBuf,
+        /// The id of the process that uses the store, if known.
+        pid: Option<u32>,
+    },
+    /// The store belongs to another node or another cluster.
+    #[error("{}: the store belongs to {found}, not to {expected}", path.display())]
+    Foreign {
+        /// The path of the store.
+        path: PathBuf,
+        /// The node and the cluster that the store belongs to.
+        found: String,
+        /// The node and the cluster that were expected.
+        expected: String,
+    },
+    /// The store belongs to a cluster with other members.
+    #[error(
+        "{}: the cluster file or the flags list the members {listed}, but this store {evidence}. \
+         Start the node with the list that it had: a changed list makes two clusters. Members \
+         change by the commands `join` and `remove`",
+        path.display()
+    )]
+    OtherMembers {
+        /// The path of the store.
+        path: PathBuf,
+        /// The members in the node's configuration.
+        listed: String,
+        /// The contradicting evidence in the store.
+        evidence: String,
+    },
+    /// The store was written in a newer format.
+    #[error(
+        "{}: the store has format {found}, but this program knows only formats up to {known}: use \
+         a newer release",
+        path.display()
+    )]
+    Newer {
+        /// The path of the store.
+        path: PathBuf,
+        /// The format version of the store.
+        found: u8,
+        /// The newest format version that this program can read.
+        known: u8,
+    },
+    /// Acknowledged data is missing or damaged.
+    #[error(
+        "{}: the store is damaged: {what}. The node must not vote from it. Move the folder away, \
+         keep it, and bring the node back with `indelible replace ID -f FILE --store DIR`",
+        path.display()
+    )]
+    Damaged {
+        /// The path of the store.
+        path: PathBuf,
+        /// A description of the damage and its position.
+        what: String,
+    },
+    /// The disk is full.
+    #[error("{}", verdict::line(path, error))]
+    Full {
+        /// The path of the store.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// The disk, or the operating system, failed.
+    #[error("{}", verdict::line(path, error))]
+    Io {
+        /// The path of the file or folder.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+}
+
+fn holder(pid: Option<u32>) -> String {
+    pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"))
+}
+
+impl Error {
+    pub(super) fn io(path: &Path, error: io::Error) -> Error {
+        let path = path.to_owned();
+        match Verdict::of(&error) {
+            Verdict::Full => Error::Full { path, error },
+            Verdict::Failed | Verdict::Other => Error::Io { path, error },
+        }
+    }
+
+    pub(super) fn damaged(path: &Path, what: impl Into<String>) -> Error {
+        Error::Damaged { path: path.to_owned(), what: what.into() }
+    }
+}

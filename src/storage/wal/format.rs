@@ -1,0 +1,281 @@
+//! Creates a store so that a kill or a power failure at any point does no harm.
+//!
+//! The marker file `unfinished` is created first and removed last. While it exists, no node has
+//! voted from the store, so the store can be created again. Without the marker nothing is ever
+//! overwritten, not even a log without its identity. Renaming a complete folder into place would be
+//! simpler, but the folder of a store may be the root of a disk.
+//!
+//! A store that replaces a lost one, or that joins a running cluster, has a marker of its own. The
+//! first commit of the new store records that it does not vote, and is written before the marker is
+//! removed. So an interruption never leaves an empty store that votes, and `format` refuses to
+//! finish such a store.
+//!
+//! A store that is restored from a backup has a marker, too. Its archive and its snapshot are
+//! durable before its log, which begins above them, counts. With this marker, they may be removed:
+//! folders of these names that existed before may belong to somebody else.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use super::error::Error;
+use super::high_water::HighWater;
+use super::identity::Identity;
+use super::log_codec::Ledger;
+use super::members;
+use super::restored;
+use super::sled_log::SledLog;
+use super::store::{Options, Store, take_lock};
+use super::tail;
+use crate::paxos::{self, AcceptorState, Digest, Incarnation, NodeId, Record, Slot};
+use crate::storage::disk::lock::Lock;
+use crate::storage::disk::{ballast, sync};
+use crate::wire::introduction::Members;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Making {
+    /// The first store of a member, which votes at once.
+    First,
+    /// A store of a running cluster, which votes only after it has learned what the others know.
+    Replacement,
+    /// A store that begins with the state of a backup.
+    Restored,
+}
+
+const UNFINISHED_RESTORE: &str = "unfinished-restore";
+
+impl Making {
+    /// The name of the marker file of an unfinished store.
+    fn marker(self) -> &'static str {
+        match self {
+            Making::First => "unfinished",
+            Making::Replacement => "unfinished-replacement",
+            Making::Restored => UNFINISHED_RESTORE,
+        }
+    }
+}
+
+/// The facts about a running cluster with which a new store begins.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterFacts {
+    /// The members with which the cluster began. `None` if they are those of the cluster file.
+    pub first_members: Option<Members>,
+    /// The state with which the cluster began, if it was restored from a backup.
+    pub restored: Option<Digest>,
+    /// The present members with the first slot that they decide, if the members ever changed.
+    pub present: Option<(Slot, paxos::Members)>,
+}
+
+impl ClusterFacts {
+    /// The first records of a store that does not vote yet.
+    fn records(&self, own: NodeId) -> Vec<Record> {
+        let mut records = vec![Record::Standing { pledges: 0, votes: false }];
+        let Some((at, members)) = &self.present else { return records };
+        let voters = members.seats.iter().filter(|seat| seat.votes);
+        let first = voters.map(|seat| (seat.id, seat.store));
+        let mut newest = BTreeMap::new();
+        for (node, store) in first.chain(members.stores.iter().copied()) {
+            newest.entry(node).and_modify(|known| *known = store.max(*known)).or_insert(store);
+        }
+        newest.retain(|node, store| *node != own && *store != Incarnation::NONE);
+        let stores = newest.into_iter();
+        records.extend(stores.map(|(node, incarnation)| Record::Incarnation { node, incarnation }));
+        records.push(Record::Members { at: *at, members: members.clone() });
+        records
+    }
+
+    fn write(&self, path: &Path) -> Result<(), Error> {
+        if let Some(members) = &self.first_members {
+            members::write(path, members)?;
+        }
+        self.restored.map_or(Ok(()), |state| restored::write(path, state))
+    }
+}
+
+impl Store {
+    /// Whether a store has been made here. An unfinished one can be made again.
+    #[must_use]
+    pub fn exists(path: &Path) -> bool {
+        path.join("identity").exists() && !is_unfinished(path)
+    }
+
+    /// Whether a store can be created here: the folder has no part of one, or an unfinished one.
+    pub(crate) fn is_vacant(path: &Path) -> bool {
+        is_unfinished(path) || !PARTS.iter().chain(&FILLED).any(|part| path.join(part).exists())
+    }
+
+    /// Creates the first store of a member. A node never creates a store by itself, because an
+    /// acceptor that has lost its votes is dangerous.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a store exists already, or if the disk is full. An unfinished first store is
+    /// created again, but not an unfinished replacement.
+    pub fn format(path: &Path, identity: &Identity, options: Options) -> Result<(), Error> {
+        if path.join(Making::Replacement.marker()).exists() {
+            return Err(Error::UnfinishedReplacement(path.to_owned()));
+        }
+        if path.join(UNFINISHED_RESTORE).exists() {
+            return Err(Error::Unfinished(path.to_owned()));
+        }
+        make(path, identity, options, (Making::First, Vec::new()), || Ok(())).map(drop)
+    }
+
+    /// Creates a store that replaces a lost one and does not vote yet. The new incarnation must be
+    /// higher than that of the lost store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a store exists already, or if the disk is full. An unfinished store is created
+    /// again.
+    pub fn format_replacement(
+        path: &Path,
+        identity: &Identity,
+        options: Options,
+    ) -> Result<(), Error> {
+        Store::format_into(&ClusterFacts::default(), path, identity, options).map(drop)
+    }
+
+    /// Creates a store for a running cluster, and opens it. The store does not vote yet: it
+    /// replaces a lost one, or belongs to a node that joins.
+    ///
+    /// Run the node on the returned store. At each later start sled writes up to 8 MiB at once,
+    /// which delays the commits of other members on the same disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`format_replacement`](Store::format_replacement).
+    pub fn format_into(
+        cluster: &ClusterFacts,
+        path: &Path,
+        identity: &Identity,
+        options: Options,
+    ) -> Result<Store, Error> {
+        let making = (Making::Replacement, cluster.records(identity.node));
+        let (log, lock) = make(path, identity, options, making, || cluster.write(path))?;
+        tail::create_in_pieces(path)?;
+        Store::open_locked(path, path, identity.clone(), lock, Some(log))
+    }
+
+    /// Creates the first store of a member whose cluster begins with this state, from a backup. The
+    /// function `fill` writes the archive and the snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a store exists already, if the disk is full, or if `fill` fails. The store is then
+    /// unfinished and empty. An unfinished store is created again.
+    pub fn format_restored<E: From<Error>>(
+        path: &Path,
+        identity: &Identity,
+        options: Options,
+        (members, state): (&Members, Digest),
+        fill: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        if path.join(Making::Replacement.marker()).exists() {
+            return Err(Error::UnfinishedReplacement(path.to_owned()).into());
+        }
+        let is_there = |part: &&str| path.join(part).exists();
+        if !is_there(&UNFINISHED_RESTORE) && FILLED.iter().any(is_there) {
+            return Err(Error::Exists(path.to_owned()).into());
+        }
+        let making = (Making::Restored, AcceptorState::default().trim(state.slot));
+        make(path, identity, options, making, || {
+            members::write(path, members)?;
+            restored::write(path, state)?;
+            fill().inspect_err(|_| {
+                // Frees the space. The marker stays, so a part that cannot be removed does no harm.
+                let _ = remove(path, &FILLED).and_then(|()| remove(path, &PARTS));
+            })
+        })
+        .map(drop)
+    }
+}
+
+/// Creates a store, and returns its open log and its lock.
+fn make<E: From<Error>>(
+    path: &Path,
+    identity: &Identity,
+    options: Options,
+    (making, records): (Making, Vec<Record>),
+    fill: impl FnOnce() -> Result<(), E>,
+) -> Result<(SledLog, Lock), E> {
+    let io = |error| Error::io(path, error);
+    fs::create_dir_all(path).map_err(io)?;
+    let lock = take_lock(path)?;
+    if path.join(UNFINISHED_RESTORE).exists() {
+        remove(path, &FILLED).map_err(io)?;
+    }
+    if is_unfinished(path) {
+        remove(path, &PARTS).map_err(io)?;
+    } else if PARTS.iter().any(|part| path.join(part).exists()) {
+        return Err(Error::Exists(path.to_owned()).into());
+    }
+    let unfinished = path.join(making.marker());
+    File::create(&unfinished).map_err(io)?;
+    sync::folder(path).map_err(io)?;
+    ballast::hold(&path.join("ballast"), options.ballast_bytes).map_err(io)?;
+    let water = path.join("high-water");
+    HighWater::create(&water)?;
+    let log = SledLog::open(&path.join("log"))?;
+    if !records.is_empty() {
+        let mut ledger = Ledger::fresh(identity.fingerprint());
+        let writing = ledger.write(&records);
+        log.append(writing.first, &writing.values)?;
+        HighWater::open(&water)?.raise(ledger.mark(), &water)?;
+    }
+    fill()?;
+    identity.write(&path.join("identity"))?;
+    // Removing the marker comes last, since that completes the store. Opening syncs the folder
+    // again.
+    if making != Making::First {
+        remove_if_there(&path.join(Making::First.marker())).map_err(io)?;
+    }
+    fs::remove_file(&unfinished).map_err(io)?;
+    sync::folder(path).map_err(io)?;
+    if let Some(parent) = path.parent() {
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        sync::folder(parent).map_err(io)?;
+    }
+    Ok((log, lock))
+}
+
+/// The files and folders of a store, except the lock.
+const PARTS: [&str; 4] = ["log", "high-water", "ballast", "identity"];
+
+/// The files and folders that only a restored store has before its first start.
+const FILLED: [&str; 4] = ["archive", "snapshots", "members", "restored"];
+
+fn remove(path: &Path, parts: &[&str]) -> io::Result<()> {
+    parts.iter().try_for_each(|part| remove_if_there(&path.join(part)))
+}
+
+fn remove_if_there(part: &Path) -> io::Result<()> {
+    let removed = if part.is_dir() { fs::remove_dir_all(part) } else { fs::remove_file(part) };
+    match removed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn is_unfinished(path: &Path) -> bool {
+    let markers = [Making::First.marker(), Making::Replacement.marker(), UNFINISHED_RESTORE];
+    markers.iter().any(|marker| path.join(marker).exists())
+}
+
+/// Reads the identity of a store, and refuses an unfinished store.
+pub(super) fn read_identity(path: &Path) -> Result<Identity, Error> {
+    if path.join(Making::Replacement.marker()).exists() {
+        return Err(Error::UnfinishedReplacement(path.to_owned()));
+    }
+    if is_unfinished(path) {
+        return Err(Error::Unfinished(path.to_owned()));
+    }
+    match Identity::read(&path.join("identity")) {
+        // A log without an identity may hold votes, so the store must not be created again.
+        Err(Error::Missing(_)) if path.join("log").exists() => {
+            Err(Error::damaged(path, "`identity` is gone"))
+        }
+        read => read,
+    }
+}

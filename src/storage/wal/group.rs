@@ -1,0 +1,239 @@
+//! The encoding of a commit: a group of values that are small enough to stay in the log of sled.
+//!
+//! Each value has a number, which is its key; the numbers have no gaps. An incomplete group is
+//! ignored: if its last value is missing, the commit was never acknowledged. (Runs must never be
+//! split, because phase 1 relies on complete ones.)
+//!
+//! | bytes | content |
+//! |---:|---|
+//! | 1 | version |
+//! | 4 | CRC-32 of all that follows; from version 3 on, also of the version |
+//! | 4 | fingerprint of the store's identity |
+//! | 8 | number of this value |
+//! | 4 | index of this value in the group |
+//! | 4 | number of values in the group |
+//! | .. | a part of the encoded [`Before`] and records |
+
+use super::repair::Before;
+use super::tail::Fill;
+use crate::paxos::{Command, Record};
+use crate::wire::codec;
+use crate::wire::protocol::{self, Since};
+
+/// The version of values that release 0.1.0 reads, and the oldest that this program reads.
+const OLDEST: u8 = 2;
+
+/// The version of values in a commit with a command that release 0.1.0 does not support. Release
+/// 0.1.0 refuses such a store as too new, not as damaged. This program refuses any higher version.
+pub(super) const VERSION: u8 = 3;
+
+/// The maximum size of a value, in bytes. sled moves a *page* above a quarter of a segment (2 MiB
+/// of 8 MiB) out of its log into files that it never syncs. A leaf splits above 16 items, and may
+/// hold a few more for a moment. With 64 KiB each, there is room for thirty.
+pub(super) const VALUE_BYTES_MAX: usize = 64 << 10;
+
+const HEADER_BYTES: usize = 25;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Flaw {
+    /// The value is too short, or its checksum does not match.
+    Checksum,
+    /// The value has an unsupported version.
+    Version(u8),
+    /// The value belongs to another store.
+    Foreign,
+    /// The value is stored under another number than the one it contains.
+    Misplaced(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Part<'a> {
+    pub(super) place: u32,
+    pub(super) places: u32,
+    pub(super) body: &'a [u8],
+}
+
+/// Encodes a commit as values. The first value gets the number `first`.
+pub(super) fn lay_out(
+    before: Before,
+    records: &[Record],
+    first: u64,
+    fingerprint: u32,
+) -> Vec<Vec<u8>> {
+    let encoded = codec::encode(&(before, records));
+    let shares: Vec<&[u8]> = encoded.chunks(VALUE_BYTES_MAX - HEADER_BYTES).collect();
+    let places = shares.len() as u32;
+    let version = if records.iter().all(is_old) { OLDEST } else { VERSION };
+    let value = |(share, (place, number)): (&&[u8], (u32, u64))| {
+        seal(version, fingerprint, number, (place, places), share)
+    };
+    shares.iter().zip((0..).zip(first..)).map(value).collect()
+}
+
+/// Returns the value that marks the beginning of the tail in sled. It belongs to a group of 0
+/// values. Release 0.1.0 refuses a store with this value, and reports a later version.
+pub(super) fn signpost(number: u64, fingerprint: u32, fill: Fill) -> Vec<u8> {
+    seal(VERSION, fingerprint, number, (0, 0), &codec::encode(&fill))
+}
+
+/// Returns the fill that follows this value, if the value is a signpost.
+pub(super) fn fill_behind(value: &[u8], number: u64, fingerprint: u32) -> Option<Fill> {
+    // Most values have the oldest version, and need no second check.
+    let value = Some(value).filter(|value| value.first() == Some(&VERSION))?;
+    let part = examine(value, number, fingerprint).ok().filter(|part| part.places == 0)?;
+    codec::decode(part.body).ok()
+}
+
+/// Returns a value with its header.
+fn seal(
+    version: u8,
+    fingerprint: u32,
+    number: u64,
+    (place, places): (u32, u32),
+    body: &[u8],
+) -> Vec<u8> {
+    let mut value = Vec::with_capacity(HEADER_BYTES + body.len());
+    value.push(version);
+    value.extend_from_slice(&[0; 4]);
+    value.extend_from_slice(&fingerprint.to_le_bytes());
+    value.extend_from_slice(&number.to_le_bytes());
+    value.extend_from_slice(&place.to_le_bytes());
+    value.extend_from_slice(&places.to_le_bytes());
+    value.extend_from_slice(body);
+    let checksum = checksum(version, &value[5..]);
+    value[1..5].copy_from_slice(&checksum.to_le_bytes());
+    value
+}
+
+/// The checksum of the bytes after it, and of the version byte except in the oldest version.
+fn checksum(version: u8, rest: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    if version > OLDEST {
+        hasher.update(&[version]);
+    }
+    hasher.update(rest);
+    hasher.finalize()
+}
+
+/// Whether release 0.1.0 supports this record and all its commands.
+fn is_old(record: &Record) -> bool {
+    let knows = |command: &Command| command.since() == protocol::OLDEST;
+    match record {
+        Record::Accepted(run) => run.commands.iter().all(knows),
+        Record::Learned { commands, .. } => commands.iter().all(knows),
+        Record::Imported { accepted, .. } => accepted.iter().all(|it| knows(&it.command)),
+        Record::Promised(_)
+        | Record::Decided(_)
+        | Record::Incarnation { .. }
+        | Record::Trimmed { .. }
+        | Record::Standing { .. }
+        | Record::Heard { .. }
+        | Record::Moved { .. }
+        | Record::Testified { .. }
+        | Record::Lost { .. } => true,
+        Record::Members { .. } => false,
+    }
+}
+
+/// Checks the value that is stored under a number.
+pub(super) fn examine(value: &[u8], number: u64, fingerprint: u32) -> Result<Part<'_>, Flaw> {
+    let (header, body) = value.split_at_checked(HEADER_BYTES).ok_or(Flaw::Checksum)?;
+    if !(OLDEST..=VERSION).contains(&header[0]) {
+        return Err(Flaw::Version(header[0]));
+    }
+    if header[1..5] != checksum(header[0], &value[5..]).to_le_bytes() {
+        return Err(Flaw::Checksum);
+    }
+    let word = |at: usize| {
+        let bytes = [header[at], header[at + 1], header[at + 2], header[at + 3]];
+        u32::from_le_bytes(bytes)
+    };
+    if word(5) != fingerprint {
+        return Err(Flaw::Foreign);
+    }
+    let own = u64::from(word(9)) | u64::from(word(13)) << 32;
+    if own != number {
+        return Err(Flaw::Misplaced(own));
+    }
+    Ok(Part { place: word(17), places: word(21), body })
+}
+
+/// Skips values at the start that belong to an incomplete group. Trims delete upward, and a crash
+/// can stop them within a group. The record of the trim shows whether the values before may be
+/// missing.
+pub(super) fn behind_broken_head<V: AsRef<[u8]>>(
+    values: &[(u64, V)],
+    fingerprint: u32,
+) -> &[(u64, V)] {
+    let is_inner = |(number, value): &&(u64, V)| {
+        examine(value.as_ref(), *number, fingerprint).is_ok_and(|part| part.place > 0)
+    };
+    &values[values.iter().take_while(is_inner).count()..]
+}
+
+/// Decodes the joined parts of a complete group.
+pub(super) fn decode(encoded: &[u8]) -> Result<(Before, Vec<Record>), codec::Malformed> {
+    codec::decode(encoded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::{ClientId, Run, Slot, testing};
+
+    fn big(bytes: usize) -> Vec<Record> {
+        let mut commands = vec![Command::Noop; bytes / 4];
+        commands.truncate(bytes / 4);
+        let (ballot, first) = (testing::ballot(0, 0), Slot(0));
+        vec![Record::Accepted(Run { ballot, after: first, first, commands })]
+    }
+
+    #[test]
+    fn what_is_laid_out_comes_back_at_every_size_around_the_limit() {
+        for bytes in [0, 100, 65_000, 65_460, 65_500, 65_536, 66_000, 200_000] {
+            let records = big(bytes);
+            let values = lay_out(Before::default(), &records, 7, 99);
+            let mut encoded = Vec::new();
+            for (place, value) in values.iter().enumerate() {
+                assert!(value.len() <= VALUE_BYTES_MAX);
+                let part = examine(value, 7 + place as u64, 99).expect("whole");
+                assert_eq!((part.place, part.places), (place as u32, values.len() as u32));
+                encoded.extend_from_slice(part.body);
+            }
+            assert_eq!(decode(&encoded).expect("records"), (Before::default(), records));
+        }
+    }
+
+    /// Fails if all commits have the same version. The earlier release could then open no store, or
+    /// would open a store that it cannot read.
+    #[test]
+    fn only_a_commit_with_something_new_has_the_new_version() {
+        let version = |command| {
+            let (ballot, first) = (testing::ballot(0, 0), Slot(0));
+            let commands = vec![Command::Noop, command];
+            let records = [Record::Accepted(Run { ballot, after: first, first, commands })];
+            let value = &lay_out(Before::default(), &records, 7, 99)[0];
+            assert!(examine(value, 7, 99).is_ok());
+            value[0]
+        };
+        assert_eq!(version(testing::command(1)), 2);
+        let Command::Request(request) = testing::command(1) else { unreachable!("a request") };
+        assert_eq!(version(Command::RequestAfter(vec![ClientId(1)], request)), 3);
+        let mut value = lay_out(Before::default(), &big(0), 7, 99).remove(0);
+        value[0] = 4;
+        assert_eq!(examine(&value, 7, 99), Err(Flaw::Version(4)));
+    }
+
+    #[test]
+    fn every_flaw_has_its_name() {
+        let value = &lay_out(Before::default(), &big(0), 7, 99)[0];
+        assert_eq!(examine(value, 8, 99), Err(Flaw::Misplaced(7)));
+        assert_eq!(examine(value, 7, 98), Err(Flaw::Foreign));
+        assert_eq!(examine(&value[..10], 7, 99), Err(Flaw::Checksum));
+        for bit in 0..value.len() * 8 {
+            let mut flipped = value.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(examine(&flipped, 7, 99).is_err(), "bit {bit}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The high-water file: a lower bound on the content of the log, stored outside the log.
+//!
+//! When sled finds damage in its file, it panics or silently omits the tail. A log that ends below
+//! its high-water mark has therefore lost acknowledged data. The file is written *after* the commit
+//! that it covers, so it never claims too much. The file is written before a promise is sent, when
+//! the node is idle, at a clean stop, and every second. Only peers can detect the loss of data from
+//! the last second, or a store that was rolled back together with this file.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::error::Error;
+use super::log_codec::Mark;
+use crate::storage::disk::slots::{Found, Slots};
+use crate::wire::codec;
+
+#[derive(Debug)]
+pub(super) struct HighWater {
+    slots: Slots,
+    written: Mark,
+    at: Instant,
+}
+
+/// The maximum age of the file while commits continue.
+const AGE_MAX: Duration = Duration::from_secs(1);
+
+impl HighWater {
+    /// Creates the file of a new store, with an initial mark.
+    pub(super) fn create(path: &Path) -> Result<(), Error> {
+        let io = |error| Error::io(path, error);
+        let (mut slots, _) = Slots::open(path).map_err(io)?;
+        slots.write(&codec::encode(&Mark::default())).map_err(io)
+    }
+
+    /// Opens the file. An empty file counts as damaged.
+    pub(super) fn open(path: &Path) -> Result<HighWater, Error> {
+        let (slots, found) = Slots::open(path).map_err(|error| Error::io(path, error))?;
+        let written = match found {
+            Found::Nothing => return Err(Error::damaged(path, "nothing is written in it")),
+            Found::Value(value) => {
+                codec::decode(&value).map_err(|error| Error::damaged(path, error.to_string()))?
+            }
+            Found::Damaged => return Err(Error::damaged(path, "neither slot is whole")),
+        };
+        Ok(HighWater { slots, written, at: Instant::now() })
+    }
+
+    pub(super) fn written(&self) -> Mark {
+        self.written
+    }
+
+    /// Whether the file must cover a commit that leads to `mark` before the commit is acknowledged.
+    pub(super) fn is_due(&self, mark: Mark) -> bool {
+        mark.is_due_after(self.written) || self.at.elapsed() >= AGE_MAX
+    }
+
+    /// Writes and syncs the mark, unless the file already holds it.
+    pub(super) fn raise(&mut self, mark: Mark, path: &Path) -> Result<(), Error> {
+        if mark != self.written {
+            let written = self.slots.write(&codec::encode(&mark));
+            written.map_err(|error| Error::io(path, error))?;
+            self.written = mark;
+        }
+        self.at = Instant::now();
+        Ok(())
+    }
+}

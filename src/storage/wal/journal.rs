@@ -1,0 +1,467 @@
+//! The log on disk in two parts: sled, and the tail for the newest commits.
+//!
+//! A commit is acknowledged as soon as it is in the tail. A thread moves the oldest fill of the
+//! tail to sled, in one [`Step`], shortly before the area of this fill is needed again. Most values
+//! are trimmed by then, and are not moved. An area is used again only after its step is on disk.
+//!
+//! In sled a *signpost* marks the beginning of the tail. It is a value with the number of the first
+//! value in the tail, and names the fill. All that follows it in sled is ignored. Each step writes
+//! its values in descending order, after the next signpost. The last write replaces the current
+//! signpost, and thereby makes the whole step valid. sled keeps the order of its writes, so a step
+//! can be interrupted anywhere.
+//!
+//! On request the journal bypasses the tail. Each commit is then a step of its own, with its values
+//! in ascending order and without a signpost, and is acknowledged when that step is on disk.
+//!
+//! Release 0.1.0 reports a signpost as a value of a later version, and refuses the store. A clean
+//! stop moves all values to sled and removes the signpost, so release 0.1.0 can open the store.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
+use std::ops::Range;
+
+use super::checkpointer::Mover;
+use super::device::{Device, Sled};
+use super::error::Error;
+use super::group;
+use super::log_codec::Writing;
+use super::sled_log::SEGMENT_BYTES;
+use super::tail::{self, Fill, Room, Tail};
+
+const LOG_TARGET: &str = "indelible::wal::journal";
+
+/// The changes that one step makes in sled.
+#[derive(Debug, Default)]
+pub(super) struct Step {
+    /// The numbers in the order of writing, each with its new value, or `None` to remove it.
+    pub(super) values: Vec<(u64, Option<Vec<u8>>)>,
+    /// The values that a trim removes.
+    pub(super) trimmed: Range<u64>,
+    /// The next area of the tail, if it must be prepared.
+    pub(super) room: Option<Room>,
+}
+
+impl Step {
+    /// Returns the changes in their safe order.
+    pub(super) fn changes(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
+        let values = self.values.iter().map(|(number, value)| (*number, value.as_deref()));
+        values.chain(self.trimmed.clone().map(|number| (number, None)))
+    }
+}
+
+/// The content of a log. Reading does not change the log.
+pub(super) struct Found<V> {
+    /// All values with their numbers, in ascending order.
+    pub(super) values: Vec<(u64, V)>,
+    device: Box<dyn Device>,
+    fingerprint: u32,
+    /// The values in the tail.
+    waiting: BTreeMap<u64, Vec<u8>>,
+    fills: VecDeque<(u64, Fill)>,
+    /// The last fill, and the number of bytes used in its area.
+    last: Option<(Fill, usize)>,
+    /// The numbers of values after the signpost in sled.
+    ignored: Vec<u64>,
+}
+
+/// The log, opened for writing.
+#[derive(Debug)]
+pub(super) struct Journal {
+    device: Box<dyn Device>,
+    fingerprint: u32,
+    tail: Tail,
+    sled: Mover,
+    /// Whether commits bypass the tail.
+    commits_to_sled: bool,
+    /// The values in the tail.
+    waiting: BTreeMap<u64, Vec<u8>>,
+    /// The fills in the tail, each with the number of its first value. Without any fill, sled holds
+    /// the whole log.
+    fills: VecDeque<(u64, Fill)>,
+    /// The signpost in sled.
+    signpost: Option<(u64, Fill)>,
+    /// The values in sled that a trim has removed from the log.
+    trimmed: Range<u64>,
+}
+
+/// Reads a log: the `values` in sled, and the tail.
+pub(super) fn read<V: AsRef<[u8]> + for<'v> From<&'v [u8]>>(
+    device: Box<dyn Device>,
+    values: Vec<(u64, V)>,
+    fingerprint: u32,
+) -> Result<Found<V>, Error> {
+    let mut found = Found {
+        values,
+        device,
+        fingerprint,
+        waiting: BTreeMap::new(),
+        fills: VecDeque::new(),
+        last: None,
+        ignored: Vec::new(),
+    };
+    let signpost = found.values.iter().enumerate().find_map(|(at, (number, value))| {
+        group::fill_behind(value.as_ref(), *number, fingerprint).map(|fill| (at, *number, fill))
+    });
+    let Some((at, first, fill)) = signpost else { return Ok(found) };
+    found.ignored = found.values.drain(at..).skip(1).map(|(number, _)| number).collect();
+    found.fills.push_back((first, fill));
+    found.last = Some((fill, 0));
+    for record in tail::read(found.device.as_ref(), fill)? {
+        if found.fills.back().is_none_or(|(_, fill)| *fill != record.fill) {
+            found.fills.push_back((record.first, record.fill));
+        }
+        found.last = Some((record.fill, record.end));
+        found.waiting.extend((record.first..).zip(record.values));
+    }
+    let newest = found.waiting.iter().map(|(number, value)| (*number, value.as_slice().into()));
+    found.values.extend(newest);
+    Ok(found)
+}
+
+impl<V> Found<V> {
+    /// Opens the log for writing, without the `torn` values of an incomplete commit and the values
+    /// that an interrupted trim has `left`.
+    pub(super) fn open(
+        self,
+        sled: Box<dyn Sled>,
+        torn: Range<u64>,
+        left: Range<u64>,
+    ) -> Result<Journal, Error> {
+        let Found { device, fingerprint, waiting, fills, last, ignored, .. } = self;
+        let path = device.tail_path();
+        if !torn.is_empty() && last.is_some() {
+            return Err(Error::damaged(path, "a complete record holds an incomplete commit"));
+        }
+        let mut sled =
+            Mover::new(device.start_worker(sled).map_err(|error| Error::io(path, error))?);
+        let signpost = fills.front().copied();
+        let removed = torn.chain(ignored).rev().map(|number| (number, None));
+        let trimmed = left.start..signpost.map_or(left.end, |(number, _)| number.min(left.end));
+        sled.begin(Step { values: removed.collect(), trimmed, room: None })?;
+        sled.wait()?;
+        let mut journal = Journal {
+            tail: Tail::open(device.as_ref(), last)?,
+            device,
+            fingerprint,
+            sled,
+            commits_to_sled: false,
+            waiting,
+            fills,
+            signpost,
+            trimmed: left.end..left.end,
+        };
+        // A kill can have interrupted this step.
+        journal.free_next_area()?;
+        Ok(journal)
+    }
+}
+
+impl Journal {
+    /// Writes a commit and waits until it is on disk. Any error is final.
+    pub(super) fn append(&mut self, writing: Writing) -> Result<(), Error> {
+        if self.commits_to_sled {
+            self.append_to_sled(writing)?;
+        } else {
+            self.append_to_tail(writing)?;
+        }
+        self.check()
+    }
+
+    /// Returns the error of the mover, if it has failed. Never waits. Any error is final.
+    pub(super) fn check(&mut self) -> Result<(), Error> {
+        self.sled.check()
+    }
+
+    /// Sets whether the following commits bypass the tail. Any error is final.
+    pub(super) fn commit_to_sled(&mut self, is_on: bool) -> Result<(), Error> {
+        self.commits_to_sled = is_on;
+        if is_on { self.leave_tail() } else { Ok(()) }
+    }
+
+    fn append_to_sled(&mut self, writing: Writing) -> Result<(), Error> {
+        self.trimmed.end = writing.trimmed.end;
+        let values = (writing.first..).zip(writing.values.into_iter().map(Some)).collect();
+        let step = Step { values, ..self.next_step(None) };
+        self.sled.begin(step)?;
+        self.sled.wait()
+    }
+
+    fn append_to_tail(&mut self, writing: Writing) -> Result<(), Error> {
+        let Writing { first, values, trimmed } = writing;
+        if self.fills.is_empty() {
+            self.turn(first)?;
+            // The signpost must be on disk before the tail holds anything.
+            self.sled.wait()?;
+        }
+        let mut is_written = self.tail.append(first, &values)?;
+        if !is_written {
+            self.turn(first)?;
+            is_written = self.tail.append(first, &values)?;
+        }
+        self.waiting.extend((first..).zip(values));
+        self.trimmed.end = trimmed.end;
+        // A commit that is longer than an area goes directly to sled, with all commits before it.
+        if is_written { Ok(()) } else { self.leave_tail() }
+    }
+
+    /// Leaves the log as it is, after an error of the store.
+    pub(super) fn abandon(&mut self) {
+        self.fills.clear();
+    }
+
+    /// Whether the disk has room to move all values to sled, which writes each value up to three
+    /// times. sled ends the process on a full disk.
+    fn has_room(&self) -> bool {
+        let bytes: usize = self.waiting.values().map(Vec::len).sum();
+        self.device.free_bytes() > (3 * bytes + 2 * SEGMENT_BYTES) as u64
+    }
+
+    /// Begins the next fill of the tail with value `first`.
+    fn turn(&mut self, first: u64) -> Result<(), Error> {
+        // The last step has freed the next area.
+        self.sled.wait()?;
+        let fill = self.tail.turn();
+        self.fills.push_back((first, fill));
+        self.free_next_area()
+    }
+
+    /// Begins the step that frees the area of the next fill.
+    fn free_next_area(&mut self) -> Result<(), Error> {
+        let Some((_, newest)) = self.fills.back().copied() else { return Ok(()) };
+        while self.fills.pop_front_if(|(_, older)| newest.is_followed_into(*older)).is_some() {}
+        let room = self.tail.next_room();
+        let step = self.next_step(self.fills.front().copied());
+        self.sled.begin(Step { room, ..step })
+    }
+
+    /// Moves all values to sled.
+    fn leave_tail(&mut self) -> Result<(), Error> {
+        self.fills.clear();
+        self.sled.wait()?;
+        let step = self.next_step(None);
+        self.sled.begin(step)?;
+        self.sled.wait()
+    }
+
+    /// Returns the step that moves all values before `signpost`.
+    fn next_step(&mut self, signpost: Option<(u64, Fill)>) -> Step {
+        let (first, before) = (self.trimmed.end, mem::replace(&mut self.signpost, signpost));
+        let trimmed = self.trimmed.start..before.map_or(first, |(number, _)| number.min(first));
+        self.trimmed = first..first;
+        let mut values = BTreeMap::new();
+        if before != signpost {
+            let rest = signpost.map(|(number, _)| self.waiting.split_off(&number));
+            let moved = mem::replace(&mut self.waiting, rest.unwrap_or_default()).into_iter();
+            values.extend(before.map(|(number, _)| (number, None)));
+            values.extend(moved.filter(|it| it.0 >= first).map(|(n, value)| (n, Some(value))));
+            values.extend(signpost.map(|(number, fill)| {
+                (number, Some(group::signpost(number, self.fingerprint, fill)))
+            }));
+        }
+        Step { values: values.into_iter().rev().collect(), trimmed, room: None }
+    }
+}
+
+impl Drop for Journal {
+    fn drop(&mut self) {
+        if self.fills.is_empty() {
+            return;
+        }
+        let path = self.device.tail_path().display();
+        if !self.has_room() {
+            tracing::info!(
+                target: LOG_TARGET,
+                "{path}: the disk is too full for a store that release 0.1.0 can open"
+            );
+        } else if let Err(error) = self.leave_tail() {
+            tracing::warn!(target: LOG_TARGET, "{error}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, OpenOptions};
+    use std::os::unix::fs::FileExt;
+    use std::path::{Path, PathBuf};
+
+    use super::super::device::{BLOCK_BYTES, Folder};
+    use super::super::sled_log::SledLog;
+    use super::super::tests::copy_folder;
+    use super::*;
+
+    const FINGERPRINT: u32 = 7;
+
+    fn read(path: &Path) -> (Found<sled::IVec>, Box<SledLog>) {
+        let sled = SledLog::open(&path.join("log")).expect("opens");
+        let values = sled.values().expect("read");
+        let found = super::read(Box::new(Folder::new(path)), values, FINGERPRINT);
+        (found.expect("read"), Box::new(sled))
+    }
+
+    /// A log and its expected content.
+    struct Case {
+        folder: tempfile::TempDir,
+        journal: Journal,
+        written: Vec<(u64, Vec<u8>)>,
+        /// The first value that is not trimmed.
+        first: u64,
+    }
+
+    impl Case {
+        fn new() -> Case {
+            let folder = tempfile::tempdir().expect("a folder");
+            let path = folder.path().join("store");
+            fs::create_dir(&path).expect("made");
+            let (found, sled) = read(&path);
+            let journal = found.open(sled, 0..0, 0..0).expect("opens");
+            Case { folder, journal, written: Vec::new(), first: 0 }
+        }
+
+        /// Writes a commit with values of these lengths, which trims all values before `trimmed`.
+        fn commit(&mut self, lengths: &[usize], trimmed: u64) {
+            let first = self.written.len() as u64;
+            let values: Vec<Vec<u8>> =
+                (first..).zip(lengths).map(|(n, length)| vec![n as u8 | 128; *length]).collect();
+            self.written.extend((first..).zip(values.clone()));
+            let trimmed = self.first..trimmed.max(self.first);
+            self.first = trimmed.end;
+            self.journal.append(Writing { first, values, trimmed }).expect("written");
+        }
+
+        /// Copies the log as a kill would leave it.
+        fn killed(&mut self) -> (tempfile::TempDir, PathBuf) {
+            self.journal.sled.wait().expect("moved");
+            copy(&self.folder.path().join("store"))
+        }
+
+        /// Checks the content of a copy, before and after it was opened for writing.
+        fn check(&self, path: &Path, case: &str) {
+            for _ in 0..2 {
+                let (found, sled) = read(path);
+                let held = found.values.iter().filter(|(number, _)| *number >= self.first);
+                let held: Vec<_> = held.map(|(n, value)| (*n, value.as_ref().to_vec())).collect();
+                assert!(held == self.written[self.first as usize..], "{case}: {} held", held.len());
+                drop(self.open((found, sled)));
+            }
+        }
+
+        fn open<V>(&self, (found, sled): (Found<V>, Box<SledLog>)) -> Journal {
+            let lowest = found.values.first().map_or(0, |(number, _)| *number);
+            found.open(sled, 0..0, lowest.min(self.first)..self.first).expect("opens")
+        }
+    }
+
+    fn copy(path: &Path) -> (tempfile::TempDir, PathBuf) {
+        let folder = tempfile::tempdir().expect("a folder");
+        let copy = folder.path().join("store");
+        copy_folder(path, &copy);
+        (folder, copy)
+    }
+
+    /// This test fails if a step writes in ascending order, if it trims before its values are
+    /// valid, or if values after a signpost are used.
+    #[test]
+    fn a_step_can_be_interrupted_anywhere() {
+        let mut case = Case::new();
+        for round in 0..3 {
+            for count in 0..4 {
+                case.commit(&vec![900; 1 + count % 2], 0);
+            }
+            case.journal.turn(case.written.len() as u64).expect("begun");
+            case.commit(&[500], case.written.len() as u64 - 5);
+            let (_folder, path) = case.killed();
+            case.journal.fills.pop_front();
+            let step = case.journal.next_step(case.journal.fills.front().copied());
+            case.commit(&[500, 500], 0);
+            let tail = case.folder.path().join("store/tail");
+            fs::copy(tail, path.join("tail")).expect("copied");
+            let count = step.changes().count();
+            assert!(count > 4, "{step:?}");
+            for done in 0..=count {
+                let (_folder, path) = copy(&path);
+                let sled = SledLog::open(&path.join("log")).expect("opens");
+                sled.change(step.changes().take(done)).expect("changed");
+                drop(sled);
+                case.check(&path, &format!("round {round}: {done} of {count} changes"));
+            }
+            case.journal.sled.begin(step).expect("begun");
+        }
+    }
+
+    /// This test fails if an area is used again too early, if records of earlier fills are used, or
+    /// if a commit that is longer than an area is lost.
+    #[test]
+    fn all_acknowledged_commits_are_found_after_a_kill() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut case = Case::new();
+        for round in 0..30 {
+            for _ in 0..rng.usize(1..12) {
+                let places = if rng.u8(..) < 8 { 9 } else { rng.usize(1..4) };
+                let lengths: Vec<usize> = (0..places).map(|_| rng.usize(1..65_000)).collect();
+                let trimmed = rng.u64(..=case.written.len() as u64) * u64::from(rng.u8(..) < 20);
+                case.commit(&lengths, trimmed);
+            }
+            let (folder, path) = case.killed();
+            let (_folder, copied) = copy(&path);
+            case.check(&copied, &format!("round {round}"));
+            if round % 3 == 0 {
+                // The log continues as the kill has left it.
+                case.journal = case.open(read(&path));
+                case.folder = folder;
+            }
+        }
+        let Case { folder, journal, written, .. } = case;
+        drop(journal);
+        let sled = SledLog::open(&folder.path().join("store/log")).expect("opens");
+        let last = sled.values().expect("read").last().map(|(number, _)| number + 1);
+        assert_eq!(last, Some(written.len() as u64), "no signpost is left");
+    }
+
+    /// This test fails if a log continues before an interrupted step is repeated: its area would be
+    /// overwritten.
+    #[test]
+    fn an_interrupted_step_is_repeated() {
+        let mut case = Case::new();
+        for round in 0..50 {
+            let (folder, path) = case.killed();
+            let newest = case.journal.fills.back().copied();
+            case.commit(&[60_000, 60_000], 0);
+            if newest.is_some() && case.journal.fills.back().copied() != newest {
+                // The kill comes after the first commit of a fill, before sled has changed.
+                let tail = case.folder.path().join("store/tail");
+                fs::copy(tail, path.join("tail")).expect("copied");
+                let (_folder, copied) = copy(&path);
+                case.check(&copied, &format!("round {round}"));
+                case.journal = case.open(read(&path));
+                case.folder = folder;
+            }
+        }
+        let (_folder, path) = case.killed();
+        case.check(&path, "the end");
+    }
+
+    /// This test fails if a part of an incomplete record is used, or if such a record hides the
+    /// records before it.
+    #[test]
+    fn only_the_torn_commit_is_missing() {
+        let mut case = Case::new();
+        let tail = case.folder.path().join("store/tail");
+        let used = || {
+            let content = fs::read(&tail).expect("read");
+            content.iter().rposition(|byte| *byte != 0).expect("written") + 1
+        };
+        (0..3).for_each(|_| case.commit(&[300, 300], 0));
+        let begin = used().next_multiple_of(BLOCK_BYTES);
+        case.commit(&[300, 300], 0);
+        let end = used();
+        let (_folder, path) = case.killed();
+        case.written.truncate(6);
+        for from in (begin..end).step_by(60) {
+            let (_folder, path) = copy(&path);
+            let tail = OpenOptions::new().write(true).open(path.join("tail")).expect("opens");
+            tail.write_all_at(&vec![0; end - from], from as u64).expect("written");
+            case.check(&path, &format!("torn at {from}"));
+        }
+    }
+}

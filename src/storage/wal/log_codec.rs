@@ -1,0 +1,292 @@
+//! Checks and interprets the values of a log, without disk access, so that every loss is detected.
+//!
+//! The values come from sled ([`Store`](super::Store)) or from the simulator. These rules apply:
+//!
+//! - The numbers of the values have no gap.
+//! - A commit is complete, or it is the last one, was never acknowledged, and is cut.
+//! - A log that ends below its high-water mark, or has lost a promise, is damaged.
+//! - A log with damage in the middle is mended if possible (`mending`).
+//! - Below the start that a trim has recorded, values may be missing.
+//!
+//! Deliberately absent: any guess. Anything else counts as damage, and the node does not vote.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::group::{self, Flaw};
+use super::repair::{self, Before, Gap};
+use crate::paxos::{AcceptorState, Ballot, Record, Slot};
+
+/// A lower bound on the content of a log. The mark is stored outside the log, so that a loss is
+/// detected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Mark {
+    /// The number of the next value.
+    pub(crate) next: u64,
+    pub(crate) promised: Option<Ballot>,
+}
+
+impl Mark {
+    /// Whether the high-water file must cover a commit that leads to this mark before any dependent
+    /// message is sent. The file must cover a new promise, since a forgotten promise could lead to
+    /// two different votes.
+    pub(crate) fn is_due_after(&self, written: Mark) -> bool {
+        self.promised > written.promised
+    }
+}
+
+/// The state that is needed to continue a log.
+#[derive(Clone, Debug)]
+pub(crate) struct Ledger {
+    fingerprint: u32,
+    /// The number of the first value that the log still holds.
+    first: u64,
+    mark: Mark,
+    /// The summary of all earlier commits, which the next commit will contain.
+    before: Before,
+    /// The commits in the log: the number of the first value of each, and the slot after the
+    /// highest slot that the commit mentions.
+    commits: VecDeque<(u64, Slot)>,
+}
+
+/// The changes that one commit makes to the log.
+#[derive(Clone, Debug)]
+pub(crate) struct Writing {
+    pub(crate) first: u64,
+    /// The new values, to be written in order.
+    pub(crate) values: Vec<Vec<u8>>,
+    /// The values that a trim removes. Trimmed values are deleted upward after the new values are
+    /// on disk.
+    pub(crate) trimmed: Range<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Reading {
+    /// The records, each with the number of the value at which its commit begins.
+    pub(crate) records: Vec<(u64, Record)>,
+    /// The state from which the log continues.
+    pub(crate) ledger: Ledger,
+    /// The values of a commit that was never acknowledged, which must be removed.
+    pub(crate) torn: Range<u64>,
+    /// The values that an interrupted trim should have removed.
+    pub(crate) left: Range<u64>,
+    /// The damaged or missing values that the log can do without.
+    pub(crate) lost: Vec<Range<u64>>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Group {
+    pub(super) number: u64,
+    pub(super) before: Before,
+    pub(super) records: Vec<Record>,
+}
+
+impl Group {
+    /// The summary that the next commit contains: all commits up to this one.
+    pub(super) fn after(&self) -> Before {
+        self.before.then(&self.records)
+    }
+
+    /// The slot after the highest slot that this commit mentions.
+    fn end(&self) -> Slot {
+        Before::default().then(&self.records).end()
+    }
+}
+
+/// The reason why a node must not vote from a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// Acknowledged data is missing or damaged; with a description for people.
+    Damaged(String),
+    /// A value was written by a newer format version; holds that version number.
+    Newer(u8),
+}
+
+impl Ledger {
+    pub(crate) fn fresh(fingerprint: u32) -> Ledger {
+        let (mark, before, commits) = (Mark::default(), Before::default(), VecDeque::new());
+        Ledger { fingerprint, first: 0, mark, before, commits }
+    }
+
+    /// The mark of the log once all values returned by [`write`](Ledger::write) are on disk.
+    pub(crate) fn mark(&self) -> Mark {
+        self.mark
+    }
+
+    pub(crate) fn write(&mut self, records: &[Record]) -> Writing {
+        let (first, held) = (self.mark.next, self.first);
+        self.commits.push_back((first, Before::default().then(records).end()));
+        let records = self.trim(records);
+        let values = group::lay_out(self.before, &records, first, self.fingerprint);
+        self.before = self.before.then(&records);
+        self.mark.next += values.len() as u64;
+        let promised = records.iter().filter_map(Record::promised).max();
+        self.mark.promised = self.mark.promised.max(promised);
+        Writing { first, values, trimmed: held..self.first }
+    }
+
+    /// Drops the oldest commits that mention only trimmed slots, and stores the new start of the
+    /// log in the record of the trim. A commit is dropped only together with all earlier commits.
+    /// The commit with the trim's record stays.
+    fn trim<'r>(&mut self, records: &'r [Record]) -> Cow<'r, [Record]> {
+        let Some(trimmed) = records.iter().filter_map(Record::trimmed_below).max() else {
+            return Cow::Borrowed(records);
+        };
+        while self.commits.len() > 1
+            && self.commits.pop_front_if(|(_, end)| *end <= trimmed).is_some()
+        {}
+        self.first = self.commits.front().map_or(self.mark.next, |(number, _)| *number);
+        let mut records = records.to_vec();
+        for record in &mut records {
+            if let Record::Trimmed { first_record, .. } = record {
+                *first_record = self.first;
+            }
+        }
+        Cow::Owned(records)
+    }
+}
+
+/// The first value that the log must still have after this record: 0 if the record is not a trim.
+fn first_after(record: &Record) -> u64 {
+    if let Record::Trimmed { first_record, .. } = record { *first_record } else { 0 }
+}
+
+/// Reads and checks a log: its values, ascending by number, and its high-water mark.
+pub(crate) fn read<V: AsRef<[u8]>>(
+    values: &[(u64, V)],
+    fingerprint: u32,
+    written: Mark,
+) -> Result<Reading, Fault> {
+    let lowest = values.first().map_or(0, |(number, _)| *number);
+    let rest = group::behind_broken_head(values, fingerprint);
+    let whole_from = rest.first().map_or(lowest, |(number, _)| *number);
+    let Scan { mut groups, mut gaps, next } = scan(rest, whole_from, fingerprint)?;
+    if next < written.next {
+        let what = format!("it ends at value {next}, but {} were acknowledged", written.next);
+        return Err(Fault::Damaged(what));
+    }
+    let torn = next..rest.last().map_or(next, |(number, _)| number + 1);
+    let first = groups.iter().flat_map(|group| &group.records).map(first_after).max();
+    let first = first.unwrap_or(0);
+    if whole_from > first {
+        return Err(Fault::Damaged(format!("values {first}..{whole_from} are missing")));
+    }
+    let gone = groups.partition_point(|group| group.number < first);
+    groups.drain(..gone);
+    gaps.retain(|gap| gap.values.end > first);
+    gaps.iter_mut().for_each(|gap| gap.at = gap.at.saturating_sub(gone));
+    let before = groups.last().map_or_else(Before::default, Group::after);
+    repair::mend(&mut groups, &gaps, written)?;
+    let commits = groups.iter().map(|group| (group.number, group.end())).collect();
+    let numbered = |Group { number, records, .. }: Group| {
+        records.into_iter().map(move |record| (number, record))
+    };
+    let records: Vec<(u64, Record)> = groups.into_iter().flat_map(numbered).collect();
+    let promised = replay(&records).promised();
+    if promised < written.promised {
+        return Err(Fault::Damaged("it has lost a promise that left this node".to_owned()));
+    }
+    let ledger = Ledger { fingerprint, first, mark: Mark { next, promised }, before, commits };
+    let lost = gaps.into_iter().map(|gap| gap.values).collect();
+    Ok(Reading { records, ledger, torn, left: lowest..first, lost })
+}
+
+struct Scan {
+    groups: Vec<Group>,
+    gaps: Vec<Gap>,
+    /// The number after the last complete group.
+    next: u64,
+}
+
+fn scan<V: AsRef<[u8]>>(mut rest: &[(u64, V)], from: u64, fingerprint: u32) -> Result<Scan, Fault> {
+    let mut scan = Scan { groups: Vec::new(), gaps: Vec::new(), next: from };
+    loop {
+        match read_group(rest, scan.next, fingerprint) {
+            Ok(Some((group, length))) => {
+                scan.groups.push(group);
+                scan.next += length;
+                rest = &rest[length as usize..];
+            }
+            Ok(None) => return Ok(scan),
+            Err(fault @ Fault::Newer(_)) => return Err(fault),
+            Err(fault) => {
+                let Some(skipped) = next_whole(rest, scan.next, fingerprint) else {
+                    return Err(fault);
+                };
+                rest = &rest[skipped..];
+                let (next, at) = (rest[0].0, scan.groups.len());
+                scan.gaps.push(Gap { values: scan.next..next, fault, at });
+                scan.next = next;
+            }
+        }
+    }
+}
+
+/// Finds the next complete group after a damaged one, as an index into `rest`.
+fn next_whole<V: AsRef<[u8]>>(rest: &[(u64, V)], from: u64, fingerprint: u32) -> Option<usize> {
+    (0..rest.len()).find(|at| {
+        let (number, value) = &rest[*at];
+        let begins =
+            group::examine(value.as_ref(), *number, fingerprint).is_ok_and(|part| part.place == 0);
+        let is_whole = || matches!(read_group(&rest[*at..], *number, fingerprint), Ok(Some(_)));
+        *number > from && begins && is_whole()
+    })
+}
+
+pub(crate) fn replay(records: &[(u64, Record)]) -> AcceptorState {
+    AcceptorState::replay(records.iter().map(|(_, record)| record.clone()))
+}
+
+/// Reads the group that starts at value `next`, and returns it with its number of values. Returns
+/// `None` at the end of the log, and for an incomplete last group that was never acknowledged.
+fn read_group<V: AsRef<[u8]>>(
+    rest: &[(u64, V)],
+    next: u64,
+    fingerprint: u32,
+) -> Result<Option<(Group, u64)>, Fault> {
+    let mut encoded = Vec::new();
+    let mut places = 1;
+    let mut place = 0;
+    while place < places {
+        let Some((number, value)) = rest.get(place as usize) else { return Ok(None) };
+        let expected = next + u64::from(place);
+        if *number != expected {
+            let what = format!("value {expected} is missing, {number} follows");
+            return Err(Fault::Damaged(what));
+        }
+        match group::examine(value.as_ref(), expected, fingerprint) {
+            Ok(part) if part.place == place => {
+                places = part.places;
+                encoded.extend_from_slice(part.body);
+            }
+            Ok(part) => {
+                let what = format!("value {expected} is part {} of its commit", part.place);
+                return Err(Fault::Damaged(what));
+            }
+            // A torn write at the very end counts as never acknowledged. If the write was
+            // acknowledged, the high-water mark shows the loss.
+            Err(Flaw::Checksum) if place as usize + 1 == rest.len() => return Ok(None),
+            Err(flaw) => return Err(flawed(expected, &flaw)),
+        }
+        place += 1;
+    }
+    match group::decode(&encoded) {
+        Ok((before, records)) => {
+            Ok(Some((Group { number: next, before, records }, u64::from(places))))
+        }
+        Err(error) => Err(Fault::Damaged(format!("value {next}: {error}"))),
+    }
+}
+
+fn flawed(number: u64, flaw: &Flaw) -> Fault {
+    let what = match flaw {
+        Flaw::Version(found) => return Fault::Newer(*found),
+        Flaw::Checksum => "fails its checksum".to_owned(),
+        Flaw::Foreign => "belongs to another store".to_owned(),
+        Flaw::Misplaced(own) => format!("is really value {own}"),
+    };
+    Fault::Damaged(format!("value {number} {what}"))
+}

@@ -1,0 +1,42 @@
+//! Stable storage: the write-ahead log under an acceptor.
+//!
+//! [`Store`] keeps the log on disk, in sled. [`MemoryWal`] keeps it in memory, for tests. Both pass
+//! the same test suite (`contract`). [`Contents`] is a read-only view of a store.
+//!
+//! **Architecture invariant:** no other module uses sled.
+
+// With this lint, every match must list each kind of record or message explicitly.
+#![warn(clippy::wildcard_enum_match_arm)]
+
+mod checkpointer;
+mod contents;
+#[cfg(feature = "sim")]
+pub mod contract;
+mod device;
+pub mod error;
+mod format;
+mod group;
+mod high_water;
+pub mod identity;
+mod journal;
+pub(crate) mod log_codec;
+mod members;
+pub mod memory;
+mod repair;
+mod restored;
+mod sealed;
+#[cfg(feature = "cli")]
+pub(crate) mod sim;
+mod sled_log;
+pub mod store;
+mod tail;
+#[cfg(test)]
+mod tests;
+
+pub use contents::Contents;
+pub use error::Error;
+pub use format::ClusterFacts;
+pub use identity::Identity;
+pub use memory::MemoryWal;
+pub use sled_log::fatal_line;
+pub use store::{CommitMode, Options, Recovery, Store};

@@ -1,0 +1,150 @@
+//! Repairs damage in the middle of a log, if the rest shows that nothing important was lost.
+//!
+//! Each commit contains a summary of all commits before it ([`Before`]): the highest slot that they
+//! mention, the number of their pledges, the highest ballot in which they accepted, and the number
+//! of records that only this log can know. So for a damaged commit between two intact ones, the
+//! summaries limit what it can have held. The log can do without it under two conditions:
+//!
+//! - It held no record that only this log can know: peers' stores, testimonies, trims, store
+//!   status.
+//! - The intact part shows that every slot in the lost commit is decided. The node then fetches
+//!   these decided values from others (Alagappan et al., *Protocol-Aware Recovery*).
+//!
+//! The promise is taken from the high-water file, which is synced before any promise is sent.
+//! Anything else that is lost may have been a vote that counted, so the store refuses to open.
+//!
+//! Deliberately absent: any use of a value whose checksum does not match.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::log_codec::{Fault, Group, Mark};
+use crate::paxos::{AcceptorState, Ballot, Record, Slot};
+
+/// The summary of all earlier commits that each commit contains.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Before {
+    /// The slot after the highest slot that the commits mention.
+    end: Slot,
+    /// The number of records that only this log can know.
+    vital: u32,
+    pledges: u64,
+    /// The highest ballot in which a run was accepted.
+    accepted_in: Option<Ballot>,
+}
+
+/// A range of missing or damaged values that intact groups follow.
+#[derive(Clone, Debug)]
+pub(super) struct Gap {
+    pub(super) values: Range<u64>,
+    /// The first fault that was found in the range.
+    pub(super) fault: Fault,
+    /// The number of intact groups before the gap.
+    pub(super) at: usize,
+}
+
+impl Before {
+    /// The summary for the next commit, after a commit with these records.
+    pub(super) fn then(mut self, records: &[Record]) -> Before {
+        records.iter().for_each(|record| self.note(record));
+        self
+    }
+
+    /// The slot after the highest slot that the commits mention.
+    pub(super) fn end(self) -> Slot {
+        self.end
+    }
+
+    fn note(&mut self, record: &Record) {
+        match record {
+            Record::Promised(_) => self.pledges += 1,
+            Record::Accepted(run) => {
+                self.pledges += 1;
+                self.end = self.end.max(run.end());
+                self.accepted_in = self.accepted_in.max(Some(run.ballot));
+            }
+            Record::Learned { first, commands } => {
+                self.end = self.end.max(first.plus(commands.len() as u64));
+            }
+            Record::Incarnation { .. } | Record::Members { .. } => self.vital += 1,
+            Record::Trimmed { chain, .. } => {
+                self.vital += 1;
+                self.accepted_in = self.accepted_in.max(chain.map(|chain| chain.ballot));
+            }
+            Record::Standing { pledges, .. } => {
+                self.vital += 1;
+                self.pledges = *pledges;
+            }
+            Record::Testified { .. } => {
+                self.vital += 1;
+                self.pledges += 1;
+            }
+            Record::Imported { chain, accepted, .. } => {
+                self.vital += 1;
+                self.pledges += 1;
+                let end = accepted.last().map(|pvalue| pvalue.slot.next());
+                self.end = self.end.max(end.unwrap_or_default());
+                self.accepted_in = self.accepted_in.max(chain.map(|chain| chain.ballot));
+            }
+            // These records may be lost: a lower mark is safe, and peers report again.
+            Record::Decided(_)
+            | Record::Heard { .. }
+            | Record::Moved { .. }
+            | Record::Lost { .. } => (),
+        }
+    }
+}
+
+/// Replaces each gap by a record that limits the loss. Adds the high-water file's promise at the
+/// end.
+///
+/// # Errors
+///
+/// Fails if the lost values may include something that the log cannot do without.
+pub(super) fn mend(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) -> Result<(), Fault> {
+    let mut end = Slot(0);
+    for gap in gaps.iter().rev() {
+        let after = groups.get(gap.at).expect("whole groups lie behind a gap").before;
+        let before = match gap.at.checked_sub(1) {
+            Some(at) => groups[at].after(),
+            None if gap.values.start == 0 => Before::default(),
+            None => return Err(gap.fatal("nothing before it tells what it was")),
+        };
+        if before.vital != after.vital {
+            return Err(gap.fatal("it held what only this node knew"));
+        }
+        let lost = Record::Lost {
+            below: after.end,
+            promised: None,
+            accepted_in: after.accepted_in.filter(|_| before.pledges != after.pledges),
+            pledges: after.pledges,
+        };
+        end = end.max(after.end);
+        groups.insert(gap.at, Group { number: gap.values.start, before, records: vec![lost] });
+    }
+    let (Some(first), Some(last)) = (gaps.first(), groups.last()) else { return Ok(()) };
+    let (number, before) = (last.number, last.after());
+    let promised = Record::Lost {
+        below: Slot(0),
+        promised: written.promised,
+        accepted_in: None,
+        pledges: before.pledges,
+    };
+    groups.push(Group { number, before, records: vec![promised] });
+    let state = AcceptorState::replay(groups.iter().flat_map(|group| group.records.clone()));
+    let mark = state.mark();
+    if end > mark {
+        return Err(first.fatal(&format!("it may have voted on slots {mark}..{end}")));
+    }
+    Ok(())
+}
+
+impl Gap {
+    fn fatal(&self, why: &str) -> Fault {
+        match &self.fault {
+            Fault::Damaged(what) => Fault::Damaged(format!("{what}; {why}")),
+            Fault::Newer(version) => Fault::Newer(*version),
+        }
+    }
+}

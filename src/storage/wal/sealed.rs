@@ -1,0 +1,54 @@
+//! Small files of a store: each holds one value after magic bytes, a format version and a checksum.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::Error;
+use crate::storage::disk::sync;
+use crate::wire::codec;
+
+pub(super) struct Kind {
+    pub(super) magic: &'static [u8; 8],
+    pub(super) format: u8,
+    /// The name of the content for messages, such as `identity`.
+    pub(super) name: &'static str,
+}
+
+impl Kind {
+    /// Replaces the whole file durably.
+    pub(super) fn write(&self, path: &Path, value: &impl Serialize) -> Result<(), Error> {
+        let body = codec::encode(value);
+        let mut content = self.magic.to_vec();
+        content.push(self.format);
+        content.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
+        content.extend_from_slice(&body);
+        sync::replace(path, &content).map_err(|error| Error::io(path, error))
+    }
+
+    /// Reads the value in the file; `None` if the file does not exist.
+    pub(super) fn read<T: DeserializeOwned>(&self, path: &Path) -> Result<Option<T>, Error> {
+        let content = match fs::read(path) {
+            Ok(content) => content,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(Error::io(path, error)),
+        };
+        let damaged = |what: String| Error::damaged(path, what);
+        let too_short = || damaged("too short".to_owned());
+        let rest = content.strip_prefix(self.magic);
+        let rest = rest.ok_or_else(|| damaged(format!("not an {} file", self.name)))?;
+        let (format, rest) = rest.split_first().ok_or_else(too_short)?;
+        if *format != self.format {
+            let (path, found, known) = (path.to_owned(), *format, self.format);
+            return Err(Error::Newer { path, found, known });
+        }
+        let (checksum, body) = rest.split_at_checked(4).ok_or_else(too_short)?;
+        if checksum != crc32fast::hash(body).to_le_bytes() {
+            return Err(damaged(format!("the checksum of the {} does not match", self.name)));
+        }
+        codec::decode(body).map(Some).map_err(|error| damaged(error.to_string()))
+    }
+}

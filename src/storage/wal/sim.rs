@@ -1,0 +1,281 @@
+//! A deterministic simulation of the log: the real journal, tail, mover and ledger on a simulated
+//! [`machine`] that crashes and fails. One seed gives one store with several lives.
+//!
+//! The simulation checks that:
+//!
+//! - the log opens after every fault, and needs no repair;
+//! - it holds every acknowledged value that is not trimmed, and at most one further commit;
+//! - nothing is acknowledged once any thread has reported a failed write or sync;
+//! - no operation of the log fails without a fault;
+//! - after a clean stop, sled holds exactly the values that are not trimmed.
+
+mod machine;
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+use serde::Serialize;
+
+use super::device::BLOCK_BYTES;
+use super::error::Error;
+use super::journal::{self, Journal};
+use super::log_codec::{self, Ledger, Mark, Reading, Writing};
+use crate::paxos::{
+    AcceptorState, Ballot, ClientId, Command, Incarnation, NodeId, Record, Request, RequestNumber,
+    Run, Slot,
+};
+use machine::{Faults, Machine};
+
+const FINGERPRINT: u32 = 7;
+
+/// The number of lives with faults. One without faults follows.
+const LIVES: usize = 8;
+
+const BALLOT: Ballot = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
+
+/// The events of some runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Counts {
+    pub(crate) runs: u64,
+    /// The acknowledged commits.
+    pub(crate) commits: u64,
+    /// The steps that have changed sled.
+    pub(crate) steps: u64,
+    pub(crate) kills: u64,
+    pub(crate) power_cuts: u64,
+    /// The blocks that were replaced by garbage.
+    pub(crate) torn_blocks: u64,
+    /// The failed writes and syncs.
+    pub(crate) errors: u64,
+}
+
+impl Counts {
+    pub(crate) fn join(&mut self, other: &Counts) {
+        self.runs += other.runs;
+        self.commits += other.commits;
+        self.steps += other.steps;
+        self.kills += other.kills;
+        self.power_cuts += other.power_cuts;
+        self.torn_blocks += other.torn_blocks;
+        self.errors += other.errors;
+    }
+}
+
+/// The description of a failed check.
+type Violation = String;
+
+/// Runs one seed. With `trace`, adds a line to it for each event. A panic counts as a violation.
+pub(crate) fn run(seed: u64, trace: Option<&mut Vec<String>>) -> Result<Counts, Violation> {
+    let mut rng = Rng::with_seed(seed);
+    // Only the longest area has room for a commit of several values.
+    let area_bytes = pick(&mut rng, [1, 2, 3, 4, 4, 8, 8, 24]) * BLOCK_BYTES;
+    let machine = Machine::new(rng.fork(), area_bytes, trace.is_some());
+    let trims = pick(&mut rng, [0.0, 0.02, 0.2]);
+    let mut world = World { rng, machine, trims, model: Model::default() };
+    let lives = || (0..=LIVES).try_for_each(|life| world.live(life == LIVES));
+    // The journal's warnings about simulated faults are not for the operator.
+    let quietly = || tracing::dispatcher::with_default(&tracing::Dispatch::none(), lives);
+    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(quietly));
+    let mut state = world.machine.state();
+    if let Some(trace) = trace {
+        trace.extend(state.trace.take().into_iter().flatten());
+    }
+    ended.unwrap_or_else(|_| Err("the log panics".to_owned()))?;
+    Ok(Counts { runs: 1, ..state.counts })
+}
+
+fn pick<T: Copy, const N: usize>(rng: &mut Rng, choices: [T; N]) -> T {
+    choices[rng.usize(..N)]
+}
+
+struct World {
+    rng: Rng,
+    machine: Machine,
+    /// The probability that a commit trims the log.
+    trims: f64,
+    model: Model,
+}
+
+/// The required content of the log.
+#[derive(Default)]
+struct Model {
+    /// The acknowledged values that are not trimmed.
+    values: BTreeMap<u64, Vec<u8>>,
+    mark: Mark,
+    /// The number of accepted slots; each commit has one.
+    slots: u64,
+    /// The commit that is not acknowledged yet, with the mark after it.
+    open: Option<(Writing, Mark)>,
+}
+
+/// The reason why a life ends early.
+enum End {
+    Failed(Error),
+    Violated(Violation),
+}
+
+impl From<Error> for End {
+    fn from(error: Error) -> End {
+        End::Failed(error)
+    }
+}
+
+impl World {
+    /// Runs one life of the process, from the start to a stop, an error or a crash.
+    fn live(&mut self, is_last: bool) -> Result<(), Violation> {
+        let faults = Faults {
+            crash: pick(&mut self.rng, [0.0, 0.005, 0.02, 0.1]),
+            error: pick(&mut self.rng, [0.0, 0.005, 0.02, 0.1]),
+            movers_error: pick(&mut self.rng, [0.0, 0.0, 0.05, 0.5]),
+            is_full: self.rng.u8(..8) == 0,
+        };
+        let faults = if is_last { Faults::default() } else { faults };
+        self.machine.state().restart(faults);
+        let ended = self.open().and_then(|(mut journal, ledger)| {
+            // The store does the same after an error.
+            self.work(&mut journal, ledger).inspect_err(|_| journal.abandon())?;
+            if !is_last && self.rng.bool() {
+                self.machine.state().crash();
+            }
+            Ok(())
+        });
+        let mut state = self.machine.state();
+        let is_clean = !state.has_failed && !state.is_down;
+        match ended {
+            Err(End::Violated(why)) => return Err(why),
+            Err(End::Failed(error)) if is_clean => return Err(format!("without a fault: {error}")),
+            Ok(()) if is_clean && !faults.is_full && state.sled != self.model.values => {
+                return Err("after a clean stop, sled holds other values than the log".to_owned());
+            }
+            Ok(()) | Err(End::Failed(_)) => (),
+        }
+        if self.rng.u8(..4) == 0 {
+            state.cut_power();
+        }
+        Ok(())
+    }
+
+    /// Opens the log as the store does, and compares its content with the model.
+    fn open(&mut self) -> Result<(Journal, Ledger), End> {
+        let values = self.machine.state().sled.clone().into_iter().collect();
+        let found = journal::read(Box::new(self.machine.clone()), values, FINGERPRINT)?;
+        let reading = log_codec::read(&found.values, FINGERPRINT, self.model.mark);
+        let Reading { ledger, torn, left, lost, .. } = reading
+            .map_err(|fault| End::Violated(format!("acknowledged data is lost: {fault:?}")))?;
+        if !lost.is_empty() {
+            return Err(End::Violated(format!("acknowledged values are lost: {lost:?}")));
+        }
+        self.model.compare(&found.values, ledger.mark()).map_err(End::Violated)?;
+        Ok((found.open(Box::new(self.machine.clone()), torn, left)?, ledger))
+    }
+
+    fn work(&mut self, journal: &mut Journal, mut ledger: Ledger) -> Result<(), End> {
+        if self.rng.u8(..4) == 0 {
+            self.machine.state().note(format_args!("commits to sled from now on"));
+            journal.commit_to_sled(true)?;
+        }
+        for _ in 0..self.rng.usize(..80) {
+            let writing = ledger.write(&self.records());
+            let (first, count) = (writing.first, writing.values.len());
+            self.model.open = Some((writing.clone(), ledger.mark()));
+            journal.append(writing)?;
+            self.check_failure("a commit is acknowledged")?;
+            self.model.acknowledge();
+            let mut state = self.machine.state();
+            state.note(format_args!("acknowledges values {first}+{count}"));
+            state.counts.commits += 1;
+            drop(state);
+            if self.rng.u8(..4) == 0 {
+                self.machine.schedule();
+                journal.check()?;
+                self.check_failure("an idle log passes its check")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_failure(&self, what: &str) -> Result<(), End> {
+        if self.machine.state().is_failure_reported {
+            return Err(End::Violated(format!("{what} after a failed write or sync")));
+        }
+        Ok(())
+    }
+
+    /// Draws the records of the next commit.
+    fn records(&mut self) -> Vec<Record> {
+        let bytes = match self.rng.u8(..100) {
+            0 => self.rng.usize(60_000..140_000),
+            1..15 => self.rng.usize(..3 * BLOCK_BYTES),
+            // The record ends near the end of a block.
+            15..30 => BLOCK_BYTES - self.rng.usize(100..300),
+            _ => self.rng.usize(..300),
+        };
+        let mut body = vec![0; bytes];
+        self.rng.fill(&mut body);
+        let (client, number, slot) = (ClientId(1), RequestNumber(1), Slot(self.model.slots));
+        let body = body.into();
+        let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
+        let commands = vec![Command::Request(request)];
+        let run = Run { ballot: BALLOT, after: slot, first: slot, commands };
+        let mut records = vec![Record::Accepted(run)];
+        if self.rng.f64() < self.trims {
+            let below = Slot(self.rng.u64(..=slot.0));
+            records.extend(AcceptorState::replay([Record::Promised(BALLOT)]).trim(below));
+        }
+        records
+    }
+}
+
+impl Model {
+    /// Requires the open commit from now on.
+    fn acknowledge(&mut self) {
+        let Some((Writing { first, values, trimmed }, mark)) = self.open.take() else { return };
+        self.values.extend((first..).zip(values));
+        self.values = self.values.split_off(&trimmed.end);
+        (self.mark, self.slots) = (mark, self.slots + 1);
+    }
+
+    /// Checks the values that a start has found. A node relies on all of them, so a commit that
+    /// was found once must never disappear.
+    fn compare(&mut self, found: &[(u64, Vec<u8>)], mark: Mark) -> Result<(), Violation> {
+        self.open.take_if(|(_, after)| after.next != mark.next);
+        self.acknowledge();
+        if mark.next != self.mark.next {
+            return Err(format!("the log ends at value {}, not {}", mark.next, self.mark.next));
+        }
+        let found: BTreeMap<_, _> = found.iter().map(|(number, value)| (number, value)).collect();
+        match self.values.iter().find(|(number, value)| found.get(number) != Some(value)) {
+            Some((number, _)) => Err(format!("acknowledged value {number} is lost or changed")),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a record shares a block with an earlier one, if committer and mover share an open
+    /// file, or if a commit ignores an error of the mover.
+    #[test]
+    fn no_acknowledged_commit_is_lost() {
+        let mut total = Counts::default();
+        for seed in 0..200 {
+            total.join(&run(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
+        }
+        let Counts { steps, kills, power_cuts, torn_blocks, errors, .. } = total;
+        let faults = [steps, kills, power_cuts, torn_blocks, errors];
+        assert!(faults.iter().all(|count| *count > 30), "{total:?}");
+    }
+
+    #[test]
+    fn the_same_seed_gives_the_same_run() {
+        let traced = |seed| {
+            let mut trace = Vec::new();
+            (run(seed, Some(&mut trace)), trace)
+        };
+        assert_eq!(traced(1), traced(1));
+        assert_ne!(traced(1).1, traced(2).1);
+        assert_eq!(traced(1).0, run(1, None));
+    }
+}

@@ -1,0 +1,413 @@
+//! A simulated machine under the journal: a file with a page cache, a model of sled, and a thread.
+//!
+//! Before each write or sync the process may be killed, the power may fail, or the operation may
+//! fail. A power cut or a failed sync gives each unsynced block a fate of its own: it is written,
+//! lost, written in some sectors, or replaced by garbage. As in Linux, a failed sync marks the
+//! blocks as clean, and each open file reports the error once.
+//!
+//! The model of sled keeps the first changes of an interrupted step. The mover's thread runs a
+//! whole step between any two operations of the committer, and reports the outcome some time later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io, mem, path::Path};
+
+use fastrand::Rng;
+use rustix::io::Errno;
+
+use super::Counts;
+use crate::storage::wal::checkpointer;
+use crate::storage::wal::device::{BLOCK_BYTES, Device, Sled, TailFile, Worker};
+use crate::storage::wal::error::Error;
+use crate::storage::wal::journal::Step;
+
+const SECTOR_BYTES: usize = 512;
+
+/// The probabilities of faults for each operation, in one life of the process.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Faults {
+    pub(super) crash: f64,
+    pub(super) error: f64,
+    /// The same for a write-back in the mover's sync. Those are few, and need a higher rate.
+    pub(super) movers_error: f64,
+    /// Whether the disk is too full for a move of all values to sled.
+    pub(super) is_full: bool,
+}
+
+/// A handle of the machine. All clones share its state.
+#[derive(Clone, Debug)]
+pub(super) struct Machine(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+pub(super) struct State {
+    rng: Rng,
+    area_bytes: usize,
+    faults: Faults,
+    /// The tail as the process sees it, and as the disk holds it. Both have the same length.
+    cache: Vec<u8>,
+    disk: Vec<u8>,
+    synced_bytes: usize,
+    dirty: BTreeSet<usize>,
+    /// The number of failed write-backs.
+    errors: u64,
+    pub(super) sled: BTreeMap<u64, Vec<u8>>,
+    thread: Thread,
+    /// Whether the process has crashed. Its remaining operations fail and change nothing.
+    pub(super) is_down: bool,
+    /// Whether an operation has failed in this life, in any thread.
+    pub(super) has_failed: bool,
+    /// Whether the committer can know of such a failure.
+    pub(super) is_failure_reported: bool,
+    pub(super) counts: Counts,
+    /// The events of the run, if somebody wants them.
+    pub(super) trace: Option<Vec<String>>,
+}
+
+/// The state of the mover's thread.
+#[derive(Debug, Default)]
+enum Thread {
+    #[default]
+    Idle,
+    Begun(Step),
+    Running,
+    Ended(Result<(), Error>),
+    Reported(Result<(), Error>),
+}
+
+impl Machine {
+    pub(super) fn new(rng: Rng, area_bytes: usize, is_traced: bool) -> Machine {
+        Machine(Arc::new(Mutex::new(State {
+            rng,
+            area_bytes,
+            faults: Faults::default(),
+            cache: Vec::new(),
+            disk: Vec::new(),
+            synced_bytes: 0,
+            dirty: BTreeSet::new(),
+            errors: 0,
+            sled: BTreeMap::new(),
+            thread: Thread::Idle,
+            is_down: false,
+            has_failed: false,
+            is_failure_reported: false,
+            counts: Counts::default(),
+            trace: is_traced.then(Vec::new),
+        })))
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        // The trace is read after a panic.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives the mover's thread a chance to run its step, and a chance to report the outcome.
+    pub(super) fn schedule(&self) {
+        for _ in 0..2 {
+            if self.state().rng.u8(..3) == 0 {
+                self.advance();
+            }
+        }
+    }
+
+    /// Moves the mover's thread to its next state.
+    fn advance(&self) {
+        let thread = mem::replace(&mut self.state().thread, Thread::Running);
+        let next = match thread {
+            Thread::Begun(step) => Thread::Ended(checkpointer::run(self, &step)),
+            Thread::Ended(outcome) => {
+                self.state().is_failure_reported |= outcome.is_err();
+                Thread::Reported(outcome)
+            }
+            same @ (Thread::Idle | Thread::Running | Thread::Reported(_)) => same,
+        };
+        self.state().thread = next;
+    }
+
+    /// Runs an operation. `effect` learns whether the operation completes or is interrupted.
+    fn operate(
+        &self,
+        what: fmt::Arguments<'_>,
+        effect: impl FnOnce(&mut State, Progress),
+    ) -> io::Result<()> {
+        let error = self.state().faults.error;
+        self.operate_at(error, what, effect)
+    }
+
+    /// Like [`operate`](Machine::operate), with this probability of an error.
+    fn operate_at(
+        &self,
+        error: f64,
+        what: fmt::Arguments<'_>,
+        effect: impl FnOnce(&mut State, Progress),
+    ) -> io::Result<()> {
+        self.schedule();
+        let mut state = self.state();
+        if state.is_down {
+            return Err(io::Error::other("the process has crashed"));
+        }
+        let (draw, crash) = (state.rng.f64(), state.faults.crash);
+        let progress = match draw {
+            _ if draw < crash => Progress::Crashes,
+            _ if draw < crash + error => Progress::Fails,
+            _ => Progress::Completes,
+        };
+        state.note(format_args!("{what}: {progress:?}"));
+        effect(&mut state, progress);
+        match progress {
+            Progress::Completes => return Ok(()),
+            Progress::Crashes => state.crash(),
+            Progress::Fails => state.counts.errors += 1,
+        }
+        Err(state.fail())
+    }
+}
+
+/// The course of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Completes,
+    Fails,
+    Crashes,
+}
+
+impl State {
+    /// Begins the next life of the process.
+    pub(super) fn restart(&mut self, faults: Faults) {
+        self.note(format_args!("starts with {faults:?}"));
+        (self.faults, self.thread) = (faults, Thread::Idle);
+        (self.is_down, self.has_failed, self.is_failure_reported) = (false, false, false);
+    }
+
+    /// Ends the process, by a kill or by a power cut.
+    pub(super) fn crash(&mut self) {
+        self.is_down = true;
+        if self.rng.bool() {
+            self.cut_power();
+        } else {
+            self.note(format_args!("is killed"));
+            self.counts.kills += 1;
+        }
+    }
+
+    pub(super) fn cut_power(&mut self) {
+        self.note(format_args!("loses power"));
+        self.counts.power_cuts += 1;
+        self.interrupt_write_back();
+        self.synced_bytes = self.rng.usize(self.synced_bytes..=self.disk.len());
+        self.disk.truncate(self.synced_bytes);
+        self.cache.clone_from(&self.disk);
+    }
+
+    pub(super) fn note(&mut self, event: fmt::Arguments<'_>) {
+        let thread = if self.is_mover() { "mover" } else { "" };
+        if let Some(trace) = &mut self.trace {
+            trace.push(format!("{thread:5} {event}"));
+        }
+    }
+
+    /// Whether the running thread is that of the mover.
+    fn is_mover(&self) -> bool {
+        matches!(self.thread, Thread::Running)
+    }
+
+    /// Returns the error for the running thread.
+    fn fail(&mut self) -> io::Error {
+        self.has_failed = true;
+        self.is_failure_reported |= !self.is_mover();
+        Errno::IO.into()
+    }
+
+    /// Returns how many of `count` parts an operation does.
+    fn share(&mut self, count: usize, progress: Progress) -> usize {
+        if progress == Progress::Completes { count } else { self.rng.usize(..=count) }
+    }
+
+    fn write(&mut self, bytes: &[u8], at: usize) {
+        if bytes.is_empty() {
+            return;
+        }
+        let end = at + bytes.len();
+        let length = self.cache.len().max(end);
+        self.cache.resize(length, 0);
+        self.disk.resize(length, 0);
+        self.cache[at..end].copy_from_slice(bytes);
+        self.dirty.extend(at / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES));
+    }
+
+    fn sync(&mut self, progress: Progress) {
+        match progress {
+            Progress::Completes => {
+                for block in mem::take(&mut self.dirty) {
+                    let (cached, stored) = blocks(&self.cache, &mut self.disk, block);
+                    stored.copy_from_slice(cached);
+                }
+                self.synced_bytes = self.disk.len();
+            }
+            Progress::Fails => {
+                self.interrupt_write_back();
+                self.errors += 1;
+            }
+            Progress::Crashes => (),
+        }
+    }
+
+    /// Gives each dirty block a random fate, and marks it as clean.
+    fn interrupt_write_back(&mut self) {
+        for block in mem::take(&mut self.dirty) {
+            let (cached, stored) = blocks(&self.cache, &mut self.disk, block);
+            let fate = match self.rng.u8(..5) {
+                0 => "lost",
+                1 => {
+                    self.rng.fill(stored);
+                    self.counts.torn_blocks += 1;
+                    "garbage"
+                }
+                2 => {
+                    let sectors = stored.chunks_mut(SECTOR_BYTES).zip(cached.chunks(SECTOR_BYTES));
+                    let written = sectors.filter(|_| self.rng.bool());
+                    written.for_each(|(stored, cached)| stored.copy_from_slice(cached));
+                    "written in some sectors"
+                }
+                _ => {
+                    stored.copy_from_slice(cached);
+                    "written"
+                }
+            };
+            self.note(format_args!("block {block} is {fate}"));
+        }
+    }
+}
+
+/// Returns a block of the cache, and the same block of the disk.
+fn blocks<'a>(cache: &'a [u8], disk: &'a mut [u8], block: usize) -> (&'a [u8], &'a mut [u8]) {
+    let bytes = block * BLOCK_BYTES..cache.len().min((block + 1) * BLOCK_BYTES);
+    (&cache[bytes.clone()], &mut disk[bytes])
+}
+
+impl Device for Machine {
+    fn tail_path(&self) -> &Path {
+        Path::new("tail")
+    }
+
+    fn area_bytes(&self) -> usize {
+        self.state().area_bytes
+    }
+
+    fn tail_bytes(&self) -> io::Result<usize> {
+        Ok(self.state().cache.len())
+    }
+
+    fn create_tail(&self, bytes: usize) -> io::Result<()> {
+        self.operate(format_args!("creates the tail"), |state, progress| {
+            if state.share(1, progress) == 1 {
+                (state.cache, state.disk) = (vec![0; bytes], vec![0; bytes]);
+                state.synced_bytes = bytes;
+            }
+        })
+    }
+
+    fn open_tail(&self) -> io::Result<Arc<dyn TailFile>> {
+        let reported = AtomicU64::new(self.state().errors);
+        Ok(Arc::new(OpenFile { machine: self.clone(), reported }))
+    }
+
+    fn read_tail(&self) -> io::Result<Vec<u8>> {
+        self.open_tail()?.sync()?;
+        let state = &mut *self.state();
+        state.cache.clone_from(&state.disk);
+        Ok(state.cache.clone())
+    }
+
+    fn free_bytes(&self) -> u64 {
+        if self.state().faults.is_full { 0 } else { u64::MAX }
+    }
+
+    fn random(&self) -> u64 {
+        self.state().rng.u64(..)
+    }
+
+    fn start_worker(&self, _own_model: Box<dyn Sled>) -> io::Result<Box<dyn Worker>> {
+        Ok(Box::new(Scheduled(self.clone())))
+    }
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    machine: Machine,
+    /// The number of failed write-backs that this open file knows of.
+    reported: AtomicU64,
+}
+
+impl TailFile for OpenFile {
+    fn write(&self, bytes: &[u8], at: usize) -> io::Result<()> {
+        self.machine.operate(format_args!("writes {at}+{}", bytes.len()), |state, progress| {
+            let written = state.share(bytes.len(), progress);
+            state.write(&bytes[..written], at);
+        })
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let error = {
+            let state = self.machine.state();
+            if state.is_mover() { state.faults.movers_error } else { state.faults.error }
+        };
+        let synced = self.machine.operate_at(error, format_args!("syncs"), State::sync);
+        let mut state = self.machine.state();
+        if self.reported.swap(state.errors, Ordering::Relaxed) < state.errors {
+            return Err(state.fail());
+        }
+        synced
+    }
+}
+
+impl Sled for Machine {
+    fn apply(&self, step: &Step) -> Result<(), Error> {
+        let count = step.changes().count();
+        let applied =
+            self.operate(format_args!("makes {count} changes in sled"), |state, progress| {
+                state.counts.steps += 1;
+                for (number, value) in step.changes().take(state.share(count, progress)) {
+                    match value {
+                        Some(value) => state.sled.insert(number, value.to_vec()),
+                        None => state.sled.remove(&number),
+                    };
+                }
+            });
+        applied.map_err(|error| Error::io(Path::new("log"), error))
+    }
+}
+
+/// The handle of the mover's thread.
+#[derive(Debug)]
+struct Scheduled(Machine);
+
+impl Worker for Scheduled {
+    fn begin(&mut self, step: Step) {
+        let before = mem::replace(&mut self.0.state().thread, Thread::Begun(step));
+        assert!(matches!(before, Thread::Idle), "a step begins before the last one has ended");
+    }
+
+    fn poll(&mut self) -> Option<Result<(), Error>> {
+        let thread = &mut self.0.state().thread;
+        match mem::take(thread) {
+            Thread::Reported(outcome) => return Some(outcome),
+            other @ (Thread::Idle | Thread::Begun(_) | Thread::Running | Thread::Ended(_)) => {
+                *thread = other;
+            }
+        }
+        None
+    }
+
+    fn wait(&mut self) -> Result<(), Error> {
+        self.0.advance();
+        self.0.advance();
+        self.poll().expect("the committer waits for a step that has not begun")
+    }
+}
+
+impl Drop for Scheduled {
+    fn drop(&mut self) {
+        self.0.advance();
+    }
+}

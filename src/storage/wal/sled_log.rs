@@ -1,0 +1,428 @@
+//! A wrapper around sled that makes its writes durable. No other file uses sled.
+//!
+//! The source of sled 0.34.7 has these problems, each with its countermeasure here:
+//!
+//! - `flush` ends in `sync_file_range`, which does not reach the disk. `disk::hook` replaces that
+//!   by a counted `fdatasync`. Each flush must raise the count, or opening the log fails.
+//! - A page above a quarter of a segment goes to `blobs/`, which is never synced. So values are
+//!   small (`group::VALUE_BYTES_MAX`), and a file in `blobs/` at the start counts as damage.
+//! - A flush ends within a block, and the next one writes that block again. If a crash tears it,
+//!   sled omits the end of the earlier flush. So each flush ends with a block of padding
+//!   ([`PADDING`]), which nothing depends on.
+//! - A kill during the start can leave `snap.*.generating`, and then sled cannot open the log any
+//!   more. Such files are removed first, under our own lock.
+//! - On damage, sled panics or omits the tail. `Corruption` while opening, or a panic without
+//!   another explanation, means *damaged*, never *empty*. The high-water file reveals a lost tail.
+//!   sled also panics on system errors such as too little memory; these are reported as what they
+//!   are ([`trouble`]).
+//! - An unreadable segment counts as torn, and is overwritten. So the file is read once before sled
+//!   opens it, and a disk error stops the start.
+//! - Without threads, sled waits for ever. So a thread is started first as a test.
+//! - The background thread of sled would sync by itself and only log a failure.
+//!   `flush_every_ms(None)` disables it. One thread uses the store, without transactions,
+//!   subscribers or asynchronous flushes.
+//! - The cache of sled would take a gigabyte; [`CACHE_BYTES`] limits it. The log is read only once,
+//!   at the start.
+//! - sled does not sync the file `conf` of a new log. So opening does that.
+//! - A dropped instance releases its lock late. So opening retries for a second.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::device::{BLOCK_BYTES, Sled};
+use super::error::Error;
+use super::journal::Step;
+use crate::storage::disk::{hook, sync, verdict};
+
+const LOG_TARGET: &str = "indelible::wal::sled_log";
+
+/// The segment size of sled, a power of two. The size is part of the store's format, since it is
+/// fixed when the file is created. With 8 MiB, a page may reach 2 MiB before it leaves the log.
+pub(super) const SEGMENT_BYTES: usize = 8 << 20;
+
+/// The cache size of sled, in bytes. The log is read only at the start.
+const CACHE_BYTES: u64 = 16 << 20;
+
+/// The maximum time to wait for the lock of a dropped instance.
+const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The key of the padding. No value of the log has this key, since those keys have 8 bytes.
+const PADDING: &[u8] = b"probe";
+
+pub(super) struct SledLog {
+    folder: PathBuf,
+    db: sled::Db,
+    registration: hook::Registration,
+}
+
+/// The folder of the open log. Errors about any other log are also returned by its `open`.
+static OPEN: Mutex<Option<PathBuf>> = Mutex::new(None);
+
+/// The message for the operator when sled logs an error and continues, although the process must
+/// end. Returns `None` for any other log line. The logger of the process calls this function.
+#[must_use]
+pub fn fatal_line(record: &log::Record<'_>) -> Option<String> {
+    let target = record.target();
+    let is_sled = target == "sled" || target.starts_with("sled::");
+    if !is_sled || record.level() != log::Level::Error {
+        return None;
+    }
+    let open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let text = record.args().to_string();
+    open.as_deref().map(|folder| told(folder, &text))
+}
+
+/// Extracts the error of the operating system from a message of sled.
+fn system_error(text: &str) -> Option<io::Error> {
+    let number = text.split_once("Os { code: ").and_then(|(_, rest)| rest.split(',').next());
+    number.and_then(|number| number.parse().ok()).map(io::Error::from_raw_os_error)
+}
+
+/// Explains a message of sled. An error of the operating system has the same text as elsewhere.
+fn told(folder: &Path, text: &str) -> String {
+    match system_error(text) {
+        Some(error) => verdict::line(folder, &error),
+        None => format!(
+            "{}: sled: {text}; this node stops, for it can no longer keep what it says",
+            folder.display()
+        ),
+    }
+}
+
+impl SledLog {
+    /// Opens the log in `folder`, or creates it. The caller must hold the lock of the store.
+    pub(super) fn open(folder: &Path) -> Result<SledLog, Error> {
+        let io = |error| Error::io(folder, error);
+        fs::create_dir_all(folder).map_err(io)?;
+        remove_generating(folder)?;
+        refuse_blobs(folder)?;
+        let path = folder.join("db");
+        let mut options = OpenOptions::new();
+        let options = options.read(true).write(true).create(true).truncate(false);
+        let file = options.open(&path).map_err(|error| Error::io(&path, error))?;
+        settle(folder)?;
+        sync::read_through(&path).map_err(|error| Error::io(&path, error))?;
+        std::thread::Builder::new().spawn(|| ()).map_err(io)?;
+        let registration = hook::register(&path, file).map_err(io)?;
+        let conf = folder.join("conf");
+        let is_new = !conf.exists();
+        let db = open_patiently(folder)?;
+        if is_new {
+            sync::file(&conf).map_err(|error| Error::io(&conf, error))?;
+        }
+        let log = SledLog { folder: folder.to_owned(), db, registration };
+        *OPEN.lock().unwrap_or_else(PoisonError::into_inner) = Some(folder.to_owned());
+        // The first write walks a tree that may be damaged, so it may panic.
+        quietly(|| log.prove()).unwrap_or_else(|said| {
+            Err(gave_up(folder, "sled panicked at the first write", &said))
+        })?;
+        sync::folder(folder).map_err(io)?;
+        Ok(log)
+    }
+
+    /// Writes these values and waits until they are on disk.
+    pub(super) fn append(&self, first: u64, values: &[Vec<u8>]) -> Result<(), Error> {
+        self.change((first..).zip(values.iter().map(|value| Some(value.as_slice()))))
+    }
+
+    /// Writes or removes the value of each number, and waits until all changes are on disk. A crash
+    /// keeps the first changes, up to any one of them.
+    pub(super) fn change<'v>(
+        &self,
+        changes: impl Iterator<Item = (u64, Option<&'v [u8]>)>,
+    ) -> Result<(), Error> {
+        for (number, value) in changes {
+            let key = number.to_be_bytes();
+            let changed = match value {
+                Some(value) => self.db.insert(key, value),
+                None => self.db.remove(key),
+            };
+            changed.map_err(|error| self.error(error))?;
+        }
+        self.flush()
+    }
+
+    /// All values with their numbers, ascending.
+    pub(super) fn values(&self) -> Result<Vec<(u64, sled::IVec)>, Error> {
+        let read = || {
+            let pairs = self.db.iter().filter_map(|pair| match pair {
+                Ok((key, value)) => {
+                    let number = <[u8; 8]>::try_from(&key[..]).ok()?;
+                    Some(Ok((u64::from_be_bytes(number), value)))
+                }
+                Err(error) => Some(Err(self.error(error))),
+            });
+            pairs.collect()
+        };
+        quietly(read)
+            .unwrap_or_else(|said| Err(gave_up(&self.folder, "sled panicked at its values", &said)))
+    }
+
+    /// Writes the padding, and has sled flush it with all earlier changes.
+    fn pad_and_flush(&self) -> Result<(), Error> {
+        // The value must differ each time, because sled skips writes that change nothing.
+        let mut padding = vec![0; BLOCK_BYTES];
+        fastrand::fill(&mut padding[..8]);
+        self.db.insert(PADDING, padding).map_err(|error| self.error(error))?;
+        self.db.flush().map(drop).map_err(|error| self.error(error))
+    }
+
+    /// Waits until everything written is on disk.
+    fn flush(&self) -> Result<(), Error> {
+        let before = self.registration.syncs();
+        self.pad_and_flush()?;
+        if self.registration.syncs() == before {
+            // An earlier flush may have written our bytes already; this sync makes certain.
+            self.registration.sync().map_err(|error| Error::io(&self.folder, error))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a flush reaches our sync hook. If a flush does not reach the hook, no write is
+    /// known to be durable.
+    fn prove(&self) -> Result<(), Error> {
+        let before = self.registration.syncs();
+        self.pad_and_flush()?;
+        if self.registration.syncs() > before {
+            return Ok(());
+        }
+        let reason = "a flush did not reach fdatasync: this build cannot keep what it says";
+        Err(Error::io(&self.folder, io::Error::other(reason)))
+    }
+
+    fn error(&self, error: sled::Error) -> Error {
+        from_sled(&self.folder, error)
+    }
+}
+
+impl Sled for SledLog {
+    fn apply(&self, step: &Step) -> Result<(), Error> {
+        self.change(step.changes())
+    }
+}
+
+fn from_sled(folder: &Path, error: sled::Error) -> Error {
+    match error {
+        sled::Error::Io(error) => Error::io(folder, error),
+        sled::Error::Corruption { at, .. } => {
+            Error::damaged(folder, format!("sled found corruption at {at:?}"))
+        }
+        sled::Error::CollectionNotFound(_)
+        | sled::Error::Unsupported(_)
+        | sled::Error::ReportableBug(_) => {
+            let said = error.to_string();
+            gave_up(folder, &said, &said)
+        }
+    }
+}
+
+/// The error for a log that sled cannot read: damage, unless sled's message shows another cause.
+fn gave_up(folder: &Path, what: &str, said: &str) -> Error {
+    match trouble(said) {
+        Some(error) => Error::io(folder, error),
+        None => Error::damaged(folder, what),
+    }
+}
+
+/// Returns the cause of a failure if the log is not to blame.
+fn trouble(said: &str) -> Option<io::Error> {
+    let sound = "this says nothing about the store, which may be sound";
+    if said.contains("failed to allocate") {
+        let why = format!("too little memory to read the log: {sound}; start again with more");
+        return Some(io::Error::new(io::ErrorKind::OutOfMemory, why));
+    }
+    if said.contains("IO thread unexpectedly panicked") {
+        let why = format!("sled fails since it read another log: {sound}; look at it alone");
+        return Some(io::Error::other(why));
+    }
+    system_error(said)
+}
+
+/// Opens sled, and retries while a dropped instance still holds the lock.
+fn open_patiently(folder: &Path) -> Result<sled::Db, Error> {
+    let config = sled::Config::new()
+        .path(folder)
+        .segment_size(SEGMENT_BYTES)
+        .cache_capacity(CACHE_BYTES)
+        .flush_every_ms(None);
+    let until = Instant::now() + LOCK_PATIENCE;
+    loop {
+        let opened = quietly(|| config.open());
+        match opened
+            .map_err(|said| gave_up(folder, "sled panicked while it opened the log", &said))?
+        {
+            Ok(db) => return Ok(db),
+            Err(error) if is_lock(&error) && Instant::now() < until => {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            Err(error) if is_lock(&error) => {
+                return Err(Error::Locked { path: folder.to_owned(), pid: None });
+            }
+            Err(error) => return Err(from_sled(folder, error)),
+        }
+    }
+}
+
+fn is_lock(error: &sled::Error) -> bool {
+    error.to_string().contains("could not acquire lock")
+}
+
+fn remove_generating(folder: &Path) -> Result<(), Error> {
+    let io = |error| Error::io(folder, error);
+    for entry in fs::read_dir(folder).map_err(io)? {
+        let entry = entry.map_err(io)?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        if name.starts_with("snap.") && name.ends_with(".generating") {
+            tracing::warn!(
+                target: LOG_TARGET,
+                file = %entry.path().display(), "removes an unfinished snapshot"
+            );
+            fs::remove_file(entry.path()).map_err(io)?;
+        }
+    }
+    Ok(())
+}
+
+fn refuse_blobs(folder: &Path) -> Result<(), Error> {
+    let blobs = folder.join("blobs");
+    let mut entries = match fs::read_dir(&blobs) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(|error| Error::io(&blobs, error))?,
+    };
+    match entries.next() {
+        Some(_) => {
+            Err(Error::damaged(&blobs, "values lie outside the log, where nothing syncs them"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Makes the page cache equal to the disk before anything is read.
+fn settle(folder: &Path) -> Result<(), Error> {
+    for name in ["db", "conf"] {
+        let path = folder.join(name);
+        if path.exists() {
+            sync::drop_cache(&path).map_err(|error| Error::io(&path, error))?;
+        }
+    }
+    let blobs = folder.join("blobs");
+    let folders =
+        [Some(blobs.as_path()).filter(|blobs| blobs.exists()), Some(folder), folder.parent()];
+    for folder in folders.into_iter().flatten() {
+        sync::folder(folder).map_err(|error| Error::io(folder, error))?;
+    }
+    Ok(())
+}
+
+/// Runs code that may panic on damaged files. After a panic, returns the message of this thread or
+/// of a thread of sled. The message is not printed, because the error that follows tells the
+/// operator what to do.
+fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    use std::cell::Cell;
+    use std::sync::Once;
+    thread_local!(static QUIET: Cell<bool> = const { Cell::new(false) });
+    static SAID: Mutex<String> = Mutex::new(String::new());
+    static INSTALL: Once = Once::new();
+    INSTALL.call_once(|| {
+        let loud = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            let is_sled = std::thread::current().name().is_some_and(|it| it.starts_with("sled-"));
+            if QUIET.get() || is_sled {
+                *SAID.lock().unwrap_or_else(PoisonError::into_inner) += &panic.to_string();
+            }
+            if !QUIET.get() {
+                loud(panic);
+            }
+        }));
+    });
+    QUIET.set(true);
+    let outcome = catch_unwind(AssertUnwindSafe(run));
+    QUIET.set(false);
+    outcome.map_err(|_| std::mem::take(&mut *SAID.lock().unwrap_or_else(PoisonError::into_inner)))
+}
+
+impl Drop for SledLog {
+    fn drop(&mut self) {
+        let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+        open.take_if(|folder| *folder == self.folder);
+    }
+}
+
+impl std::fmt::Debug for SledLog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SledLog").field("folder", &self.folder).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_is_an_answer() {
+        assert_eq!(quietly(|| 7), Ok(7));
+        let said = quietly(|| -> u8 { panic!("as sled does on a damaged file") });
+        assert!(said.is_err_and(|said| said.contains("as sled does")));
+    }
+
+    /// Fails if a panic because of missing memory, file descriptors or permissions counts as
+    /// damage, or if damage counts as one of these.
+    #[test]
+    fn only_what_nothing_else_explains_is_damage() {
+        let folder = Path::new("/s/log");
+        let causes = [
+            ("failed to allocate Arc", "too little memory"),
+            ("Io(Os { code: 24, kind: Uncategorized, message: \"Too many\" })", "Too many open"),
+            ("Os { code: 13, kind: PermissionDenied }", "ermission denied"),
+            ("IO thread unexpectedly panicked. please report", "look at it alone"),
+        ];
+        for (said, cause) in causes {
+            let error = gave_up(folder, "sled panicked", said);
+            let line = error.to_string();
+            assert!(matches!(error, Error::Io { .. }) && line.contains(cause), "{line}");
+            assert!(!line.contains("damaged") && !line.contains("replace"), "{line}");
+        }
+        let error = gave_up(folder, "sled panicked", "failed to deserialize data");
+        assert!(matches!(error, Error::Damaged { .. }), "{error}");
+    }
+
+    /// Fails if a closed log is named in later error messages of sled.
+    #[test]
+    fn a_closed_log_is_not_named() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let is_named = || {
+            let open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+            open.as_deref() == Some(folder.path())
+        };
+        drop(SledLog::open(folder.path()).expect("opens"));
+        assert!(!is_named());
+    }
+
+    #[test]
+    fn what_sled_logs_is_told_with_the_folder_and_what_to_do() {
+        let folder = Path::new("/s/log");
+        let full = "hit error while writing iobuf with lsn 7: Io(Os { code: 28, kind: StorageFull, \
+                    message: \"No space left on device\" })";
+        let said = told(folder, full);
+        assert!(said.starts_with("/s/log: the disk is full (No space left"), "{said}");
+        assert!(said.contains("remove the file `ballast`"), "{said}");
+        let said = told(folder, "something else");
+        assert!(said.starts_with("/s/log: sled: something else; this node stops"), "{said}");
+    }
+
+    #[test]
+    fn each_commit_reaches_a_real_sync() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let log = SledLog::open(folder.path()).expect("opens");
+        for number in 0..5 {
+            let before = log.registration.syncs();
+            log.append(number, &[vec![1; 100]]).expect("written");
+            assert!(log.registration.syncs() > before, "commit {number}");
+        }
+    }
+}

@@ -1,0 +1,400 @@
+//! The store: the log of one node on disk, with the files that reveal its losses.
+//!
+//! A store is a folder with these files:
+//!
+//! | file | content |
+//! |---|---|
+//! | `identity` | the identity of the store; written once |
+//! | `lock` | the lock of the process that uses the store |
+//! | `log/` | the log in sled: the values of `group`, by number |
+//! | `tail` | the newest values, until they are moved to sled |
+//! | `high-water` | a lower bound on the content of the log |
+//! | `members` | the members of the cluster; written at the first start |
+//! | `restored` | the state with which the cluster began, if it was restored from a backup |
+//! | `ballast` | reserved disk space; may be removed when the disk is full |
+//! | `unfinished` | marks a store that is being created: no node has used it |
+//! | `unfinished-replacement` | the same for a store that joins a running cluster |
+//! | `unfinished-restore` | the same for a store that is restored from a backup |
+//!
+//! Invariants: the numbers of the values have no gap. A group of values is complete, or it is the
+//! last one, was never acknowledged, and is cut. With any other missing or damaged value, the store
+//! refuses to open, unless all lost data is known to be decided (`mending`). **Any error of a write
+//! or a sync is final**, in whichever thread. Deleting or moving a store while a node uses it also
+//! counts as a disk error, and is detected within a second.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::device::Folder;
+use super::error::Error;
+use super::format::read_identity;
+use super::group;
+use super::high_water::HighWater;
+use super::identity::Identity;
+use super::journal::{self, Journal};
+use super::log_codec::{self, Fault, Ledger, Reading};
+use super::members;
+use super::restored;
+use super::sled_log::{SEGMENT_BYTES, SledLog};
+use crate::paxos::{AcceptorState, Config, Digest, Members, NodeId, Record, Slot, Wal};
+use crate::storage::disk::failure::FirstFailure;
+use crate::storage::disk::lock::{Lock, Refusal};
+use crate::storage::disk::presence::Presence;
+use crate::storage::disk::{hook, sync};
+
+const LOG_TARGET: &str = "indelible::wal::store";
+
+/// The options for a new store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// The reserved disk space, in bytes: 0, or at least [`BALLAST_LEAST`](Options::BALLAST_LEAST).
+    pub ballast_bytes: u64,
+}
+
+/// The place where a commit is synced before it is acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CommitMode {
+    /// The file `tail`. Values that the log still needs are moved to sled later.
+    #[default]
+    Tail,
+    /// sled, which then holds the whole log at all times. This is slower.
+    Sled,
+}
+
+/// The report about the log of an opened store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Recovery {
+    /// The number of records in the log.
+    pub records: u64,
+    /// The number of values that were cut because their commit was never acknowledged.
+    pub cut: u64,
+    /// The number of damaged or missing values whose content is known to be decided.
+    pub lost: u64,
+    /// The size of all values, in bytes.
+    pub bytes: u64,
+    /// The duration of opening the store.
+    pub took: Duration,
+}
+
+/// An open store.
+#[derive(Debug)]
+pub struct Store {
+    path: PathBuf,
+    presence: Presence,
+    identity: Identity,
+    ledger: Ledger,
+    log: Journal,
+    high_water: HighWater,
+    restored: Option<Digest>,
+    records: Vec<(u64, Record)>,
+    recovery: Recovery,
+    failed: bool,
+    /// The first error of the archive and the snapshots of this store.
+    shelf_failure: FirstFailure,
+    _lock: Lock,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options { ballast_bytes: Options::BALLAST_DEFAULT }
+    }
+}
+
+impl Options {
+    /// The default size of the ballast: 64 MiB.
+    pub const BALLAST_DEFAULT: u64 = 64 << 20;
+
+    /// The minimum size of the ballast. With less ballast, a store on a full disk could not be
+    /// opened, because sled fills its last segment and then needs another one.
+    pub const BALLAST_LEAST: u64 = 2 * SEGMENT_BYTES as u64;
+}
+
+impl Store {
+    /// Opens a store, whichever node it belongs to.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no store, if another process uses it, or if acknowledged data is missing
+    /// or damaged.
+    pub fn open(path: &Path) -> Result<Store, Error> {
+        Store::open_copy(path, path)
+    }
+
+    /// Opens a temporary copy of the store at `name`.
+    pub(super) fn open_copy(path: &Path, name: &Path) -> Result<Store, Error> {
+        let identity = read_identity(path)?;
+        Store::open_locked(path, name, identity, take_lock(path)?, None)
+    }
+
+    /// Opens a store whose lock this process holds. `sled` is its log, if that is open already.
+    pub(super) fn open_locked(
+        path: &Path,
+        name: &Path,
+        identity: Identity,
+        lock: Lock,
+        sled: Option<SledLog>,
+    ) -> Result<Store, Error> {
+        let began = Instant::now();
+        let water = path.join("high-water");
+        let files = [water.clone(), path.join("log").join("db")];
+        for file in &files {
+            if !file.try_exists().map_err(|error| Error::io(file, error))? {
+                return Err(Error::damaged(path, "`high-water` or `log/db` is gone"));
+            }
+        }
+        sync::drop_cache(&water).map_err(|error| Error::io(&water, error))?;
+        let high_water = HighWater::open(&water)?;
+        let restored = restored::read(path)?;
+        let sled = sled.map_or_else(|| SledLog::open(&path.join("log")), Ok)?;
+        let found =
+            journal::read(Box::new(Folder::new(path)), sled.values()?, identity.fingerprint())?;
+        let reading = log_codec::read(&found.values, identity.fingerprint(), high_water.written());
+        let reading = reading.map_err(|fault| refusal(path, fault))?;
+        let Reading { records, ledger, torn, left, lost } = reading;
+        let mut recovery = Recovery {
+            records: records.len() as u64,
+            cut: torn.end - torn.start,
+            lost: lost.iter().map(|values| values.end - values.start).sum(),
+            bytes: found.values.iter().map(|(_, value)| value.as_ref().len() as u64).sum(),
+            took: Duration::ZERO,
+        };
+        warn(name, &lost, recovery.cut);
+        let log = found.open(Box::new(sled), torn, left)?;
+        let files = files.into_iter().chain([path.join("tail")]);
+        let presence = Presence::of(files).map_err(|error| Error::io(path, error))?;
+        recovery.took = began.elapsed();
+        Ok(Store {
+            path: path.to_owned(),
+            presence,
+            identity,
+            ledger,
+            log,
+            high_water,
+            restored,
+            records,
+            recovery,
+            failed: false,
+            shelf_failure: FirstFailure::default(),
+            _lock: lock,
+        })
+    }
+
+    /// Whether the store of a given node is currently unused.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no store, or if it belongs to another node.
+    pub fn is_free(path: &Path, cluster: &str, node: NodeId) -> Result<bool, Error> {
+        check_owner(path, cluster, node)?;
+        let lock = path.join("lock");
+        Lock::is_free(&lock).map_err(|error| Error::io(&lock, error))
+    }
+
+    /// Opens a store that must belong to the given node.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`open`](Store::open), and if the store belongs to another node or cluster.
+    pub fn open_as(path: &Path, cluster: &str, node: NodeId) -> Result<Store, Error> {
+        check_owner(path, cluster, node)?;
+        Store::open(path)
+    }
+
+    /// Splits the store into its identity, its recovery report and its records.
+    pub(super) fn into_parts(self) -> (Identity, Recovery, Vec<(u64, Record)>) {
+        (self.identity, self.recovery, self.records)
+    }
+
+    /// The identity of the store.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Refuses a cluster that the store does not belong to.
+    ///
+    /// # Errors
+    ///
+    /// If the store belongs to another cluster.
+    pub fn check_cluster(&self, cluster: &str) -> Result<(), Error> {
+        self.identity.check_owner(&self.path, cluster, self.identity.node)
+    }
+
+    /// The report about the log when the store was opened.
+    #[must_use]
+    pub fn recovery(&self) -> Recovery {
+        self.recovery
+    }
+
+    /// The records in the log when the store was opened, each with the number of the value at which
+    /// its commit begins. The list is empty after the log was loaded.
+    #[must_use]
+    pub fn records(&self) -> &[(u64, Record)] {
+        &self.records
+    }
+
+    /// The newest members in [`records`](Store::records), with the first slot that they decide.
+    pub(crate) fn newest_members(&self) -> Option<(Slot, &Members)> {
+        // A node that joins learns the earlier lists after its own.
+        let lists = self.records.iter().filter_map(|(_, record)| {
+            if let Record::Members { at, members } = record { Some((*at, members)) } else { None }
+        });
+        lists.max_by_key(|(_, members)| members.number)
+    }
+
+    /// Sets where the following commits are synced. A store opens in [`CommitMode::Tail`],
+    /// whichever mode it was written in. A change to sled first moves the tail there.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final.
+    ///
+    /// # Panics
+    ///
+    /// If the store has failed before.
+    pub fn set_commit_mode(&mut self, mode: CommitMode) -> Result<(), Error> {
+        self.write(|store| store.log.commit_to_sled(mode == CommitMode::Sled))
+    }
+
+    /// Makes an error of the archive or the snapshots final for the log, too.
+    pub(crate) fn fail_with(&mut self, shelf_failure: FirstFailure) {
+        self.shelf_failure = shelf_failure;
+    }
+
+    /// Runs a write. It succeeds only if no thread has failed by its end, and an error is final.
+    fn write(&mut self, act: impl FnOnce(&mut Store) -> Result<(), Error>) -> Result<(), Error> {
+        assert!(!self.failed, "an error of the disk is final");
+        self.failed = true;
+        act(self).and_then(|()| self.check_threads()).inspect_err(|_| self.log.abandon())?;
+        self.failed = false;
+        Ok(())
+    }
+
+    /// Returns the error of any other thread that writes to the store.
+    fn check_threads(&mut self) -> Result<(), Error> {
+        hook::halt_if_failed();
+        self.log.check()?;
+        self.shelf_failure.get().map_or(Ok(()), |(path, error)| Err(Error::io(path, error)))
+    }
+
+    fn append(&mut self, records: &[Record]) -> Result<(), Error> {
+        self.log.append(self.ledger.write(records))?;
+        if self.high_water.is_due(self.ledger.mark()) {
+            self.raise()?;
+        }
+        Ok(())
+    }
+
+    fn raise(&mut self) -> Result<(), Error> {
+        self.high_water.raise(self.ledger.mark(), &self.path.join("high-water"))
+    }
+
+    /// The number of the next value.
+    #[must_use]
+    pub fn next_value(&self) -> u64 {
+        self.ledger.mark().next
+    }
+}
+
+impl Wal for Store {
+    type Error = Error;
+
+    fn commit(&mut self, records: &[Record]) -> Result<(), Error> {
+        self.write(|store| store.append(records))
+    }
+
+    fn check(&mut self) -> Result<(), Error> {
+        if self.failed {
+            return Err(Error::io(
+                &self.path,
+                io::Error::other("it failed before, and that is final"),
+            ));
+        }
+        self.write(|_| Ok(()))?;
+        let Some(file) = self.presence.missing() else { return Ok(()) };
+        let why = "it was deleted, moved or replaced while the node ran, which stops before it \
+                   acknowledges anything more. Put the store back as it was, or bring the node \
+                   back with `indelible replace ID -f FILE --store DIR`";
+        Err(Error::Io { path: file.to_owned(), error: io::Error::other(why) })
+    }
+
+    fn load(&mut self) -> Result<AcceptorState, Error> {
+        let state = log_codec::replay(&self.records);
+        self.records = Vec::new();
+        Ok(state)
+    }
+
+    fn admit_members(&mut self, config: &Config, state: &AcceptorState) -> Result<(), Error> {
+        self.identity.admit(&self.path, config)?;
+        members::admit(&self.path, config, state)
+    }
+
+    fn restored(&self) -> Option<Digest> {
+        self.restored
+    }
+
+    fn first_members(&self) -> Option<BTreeMap<NodeId, bool>> {
+        // `admit_members` reports a damaged file.
+        members::read(&self.path).ok().flatten().map(|members| members.0)
+    }
+
+    fn own_address(&self) -> Option<Bytes> {
+        let (_, newest) = self.newest_members()?;
+        let address = newest.seat(self.identity.node)?.address.clone();
+        (!address.is_empty()).then_some(address)
+    }
+
+    fn settle(&mut self) -> Result<(), Error> {
+        self.write(Store::raise)
+    }
+}
+
+fn refusal(path: &Path, fault: Fault) -> Error {
+    match fault {
+        Fault::Damaged(what) => Error::damaged(path, what),
+        Fault::Newer(found) => Error::Newer { path: path.to_owned(), found, known: group::VERSION },
+    }
+}
+
+/// Logs the damaged values of a store, and the values of an incomplete commit.
+fn warn(store: &Path, lost: &[Range<u64>], cut: u64) {
+    for values in lost {
+        tracing::warn!(
+            target: LOG_TARGET,
+            store = %store.display(),
+            "values {}..{} of the log are damaged. Their slots are decided, and this node needs \
+             them from another member",
+            values.start,
+            values.end
+        );
+    }
+    if cut > 0 {
+        tracing::warn!(
+            target: LOG_TARGET,
+            store = %store.display(),
+            values = cut,
+            "this node removes the torn end of its log, which it has never acknowledged"
+        );
+    }
+}
+
+fn check_owner(path: &Path, cluster: &str, node: NodeId) -> Result<(), Error> {
+    read_identity(path)?.check_owner(path, cluster, node)
+}
+
+pub(super) fn take_lock(path: &Path) -> Result<Lock, Error> {
+    Lock::take(&path.join("lock")).map_err(|refusal| refused(path, refusal))
+}
+
+pub(super) fn refused(path: &Path, refusal: Refusal) -> Error {
+    match refusal {
+        Refusal::Held(pid) => Error::Locked { path: path.to_owned(), pid },
+        Refusal::Io(error) => Error::io(path, error),
+    }
+}

@@ -1,0 +1,59 @@
+//! Tests of a torn block in the file of sled, which no simulation covers.
+
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::{Case, accepted, state};
+use crate::paxos::Wal;
+use crate::storage::wal::device::BLOCK_BYTES;
+use crate::storage::wal::{CommitMode, Error};
+
+/// Fills the first block in which two files differ with garbage, in the earlier file.
+fn tear(earlier: &Path, later: &Path) {
+    let (old, new) = (fs::read(earlier).expect("read"), fs::read(later).expect("read"));
+    let same = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
+    let file = OpenOptions::new().write(true).open(earlier).expect("opens");
+    let at = same / BLOCK_BYTES * BLOCK_BYTES;
+    file.write_all_at(&[0xa5; BLOCK_BYTES], at as u64).expect("written");
+}
+
+/// Tears the first block of each commit. Fails without the padding after each flush, and if
+/// [`CommitMode::Sled`] writes to the tail.
+#[test]
+fn a_torn_commit_in_sled_takes_no_earlier_one_along() {
+    let commits: Vec<_> = (0..24).map(|n| accepted(1, n, 50 + n as usize * 211)).collect();
+    let case = Case::fresh();
+    let mut store = case.open().expect("opens");
+    store.set_commit_mode(CommitMode::Sled).expect("set");
+    for (count, records) in commits.iter().enumerate() {
+        let before = case.copy();
+        store.commit(records).expect("committed");
+        tear(&before.file("log/db"), &case.file("log/db"));
+        fs::remove_file(before.file("tail")).expect("removed");
+        let found = before.open().expect("opens").load().expect("loads");
+        assert_eq!(found, state(&commits[..count]), "commit {count} is torn");
+    }
+}
+
+/// sled's first write after a start continues a block that its new snapshot refers to. Fails if
+/// the store opens with less than it has acknowledged.
+#[test]
+fn a_torn_first_write_after_a_start_is_refused_or_harmless() {
+    let commits: Vec<_> = (0..3).map(|n| accepted(1, n, 100)).collect();
+    let case = Case::fresh();
+    let mut store = case.open().expect("opens");
+    store.set_commit_mode(CommitMode::Sled).expect("set");
+    let water = fs::read(case.file("high-water")).expect("read");
+    commits.iter().for_each(|records| store.commit(records).expect("committed"));
+    drop(store);
+    fs::write(case.file("high-water"), water).expect("written");
+    let before = case.copy();
+    drop(case.log());
+    tear(&before.file("log/db"), &case.file("log/db"));
+    fs::copy(before.file("log/db"), case.file("log/db")).expect("copied");
+    match case.open() {
+        Ok(mut store) => assert_eq!(store.load().expect("loads"), state(&commits)),
+        Err(error) => assert!(matches!(error, Error::Damaged { .. }), "{error}"),
+    }
+}

@@ -1,0 +1,143 @@
+//! The audit: proves offline that the contents of several stores are consistent, or refutes it.
+//!
+//! The audit contacts no node. The audit reads each store's log record by record ([`Ledger`]), and
+//! compares all stores with each other and with the acknowledgements of clients
+//! ([`compare`](fn@compare)). If every [`Invariant`] holds, the result is a [`Proof`] with the
+//! amount of data checked. Otherwise the result is the first broken invariant with the records that
+//! break it ([`Refuted`]).
+//!
+//! Missing evidence is not a violation: a trimmed log or an absent store may have held any vote. A
+//! slot whose majority may include missing votes counts as undecided. The audit refutes a slot only
+//! if no missing votes could explain it.
+//!
+//! The audit also checks traces, which list the actions of a node in order ([`trace`]).
+//!
+//! **Architecture invariant:** no IO, clock or thread. Records come as slices and archives as
+//! [`Shelf`](crate::rsm::Shelf) values, so the same code audits disks, tests and the simulator.
+//!
+//! Deliberately absent: trust in the protocol's code. The audit shares only the meaning of records
+//! with it ([`AcceptorState`](crate::paxos::AcceptorState)), and implements the rules a second
+//! time.
+
+mod archives;
+mod compare;
+mod electorates;
+mod ledger;
+mod reader;
+mod refuted;
+mod slots;
+mod store_facts;
+#[cfg(test)]
+mod tests;
+pub mod trace;
+
+pub use archives::Acknowledged;
+pub use compare::{Book, Failed, Proof, compare};
+pub use ledger::{Ledger, Read};
+pub use refuted::{Exhibit, Place, Refuted};
+pub use slots::Slots;
+
+/// An invariant that the audit proves or refutes. PMMC is *Paxos Made Moderately Complex*.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Invariant {
+    /// PMMC A1 in each store: promises only grow.
+    A1,
+    /// PMMC A2 in each store: nothing is accepted below the promise.
+    A2,
+    /// PMMC A3 in each store: a trim drops only decided slots, and keeps promises and testimonies.
+    A3,
+    /// PMMC A4 over all stores: a ballot has one value for each slot.
+    A4,
+    /// PMMC A5 over all stores: no later ballot changes a decided value.
+    A5,
+    /// PMMC R1 over all logs and archives: each slot has one decided value.
+    R1,
+    /// PMMC R2 in each store: no slot below the decided mark is missing.
+    R2,
+    /// PMMC R3 over all stores: states and snapshots at equal slots are equal.
+    R3,
+    /// PMMC R4 in each store: the decided mark only rises.
+    R4,
+    /// An invariant for phase 1: each accepted run follows the run before it.
+    Runs,
+    /// An invariant of this crate: a node never accepts messages from a replaced store.
+    Incarnations,
+    /// An invariant of this crate: a replacement store votes only after others have testified.
+    Suffrage,
+    /// An invariant of this crate: no peer has recorded more pledges than a store has made.
+    Pledges,
+    /// The definition of a decided slot (PMMC 2.2): a majority accepted its value in one ballot.
+    Majority,
+    /// An invariant of client sessions: no request is decided twice.
+    Once,
+    /// The guarantee to clients: each acknowledged line is in its slot on a majority.
+    Acknowledged,
+}
+
+impl Invariant {
+    /// All invariants, in the order of the report.
+    pub const ALL: [Invariant; 16] = [
+        Invariant::A1,
+        Invariant::A2,
+        Invariant::A3,
+        Invariant::A4,
+        Invariant::A5,
+        Invariant::R1,
+        Invariant::R2,
+        Invariant::R3,
+        Invariant::R4,
+        Invariant::Runs,
+        Invariant::Incarnations,
+        Invariant::Suffrage,
+        Invariant::Pledges,
+        Invariant::Majority,
+        Invariant::Once,
+        Invariant::Acknowledged,
+    ];
+
+    /// The short name of the invariant.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Invariant::A1 => "A1",
+            Invariant::A2 => "A2",
+            Invariant::A3 => "A3",
+            Invariant::A4 => "A4",
+            Invariant::A5 => "A5",
+            Invariant::R1 => "R1",
+            Invariant::R2 => "R2",
+            Invariant::R3 => "R3",
+            Invariant::R4 => "R4",
+            Invariant::Runs => "runs",
+            Invariant::Incarnations => "incarnations",
+            Invariant::Suffrage => "suffrage",
+            Invariant::Pledges => "pledges",
+            Invariant::Majority => "majority",
+            Invariant::Once => "once",
+            Invariant::Acknowledged => "acknowledged",
+        }
+    }
+
+    /// The invariant as a sentence.
+    #[must_use]
+    pub fn sentence(self) -> &'static str {
+        match self {
+            Invariant::A1 => "promises only grow, also over trims",
+            Invariant::A2 => "nothing is accepted below the promise",
+            Invariant::A3 => "trims lose nothing but what is decided",
+            Invariant::A4 => "one value for a ballot and a slot",
+            Invariant::A5 => "no later ballot changes what is decided",
+            Invariant::R1 => "one decided value for a slot",
+            Invariant::R2 => "no slot below a decided mark is missing",
+            Invariant::R3 => "equal states and snapshots at equal slots",
+            Invariant::R4 => "decided marks only rise",
+            Invariant::Runs => "a run follows its predecessor, or what is decided",
+            Invariant::Incarnations => "a replaced store is never heard again",
+            Invariant::Suffrage => "a new store votes once others have testified",
+            Invariant::Pledges => "no store holds less than others remember of it",
+            Invariant::Majority => "a majority accepted what is decided, in one ballot",
+            Invariant::Once => "no request is decided twice",
+            Invariant::Acknowledged => "what was told stands at its slot on a majority",
+        }
+    }
+}

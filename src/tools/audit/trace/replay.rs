@@ -1,0 +1,402 @@
+//! Checks a trace: each message claims only what is on disk, and all actions are in order.
+//!
+//! The replay keeps only the confirmed state of the disk and the records not yet confirmed, so a
+//! long trace needs no more memory than a short one.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::node::trace::{Line, Sent, Started, Written};
+use crate::paxos::{Ballot, Chain, Claim, Ground, Incarnation, NodeId, Slot};
+use crate::tools::audit::refuted;
+
+/// A rule that every trace must satisfy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// Each message claims only what was synced before.
+    PersistBeforeSend,
+    /// Records are numbered without a gap, and only recorded records are synced.
+    Numbers,
+    /// Slots are decided in order.
+    Decisions,
+    /// Slots are applied in order, and only after they are decided.
+    Applications,
+    /// A restarted node finds everything that was synced.
+    Restarts,
+}
+
+impl Rule {
+    /// All rules, in the order of the report.
+    pub const ALL: [Rule; 5] = [
+        Rule::PersistBeforeSend,
+        Rule::Numbers,
+        Rule::Decisions,
+        Rule::Applications,
+        Rule::Restarts,
+    ];
+
+    /// The short name of the rule.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Rule::PersistBeforeSend => "persist before send",
+            Rule::Numbers => "record numbers",
+            Rule::Decisions => "decisions",
+            Rule::Applications => "applications",
+            Rule::Restarts => "restarts",
+        }
+    }
+
+    /// The rule as a sentence.
+    #[must_use]
+    pub fn sentence(self) -> &'static str {
+        match self {
+            Rule::PersistBeforeSend => "nothing leaves that claims what was not synced",
+            Rule::Numbers => "none is left out, or synced before it is written",
+            Rule::Decisions => "slots are decided in their order",
+            Rule::Applications => "slots are applied in their order, once decided",
+            Rule::Restarts => "a node that starts again finds all that was synced",
+        }
+    }
+}
+
+/// A violation of a rule in a trace.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {}: {why}", rule.name())]
+pub struct Broken {
+    /// The broken rule.
+    pub rule: Rule,
+    /// The number of the line that breaks the rule, from 1.
+    pub line: u64,
+    /// An explanation of the violation.
+    pub why: String,
+}
+
+/// The numbers of trace lines that were checked, by kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Replayed {
+    /// The number of lines.
+    pub lines: u64,
+    /// The number of starts of the node.
+    pub starts: u64,
+    /// The number of records.
+    pub records: u64,
+    /// The number of sent messages.
+    pub sends: u64,
+    /// The number of sent messages that claim something about the disk.
+    pub claims: u64,
+    /// The number of decided slots.
+    pub decided: u64,
+    /// The number of applied slots.
+    pub applied: u64,
+}
+
+/// A checker that takes a trace line by line.
+#[derive(Clone, Debug, Default)]
+pub struct Replay {
+    replayed: Replayed,
+    /// The state since the last start of the node; `None` before the first start.
+    run: Option<Run>,
+}
+
+/// The state of a node since its start.
+#[derive(Clone, Debug)]
+struct Run {
+    node: NodeId,
+    incarnation: Incarnation,
+    /// The state that the disk has confirmed.
+    disk: Disk,
+    /// The records that were written but are not confirmed yet.
+    waiting: VecDeque<Written>,
+    recorded: u64,
+    synced: u64,
+    decided: Slot,
+    applied: Slot,
+}
+
+/// The part of a disk's state that claims can refer to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Disk {
+    promised: Option<Ballot>,
+    chain: Option<Chain>,
+    mark: Slot,
+    pledges: u64,
+    stores: BTreeMap<NodeId, Incarnation>,
+}
+
+type Verdict = Result<(), (Rule, String)>;
+
+impl Replay {
+    /// Checks the next line.
+    ///
+    /// # Errors
+    ///
+    /// Returns the rule that the line breaks.
+    pub fn take(&mut self, line: Line) -> Result<(), Broken> {
+        self.replayed.lines += 1;
+        let number = self.replayed.lines;
+        self.step(line).map_err(|(rule, why)| Broken { rule, line: number, why })
+    }
+
+    /// The numbers of lines checked up to now.
+    #[must_use]
+    pub fn replayed(&self) -> Replayed {
+        self.replayed
+    }
+
+    fn step(&mut self, line: Line) -> Verdict {
+        let Replay { replayed, run } = self;
+        match (line, run) {
+            (Line::Started(started), run) => {
+                replayed.starts += 1;
+                *run = Some(Run::after(run.as_ref(), started)?);
+                Ok(())
+            }
+            (Line::At(_) | Line::Lost(_), _) => Ok(()),
+            (_, None) => Err((Rule::Restarts, "it does not begin with a start".to_owned())),
+            (Line::Recorded(number, written), Some(run)) => {
+                replayed.records += 1;
+                run.record(number, written)
+            }
+            (Line::Synced(records), Some(run)) => run.sync(records),
+            (Line::Sent(sent), Some(run)) => {
+                replayed.sends += 1;
+                replayed.claims += u64::from(sent.claim.is_some());
+                run.send(&sent)
+            }
+            (Line::Decided(slot), Some(run)) => {
+                replayed.decided += 1;
+                run.decide(slot)
+            }
+            (Line::Applied(slot), Some(run)) => {
+                replayed.applied += 1;
+                run.apply(slot)
+            }
+            (Line::Executed(first, end), Some(run)) => {
+                replayed.decided += end.since(first);
+                replayed.applied += end.since(first);
+                run.execute(first, end)
+            }
+            (Line::Installed(below), Some(run)) => {
+                run.decided = run.decided.max(below);
+                run.applied = run.applied.max(below);
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Run {
+    /// Starts a new run after a restart. Checks that the disk still has all synced records, unless
+    /// the node has a new store. Records that were not synced may be present or missing.
+    fn after(before: Option<&Run>, started: Started) -> Result<Run, (Rule, String)> {
+        let run = Run::of(started);
+        let Some(before) = before else { return Ok(run) };
+        if before.node != run.node {
+            let (one, other) = (before.node.0, run.node.0);
+            return Err((Rule::Restarts, format!("node {other} starts, in that of node {one}")));
+        }
+        let is_same = before.incarnation == run.incarnation;
+        match before.disk.lost(&run.disk).filter(|_| is_same) {
+            Some(lost) => Err((Rule::Restarts, format!("it has lost {lost}"))),
+            None => Ok(run),
+        }
+    }
+
+    fn of(started: Started) -> Run {
+        let Started {
+            node,
+            incarnation,
+            promised,
+            chain,
+            mark,
+            pledges,
+            incarnations,
+            applied,
+            ..
+        } = started;
+        let stores = incarnations.into_iter().collect();
+        Run {
+            node,
+            incarnation,
+            disk: Disk { promised, chain, mark, pledges, stores },
+            waiting: VecDeque::new(),
+            recorded: 0,
+            synced: 0,
+            // A snapshot may be ahead of the log and replaces the slots below it.
+            decided: applied,
+            applied,
+        }
+    }
+
+    fn record(&mut self, number: u64, written: Written) -> Verdict {
+        if number != self.recorded {
+            let why = format!("record {number} follows {} others", self.recorded);
+            return Err((Rule::Numbers, why));
+        }
+        self.recorded += 1;
+        self.waiting.push_back(written);
+        Ok(())
+    }
+
+    fn sync(&mut self, records: u64) -> Verdict {
+        if records < self.synced || records > self.recorded {
+            let (recorded, synced) = (self.recorded, self.synced);
+            let why = format!("{records} records are synced, of {recorded}; {synced} were already");
+            return Err((Rule::Numbers, why));
+        }
+        let arrived = self.waiting.drain(..(records - self.synced) as usize);
+        arrived.for_each(|written| self.disk.take(written));
+        self.synced = records;
+        Ok(())
+    }
+
+    fn send(&self, sent: &Sent) -> Verdict {
+        match &sent.claim {
+            Some(claim) if !claim.rests_on(&self.disk) => {
+                let (to, kind, waiting) = (sent.to.0, &sent.kind, self.waiting.len());
+                let (claimed, held) = (words(claim), self.disk.words());
+                let why = format!(
+                    "{kind} to node {to} claims {claimed}; the disk holds {held}, and {waiting} \
+                     records are on their way"
+                );
+                Err((Rule::PersistBeforeSend, why))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn decide(&mut self, slot: Slot) -> Verdict {
+        if slot != self.decided {
+            let why = format!("slot {slot} is decided, but {} is the next", self.decided);
+            return Err((Rule::Decisions, why));
+        }
+        self.decided = slot.next();
+        Ok(())
+    }
+
+    fn apply(&mut self, slot: Slot) -> Verdict {
+        let (next, decided) = (self.applied, self.decided);
+        if slot != next || slot >= decided {
+            let why = format!(
+                "slot {slot} is applied, but {next} is the next, and {decided} are decided"
+            );
+            return Err((Rule::Applications, why));
+        }
+        self.applied = slot.next();
+        Ok(())
+    }
+
+    /// Each of these slots is decided and then applied, so only the first one can be out of order.
+    fn execute(&mut self, first: Slot, end: Slot) -> Verdict {
+        if end <= first {
+            return Err((Rule::Decisions, format!("the slots from {first} on end at {end}")));
+        }
+        self.decide(first)?;
+        self.apply(first)?;
+        (self.decided, self.applied) = (end, end);
+        Ok(())
+    }
+}
+
+impl Disk {
+    fn take(&mut self, written: Written) {
+        match written {
+            Written::Promised(ballot) => {
+                self.pledges += 1;
+                self.promised = self.promised.max(Some(ballot));
+            }
+            Written::Accepted { ballot, after, first: _, end } => {
+                self.pledges += 1;
+                self.promised = self.promised.max(Some(ballot));
+                let earlier = self.chain.filter(|it| it.ballot == ballot && it.end == after);
+                let from = earlier.map_or(after, |chain| chain.from);
+                self.chain = Some(Chain { ballot, from, end });
+            }
+            Written::Learned { first: _, end: mark } | Written::Decided(mark) => {
+                self.mark = self.mark.max(mark);
+            }
+            Written::Incarnation(node, store)
+            | Written::Heard(node, store, _)
+            | Written::Moved(node, store) => self.meet(node, store),
+            Written::Testified(node, store) => {
+                self.pledges += 1;
+                self.meet(node, store);
+            }
+            Written::Trimmed { below: _, mark, promised, chain, incarnations } => {
+                self.mark = self.mark.max(mark);
+                self.promised = self.promised.max(promised);
+                self.chain = chain;
+                incarnations.into_iter().for_each(|(node, store)| self.meet(node, store));
+            }
+            Written::Standing { pledges, votes: _ } => self.pledges = pledges,
+            Written::Members { at: _, promised } => {
+                self.promised = self.promised.max(Some(promised));
+            }
+            Written::Imported { promised, chain, slots: _ } => {
+                self.pledges += 1;
+                self.promised = self.promised.max(promised);
+                self.chain = chain;
+            }
+        }
+    }
+
+    fn meet(&mut self, node: NodeId, store: Incarnation) {
+        let known = self.stores.entry(node).or_insert(store);
+        *known = store.max(*known);
+    }
+
+    /// Describes the state that a restarted node has lost, if any. After mended damage, the decided
+    /// mark may be lower and the chain of runs shorter. The number of pledges reveals any other
+    /// loss.
+    fn lost(&self, found: &Disk) -> Option<String> {
+        let voted_in = |disk: &Disk| disk.chain.map(|chain| chain.ballot);
+        let is_older =
+            |(node, store): (&NodeId, &Incarnation)| found.stores.get(node) < Some(store);
+        let is_less = found.promised < self.promised
+            || found.pledges < self.pledges
+            || voted_in(found) < voted_in(self)
+            || self.stores.iter().any(is_older);
+        is_less.then(|| format!("some of {}: it finds {}", self.words(), found.words()))
+    }
+
+    fn words(&self) -> String {
+        words(&Claim {
+            promised: self.promised,
+            mark: self.mark,
+            voted: self.chain,
+            pledges: self.pledges,
+            met: None,
+        })
+    }
+}
+
+impl Ground for Disk {
+    fn promised(&self) -> Option<Ballot> {
+        self.promised
+    }
+
+    fn mark(&self) -> Slot {
+        self.mark
+    }
+
+    fn chain(&self) -> Option<Chain> {
+        self.chain
+    }
+
+    fn pledges(&self) -> u64 {
+        self.pledges
+    }
+
+    fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
+        self.stores.get(&node).copied()
+    }
+}
+
+fn words(claim: &Claim) -> String {
+    let Claim { promised, mark, voted, pledges, met } = claim;
+    let promised = promised.map_or("nothing".to_owned(), |ballot| ballot.to_string());
+    let voted = voted.map_or("none".to_owned(), refuted::chain);
+    let met = met
+        .map_or(String::new(), |(node, store)| format!(", store {} of node {}", store.0, node.0));
+    format!("promise {promised}, mark {mark}, runs {voted}, {pledges} pledges{met}")
+}

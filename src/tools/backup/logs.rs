@@ -1,0 +1,327 @@
+//! The logs of stopped stores, taken together: what is decided, what a new leader would adopt, and
+//! whether that includes every acknowledged write.
+//!
+//! Every log contributes its values, also that of a learner, a removed member or an old disk image:
+//! a decided value never changes, and every ballot has adopted what lower ones decided (P2c). Only
+//! the count for a majority leaves such logs out, because they may lack votes of their members.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::StoresError;
+use crate::paxos::{
+    AcceptorState, Ballot, Command, Incarnation, Members, NodeId, PValue, Promise, Scout, Seal,
+    Slot,
+};
+use crate::storage::wal::Identity;
+
+/// The log of one store.
+#[derive(Debug)]
+pub(super) struct Log {
+    /// The name of the store in messages.
+    pub(super) name: String,
+    pub(super) identity: Identity,
+    pub(super) state: AcceptorState,
+}
+
+/// The logs of one cluster; at least one.
+#[derive(Debug)]
+pub(super) struct Logs(Vec<Log>);
+
+impl Log {
+    /// The command that this log holds as decided in a slot.
+    fn decided(&self, slot: Slot) -> Option<&Command> {
+        self.state.vote(slot).filter(|_| slot < self.state.mark()).map(|vote| &vote.command)
+    }
+
+    /// The newest store of each node that this one has met, and this store itself.
+    fn known_stores(&self) -> BTreeMap<NodeId, Incarnation> {
+        let own = (self.identity.node, self.identity.incarnation);
+        let all = self.state.incarnations().into_iter().chain([own]);
+        all.filter(|(_, incarnation)| *incarnation != Incarnation::NONE).collect()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.state.pledges() == 0 && self.state.end() == Slot(0)
+    }
+
+    /// Returns the evidence that two logs belong to different clusters, whose names may be equal.
+    fn contradiction(&self, other: &Log) -> Option<String> {
+        let (cluster, others) = (&self.identity.cluster, &other.identity.cluster);
+        if cluster != others {
+            return Some(format!("their names are \"{cluster}\" and \"{others}\""));
+        }
+        let mut shares_a_request = false;
+        for (slot, _) in self.state.votes(Slot(0)) {
+            let Some((own, theirs)) = self.decided(slot).zip(other.decided(slot)) else { continue };
+            if own != theirs {
+                return Some(format!("they have decided different commands in slot {slot}"));
+            }
+            shares_a_request |= own.request().is_some();
+        }
+        if shares_a_request || self.is_empty() || other.is_empty() {
+            return None;
+        }
+        let theirs = other.known_stores();
+        let is_same = |(node, store)| theirs.get(&node).map(|theirs| *theirs == store);
+        let common: Vec<bool> = self.known_stores().into_iter().filter_map(is_same).collect();
+        let is_foreign = !common.is_empty() && !common.contains(&true);
+        is_foreign.then(|| "they have no command and no member's store in common".to_owned())
+    }
+}
+
+impl Logs {
+    /// Checks that these logs belong to one cluster.
+    pub(super) fn of_one_cluster(logs: Vec<Log>) -> Result<Logs, StoresError> {
+        if logs.is_empty() {
+            return Err(StoresError::Mismatch("no store is given".to_owned()));
+        }
+        for (at, log) in logs.iter().enumerate() {
+            for other in &logs[at + 1..] {
+                if let Some(evidence) = log.contradiction(other) {
+                    return Err(StoresError::Mismatch(format!(
+                        "{} and {} belong to different clusters: {evidence}. Give the stores of \
+                         one cluster only",
+                        log.name, other.name
+                    )));
+                }
+            }
+        }
+        Ok(Logs(logs))
+    }
+
+    /// The identity of the cluster.
+    pub(super) fn cluster(&self) -> &str {
+        &self.0[0].identity.cluster
+    }
+
+    /// All commands in the logs, whether decided or not.
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.0.iter().flat_map(|log| log.state.votes(Slot(0))).map(|(_, vote)| &vote.command)
+    }
+
+    /// Returns the decided commands from a slot up to the highest decided mark.
+    pub(super) fn decided(&self, from: Slot) -> Result<Vec<&Command>, StoresError> {
+        let end = self.0.iter().map(|log| log.state.mark()).max().unwrap_or_default();
+        let held = |slot| self.0.iter().find_map(|log| log.decided(slot));
+        (from.0..end.0).map(Slot).map(|slot| held(slot).ok_or_else(|| self.gap(slot))).collect()
+    }
+
+    /// Describes the decided slots that are missing from this one on.
+    fn gap(&self, from: Slot) -> StoresError {
+        let ahead: Vec<&Log> = self.0.iter().filter(|log| log.state.mark() > from).collect();
+        let resumes = |log: &&Log| {
+            let held = log.state.votes(from).next().map(|(slot, _)| slot);
+            held.map_or(log.state.mark(), |held| held.min(log.state.mark()))
+        };
+        let end = ahead.iter().map(resumes).min().unwrap_or(from);
+        let has_others = ahead.len() < self.0.len() && from > Slot(0);
+        let ahead = ahead.iter().filter(|_| has_others).map(|log| log.name.clone()).collect();
+        StoresError::Gap { slots: from..end, ahead }
+    }
+
+    /// The members that decide a slot; `None` for the first members of the cluster.
+    pub(super) fn members_at(&self, slot: Slot) -> Option<&Members> {
+        let known = self.0.iter().filter_map(|log| log.state.members_at(slot));
+        known.map(|(_, members)| members).max_by_key(|members| members.number)
+    }
+
+    /// Returns what a leader of this configuration would propose after phase 1 with these logs, if
+    /// every slot below `mark` is decided.
+    pub(super) fn adopt(&self, mark: Slot, configuration: u32) -> Vec<Command> {
+        // A store's own members may be earlier or later ones, so its own promise would not do.
+        let counts = |ballot: &Ballot| ballot.configuration() >= configuration;
+        let ballot = Ballot::lowest(configuration);
+        let mut scout = Scout::new(ballot, self.0.len(), Slot(0));
+        // The position stands for the node, which may have several stores here.
+        for (position, Log { identity, state, .. }) in (0..).zip(&self.0) {
+            let accepted = state.votes(mark).filter_map(|(slot, vote)| {
+                let ballot = vote.ballot.filter(counts)?;
+                Some(PValue { ballot, slot, command: vote.command.clone() })
+            });
+            let promise = Promise {
+                ballot,
+                mark,
+                accepted_in: state.chain().map(|chain| chain.ballot).filter(counts),
+                accepted: accepted.collect(),
+                pledges: state.pledges(),
+                seal: Seal { incarnation: identity.incarnation, known: Vec::new() },
+            };
+            scout.on_promise(NodeId(position), promise);
+        }
+        scout.adopt().up_to_change().commands
+    }
+
+    /// Returns the evidence that slots from `end` on are decided. A node may hear of later members
+    /// before it has the slots below their first one.
+    pub(super) fn decided_beyond(&self, end: Slot) -> Option<String> {
+        self.0.iter().find_map(|log| {
+            let (since, _) = log.state.members().filter(|(since, _)| *since > end)?;
+            Some(format!("{} knows that the cluster has reached slot {since}", log.name))
+        })
+    }
+
+    /// Explains why the logs are no majority of these voters; `None` if they are one.
+    pub(super) fn minority(&self, voters: &[NodeId]) -> Option<String> {
+        let (mut present, mut notes) = (BTreeSet::new(), Vec::new());
+        for log in &self.0 {
+            match self.disqualification(log, voters) {
+                None => drop(present.insert(log.identity.node)),
+                Some(why) => notes.push(format!("; {} does not count: {why}", log.name)),
+            }
+        }
+        let (present, all, notes) = (present.len(), voters.len(), notes.concat());
+        (present * 2 <= all).then(|| {
+            format!("the stores of {present} of {all} voting members are no majority{notes}")
+        })
+    }
+
+    /// Returns the reason why a log may lack votes that count among these voters.
+    fn disqualification(&self, log: &Log, voters: &[NodeId]) -> Option<&'static str> {
+        let Identity { node, incarnation, .. } = log.identity;
+        let mut states = self.0.iter().map(|other| &other.state);
+        if !voters.contains(&node) {
+            Some("its node is no voting member")
+        } else if !log.state.is_fit() || log.state.pledges() == 0 {
+            Some("it has never voted")
+        } else if states.clone().any(|other| other.incarnation(node) > Some(incarnation)) {
+            Some("a newer store has replaced it")
+        } else if states.any(|other| other.heard(node, incarnation) > log.state.pledges()) {
+            Some("it is an outdated copy")
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::testing::{ballot, command};
+    use crate::paxos::{Change, Config, Record, Run, Timing};
+
+    const THREE: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+
+    fn log(node: u16, records: impl IntoIterator<Item = Record>) -> Log {
+        let identity = Identity::new("room", NodeId(node), Incarnation(1));
+        Log { name: format!("s{node}"), identity, state: AcceptorState::replay(records) }
+    }
+
+    fn learned(slots: std::ops::Range<u64>) -> Record {
+        Record::Learned { first: Slot(slots.start), commands: slots.map(command).collect() }
+    }
+
+    fn accepted(ballot: Ballot, first: u64, commands: &[Command]) -> Record {
+        let (first, commands) = (Slot(first), commands.to_vec());
+        Record::Accepted(Run { ballot, after: first, first, commands })
+    }
+
+    fn trimmed(below: u64) -> Record {
+        AcceptorState::default().trim(Slot(below)).remove(0)
+    }
+
+    fn met(node: u16, incarnation: u64) -> Record {
+        Record::Incarnation { node: NodeId(node), incarnation: Incarnation(incarnation) }
+    }
+
+    /// The members 1 and 2, after the removal of 0.
+    fn two() -> Members {
+        let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(400));
+        Members::first(&config).after(&Change::Remove(NodeId(0))).expect("two remain")
+    }
+
+    /// Fails if one log must hold everything, or if an accepted value fills a decided slot.
+    #[test]
+    fn decided_slots_come_from_all_logs_and_have_no_gap() {
+        let behind = || log(0, [learned(0..3), accepted(ballot(1, 0), 3, &[command(9)])]);
+        let witness = |from| log(1, [trimmed(from), learned(from..6)]);
+        let logs = Logs(vec![behind(), witness(3)]);
+        let all: Vec<Command> =
+            logs.decided(Slot(1)).expect("whole").into_iter().cloned().collect();
+        assert_eq!(all, (1..6).map(command).collect::<Vec<_>>());
+        let refusal = |logs| Logs(logs).decided(Slot(0)).expect_err("a gap").to_string();
+        let why = refusal(vec![behind(), witness(4)]);
+        assert!(why.contains("slots 3..4 are decided") && why.contains("leave out s1"), "{why}");
+        let why = refusal(vec![witness(4)]);
+        assert!(why.contains("slots 0..4 are decided") && !why.contains("leave out"), "{why}");
+    }
+
+    /// Fails if the longest log wins over the highest ballot, if a hole ends the adoption, or if
+    /// the second store of a node is ignored.
+    #[test]
+    fn the_highest_ballot_is_adopted_with_noops_in_its_holes() {
+        let old = log(0, [accepted(ballot(1, 0), 0, &[1, 2, 3, 4, 5].map(command))]);
+        let runs = [(0, 1), (1, 6), (3, 7)];
+        let new = log(0, runs.map(|(slot, it)| accepted(ballot(2, 1), slot, &[command(it)])));
+        let adopted = Logs(vec![old, new]).adopt(Slot(1), 0);
+        assert_eq!(adopted, [command(6), Command::Noop, command(7)]);
+    }
+
+    /// Fails if a vote of earlier members is adopted in a slot of later ones, or if a store that
+    /// has heard of later members hides its votes.
+    #[test]
+    fn adoption_stays_within_one_configuration() {
+        let (change, entered) =
+            (Command::Members(two()), Record::Members { at: Slot(2), members: two() });
+        let run = || accepted(ballot(1, 0), 0, &[command(0), change.clone(), command(2)]);
+        let told = Logs(vec![log(0, [run(), entered.clone()])]);
+        assert_eq!(told.members_at(Slot(0)), None);
+        assert_eq!(told.adopt(Slot(0), 0), [command(0), change.clone()]);
+        assert!(told.decided_beyond(Slot(1)).is_some() && told.decided_beyond(Slot(2)).is_none());
+        let logs = Logs(vec![log(0, [run()]), log(1, [trimmed(2), entered])]);
+        assert_eq!(logs.members_at(Slot(2)), Some(&two()));
+        assert_eq!(logs.adopt(Slot(2), 1), []);
+    }
+
+    /// Fails if a store counts towards a majority although its member may have voted elsewhere.
+    #[test]
+    fn only_current_stores_of_voters_make_a_majority() {
+        let voted = || Record::Promised(ballot(1, 0));
+        let minority = |known: Vec<Record>, other| {
+            Logs(vec![log(0, known.into_iter().chain([voted()])), other]).minority(&THREE)
+        };
+        assert_eq!(minority(vec![met(1, 1)], log(1, [voted()])), None);
+        let heard = Record::Heard { node: NodeId(1), incarnation: Incarnation(1), pledges: 2 };
+        let cases = [
+            (vec![], log(0, [voted()]), "are no majority"),
+            (vec![], log(3, [voted()]), "its node is no voting member"),
+            (vec![], log(1, []), "it has never voted"),
+            (vec![], log(1, [Record::Standing { pledges: 1, votes: false }]), "it has never voted"),
+            (vec![met(1, 2)], log(1, [voted()]), "a newer store has replaced it"),
+            (vec![heard], log(1, [voted()]), "it is an outdated copy"),
+        ];
+        for (known, other, expected) in cases {
+            let why = minority(known, other).expect(expected);
+            assert!(why.contains("1 of 3 voting members") && why.ends_with(expected), "{why}");
+        }
+        let half = Logs(vec![log(0, [voted()])]).minority(&THREE[..2]);
+        assert!(half.is_some(), "half is no majority");
+    }
+
+    /// Fails if only the names are compared: most clusters have the default name. Also fails if a
+    /// replaced or an empty store counts as foreign.
+    #[test]
+    fn clusters_with_the_same_name_are_told_apart() {
+        let refusal = |other| {
+            let own = log(0, [met(1, 1), met(2, 1), learned(0..2)]);
+            Logs::of_one_cluster(vec![own, other]).err().map(|error| error.to_string())
+        };
+        let store = |cluster, incarnation, records: Vec<Record>| Log {
+            identity: Identity::new(cluster, NodeId(1), Incarnation(incarnation)),
+            ..log(1, records)
+        };
+        let other_command = Record::Learned { first: Slot(0), commands: vec![command(7)] };
+        let cases = [
+            (store("room/lock", 1, vec![]), Some("\"room\" and \"room/lock\"")),
+            (store("room", 1, vec![other_command]), Some("different commands in slot 0")),
+            (store("room", 5, vec![met(0, 5), trimmed(9)]), Some("no member's store in common")),
+            (store("room", 5, vec![met(0, 1), trimmed(9)]), None),
+            (store("room", 5, vec![learned(0..1)]), None),
+            (store("room", 5, vec![]), None),
+        ];
+        for (other, expected) in cases {
+            let why = refusal(other);
+            assert_eq!(why.is_some(), expected.is_some(), "{why:?}");
+            assert!(why.unwrap_or_default().contains(expected.unwrap_or_default()), "{expected:?}");
+        }
+    }
+}

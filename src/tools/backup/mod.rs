@@ -1,0 +1,129 @@
+//! Backups: the whole content of a cluster in a file, and a new cluster from that file.
+//!
+//! A backup holds a snapshot of one replica and the archive up to it. [`fetch`] gets both over the
+//! same connections as any client, so the cluster goes on meanwhile. [`Stores`] makes a backup
+//! from stopped stores, after a majority is lost. [`restore`] creates the store of one member of a
+//! new cluster, whose log begins where the snapshot ends.
+//!
+//! Two dangers make a restore more than a copy of files:
+//!
+//! - Members that began with different states would decide the same slots twice. So each store
+//!   records the state with which it began, and members with different ones refuse each other (see
+//!   [`Introduction::conflict`](crate::wire::introduction::Introduction::conflict)).
+//! - The old cluster went on after the backup. The token of a lock is its slot, so a new cluster of
+//!   locks must begin above every slot of the old one.
+
+mod fetch;
+mod file;
+mod logs;
+mod restore;
+mod stores;
+mod unfinished;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::client::LinkError;
+use crate::node::grouped;
+use crate::rsm::ShelfError;
+use crate::storage::disk::verdict::Verdict;
+use crate::storage::wal;
+
+pub use fetch::{Fetched, fetch};
+pub use file::{Header, Reader};
+pub use restore::restore;
+pub use stores::{Recovered, Stores, StoresError};
+
+/// The reason why a backup or a restore has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The file of the backup cannot be read or written.
+    #[error("{}", line(path, error))]
+    Io {
+        /// The path of the file.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// There is a file where the backup should be written.
+    #[error(
+        "{}: this file exists already and is never overwritten: choose another name",
+        .0.display()
+    )]
+    Exists(PathBuf),
+    /// The file is something else.
+    #[error("{}: this is no backup, or its beginning is damaged", .0.display())]
+    Foreign(PathBuf),
+    /// The backup was written by a later release.
+    #[error(
+        "{}: the backup has format {found}, but this program knows only {known}: use a newer \
+         release",
+        path.display()
+    )]
+    Newer {
+        /// The path of the file.
+        path: PathBuf,
+        /// The format of the backup.
+        found: u8,
+        /// The format that this program knows.
+        known: u8,
+    },
+    /// A part of the backup is missing or has changed.
+    #[error("{} is damaged at byte {}: {what}. Use another backup", path.display(), grouped(*at))]
+    Damaged {
+        /// The path of the file.
+        path: PathBuf,
+        /// The beginning of the damaged part.
+        at: u64,
+        /// The kind of damage.
+        what: String,
+    },
+    /// Too few members answer.
+    #[error("{what}")]
+    Unanswered {
+        /// The answer that is missing.
+        what: String,
+        /// The errors of the members that were asked.
+        errors: Vec<LinkError>,
+    },
+    /// The members do not accept this client.
+    #[error(transparent)]
+    Refused(#[from] LinkError),
+    /// The client lacks the right to make a backup.
+    #[error("{0}")]
+    Denied(String),
+    /// The entries in the archive are not those of the snapshot.
+    #[error(
+        "the history of node {0} does not match its state. Compare the members: `indelible verify \
+         -f FILE`"
+    )]
+    Differs(u16),
+    /// The backup does not fit the new cluster.
+    #[error("{0}")]
+    Misfit(String),
+    /// The first slot is missing, or too low.
+    #[error("{0}")]
+    FirstSlot(String),
+    /// The new store cannot be created.
+    #[error(transparent)]
+    Store(#[from] wal::Error),
+    /// The archive of the new store cannot be written.
+    #[error(transparent)]
+    Shelf(#[from] ShelfError),
+}
+
+impl Error {
+    fn io(path: &Path, error: io::Error) -> Error {
+        Error::Io { path: path.to_owned(), error }
+    }
+}
+
+fn line(path: &Path, error: &io::Error) -> String {
+    let path = path.display();
+    match Verdict::of(error) {
+        Verdict::Full => {
+            format!("{path}: the disk is full ({error}): no backup is written. Free some space")
+        }
+        Verdict::Failed | Verdict::Other => format!("{path}: {error}"),
+    }
+}

@@ -1,0 +1,222 @@
+//! Creates the store of a member of a new cluster from a backup.
+
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::Error;
+use super::file::{Header, Reader};
+use crate::cluster::{Cluster, Service};
+use crate::paxos::{Digest, NodeId, Slot};
+use crate::rsm::{Rolling, Shelf, Snapshot, SnapshotStore, StateMachine};
+use crate::services::hosted::Hosted;
+use crate::storage::archive::DiskShelf;
+use crate::storage::wal::{self, Identity, Store};
+use crate::wire::codec;
+use crate::wire::introduction::Members;
+
+/// A number of slots that no cluster decides in a second.
+const SLOTS_A_SECOND: u64 = 100_000;
+
+/// The number of pages between two syncs of the archive, which limits the number of open files.
+const PAGES_TO_SYNC: u64 = 256;
+
+/// Creates the store of a member of a new cluster, which goes on where the backup ends. All members
+/// need the same backup. Returns the first slot of the new log.
+///
+/// `first` makes the log begin later, and must be the same for all members. A cluster of locks
+/// needs it: the old cluster went on after the backup, and the tokens of its locks must not return.
+///
+/// # Errors
+///
+/// If the backup is damaged or does not fit the cluster, if there is a store already, or if the
+/// disk fails. Nothing is written before the whole backup is checked.
+pub fn restore(
+    backup: &Path,
+    cluster: &Cluster,
+    node: NodeId,
+    store: &Path,
+    options: wal::Options,
+    first: Option<Slot>,
+) -> Result<Slot, Error> {
+    if store.join("identity").exists() {
+        return Err(wal::Error::Exists(store.to_owned()).into());
+    }
+    let mut reader = Reader::open(backup)?;
+    check_cluster(reader.header(), cluster)?;
+    check_state(reader.header(), cluster.service)?;
+    let begin = begin(reader.header(), cluster, first)?;
+    while reader.page()?.is_some() {}
+
+    let snapshot = Snapshot { applied: begin, ..reader.header().snapshot.clone() };
+    let state = codec::encode(&snapshot);
+    let mut hash = Rolling::default();
+    hash.mix(&state);
+    let beginning = Digest { slot: begin, hash: hash.value() };
+    let members = cluster.nodes.iter().map(|member| (member.id, member.witness)).collect();
+    let identity = Identity::of_first_store(&cluster.identity(), node);
+    Store::format_restored(store, &identity, options, (&Members(members), beginning), || {
+        DiskShelf::format(store)?;
+        let mut shelf = DiskShelf::open(store, identity.fingerprint())?;
+        let mut reader = Reader::open(backup)?;
+        let mut pages = 0_u64;
+        while let Some(page) = reader.page()? {
+            shelf.append(&page)?;
+            pages += 1;
+            if pages.is_multiple_of(PAGES_TO_SYNC) {
+                shelf.sync()?;
+            }
+        }
+        Ok::<(), Error>(shelf.store(begin, snapshot.archive, &state)?)
+    })?;
+    Ok(begin)
+}
+
+/// Refuses a cluster that old clients and members could take for theirs, or that runs another
+/// service.
+fn check_cluster(header: &Header, cluster: &Cluster) -> Result<(), Error> {
+    if header.service != cluster.service.name() {
+        return Err(Error::Misfit(format!(
+            "the backup is of the {} service, but cluster {:?} runs the {} service: change \
+             `service` in the cluster file",
+            header.service,
+            cluster.name,
+            cluster.service.name()
+        )));
+    }
+    if header.cluster == cluster.name {
+        return Err(Error::Misfit(format!(
+            "the cluster is called {:?} like that of the backup: give it another name, or members \
+             and clients of both would meet",
+            cluster.name
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a state with which no member could start. The backup of an application's own service
+/// counts as chat, so only its nodes can check it.
+fn check_state(header: &Header, service: Service) -> Result<(), Error> {
+    if service == Service::Chat {
+        return Ok(());
+    }
+    Hosted::of(service).try_restore(&header.snapshot.machine).map_err(|why| {
+        Error::Misfit(format!(
+            "the {} service cannot read the state in the backup ({why}): use the program that \
+             wrote it, or a later one",
+            service.name()
+        ))
+    })
+}
+
+/// Returns the first slot of the new log.
+fn begin(header: &Header, cluster: &Cluster, first: Option<Slot>) -> Result<Slot, Error> {
+    let end = header.snapshot.applied;
+    match first {
+        Some(first) if first < end => Err(Error::FirstSlot(format!(
+            "the backup holds all below slot {end}, so the new log cannot begin at slot {first}"
+        ))),
+        Some(first) => Ok(first),
+        None if cluster.service == Service::Lock => Err(Error::FirstSlot(missing(header))),
+        None => Ok(end),
+    }
+}
+
+/// Explains why a cluster of locks needs a first slot, and suggests one above every slot that the
+/// old cluster can have reached by now.
+///
+/// Each restore from one backup needs a higher one, and all members the same. Only a person can
+/// know which restores belong together, so the program does not choose it.
+fn missing(header: &Header) -> String {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let why = "tokens of locks must never return, so the new log must begin above all slots that \
+               the old cluster has reached";
+    let Some(age_ms) = (since.as_millis() as u64).checked_sub(header.made_ms) else {
+        return format!(
+            "{why}. The clock of this machine is before the time of the backup, so set it right \
+             first, or give --first-slot"
+        );
+    };
+    let slots = (age_ms / 1000 + 1).saturating_mul(SLOTS_A_SECOND);
+    let first = header.snapshot.applied.0.saturating_add(slots);
+    format!("{why}. Add --first-slot {first} for each member")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::file::tests::write;
+    use super::*;
+    use crate::node::{Pace, RecoveredFiles, Storage, replay};
+    use crate::paxos::Wal;
+
+    const NO_BALLAST: wal::Options = wal::Options { ballast_bytes: 0 };
+
+    fn cluster(name: &str, service: Service) -> Cluster {
+        let addresses = ["a:1", "b:1", "c:1"].map(str::to_owned);
+        Cluster::from_addresses(name, &addresses).expect("a cluster").with_service(service)
+    }
+
+    /// Fails if the log of a restored store begins at slot 0 (it would vote there again), if its
+    /// archive or its snapshot is missing, or if two members begin with different states.
+    #[test]
+    fn a_restored_store_begins_where_the_backup_ends() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let backup = folder.path().join("backup");
+        for (service, first, expected) in [("chat", None, 9), ("lock", Some(Slot(5000)), 5000)] {
+            let backup = backup.with_extension(service);
+            write(&backup, service).expect("written");
+            let kind = if service == "chat" { Service::Chat } else { Service::Lock };
+            let new = cluster("hall", kind);
+            let restored = [0, 1].map(|node| {
+                let path = folder.path().join(format!("{service}-{node}"));
+                let begin = restore(&backup, &new, NodeId(node), &path, NO_BALLAST, first);
+                assert_eq!(begin.expect("restored"), Slot(expected));
+                let mut storage = Storage::open_as(&path, &new.identity(), NodeId(node));
+                let storage = storage.as_mut().expect("a store");
+                let state = storage.wal.load().expect("a log");
+                assert_eq!((state.trimmed(), state.mark()), (Slot(expected), Slot(expected)));
+                assert!(state.is_fit() && state.promised().is_none());
+                let files: RecoveredFiles = storage.found::<()>(Pace::NEVER).expect("files");
+                let executor = replay::<_, ()>(&state, files, Hosted::of(kind)).expect("a state");
+                assert_eq!(executor.applied(), Slot(expected));
+                assert_eq!(executor.archive().page(Slot(0), 1000).len(), 3);
+                storage.wal.restored().expect("a beginning")
+            });
+            assert_eq!(restored[0], restored[1]);
+        }
+    }
+
+    /// Fails if one of these is accepted, or leaves anything behind.
+    #[test]
+    fn what_does_not_fit_is_refused_before_anything_is_written() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = |name: &str| folder.path().join(name);
+        write(&file("chat"), "chat").expect("written");
+        write(&file("lock"), "lock").expect("written");
+        write(&file("poll"), "poll").expect("written");
+        std::fs::write(file("text"), "dear diary, today I lost a disk").expect("written");
+        let whole = std::fs::read(file("chat")).expect("read");
+        std::fs::write(file("torn"), &whole[..whole.len() - 9]).expect("written");
+        let (hall, locks) = (cluster("hall", Service::Chat), cluster("hall", Service::Lock));
+        let cases = [
+            ("text", &hall, None, "is no backup"),
+            ("torn", &hall, None, "is damaged at byte "),
+            ("none", &hall, None, "No such file"),
+            ("chat", &cluster("room", Service::Chat), None, "give it another name"),
+            ("chat", &locks, None, "is of the chat service, but cluster \"hall\" runs the lock"),
+            ("chat", &hall, Some(Slot(8)), "cannot begin at slot 8"),
+            ("lock", &locks, None, "Add --first-slot "),
+            ("poll", &cluster("hall", Service::Poll), None, "cannot read the state in the backup"),
+        ];
+        let store = file("store");
+        for (name, cluster, first, expected) in cases {
+            let refused = restore(&file(name), cluster, NodeId(0), &store, NO_BALLAST, first);
+            let why = refused.expect_err(expected).to_string();
+            assert!(why.contains(expected), "{why}");
+            assert!(!store.exists(), "{why}");
+        }
+        let again = || restore(&file("chat"), &hall, NodeId(0), &store, NO_BALLAST, None);
+        again().expect("restored");
+        let refused = again().expect_err("a store exists").to_string();
+        assert!(refused.contains("exists already"), "{refused}");
+    }
+}

@@ -1,0 +1,320 @@
+//! Makes a backup from the stores of a cluster that has lost its majority.
+//!
+//! The state begins at the newest snapshot in any store. The decided commands of all logs follow,
+//! and then the accepted ones that a new leader would adopt, since they may have been acknowledged.
+//! If the archive of that snapshot is damaged, the next older snapshot takes its place, and at last
+//! the empty state: the logs may reach back that far.
+
+use std::cmp::Reverse;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::Error;
+use super::file::{Header, Writer};
+use super::logs::{Log, Logs};
+use crate::cluster::{Cluster, Service};
+use crate::node::{self, Pace, RecoveredFiles};
+use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
+use crate::rsm::{Archive, Extent, ShelfError, SnapshotStore, StateMachine};
+use crate::services::chat::Message;
+use crate::storage::archive::ReadShelf;
+use crate::storage::wal::{self, Contents};
+
+const LOG_TARGET: &str = "indelible::backup::stores";
+
+/// The size of a page of the archive in the backup, in bytes.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// The stopped stores of one cluster. Their files stay unchanged, and no node can start on them
+/// until this value is dropped.
+#[derive(Debug)]
+pub struct Stores {
+    logs: Logs,
+    /// The intact snapshots, each alone with its archive and the path of its store; newest first.
+    snapshots: Vec<(PathBuf, RecoveredFiles)>,
+    /// The members with which the cluster began, if they are known.
+    first_voters: Option<Vec<NodeId>>,
+    _locks: Vec<Contents>,
+}
+
+/// A finished backup from stores.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Recovered {
+    /// The first slot that no store knows to be decided.
+    pub decided: Slot,
+    /// The number of slots after these that the backup holds, because they were accepted.
+    pub accepted: u64,
+    /// The number of entries in the archive.
+    pub entries: u64,
+    /// The size of the file in bytes.
+    pub bytes: u64,
+    /// The reason why acknowledged writes may be missing; `None` if the stores are a majority.
+    pub incomplete: Option<String>,
+}
+
+/// The reason why stores give no backup.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoresError {
+    /// There is no store in this folder.
+    #[error("{}: there is no store here. Give only the stores that are left", .0.display())]
+    Missing(PathBuf),
+    /// A store is in use, or cannot be read.
+    #[error(transparent)]
+    Store(wal::Error),
+    /// The log of a store has lost values that may have been votes.
+    #[error("{}: the store is damaged: {what}. Leave it out", path.display())]
+    Damaged {
+        /// The path of the store.
+        path: PathBuf,
+        /// The damage and its position.
+        what: String,
+    },
+    /// The stores belong to different clusters, or not to the given one.
+    #[error("{0}")]
+    Mismatch(String),
+    /// Decided slots are in no log and in no intact snapshot.
+    #[error(
+        "the slots {}..{} are decided, but trimmed or damaged in all of these stores. Add the \
+         store of another replica{}",
+        slots.start, slots.end, leave_out(ahead)
+    )]
+    Gap {
+        /// The first range of missing slots.
+        slots: Range<Slot>,
+        /// The stores without which the others give an earlier backup; empty if there are none.
+        ahead: Vec<String>,
+    },
+    /// The service cannot read a snapshot.
+    #[error("{}/{error}", store.display())]
+    Unreadable {
+        /// The path of the store.
+        store: PathBuf,
+        /// The error, which names the snapshot.
+        error: Arc<ShelfError>,
+    },
+    /// The backup cannot be written.
+    #[error(transparent)]
+    Backup(#[from] Error),
+}
+
+fn leave_out(ahead: &[String]) -> String {
+    if ahead.is_empty() {
+        return String::new();
+    }
+    format!(", or leave out {} for a backup that ends before these slots", ahead.join(" and "))
+}
+
+impl From<wal::Error> for StoresError {
+    fn from(error: wal::Error) -> StoresError {
+        // The usual remedy for the first two, `replace`, needs a majority.
+        match error {
+            wal::Error::Missing(path) => StoresError::Missing(path),
+            wal::Error::Damaged { path, what } => StoresError::Damaged { path, what },
+            error => StoresError::Store(error),
+        }
+    }
+}
+
+/// The reason why one snapshot gives no backup.
+enum Failed {
+    /// The snapshot or its archive cannot be used.
+    Shelf(Arc<ShelfError>),
+    /// No other snapshot would help.
+    Final(StoresError),
+}
+
+impl<E: Into<StoresError>> From<E> for Failed {
+    fn from(error: E) -> Failed {
+        Failed::Final(error.into())
+    }
+}
+
+impl Stores {
+    /// Reads the stores in these folders, which may be read-only.
+    ///
+    /// # Errors
+    ///
+    /// If a store is missing or in use, if its log is damaged, or if the stores belong to different
+    /// clusters.
+    pub fn read(paths: &[impl AsRef<Path>]) -> Result<Stores, StoresError> {
+        let (mut logs, mut snapshots, mut locks) = (Vec::new(), Vec::new(), Vec::new());
+        for path in paths.iter().map(AsRef::as_ref) {
+            let contents = Contents::read(path)?;
+            let identity = contents.identity().clone();
+            match snapshots_in(path, identity.fingerprint()) {
+                Ok(found) => snapshots.extend(found.map(|files| (path.to_owned(), files))),
+                Err(error) => warn(&error),
+            }
+            logs.push(Log { name: path.display().to_string(), identity, state: contents.state() });
+            locks.push(contents);
+        }
+        snapshots.sort_by_key(|(_, files)| Reverse(files.snapshots[0].0));
+        let first_voters = paths.iter().find_map(|path| Contents::first_members(path.as_ref()));
+        Ok(Stores { logs: Logs::of_one_cluster(logs)?, snapshots, first_voters, _locks: locks })
+    }
+
+    /// Checks that the stores belong to this cluster. Stores of release 0.1.0 do not record their
+    /// members, so only with the cluster can they count as a majority.
+    ///
+    /// # Errors
+    ///
+    /// If the cluster has another name or another service.
+    pub fn of_cluster(mut self, cluster: &Cluster) -> Result<Stores, StoresError> {
+        let (found, given) = (self.logs.cluster(), cluster.identity());
+        if found != given {
+            let line = format!("the stores belong to cluster \"{found}\", not \"{given}\"");
+            return Err(StoresError::Mismatch(line));
+        }
+        self.first_voters.get_or_insert_with(|| cluster.nodes.iter().map(|it| it.id).collect());
+        Ok(self)
+    }
+
+    /// The name of the cluster.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        let identity = self.logs.cluster();
+        match self.service() {
+            Service::Chat => identity,
+            Service::Lock | Service::Poll => identity.rsplit_once('/').map_or(identity, |it| it.0),
+        }
+    }
+
+    /// The service in the cluster file. An application's own service counts as chat.
+    #[must_use]
+    pub fn service(&self) -> Service {
+        Service::of_identity(self.logs.cluster())
+    }
+
+    /// Whether the stores count as chat, but hold a request that no chat client sends.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program must guess"))]
+    pub(crate) fn suggest_another_service(&self) -> bool {
+        let mut requests = self.logs.commands().filter_map(Command::request);
+        self.service() == Service::Chat && requests.any(|it| Message::decode(&it.body).is_none())
+    }
+
+    /// Writes a backup to this file, which must not exist. `machine` creates the cluster's state
+    /// machine as it is before the first command.
+    ///
+    /// # Errors
+    ///
+    /// If decided slots are missing, if the service cannot read the snapshot, or if the file cannot
+    /// be written. Then there is no file.
+    pub fn back_up<M: StateMachine>(
+        mut self,
+        machine: impl Fn() -> M,
+        target: &Path,
+    ) -> Result<Recovered, StoresError> {
+        let mut snapshots = std::mem::take(&mut self.snapshots).into_iter();
+        loop {
+            // The default is the empty state, whose archive in memory cannot fail.
+            let (store, files) = snapshots.next().unwrap_or_default();
+            match self.write(files, machine(), target) {
+                Ok(recovered) => return Ok(recovered),
+                Err(Failed::Final(error)) => return Err(error),
+                Err(Failed::Shelf(error)) if error.is_unreadable() => {
+                    return Err(StoresError::Unreadable { store, error });
+                }
+                Err(Failed::Shelf(error)) => warn(&error),
+            }
+        }
+    }
+
+    /// Writes the backup that begins at the snapshot in `files`.
+    fn write<M: StateMachine>(
+        &self,
+        files: RecoveredFiles,
+        machine: M,
+        target: &Path,
+    ) -> Result<Recovered, Failed> {
+        let mut file = Writer::create(target)?;
+        let mut executor = match node::replay::<M, ()>(&AcceptorState::default(), files, machine) {
+            Ok(executor) => executor,
+            Err(node::Error::Shelf(error)) => return Err(Failed::Shelf(error)),
+            Err(error) => unreachable!("an empty log needs no snapshot: {error:?}"),
+        };
+        let mut members = self.logs.members_at(executor.applied());
+        for command in self.logs.decided(executor.applied())? {
+            executor.apply(executor.applied(), command);
+            members = command.members().or(members);
+        }
+        let decided = executor.applied();
+        let adopted = self.logs.adopt(decided, members.map_or(0, |members| members.number));
+        for command in &adopted {
+            executor.apply(executor.applied(), command);
+        }
+        // An accepted change may be decided, and the new members may have gone on.
+        let incomplete = self
+            .minority(members)
+            .or_else(|| self.minority(Some(adopted.last()?.members()?)))
+            .or_else(|| self.logs.decided_beyond(executor.applied()));
+
+        let snapshot = executor.snapshot();
+        let (cluster, service) = (self.name().to_owned(), self.service().name().to_owned());
+        // `restore` estimates from this date how far the old cluster went on without these stores.
+        file.add(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
+        copy(executor.archive_mut(), &mut file)?;
+        let (accepted, entries) = (adopted.len() as u64, executor.archive().extent().entries);
+        Ok(Recovered { decided, accepted, entries, bytes: file.finish()?, incomplete })
+    }
+
+    /// Explains why the stores are no majority of these members, or of the first ones for `None`.
+    fn minority(&self, members: Option<&Members>) -> Option<String> {
+        match members.map(|it| it.voters().collect()).or_else(|| self.first_voters.clone()) {
+            Some(voters) => self.logs.minority(&voters),
+            None => Some(
+                "the stores do not record the members, so only the cluster file shows whether they \
+                 are a majority"
+                    .to_owned(),
+            ),
+        }
+    }
+}
+
+/// Returns each intact snapshot of a store with the archive.
+fn snapshots_in(
+    store: &Path,
+    fingerprint: u32,
+) -> Result<impl Iterator<Item = RecoveredFiles>, ShelfError> {
+    let shelf = ReadShelf::open(store, fingerprint)?;
+    Ok(shelf.kept()?.into_iter().map(move |snapshot| RecoveredFiles {
+        shelf: Box::new(shelf.clone()),
+        snapshots: vec![snapshot],
+        pace: Pace::NEVER,
+    }))
+}
+
+/// Adds all entries of an archive to a backup, and checks them against its extent.
+fn copy(archive: &mut Archive, file: &mut Writer) -> Result<(), Failed> {
+    archive.flush().map_err(Failed::Shelf)?;
+    let mut copied = Extent::default();
+    while copied != archive.extent() {
+        let page = archive.page(copied.end, PAGE_BYTES);
+        archive.check().map_err(Failed::Shelf)?;
+        if page.is_empty() {
+            let error = io::Error::other("its entries do not match the snapshot");
+            return Err(Failed::Shelf(Arc::new(ShelfError::io(Path::new("archive"), error))));
+        }
+        copied = copied.and_all(&page);
+        file.add(&page)?;
+    }
+    Ok(())
+}
+
+/// Logs that a snapshot or its archive is left out.
+fn warn(error: &ShelfError) {
+    let (path, what) = match error {
+        ShelfError::Io { path, source } => (path, source.to_string()),
+        ShelfError::Damaged { path, what } => (path, what.clone()),
+    };
+    tracing::warn!(
+        target: LOG_TARGET,
+        "{}: {what}. The backup uses other snapshots, or the logs", path.display()
+    );
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,175 @@
+//! Tests of backups from stores on disk, whose records and snapshots are written by hand.
+
+use std::fs;
+
+use bytes::Bytes;
+
+use super::*;
+use crate::node::Storage;
+use crate::paxos::testing::{ballot, command};
+use crate::paxos::{Change, Config, Incarnation, Record, Request, Run, Timing, Wal};
+use crate::rsm::{Context, Executor, Shelf, Snapshot};
+use crate::services::chat::Chat;
+use crate::storage::wal::{Identity, Store};
+use crate::tools::backup::Reader;
+use crate::wire::codec;
+
+/// An application's own service, which counts and archives its commands.
+#[derive(Default)]
+struct Counter(u8);
+
+impl StateMachine for Counter {
+    fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        self.0 += 1;
+        context.archive.append(context.at, Bytes::copy_from_slice(command));
+        Vec::new()
+    }
+
+    fn query(&self, _query: &[u8], _archive: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        vec![self.0]
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) {
+        self.0 = snapshot[0];
+    }
+}
+
+/// The command of a slot. Its time is 1000 ms after the slot's number.
+fn request(slot: u64) -> Command {
+    let Command::Request(request) = command(slot + 1) else { unreachable!("a request") };
+    let body = Bytes::from(format!("command {slot}"));
+    Command::Request(Request { time_ms: 1000 + slot, body, ..request })
+}
+
+/// The executor of a node that has applied everything below a slot.
+fn executed(below: u64) -> Executor<Counter> {
+    let mut executor = Executor::new(Counter::default());
+    (0..below).for_each(|slot| drop(executor.apply(Slot(slot), &request(slot))));
+    executor
+}
+
+fn config(node: u16) -> Config {
+    Config::new(NodeId(node), Incarnation(1), 3, Timing::from_election(400))
+}
+
+/// The content of a store of one of three members.
+#[derive(Default)]
+struct Content {
+    node: u16,
+    /// The slots of the log that are decided.
+    decided: Range<u64>,
+    /// The commands after them.
+    accepted: Vec<Command>,
+    snapshot: Option<u64>,
+}
+
+impl Content {
+    fn write(self, folder: &Path) -> PathBuf {
+        let Content { node, decided, accepted, snapshot } = self;
+        let path = folder.join(format!("s{node}"));
+        let identity = Identity::new("count", NodeId(node), Incarnation(1));
+        Store::format(&path, &identity, wal::Options { ballast_bytes: 0 }).expect("a store");
+        let Storage { mut wal, mut shelf } = Storage::open(&path).expect("opens");
+        let state = wal.load().expect("an empty log");
+        wal.admit_members(&config(node), &state).expect("the first start");
+        let (first, end) = (Slot(decided.start), Slot(decided.end));
+        let commands = decided.map(request).chain(accepted).collect();
+        let run = Run { ballot: ballot(1, 0), after: first, first, commands };
+        wal.commit(&state.trim(first)).expect("written");
+        wal.commit(&[Record::Accepted(run), Record::Decided(end)]).expect("written");
+        if let Some(executor) = snapshot.map(executed) {
+            let snapshot = executor.snapshot();
+            shelf.append(&executor.archive().page(Slot(0), usize::MAX)).expect("written");
+            let state = codec::encode(&snapshot);
+            shelf.store(snapshot.applied, snapshot.archive, &state).expect("written");
+        }
+        path
+    }
+}
+
+/// Makes a backup, and reads all of it.
+fn back_up(stores: &[&PathBuf]) -> Result<(Recovered, Header), StoresError> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let target = folder.path().join("backup");
+    let recovered = Stores::read(stores)?.back_up(Counter::default, &target).inspect_err(|_| {
+        assert_eq!(fs::read_dir(folder.path()).expect("reads").count(), 0, "no file is left");
+    })?;
+    let mut reader = Reader::open(&target)?;
+    while reader.page()?.is_some() {}
+    Ok((recovered, reader.header().clone()))
+}
+
+fn state_at(below: u64) -> Snapshot {
+    executed(below).snapshot()
+}
+
+/// Fails if the state comes from one store only, if accepted commands are left out, or if the
+/// backup has the date of its creation: fencing tokens would then return after a restore.
+#[test]
+fn a_snapshot_and_the_log_of_another_store_make_one_state() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let replica = Content { decided: 2..5, snapshot: Some(4), ..Content::default() };
+    let witness = Content { node: 1, decided: 5..8, accepted: vec![request(8)], snapshot: None };
+    let [replica, witness] = [replica, witness].map(|content| content.write(folder.path()));
+    let (recovered, header) = back_up(&[&witness, &replica]).expect("a backup");
+    assert_eq!((recovered.decided, recovered.accepted, recovered.entries), (Slot(8), 1, 9));
+    assert_eq!(recovered.incomplete, None);
+    let (cluster, service) = ("count".to_owned(), "chat".to_owned());
+    assert_eq!(header, Header { cluster, service, made_ms: 1008, snapshot: state_at(9) });
+
+    let (recovered, header) = back_up(&[&replica, &replica]).expect("a backup");
+    assert!(recovered.incomplete.is_some_and(|why| why.contains("1 of 3")));
+    assert_eq!(header.snapshot, state_at(5));
+    let gap = back_up(&[&witness]);
+    assert!(matches!(gap, Err(StoresError::Gap { slots, .. }) if slots == (Slot(0)..Slot(5))));
+}
+
+/// Fails if a majority of the old members is enough, although the new ones may have gone on.
+#[test]
+fn an_accepted_change_needs_a_majority_of_the_new_members_too() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let change = Members::first(&config(0)).after(&Change::Remove(NodeId(0))).expect("possible");
+    let stores = [0, 1, 2].map(|node| {
+        let accepted = vec![Command::Members(change.clone())];
+        Content { node, decided: 0..2, accepted, snapshot: None }.write(folder.path())
+    });
+    let incomplete = |one: usize, other: usize| {
+        back_up(&[&stores[one], &stores[other]]).expect("a backup").0.incomplete
+    };
+    assert!(incomplete(0, 1).is_some_and(|why| why.contains("1 of 2")));
+    assert_eq!(incomplete(1, 2), None);
+}
+
+/// Fails if damage in the newest snapshot's archive ends the backup although a log has the same
+/// commands, or if the backup goes on without them.
+#[test]
+fn a_log_takes_the_place_of_a_damaged_archive() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let trimmed = Content { decided: 3..6, snapshot: Some(5), ..Content::default() };
+    let whole = Content { node: 1, decided: 0..3, ..Content::default() };
+    let [trimmed, whole] = [trimmed, whole].map(|content| content.write(folder.path()));
+    let segment = fs::read_dir(trimmed.join("archive")).expect("reads").flatten().next();
+    let segment = segment.expect("a segment").path();
+    let mut bytes = fs::read(&segment).expect("reads");
+    let at = bytes.windows(9).position(|it| it == b"command 1").expect("an entry");
+    bytes[at] ^= 1;
+    fs::write(&segment, bytes).expect("writes");
+    assert!(matches!(back_up(&[&trimmed]), Err(StoresError::Gap { .. })));
+    assert_eq!(back_up(&[&trimmed, &whole]).expect("a backup").1.snapshot, state_at(6));
+}
+
+/// Fails if the chat service replays the log of another service: the backup would be empty.
+#[test]
+fn the_stores_of_another_service_do_not_pass_for_chat() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = Content { decided: 0..3, snapshot: Some(2), ..Content::default() };
+    let stores = Stores::read(&[store.write(folder.path())]).expect("a store");
+    assert!(stores.suggest_another_service());
+    let refused = stores.back_up(|| Chat, &folder.path().join("backup"));
+    let why = refused.expect_err("chat has no state").to_string();
+    assert!(why.contains("s0/snapshots: the service cannot read the snapshot of slot 2"), "{why}");
+}

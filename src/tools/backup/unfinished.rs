@@ -1,0 +1,65 @@
+//! The temporary file of a backup that is being written.
+//!
+//! A process that is killed leaves this file behind. Its writer holds a lock on it as long as it
+//! lives. So the next backup in the same folder knows the files that nobody writes any more, and
+//! removes them.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use tempfile::{Builder, NamedTempFile};
+
+use crate::storage::disk::sync;
+
+/// The beginning of the name.
+const PREFIX: &str = ".indelible-backup-";
+
+/// Creates the file beside its target. Dropping it removes it.
+pub(super) fn create(target: &Path) -> io::Result<NamedTempFile> {
+    let folder = sync::parent(target);
+    // The error of `tempfile` would name a file that nobody knows.
+    folder.metadata()?;
+    remove_leftovers(folder);
+    loop {
+        let file = Builder::new().prefix(PREFIX).tempfile_in(folder)?;
+        let is_held = matches!(file.as_file().try_lock(), Err(TryLockError::WouldBlock));
+        // Another backup may have taken it for a leftover before it was locked.
+        if !is_held && file.as_file().metadata()?.nlink() > 0 {
+            return Ok(file);
+        }
+    }
+}
+
+/// Removes the files of dead processes. Files that cannot be locked or removed stay.
+fn remove_leftovers(folder: &Path) {
+    let Ok(entries) = fs::read_dir(folder) else { return };
+    for entry in entries.flatten() {
+        if entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && let Ok(file) = File::open(entry.path())
+            && file.try_lock().is_ok()
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the file of a killed backup stays for ever, or if that of a running one is removed.
+    #[test]
+    fn only_the_files_of_dead_processes_are_removed() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let target = folder.path().join("backup");
+        let running = create(&target).expect("created");
+        let (killed, left) = create(&target).expect("created").keep().expect("kept");
+        drop(create(&target).expect("created"));
+        assert!(left.exists(), "its process lives");
+        drop(killed);
+        let next = create(&target).expect("created");
+        assert!(!left.exists() && running.path().exists() && next.path().exists());
+    }
+}

@@ -1,0 +1,408 @@
+//! The rig: a cluster of nodes, each a process of this program with its own store.
+//!
+//! The rig treats a node as a machine would be treated: it kills, stops and restarts the node on
+//! the same disk. The rig gets information about a node only through the node's socket.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::thread;
+use std::time::Duration;
+
+use super::driven::{self, Driven};
+use super::folder::RunFolder;
+use super::place::Place;
+use super::ports::Ports;
+use super::process::{Output, Process};
+use crate::client::Probe;
+use crate::cluster::{self, Cluster, ELECTION_DEFAULT, Member, Service};
+use crate::paxos::NodeId;
+use crate::storage::wal::{self, Identity, Store};
+
+/// The options of a cluster on this machine.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The number of nodes.
+    pub nodes: u16,
+    /// The parent directory of the run's folder.
+    pub data: PathBuf,
+    /// Whether to keep the folder when the run ends.
+    pub keep: bool,
+    /// The path of this crate's binary, which runs every node.
+    pub program: PathBuf,
+    /// Whether the nodes obey orders that inject faults.
+    pub allow_faults: bool,
+    /// The log filter of the children, in the syntax of `--log`.
+    pub log: String,
+}
+
+/// The reason why a rig has no working cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// No ports, folder or process were available.
+    #[error("{0}: {1}")]
+    System(&'static str, io::Error),
+    /// A store could not be formatted.
+    #[error(transparent)]
+    Store(#[from] wal::Error),
+    /// The cluster file could not be written.
+    #[error(transparent)]
+    Cluster(#[from] cluster::Error),
+    /// A node ended, or did not answer in time. The text quotes the end of its log.
+    #[error("node {0} is not ready: {1}")]
+    NotReady(NodeId, String),
+    /// The nodes did not agree on a leader in time.
+    #[error("the cluster is not ready, and has made no progress for {0:?}: {1}")]
+    NotIdle(Duration, &'static str),
+}
+
+/// A cluster of processes. Dropping this value kills them all and removes the folder.
+#[derive(Debug)]
+pub struct Rig {
+    options: Options,
+    cluster: Cluster,
+    pub(super) nodes: Vec<Node>,
+    /// Extra command-line flags for every node.
+    flags: Vec<String>,
+    /// The place where each node runs.
+    pub(super) places: Vec<Place>,
+    /// The reserved ports, kept because a dead node may return. `None` if the caller chose the
+    /// places.
+    pub(super) ports: Option<Ports>,
+    // Must stay the last field: it is dropped after all processes that write there.
+    folder: RunFolder,
+}
+
+/// The rig's record of a node.
+#[derive(Debug, Default)]
+pub(super) struct Node {
+    process: Option<Process>,
+    /// The connection for status queries and orders, kept between uses.
+    pub(super) probe: Option<Probe>,
+    /// Extra command-line flags for this node alone.
+    flags: Vec<String>,
+    /// The program of this node, if it differs from that of the others.
+    program: Option<PathBuf>,
+}
+
+impl Rig {
+    /// Reserves ports, formats stores, and writes the cluster file in a new folder. Starts no node.
+    ///
+    /// # Errors
+    ///
+    /// If any step fails. What was created before is removed again.
+    pub fn format(options: Options) -> Result<Rig, Error> {
+        Rig::format_as(options, |cluster| cluster)
+    }
+
+    /// Like [`Rig::format`], but `shape` first changes the default: chat, no witnesses.
+    ///
+    /// # Errors
+    ///
+    /// If any step fails. What was created before is removed again.
+    pub fn format_as(
+        options: Options,
+        shape: impl FnOnce(Cluster) -> Cluster,
+    ) -> Result<Rig, Error> {
+        let ports = Ports::reserve(usize::from(options.nodes))
+            .map_err(|error| Error::System("no ports", error))?;
+        let port = |node| ports.port(usize::from(node));
+        let places = (0..options.nodes).map(|node| Place::loopback(port(node))).collect();
+        let mut rig = Rig::format_at(options, places, shape)?;
+        rig.ports = Some(ports);
+        Ok(rig)
+    }
+
+    /// Like [`Rig::format_as`], with one given place for each node.
+    ///
+    /// # Errors
+    ///
+    /// If any step fails. What was created before is removed again.
+    ///
+    /// # Panics
+    ///
+    /// If the number of places differs from the number of nodes.
+    pub fn format_at(
+        options: Options,
+        places: Vec<Place>,
+        shape: impl FnOnce(Cluster) -> Cluster,
+    ) -> Result<Rig, Error> {
+        assert_eq!(usize::from(options.nodes), places.len(), "a place for each node");
+        let folder = RunFolder::create(&options.data, options.keep)
+            .map_err(|error| Error::System("cannot make a folder for the run", error))?;
+        let member = |(node, place): (u16, &Place)| Member {
+            id: NodeId(node),
+            address: place.address.clone(),
+            witness: false,
+        };
+        let members = (0..).zip(&places).map(member).collect();
+        // The cluster is named after this run, so that nodes refuse a stray process of another run.
+        let (name, service, election) = (folder.name(), Service::Chat, ELECTION_DEFAULT);
+        let cluster = shape(Cluster { name, service, election, nodes: members });
+        let nodes = places.iter().map(|_| Node::default()).collect();
+        let flags = Vec::new();
+        let rig = Rig { options, cluster, nodes, flags, places, ports: None, folder };
+        rig.cluster.write(&rig.cluster_file())?;
+        rig.format_stores()?;
+        Ok(rig)
+    }
+
+    /// Sets the extra flags of every node that is started from now on.
+    pub fn set_flags(&mut self, flags: &[&str]) {
+        self.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    }
+
+    /// Sets further flags for one node, for its next starts.
+    pub fn set_flags_of(&mut self, node: NodeId, flags: &[&str]) {
+        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        self.nodes[usize::from(node.0)].flags = flags;
+    }
+
+    /// Sets another program for one node, for its next starts: one of another release, for example.
+    pub fn set_program_of(&mut self, node: NodeId, program: &Path) {
+        self.nodes[usize::from(node.0)].program = Some(program.to_owned());
+    }
+
+    /// Changes the election timeout, for nodes that are started from now on.
+    ///
+    /// # Errors
+    ///
+    /// If the cluster file cannot be written.
+    pub fn set_election(&mut self, election: Duration) -> Result<(), Error> {
+        self.cluster.election = election;
+        Ok(self.cluster.write(&self.cluster_file())?)
+    }
+
+    /// Turns a node into a witness, for nodes and clients that are started from now on.
+    ///
+    /// # Errors
+    ///
+    /// If the cluster file cannot be written.
+    pub fn set_witness(&mut self, node: NodeId) -> Result<(), Error> {
+        self.cluster.nodes[usize::from(node.0)].witness = true;
+        Ok(self.cluster.write(&self.cluster_file())?)
+    }
+
+    /// Writes the current addresses of the nodes into the cluster file, as an operator eventually
+    /// does. Nodes and clients that are started from now on use them.
+    ///
+    /// # Errors
+    ///
+    /// If the cluster file cannot be written.
+    pub fn list_places(&mut self) -> Result<(), Error> {
+        for (member, place) in self.cluster.nodes.iter_mut().zip(&self.places) {
+            member.address.clone_from(&place.address);
+        }
+        Ok(self.cluster.write(&self.cluster_file())?)
+    }
+
+    /// Returns the number of nodes whose address differs from the cluster file.
+    #[must_use]
+    pub fn unlisted(&self) -> usize {
+        let all = self.cluster.nodes.iter().zip(&self.places);
+        all.filter(|(member, place)| member.address != place.address).count()
+    }
+
+    /// Starts a node on its own store, if it is not alive.
+    ///
+    /// Call this on the main thread: see [`Process::spawn`].
+    ///
+    /// # Errors
+    ///
+    /// If the node cannot be started.
+    pub fn start(&mut self, node: NodeId) -> Result<(), Error> {
+        self.spawn(node, vec!["node".to_owned(), format!("--id={}", node.0)])
+    }
+
+    /// Starts the process of a dead node with this command and all flags that apply to the node.
+    pub(super) fn spawn(&mut self, node: NodeId, mut args: Vec<String>) -> Result<(), Error> {
+        if self.is_alive(node) {
+            return Ok(());
+        }
+        args.push(format!("--store={}", self.store(node).display()));
+        args.push(format!("--cluster-file={}", self.cluster_file().display()));
+        args.push(format!("--log={}", self.options.log));
+        if self.options.allow_faults {
+            args.push("--allow-faults".to_owned());
+        }
+        let (at, log) = (usize::from(node.0), self.log_file(node));
+        if self.places[at].address != self.cluster.nodes[at].address {
+            args.push(format!("--address={}", self.places[at].address));
+        }
+        args.extend(self.flags.iter().chain(&self.nodes[at].flags).cloned());
+        let program = self.nodes[at].program.as_ref().unwrap_or(&self.options.program);
+        let (program, args) = self.places[at].line(program, &args);
+        let process = Process::spawn(program.as_ref(), args, Output::Nowhere, &log)
+            .map_err(|error| Error::System("cannot start a node", error))?;
+        (self.nodes[at].process, self.nodes[at].probe) = (Some(process), None);
+        Ok(())
+    }
+
+    /// Starts all nodes that are not alive.
+    ///
+    /// # Errors
+    ///
+    /// If a node cannot be started.
+    pub fn start_all(&mut self) -> Result<(), Error> {
+        self.ids().into_iter().try_for_each(|node| self.start(node))
+    }
+
+    /// Starts a chat client that this process drives and that signs with this name.
+    ///
+    /// Call this on the main thread, inside a tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// If the client cannot be started.
+    pub fn start_client(&self, name: &str) -> Result<Driven, Error> {
+        let args = [
+            "chat".to_owned(),
+            "--driven".to_owned(),
+            format!("--name={name}"),
+            format!("--cluster-file={}", self.cluster_file().display()),
+            format!("--log={}", self.options.log),
+        ];
+        let log = self.folder.path().join(format!("client-{name}.log"));
+        let spawned = Process::spawn(&self.options.program, args, Output::Pipe, &log);
+        spawned
+            .and_then(driven::Driven::over)
+            .map_err(|error| Error::System("cannot start a client", error))
+    }
+
+    /// Kills a node (SIGKILL) and waits until its process is gone.
+    pub fn kill(&mut self, node: NodeId) {
+        if let Some(process) = self.process(node) {
+            process.kill();
+        }
+    }
+
+    /// Kills several nodes at once, and waits until all are gone.
+    pub fn kill_all(&mut self, nodes: &[NodeId]) {
+        for node in nodes {
+            if let Some(process) = self.process(*node) {
+                process.kill_without_waiting();
+            }
+        }
+        nodes.iter().for_each(|node| self.kill(*node));
+    }
+
+    /// Asks a node to end (SIGTERM), as an operator does.
+    pub fn terminate(&mut self, node: NodeId) {
+        if let Some(process) = self.process(node) {
+            process.terminate();
+        }
+    }
+
+    /// Stops a node (SIGSTOP).
+    pub fn stop(&mut self, node: NodeId) {
+        if let Some(process) = self.process(node) {
+            process.stop();
+        }
+    }
+
+    /// Resumes a stopped node (SIGCONT).
+    pub fn resume(&mut self, node: NodeId) {
+        if let Some(process) = self.process(node) {
+            process.resume();
+        }
+    }
+
+    /// Returns whether a node's process is alive. A stopped process counts as alive.
+    pub fn is_alive(&mut self, node: NodeId) -> bool {
+        self.process(node).is_some_and(Process::is_alive)
+    }
+
+    /// Returns the exit status of a node, if its process has ended.
+    pub fn ended(&mut self, node: NodeId) -> Option<ExitStatus> {
+        self.process(node)?.ended()
+    }
+
+    /// Returns the live nodes in ascending order.
+    pub fn alive(&mut self) -> Vec<NodeId> {
+        let ids = self.ids();
+        ids.into_iter().filter(|node| self.is_alive(*node)).collect()
+    }
+
+    /// Returns whether more than half of the nodes are alive.
+    pub fn has_majority(&mut self) -> bool {
+        self.alive().len() >= self.cluster.quorum()
+    }
+
+    /// Returns a node's process id, if the node was ever started.
+    #[must_use]
+    pub fn process_id(&self, node: NodeId) -> Option<u32> {
+        self.nodes.get(usize::from(node.0))?.process.as_ref().map(Process::id)
+    }
+
+    fn process(&mut self, node: NodeId) -> Option<&mut Process> {
+        self.nodes.get_mut(usize::from(node.0))?.process.as_mut()
+    }
+
+    fn ids(&self) -> Vec<NodeId> {
+        self.cluster.nodes.iter().map(|member| member.id).collect()
+    }
+
+    /// Formats all stores in parallel, because formatting mostly waits for the disk.
+    fn format_stores(&self) -> Result<(), Error> {
+        let name = self.cluster.identity();
+        let format = |node: NodeId| {
+            let identity = Identity::of_first_store(&name, node);
+            Store::format(&self.store(node), &identity, wal::Options { ballast_bytes: 0 })
+        };
+        thread::scope(|scope| {
+            let threads: Vec<_> =
+                self.ids().into_iter().map(|node| scope.spawn(move || format(node))).collect();
+            let outcomes = threads.into_iter().map(|thread| {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            });
+            // Collects all results first, so that every thread is joined even if one failed.
+            outcomes.collect::<Vec<_>>().into_iter().collect::<Result<(), wal::Error>>()
+        })?;
+        Ok(())
+    }
+}
+
+/// The paths and files of the run.
+impl Rig {
+    /// Returns the cluster as written in the cluster file.
+    #[must_use]
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Returns the run's folder.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Returns the path of the cluster file.
+    #[must_use]
+    pub fn cluster_file(&self) -> PathBuf {
+        self.folder.path().join("cluster.toml")
+    }
+
+    /// Returns the path of a node's store.
+    #[must_use]
+    pub fn store(&self, node: NodeId) -> PathBuf {
+        self.folder.path().join(format!("node-{}", node.0))
+    }
+
+    /// Returns the log of a node.
+    #[must_use]
+    pub fn log(&self, node: NodeId) -> String {
+        let bytes = fs::read(self.log_file(node)).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    fn log_file(&self, node: NodeId) -> PathBuf {
+        self.folder.path().join(format!("node-{}.log", node.0))
+    }
+}
+
+impl Drop for Rig {
+    fn drop(&mut self) {
+        self.kill_all(&self.ids());
+    }
+}
