@@ -4,6 +4,8 @@
 //! single hidden line. Code in this crate uses today's names only. `tests/released_paths.rs`
 //! imports every released path.
 
+#![allow(missing_docs, reason = "all of this is hidden")]
+
 pub(crate) mod root {
     #[cfg(feature = "cli")]
     pub use crate::apps::{demo, master, replay as scenes, web};
@@ -14,8 +16,12 @@ pub(crate) mod root {
     pub use crate::services::lock::{client as lock_client, client as locker};
     pub use crate::services::poll::{client as poll_client, client as poller};
     pub use crate::services::poll::{supervisor as poll_supervisor, supervisor as steward};
-    pub use crate::storage::{archive as shelf, disk, wal};
+    pub use crate::storage::{disk, wal};
     pub use crate::tools::{audit, backup, local};
+
+    pub mod shelf {
+        pub use crate::storage::archive::{DiskArchive as DiskShelf, ReadOnlyArchive as ReadShelf};
+    }
 }
 
 pub(crate) mod address_book {
@@ -31,7 +37,12 @@ pub(crate) mod incoming {
 }
 
 pub(crate) mod lock {
-    pub use crate::services::lock::messages as words;
+    pub use crate::wire::service_message::ServiceMessage as Word;
+
+    pub mod words {
+        pub use super::Word;
+        pub use crate::services::lock::messages::*;
+    }
 }
 
 pub(crate) mod lock_client {
@@ -52,7 +63,13 @@ pub(crate) mod paxos {
 }
 
 pub(crate) mod poll {
-    pub use crate::services::poll::{messages as words, roles as office};
+    pub use crate::services::poll::roles as office;
+    pub use crate::wire::service_message::ServiceMessage as Word;
+
+    pub mod words {
+        pub use super::Word;
+        pub use crate::services::poll::messages::*;
+    }
 }
 
 pub(crate) mod poll_client {
@@ -65,20 +82,46 @@ pub(crate) mod replay {
 }
 
 pub(crate) mod rsm {
-    pub use crate::rsm::archive_store as shelf;
+    pub use crate::rsm::{
+        ArchiveError as ShelfError, ArchiveStore as Shelf, MemoryArchive as MemoryShelf,
+    };
     pub use crate::rsm::{Context as Turn, SlotEffect as Fate};
     pub use crate::rsm::{SnapshotStore as Keep, SnapshotToken as Kept};
+
+    pub mod shelf {
+        pub use super::{MemoryShelf, Shelf, ShelfError};
+        #[cfg(feature = "sim")]
+        pub use crate::rsm::archive_store::contract;
+        pub use crate::rsm::archive_store::{Extent, SnapshotStore, SnapshotToken};
+
+        pub mod memory {
+            pub use super::MemoryShelf;
+        }
+    }
+}
+
+pub(crate) mod server {
+    pub use crate::server::Stats as Figures;
 }
 
 pub(crate) mod services {
     pub use crate::text::escape as printed;
-    pub use crate::wire::service_message as word;
+
+    pub mod word {
+        pub use crate::wire::service_message::ServiceMessage as Word;
+    }
 }
 
 #[cfg(feature = "sim")]
 pub(crate) mod sim {
     pub use crate::sim::checks::{history, linearizability as linear, slot_order as witness};
-    pub use crate::sim::faults::scenario as weather;
+    pub use crate::sim::{Scenario as Weather, Sinks as Ears};
+
+    pub mod weather {
+        pub use super::Weather;
+        pub use crate::sim::faults::scenario::*;
+        pub use crate::sim::faults::scenario::{LockWorkload as Tenancy, PollWorkload as Polling};
+    }
 }
 
 pub(crate) mod transport {

@@ -22,7 +22,7 @@ use super::common::exit::{Failure, Status};
 use super::common::unanswered;
 use crate::client::{Client, Error, Refused};
 use crate::services::chat::Message;
-use crate::services::lock::{Ask, Mode, Said, Word};
+use crate::services::lock::{Ask, Mode, Said, ServiceMessage};
 
 /// A load.
 #[derive(Clone, Debug)]

@@ -8,17 +8,17 @@ use crate::wire::introduction::{Introduction, Stores};
 
 /// The facts that nodes have reported to this session.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct ClusterIdentity {
     /// The service that the client requires, if any.
     service: Option<&'static str>,
     members: u16,
     stores: Stores,
 }
 
-impl Known {
+impl ClusterIdentity {
     /// Creates an empty record for a cluster with this number of members.
-    pub(super) fn new(service: Option<&'static str>, members: u16) -> Known {
-        Known { service, members, stores: Stores::default() }
+    pub(super) fn new(service: Option<&'static str>, members: u16) -> ClusterIdentity {
+        ClusterIdentity { service, members, stores: Stores::default() }
     }
 
     /// Sets the number of members after a change.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster_identity::Known;
+use super::cluster_identity::ClusterIdentity;
 use super::directory::Directory;
 use super::discovery::{introduced, with_members};
 use super::holdback::Holdback;
@@ -95,7 +95,7 @@ pub(super) struct Driver {
     /// The members that did not answer at the address found. The listed address may be right again.
     missed: BTreeSet<NodeId>,
     id: ClientId,
-    known: Known,
+    known: ClusterIdentity,
     session: Session,
     holdback: Holdback,
     /// Whether messages to or from the leader wait behind other data on the connection.
@@ -142,7 +142,7 @@ impl Driver {
         cluster: Cluster,
         id: ClientId,
         options: Options,
-        known: Known,
+        known: ClusterIdentity,
         wishes: mpsc::Receiver<DriverRequest>,
         (publish, publish_refusal): (watch::Sender<Standing>, watch::Sender<Option<Refused>>),
         notices: broadcast::Sender<Notice>,

@@ -13,7 +13,7 @@ use super::{Client, Notice, Options, Refused, Ticket};
 use crate::cluster::Cluster;
 use crate::net::tls;
 use crate::paxos::{ClientId, Slot};
-use crate::wire::service_message::Word;
+use crate::wire::service_message::ServiceMessage;
 
 /// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,19 +74,25 @@ impl Session {
     }
 
     /// Sends a request, without waiting for the answer.
-    pub(crate) async fn submit(&self, ask: &impl Word) -> Result<Ticket, Error> {
+    pub(crate) async fn submit(&self, ask: &impl ServiceMessage) -> Result<Ticket, Error> {
         self.in_time(self.client.submit(ask.encode())).await
     }
 
     /// Waits for the answer to a request, and returns the slot of the request with it.
-    pub(crate) async fn reply<S: Word>(&self, ticket: Ticket) -> Result<(Slot, S), Error> {
+    pub(crate) async fn reply<S: ServiceMessage>(
+        &self,
+        ticket: Ticket,
+    ) -> Result<(Slot, S), Error> {
         let reply = self.in_time(ticket.reply()).await?;
         let said = reply.body.as_deref().and_then(S::decode).ok_or(Error::Foreign)?;
         Ok((reply.slot, said))
     }
 
     /// Sends a question. The answer reflects every earlier decision.
-    pub(crate) async fn question<A: Word>(&self, question: &impl Word) -> Result<A, Error> {
+    pub(crate) async fn question<A: ServiceMessage>(
+        &self,
+        question: &impl ServiceMessage,
+    ) -> Result<A, Error> {
         let body = self.in_time(self.client.query(question.encode())).await?;
         A::decode(&body).ok_or(Error::Foreign)
     }
@@ -118,7 +124,7 @@ pub struct Notices<T> {
     of: PhantomData<fn() -> T>,
 }
 
-impl<T: Word> Notices<T> {
+impl<T: ServiceMessage> Notices<T> {
     pub(crate) fn of(session: &Session) -> Notices<T> {
         Notices { notices: session.client.notices(), of: PhantomData }
     }

@@ -68,7 +68,7 @@ pub use relay::Way;
 #[cfg(feature = "sim")]
 pub(crate) use session::stepped;
 
-use cluster_identity::Known;
+use cluster_identity::ClusterIdentity;
 use driver::{Driver, DriverRequest};
 use questions::Asked;
 
@@ -263,7 +263,7 @@ impl Client {
         let (publish, standing) = watch::channel(Standing::default());
         let (refuse, refusal) = watch::channel(None);
         let (notices, cluster) = (broadcast::Sender::new(NOTICES_MAX), cluster.clone());
-        let known = Known::new(service, cluster.members());
+        let known = ClusterIdentity::new(service, cluster.members());
         let id = tls::session_id(&cluster.identity(), id);
         let publish = (publish, refuse);
         let mut driver = Driver::new(cluster, id, options, known, wished, publish, notices.clone());

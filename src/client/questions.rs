@@ -6,13 +6,13 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::retry::{Pace, Repeat};
+use super::retry::{Pace, RetryTimer};
 use crate::paxos::ClientId;
 use crate::wire::client::ToNode;
 
 #[derive(Debug, Default)]
 pub(super) struct Questions {
-    unanswered: BTreeMap<u64, (Asked, Repeat)>,
+    unanswered: BTreeMap<u64, (Asked, RetryTimer)>,
     last: u64,
 }
 
@@ -46,7 +46,7 @@ impl Questions {
     pub(super) fn ask(&mut self, asked: Asked, pace: Pace, now: Instant) -> ToNode {
         self.last += 1;
         let message = asked.message(self.last);
-        self.unanswered.insert(self.last, (asked, Repeat::new(pace, now)));
+        self.unanswered.insert(self.last, (asked, RetryTimer::new(pace, now)));
         message
     }
 
@@ -59,7 +59,7 @@ impl Questions {
     /// has gone are removed.
     pub(super) fn where_due(
         &mut self,
-        mut is_said: impl FnMut(&mut Repeat) -> bool,
+        mut is_said: impl FnMut(&mut RetryTimer) -> bool,
     ) -> Vec<ToNode> {
         self.unanswered.retain(|_, (asked, _)| !asked.is_closed());
         let due = self
@@ -70,7 +70,7 @@ impl Questions {
     }
 
     /// Removes and returns the query with this id, which is now answered.
-    pub(super) fn answered(&mut self, id: u64) -> Option<(Asked, Repeat)> {
+    pub(super) fn answered(&mut self, id: u64) -> Option<(Asked, RetryTimer)> {
         self.unanswered.remove(&id)
     }
 

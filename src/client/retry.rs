@@ -38,7 +38,7 @@ pub(super) struct Pace {
 impl Pace {
     /// Includes a new answer in the average. Only messages that were sent once count, since
     /// otherwise it is unknown which copy was answered (Karn's algorithm).
-    pub(super) fn on_answer(&mut self, said: &Repeat, now: Instant) {
+    pub(super) fn on_answer(&mut self, said: &RetryTimer, now: Instant) {
         if said.times == 1 {
             // One answer may wait minutes for a quorum, so the measured time is limited.
             let took = now.saturating_duration_since(said.said_at).min(WAIT.1);
@@ -53,7 +53,7 @@ impl Pace {
 
 /// The sending times of an unanswered message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Repeat {
+pub(super) struct RetryTimer {
     first_said: Instant,
     said_at: Instant,
     times: u32,
@@ -61,11 +61,11 @@ pub(super) struct Repeat {
     waits_in_vain: u32,
 }
 
-impl Repeat {
+impl RetryTimer {
     /// Records that a message was just sent for the first time.
-    pub(super) fn new(pace: Pace, now: Instant) -> Repeat {
+    pub(super) fn new(pace: Pace, now: Instant) -> RetryTimer {
         let first_wait = pace.first_wait();
-        Repeat { first_said: now, said_at: now, times: 1, first_wait, waits_in_vain: 0 }
+        RetryTimer { first_said: now, said_at: now, times: 1, first_wait, waits_in_vain: 0 }
     }
 
     /// Returns the time at which the message was first sent.
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn waits_grow_up_to_a_second() {
         let start = Instant::now();
-        let mut repeat = Repeat::new(Pace::default(), start);
+        let mut repeat = RetryTimer::new(Pace::default(), start);
         let mut said = Vec::new();
         for ms in 0..5000 {
             let now = start + Duration::from_millis(ms);
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn who_is_new_is_asked_soon_again() {
         let now = Instant::now();
-        let mut repeat = Repeat::new(Pace::default(), now);
+        let mut repeat = RetryTimer::new(Pace::default(), now);
         (0..9).for_each(|_| repeat.on_late(now));
         assert!(!repeat.is_due(now + Duration::from_millis(999)));
         repeat.on_news();
@@ -145,11 +145,11 @@ mod tests {
         let mut pace = Pace::default();
         let later = start + Duration::from_millis(200);
         for _ in 0..50 {
-            pace.on_answer(&Repeat::new(pace, start), later);
+            pace.on_answer(&RetryTimer::new(pace, start), later);
         }
         let waits = pace.first_wait();
         assert!((780..=800).contains(&waits.as_millis()), "{waits:?}");
-        let mut again = Repeat::new(pace, start);
+        let mut again = RetryTimer::new(pace, start);
         again.on_late(start);
         pace.on_answer(&again, start + Duration::from_secs(60));
         assert_eq!(pace.first_wait(), waits);

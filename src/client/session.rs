@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::feed::{Feed, Taken};
 use super::lease::{Keeper, Lease};
 use super::questions::{Asked, Questions};
-use super::retry::{Pace, Repeat};
+use super::retry::{Pace, RetryTimer};
 use super::{Answer, Error, Notice, Page, Reply};
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};
@@ -28,7 +28,7 @@ use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};
 #[derive(Debug)]
 pub(super) struct Session {
     id: ClientId,
-    requests: BTreeMap<RequestNumber, (Unanswered, Repeat)>,
+    requests: BTreeMap<RequestNumber, (Unanswered, RetryTimer)>,
     questions: Questions,
     feed: Option<Feed>,
     lost: bool,
@@ -107,7 +107,7 @@ impl Session {
             let _ = request.on_reply.send(Err(Error::UnknownSession));
             return None;
         }
-        self.requests.insert(number, (request, Repeat::new(self.pace, now)));
+        self.requests.insert(number, (request, RetryTimer::new(self.pace, now)));
         self.request(number)
     }
 
@@ -199,7 +199,10 @@ impl Session {
 
     /// Returns the unanswered requests, in the order of their numbers, and queries for which
     /// `is_said` returns true.
-    fn unanswered_where(&mut self, mut is_said: impl FnMut(&mut Repeat) -> bool) -> Vec<ToNode> {
+    fn unanswered_where(
+        &mut self,
+        mut is_said: impl FnMut(&mut RetryTimer) -> bool,
+    ) -> Vec<ToNode> {
         let mut numbers = Vec::new();
         for (number, (_, repeat)) in &mut self.requests {
             let is_anew = !repeat.is_repeated();

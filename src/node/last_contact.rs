@@ -7,14 +7,14 @@ use crate::paxos::NodeId;
 
 /// The times of the last message from each member, and of the last known leader.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Hearing {
+pub(super) struct LastContact {
     /// The time since the node started, in milliseconds.
     now: u64,
     heard: BTreeMap<NodeId, u64>,
     led: u64,
 }
 
-impl Hearing {
+impl LastContact {
     /// Advances the time, in milliseconds.
     pub(super) fn pass(&mut self, elapsed: u64) {
         self.now += elapsed;
@@ -49,7 +49,7 @@ mod tests {
     /// Fails if a silent member counts as active, or if another member's message ends its silence.
     #[test]
     fn silence_lasts_until_one_is_heard() {
-        let mut hearing = Hearing::default();
+        let mut hearing = LastContact::default();
         let peers = || [NodeId(1), NodeId(2)].into_iter();
         hearing.pass(100);
         hearing.hear(NodeId(1));

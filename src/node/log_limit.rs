@@ -18,7 +18,7 @@ pub const LOG_BYTES: u64 = 32 << 20;
 
 /// Counts the applied commands until the next snapshot is due.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Due {
+pub(super) struct LogLimit {
     /// A snapshot is due at each multiple of this number of slots.
     slots: u64,
     log_bytes: u64,
@@ -26,9 +26,9 @@ pub(super) struct Due {
     counted: u64,
 }
 
-impl Due {
-    pub(super) fn new(pace: Pace, log_bytes: u64) -> Due {
-        Due { slots: pace.snapshot_slots, log_bytes, counted: 0 }
+impl LogLimit {
+    pub(super) fn new(pace: Pace, log_bytes: u64) -> LogLimit {
+        LogLimit { slots: pace.snapshot_slots, log_bytes, counted: 0 }
     }
 
     /// Counts an applied command. Returns whether a snapshot is due after its slot.
@@ -95,7 +95,7 @@ mod tests {
     }
 
     /// The slots at which a snapshot is due, for commands of these weights.
-    fn dues(mut due: Due, weights: &[usize]) -> Vec<u64> {
+    fn dues(mut due: LogLimit, weights: &[usize]) -> Vec<u64> {
         let is_due = |(slot, weight): &(u64, &usize)| due.count(Slot(*slot), &command(**weight));
         (0..).zip(weights).filter(is_due).map(|(slot, _)| slot + 1).collect()
     }
@@ -104,7 +104,7 @@ mod tests {
     /// at a multiple of the slots.
     #[test]
     fn a_snapshot_is_due_by_slots_or_by_bytes() {
-        let due = Due::new(Pace { snapshot_slots: 4, ..Pace::NEVER }, 4000);
+        let due = LogLimit::new(Pace { snapshot_slots: 4, ..Pace::NEVER }, 4000);
         assert_eq!(dues(due, &[100; 9]), [4, 8]);
         assert_eq!(dues(due, &[500; 9]), [2, 4, 6, 8]);
         assert_eq!(dues(due, &[100, 100, 100, 900, 200, 900, 100]), [4, 6]);
@@ -119,7 +119,7 @@ mod tests {
         let commands = weights.into_iter().map(command).collect();
         let state = AcceptorState::replay([Record::Learned { first: Slot(0), commands }]);
         let margin = |log_bytes, held, slots| {
-            Due::new(Pace::NEVER, log_bytes).margin(&state, Slot(held), slots).0
+            LogLimit::new(Pace::NEVER, log_bytes).margin(&state, Slot(held), slots).0
         };
         assert_eq!(margin(u64::MAX, 4, 3), 1);
         assert_eq!(margin(4 * 2000, 4, 10), 0);

@@ -36,13 +36,13 @@ use crate::paxos::{
     ClientId, Command, Config, Effects, Input, Listener, Network, Notice, Observed, Observer,
     Persister, ReadId, Rejection, Released, Replica, Request, RequestNumber, Slot, Wal,
 };
-use crate::rsm::{Executor, Outcome, ShelfError, SlotEffect, StateMachine};
+use crate::rsm::{ArchiveError, Executor, Outcome, SlotEffect, StateMachine};
 use crate::wire::client::{self, Refusal};
 use deadlines::Deadlines;
-use last_contact::Hearing;
+use last_contact::LastContact;
 use leasing::Leasing;
 use node_message::NodeMessage;
-use peer_versions::Speaking;
+use peer_versions::PeerVersions;
 use recovery::{check_missing, recover};
 use snapshots::SnapshotSchedule;
 use transfer::Offered;
@@ -75,8 +75,8 @@ pub struct Node<W, M> {
     schedule: SnapshotSchedule,
     leasing: Leasing,
     deadlines: Deadlines,
-    hearing: Hearing,
-    speaking: Speaking,
+    hearing: LastContact,
+    speaking: PeerVersions,
     /// Inputs to process before all others. The core must know of an installed snapshot before it
     /// can decide any slot below it.
     first: Vec<Input>,
@@ -136,8 +136,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             schedule,
             leasing: Leasing::default(),
             deadlines: Deadlines::default(),
-            hearing: Hearing::default(),
-            speaking: Speaking::default(),
+            hearing: LastContact::default(),
+            speaking: PeerVersions::default(),
             first,
             observer: Listener::default(),
         };
@@ -241,7 +241,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         event: Event,
         inputs: &mut Vec<Input>,
         outputs: &mut Vec<Output>,
-    ) -> Result<(), Arc<ShelfError>> {
+    ) -> Result<(), Arc<ArchiveError>> {
         match event {
             Event::Message(envelope) => {
                 self.hearing.hear(envelope.from);

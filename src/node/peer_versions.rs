@@ -9,9 +9,9 @@ use crate::wire::protocol::NEWEST;
 /// The protocol versions of the members that have connected since this node started. The last
 /// report of a member stays valid while the member is away.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Speaking(BTreeMap<NodeId, u16>);
+pub(super) struct PeerVersions(BTreeMap<NodeId, u16>);
 
-impl Speaking {
+impl PeerVersions {
     /// Records the protocol version of a member that connects. (This node itself has the newest
     /// version, unless a test reports another.)
     pub(super) fn note(&mut self, node: NodeId, protocol: u16) {
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn a_protocol_is_spoken_by_all_once_each_member_has_reported_it() {
         let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(80));
-        let mut speaking = Speaking::default();
+        let mut speaking = PeerVersions::default();
         speaking.note(NodeId(1), 4);
         assert!(!speaking.all(&config, 3), "node 2 has not connected");
         speaking.note(NodeId(2), 3);

@@ -14,7 +14,7 @@ use super::transfer::Offered;
 use crate::cluster::LOST_MAJORITY;
 use crate::paxos::{AcceptorState, Config, Difference, NodeId, Slot};
 use crate::rsm::{
-    Archive, Executor, Extent, MemoryShelf, Shelf, ShelfError, Snapshot, StateMachine,
+    Archive, ArchiveError, ArchiveStore, Executor, Extent, MemoryArchive, Snapshot, StateMachine,
 };
 use crate::wire::codec;
 
@@ -26,7 +26,7 @@ pub enum Error<E> {
     Log(E),
     /// The archive store failed, or the service cannot read a snapshot.
     #[error(transparent)]
-    Shelf(#[from] Arc<ShelfError>),
+    Shelf(#[from] Arc<ArchiveError>),
     /// The log starts at this slot, and no intact snapshot covers the slots before.
     #[error(
         "the log begins at slot {0}, and no intact snapshot covers the slots below: this node has \
@@ -137,7 +137,7 @@ fn way_out(node: NodeId, members: u16) -> String {
 #[derive(Clone, Debug)]
 pub struct RecoveredFiles {
     /// The archive store.
-    pub shelf: Box<dyn Shelf>,
+    pub shelf: Box<dyn ArchiveStore>,
     /// The intact snapshots, newest first.
     pub snapshots: Vec<(Slot, Bytes)>,
     /// The schedule of the next snapshots.
@@ -146,7 +146,7 @@ pub struct RecoveredFiles {
 
 impl Default for RecoveredFiles {
     fn default() -> RecoveredFiles {
-        let shelf = Box::new(MemoryShelf::default());
+        let shelf = Box::new(MemoryArchive::default());
         RecoveredFiles { shelf, snapshots: Vec::new(), pace: Pace::NEVER }
     }
 }

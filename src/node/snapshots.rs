@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::log_limit::{Due, LOG_BYTES, weigh};
+use super::log_limit::{LOG_BYTES, LogLimit, weigh};
 use super::node_message::NodeMessage;
 use super::transfer::receivers::Receivers;
 use super::transfer::{self, Arrived, Offered, Parcel, Transfer};
@@ -21,7 +21,7 @@ use super::witness::Logged;
 use super::{Node, Output};
 use crate::paxos::{Command, Envelope, Input, Message, NodeId, Observed, Observer, Slot, Wal};
 use crate::rsm::executor::CHECKPOINT_SLOTS;
-use crate::rsm::{Extent, ShelfError, Snapshot, SnapshotToken, StateMachine};
+use crate::rsm::{ArchiveError, Extent, Snapshot, SnapshotToken, StateMachine};
 use crate::wire::client::{self, Refusal};
 use crate::wire::codec;
 
@@ -60,7 +60,7 @@ pub struct Pace {
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotSchedule {
     pub(super) pace: Pace,
-    pub(super) due: Due,
+    pub(super) due: LogLimit,
     pub(super) logged: Logged,
     /// The newest durable snapshot, which other nodes can fetch.
     pub(super) offered: Option<Offered>,
@@ -114,7 +114,7 @@ impl SnapshotSchedule {
         let log_bytes = if pace.snapshot_slots == u64::MAX { u64::MAX } else { LOG_BYTES };
         SnapshotSchedule {
             pace,
-            due: Due::new(pace, log_bytes),
+            due: LogLimit::new(pace, log_bytes),
             logged: Logged::default(),
             offered: newest,
             drafted: Vec::new(),
@@ -140,7 +140,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// unlimited without snapshots. Call it before the first event, and with the same value on all
     /// nodes, so that they take their snapshots at the same slots.
     pub fn keep_log_within(&mut self, log_bytes: u64) {
-        self.schedule.due = Due::new(self.schedule.pace, log_bytes);
+        self.schedule.due = LogLimit::new(self.schedule.pace, log_bytes);
         self.count_log();
     }
 
@@ -169,7 +169,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         slot: Slot,
         command: Command,
         outputs: &mut Vec<Output>,
-    ) -> Result<(), Arc<ShelfError>> {
+    ) -> Result<(), Arc<ArchiveError>> {
         if self.is_witness() {
             return self.witness_decided(&command);
         }
@@ -205,7 +205,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Takes a snapshot, unless the previous one is still being written.
-    fn draft(&mut self, outputs: &mut Vec<Output>) -> Result<(), Arc<ShelfError>> {
+    fn draft(&mut self, outputs: &mut Vec<Output>) -> Result<(), Arc<ArchiveError>> {
         if self.schedule.drafted.is_empty() {
             let snapshot = self.executor.snapshot();
             let bytes = Bytes::from(codec::encode(&snapshot));
@@ -219,7 +219,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         snapshot: &Snapshot,
         bytes: Bytes,
         outputs: &mut Vec<Output>,
-    ) -> Result<(), Arc<ShelfError>> {
+    ) -> Result<(), Arc<ArchiveError>> {
         self.executor.archive_mut().flush()?;
         self.schedule.drafted.push(Offered::new(snapshot, bytes.clone()));
         outputs.push(Output::Draft(Draft {
@@ -236,7 +236,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         slot: Slot,
         older: Option<SnapshotToken>,
         outputs: &mut Vec<Output>,
-    ) -> Result<(), Arc<ShelfError>> {
+    ) -> Result<(), Arc<ArchiveError>> {
         let drafted = &mut self.schedule.drafted;
         if let Some(at) = drafted.iter().position(|drafted| drafted.slot() == slot) {
             self.schedule.offered = Some(drafted.swap_remove(at));
@@ -289,7 +289,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Advances the time and returns the next request of a transfer. The transfer first recovers
     /// archive entries from an earlier run, one piece for each tick, because each piece is read and
     /// synced.
-    pub(super) fn tick_keeping(&mut self, elapsed: u64) -> Result<Option<Input>, Arc<ShelfError>> {
+    pub(super) fn tick_keeping(
+        &mut self,
+        elapsed: u64,
+    ) -> Result<Option<Input>, Arc<ArchiveError>> {
         self.schedule.now += elapsed;
         if self.is_witness() {
             self.tick_witness();
@@ -337,7 +340,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         from: NodeId,
         parcel: Parcel,
         outputs: &mut Vec<Output>,
-    ) -> Result<Option<Input>, Arc<ShelfError>> {
+    ) -> Result<Option<Input>, Arc<ArchiveError>> {
         // A copy is useless if the witness has trimmed the slots that follow it.
         let is_followed = |newest: &&Offered| newest.slot() >= self.replica.state().trimmed();
         let SnapshotSchedule { offered, receivers, pace, now, .. } = &mut self.schedule;
@@ -370,7 +373,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Discards a transfer and the archive entries that it brought.
-    pub(super) fn drop_transfer(&mut self) -> Result<(), Arc<ShelfError>> {
+    pub(super) fn drop_transfer(&mut self) -> Result<(), Arc<ArchiveError>> {
         match self.schedule.transfer.take() {
             Some(transfer) => self.executor.archive_mut().give_up(transfer.own()),
             None => Ok(()),
@@ -385,7 +388,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Writes the buffered archive entries to disk if there are many. Returns any earlier error.
-    pub(super) fn shelve(&mut self) -> Result<(), Arc<ShelfError>> {
+    pub(super) fn shelve(&mut self) -> Result<(), Arc<ArchiveError>> {
         self.executor.archive_mut().check()?;
         let waiting = self.executor.archive().waiting_bytes();
         if waiting > self.schedule.pace.chunk_bytes as u64 {

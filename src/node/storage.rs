@@ -9,8 +9,8 @@ use std::sync::Arc;
 use super::{Error, Pace, RecoveredFiles};
 use crate::cluster::Cluster;
 use crate::paxos::NodeId;
-use crate::rsm::{Shelf, SnapshotStore};
-use crate::storage::archive::{DiskShelf, ReadShelf};
+use crate::rsm::{ArchiveStore, SnapshotStore};
+use crate::storage::archive::{DiskArchive, ReadOnlyArchive};
 use crate::storage::wal::{self, Contents, Identity, Store};
 
 /// The persistent data of a node.
@@ -22,7 +22,7 @@ pub struct Storage<W, S> {
     pub shelf: S,
 }
 
-impl Storage<Store, DiskShelf> {
+impl Storage<Store, DiskArchive> {
     /// Opens the store of a member; makes it first if there is none.
     ///
     /// A member whose store was lost gets an empty one, too. The other members remember the lost
@@ -81,14 +81,14 @@ impl Storage<Store, DiskShelf> {
     ///
     /// Fails if they are damaged, or belong to another store.
     pub fn beside(path: &Path, mut wal: Store) -> Result<Self, Error<wal::Error>> {
-        DiskShelf::format(path).map_err(Arc::new)?;
-        let shelf = DiskShelf::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
+        DiskArchive::format(path).map_err(Arc::new)?;
+        let shelf = DiskArchive::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
         wal.fail_with(shelf.failure());
         Ok(Storage { wal, shelf })
     }
 }
 
-impl Storage<Contents, ReadShelf> {
+impl Storage<Contents, ReadOnlyArchive> {
     /// Reads a store on which no node runs, and changes nothing.
     ///
     /// # Errors
@@ -96,12 +96,12 @@ impl Storage<Contents, ReadShelf> {
     /// Fails like [`open`](Storage::open).
     pub fn read(path: &Path) -> Result<Self, Error<wal::Error>> {
         let wal = Contents::read(path).map_err(Error::Log)?;
-        let shelf = ReadShelf::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
+        let shelf = ReadOnlyArchive::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
         Ok(Storage { wal, shelf })
     }
 }
 
-impl<W, S: Shelf + SnapshotStore + Clone + 'static> Storage<W, S> {
+impl<W, S: ArchiveStore + SnapshotStore + Clone + 'static> Storage<W, S> {
     /// The archive and the snapshots for the start of a node.
     ///
     /// # Errors

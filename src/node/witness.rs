@@ -22,7 +22,7 @@ use super::recovery::{Error, Recovered, RecoveredFiles};
 use super::snapshots::SnapshotSchedule;
 use super::transfer::Offered;
 use crate::paxos::{AcceptorState, Command, Digest, Input, NodeId, Observed, Observer, Slot, Wal};
-use crate::rsm::{Archive, Executor, Extent, Rolling, ShelfError, Snapshot, StateMachine};
+use crate::rsm::{Archive, ArchiveError, Executor, Extent, Rolling, Snapshot, StateMachine};
 use crate::wire::codec;
 
 /// Recovers a witness: its newest copy with the archive, and an empty state. A copy below the start
@@ -114,7 +114,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Counts a decided command at a witness. Drops a running transfer, unless the log is too long.
-    pub(super) fn witness_decided(&mut self, command: &Command) -> Result<(), Arc<ShelfError>> {
+    pub(super) fn witness_decided(&mut self, command: &Command) -> Result<(), Arc<ArchiveError>> {
         self.schedule.logged.bytes += command.weight() as u64;
         if self.is_pressed() { Ok(()) } else { self.drop_transfer() }
     }

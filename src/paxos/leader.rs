@@ -17,7 +17,7 @@ use super::election::scout::Scout;
 use super::members::Members;
 use commander::Commander;
 use handover::HandingOver;
-use heartbeat::Pulse;
+use heartbeat::Heartbeats;
 use intake::Intake;
 
 /// The role of a replica, in addition to accepting and learning.
@@ -57,7 +57,7 @@ pub(super) struct Lead {
     pub(super) filled: u64,
     pub(super) commander: Commander,
     pub(super) intake: Intake,
-    pub(super) pulse: Pulse,
+    pub(super) pulse: Heartbeats,
     /// The last watermark sent to the other nodes.
     pub(super) told: Slot,
     /// The time at which undecided commands are sent again.

@@ -1,36 +1,36 @@
 //! The archive: entries that a service keeps forever, append-only and keyed by slot.
 //!
 //! Entries never change, so a transfer can stream them while the node keeps working. All entries
-//! are stored on a [`Shelf`]. New entries wait in memory until the node writes them to the shelf,
-//! so that applying a command never fails and never waits. If the shelf fails during a query, which
-//! cannot return an error, the next [`check`](Archive::check) returns it.
+//! are stored on an [`ArchiveStore`]. New entries wait in memory until the node writes them to the
+//! shelf, so that applying a command never fails and never waits. If the shelf fails during a
+//! query, which cannot return an error, the next [`check`](Archive::check) returns it.
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::archive_store::{Extent, MemoryShelf, Shelf, ShelfError};
+use super::archive_store::{ArchiveError, ArchiveStore, Extent, MemoryArchive};
 use crate::paxos::Slot;
 
 /// An append-only list of entries in ascending order, at most one per slot.
 #[derive(Clone, Debug)]
 pub struct Archive {
-    shelf: Box<dyn Shelf>,
+    shelf: Box<dyn ArchiveStore>,
     /// The entries that are not on the shelf yet, in ascending order.
     tail: Vec<(Slot, Bytes)>,
     /// The extent of the shelf and the tail together.
     extent: Extent,
     /// Whether the shelf may hold entries from before a restart that can be taken back.
     regains: bool,
-    fault: RefCell<Option<Arc<ShelfError>>>,
+    fault: RefCell<Option<Arc<ArchiveError>>>,
 }
 
 /// The number of bytes that an entry needs in a message in addition to its body.
 const ENTRY_BYTES: usize = 24;
 
-impl Clone for Box<dyn Shelf> {
-    fn clone(&self) -> Box<dyn Shelf> {
+impl Clone for Box<dyn ArchiveStore> {
+    fn clone(&self) -> Box<dyn ArchiveStore> {
         self.clone_box()
     }
 }
@@ -38,14 +38,14 @@ impl Clone for Box<dyn Shelf> {
 impl Default for Archive {
     /// An empty archive in memory.
     fn default() -> Archive {
-        Archive::on(Box::new(MemoryShelf::default()))
+        Archive::on(Box::new(MemoryArchive::default()))
     }
 }
 
 impl Archive {
     /// An archive on top of a shelf, with all entries that the shelf holds.
     #[must_use]
-    pub fn on(shelf: Box<dyn Shelf>) -> Archive {
+    pub fn on(shelf: Box<dyn ArchiveStore>) -> Archive {
         let extent = shelf.extent();
         Archive { shelf, tail: Vec::new(), extent, regains: true, fault: RefCell::new(None) }
     }
@@ -106,7 +106,7 @@ impl Archive {
     /// # Errors
     ///
     /// If the shelf could not be read; such an error is final.
-    pub fn check(&mut self) -> Result<(), Arc<ShelfError>> {
+    pub fn check(&mut self) -> Result<(), Arc<ArchiveError>> {
         self.fault.take().map_or(Ok(()), Err)
     }
 
@@ -117,7 +117,7 @@ impl Archive {
     /// # Errors
     ///
     /// If the shelf fails; such an error is final.
-    pub fn flush(&mut self) -> Result<(), Arc<ShelfError>> {
+    pub fn flush(&mut self) -> Result<(), Arc<ArchiveError>> {
         while self.regains && !self.tail.is_empty() && self.meet()? {}
         if !self.tail.is_empty() {
             debug_assert_eq!(self.extent, self.shelf.extent().and_all(&self.tail));
@@ -130,7 +130,7 @@ impl Archive {
 
     /// Takes back the next piece of the shelf if the tail begins with the same entries. Returns
     /// whether entries were taken back.
-    fn meet(&mut self) -> Result<bool, Arc<ShelfError>> {
+    fn meet(&mut self) -> Result<bool, Arc<ArchiveError>> {
         let from = self.shelf.extent();
         if !self.shelf.regain()? {
             return Ok(false);
@@ -145,11 +145,11 @@ impl Archive {
                 Ok(true)
             }
             // The shelf holds other entries than the tail.
-            Err(ShelfError::Damaged { .. }) => {
+            Err(ArchiveError::Damaged { .. }) => {
                 self.shelf.cut(from)?;
                 Ok(false)
             }
-            Err(error @ ShelfError::Io { .. }) => Err(error.into()),
+            Err(error @ ArchiveError::Io { .. }) => Err(error.into()),
         }
     }
 
@@ -164,7 +164,7 @@ impl Archive {
     /// # Errors
     ///
     /// If the shelf fails; such an error is final.
-    pub fn regain(&mut self) -> Result<(), Arc<ShelfError>> {
+    pub fn regain(&mut self) -> Result<(), Arc<ArchiveError>> {
         self.flush()?;
         self.regains = self.regains && self.shelf.regain()?;
         self.extent = self.shelf.extent();
@@ -176,7 +176,7 @@ impl Archive {
     /// # Errors
     ///
     /// If the shelf fails; such an error is final.
-    pub fn cut(&mut self, to: Extent) -> Result<(), Arc<ShelfError>> {
+    pub fn cut(&mut self, to: Extent) -> Result<(), Arc<ArchiveError>> {
         self.flush()?;
         self.shelf.cut(to)?;
         self.extent = to;
@@ -188,7 +188,7 @@ impl Archive {
     /// # Errors
     ///
     /// If the shelf fails; such an error is final.
-    pub fn give_up(&mut self, to: Extent) -> Result<(), Arc<ShelfError>> {
+    pub fn give_up(&mut self, to: Extent) -> Result<(), Arc<ArchiveError>> {
         self.cut(to)?;
         self.regains = false;
         Ok(())

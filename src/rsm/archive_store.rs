@@ -1,12 +1,13 @@
 //! The shelf: storage for the archive and the snapshots, which allow the log to be trimmed.
 //!
-//! [`Shelf`] stores the archive: a service's history, append-only and keyed by slot.
+//! [`ArchiveStore`] stores the archive: a service's history, append-only and keyed by slot.
 //! [`SnapshotStore`] stores snapshots of the small remaining state. Appending needs no sync,
 //! because the log can restore the entries. A [`SnapshotToken`] proves that a snapshot and the
 //! archive up to it are synced, so that the log below may be trimmed. At a restart, the node
 //! restores the newest snapshot, cuts the archive to the [`Extent`] that the snapshot names, and
 //! applies the log from there. So nothing is appended twice. Entries above the cut may have taken
-//! long to transfer. They can be [taken back](Shelf::regain) until something else is appended.
+//! long to transfer. They can be [taken back](ArchiveStore::regain) until something else is
+//! appended.
 //!
 //! ```
 //! use indelible::{paxos::Slot, rsm::*};
@@ -41,7 +42,7 @@ use crate::paxos::Slot;
 pub mod contract;
 pub mod memory;
 
-pub use memory::MemoryShelf;
+pub use memory::MemoryArchive;
 
 /// The length and the content hash of an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +59,7 @@ pub struct Extent {
 
 /// A failure of a shelf. After a failed write or sync, the shelf writes nothing more.
 #[derive(Debug, thiserror::Error)]
-pub enum ShelfError {
+pub enum ArchiveError {
     /// The disk or the operating system failed. With the kind [`io::ErrorKind::InvalidData`], a
     /// snapshot is intact, but the service cannot read it.
     #[error("{}: {}", path.display(), explain(source, self.is_unreadable()))]
@@ -83,7 +84,7 @@ pub enum ShelfError {
 }
 
 /// The storage of the archive, used only by the node's own thread.
-pub trait Shelf: std::fmt::Debug + Send {
+pub trait ArchiveStore: std::fmt::Debug + Send {
     /// Appends entries, which become durable only with a later [`SnapshotStore::store`].
     ///
     /// # Errors
@@ -93,7 +94,7 @@ pub trait Shelf: std::fmt::Debug + Send {
     /// # Panics
     ///
     /// If the slots do not ascend, because commands are applied in slot order.
-    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ShelfError>;
+    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError>;
 
     /// Appends entries after which the archive has the extent `to`. A shelf can take it over, which
     /// saves another hash of all bodies.
@@ -101,7 +102,7 @@ pub trait Shelf: std::fmt::Debug + Send {
     /// # Errors
     ///
     /// If the disk fails; such an error is final.
-    fn append_up_to(&mut self, entries: &[(Slot, Bytes)], _to: Extent) -> Result<(), ShelfError> {
+    fn append_up_to(&mut self, entries: &[(Slot, Bytes)], _to: Extent) -> Result<(), ArchiveError> {
         self.append(entries)
     }
 
@@ -113,7 +114,7 @@ pub trait Shelf: std::fmt::Debug + Send {
     /// # Errors
     ///
     /// If the entries cannot be read, or differ from the appended ones.
-    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError>;
+    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError>;
 
     /// Cuts the archive back to an earlier extent. Later entries no longer count, and are lost as
     /// soon as something is appended.
@@ -121,19 +122,19 @@ pub trait Shelf: std::fmt::Debug + Send {
     /// # Errors
     ///
     /// If the archive holds fewer or other entries up to that extent. Then nothing has changed.
-    fn cut(&mut self, to: Extent) -> Result<(), ShelfError>;
+    fn cut(&mut self, to: Extent) -> Result<(), ArchiveError>;
 
-    /// Takes back some of the entries that a [`cut`](Shelf::cut) removed, even before a restart:
-    /// undamaged entries that continue from the end. The returned entries are durable. Returns
-    /// `false` if there are no such entries; damaged ones are not an error.
+    /// Takes back some of the entries that a [`cut`](ArchiveStore::cut) removed, even before a
+    /// restart: undamaged entries that continue from the end. The returned entries are durable.
+    /// Returns `false` if there are no such entries; damaged ones are not an error.
     ///
     /// # Errors
     ///
     /// If the disk fails; such an error is final.
-    fn regain(&mut self) -> Result<bool, ShelfError>;
+    fn regain(&mut self) -> Result<bool, ArchiveError>;
 
     /// A copy of the archive; for an archive on disk, a second handle to the same files.
-    fn clone_box(&self) -> Box<dyn Shelf>;
+    fn clone_box(&self) -> Box<dyn ArchiveStore>;
 }
 
 /// Proof, made by [`SnapshotStore::keep`], that a snapshot and the archive up to it are synced.
@@ -155,7 +156,7 @@ pub trait SnapshotStore {
     /// # Panics
     ///
     /// If the archive is shorter than `archive`: entries are appended before the snapshot.
-    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ShelfError>;
+    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError>;
 
     /// [Stores](SnapshotStore::store) a snapshot. Returns the token of the older of the two stored
     /// snapshots, if there are two. Only the log below the older snapshot may be trimmed, because
@@ -169,7 +170,7 @@ pub trait SnapshotStore {
         slot: Slot,
         archive: Extent,
         snapshot: &[u8],
-    ) -> Result<Option<SnapshotToken>, ShelfError> {
+    ) -> Result<Option<SnapshotToken>, ArchiveError> {
         self.store(slot, archive, snapshot)?;
         Ok(self.kept()?.get(1).map(|(slot, _)| SnapshotToken { slot: *slot }))
     }
@@ -179,33 +180,33 @@ pub trait SnapshotStore {
     /// # Errors
     ///
     /// If the snapshots cannot be read. Damaged snapshots are left out without an error.
-    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ShelfError>;
+    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError>;
 }
 
-impl ShelfError {
+impl ArchiveError {
     /// Makes an error from a failed operation on a file.
-    pub(crate) fn io(path: &Path, source: io::Error) -> ShelfError {
-        ShelfError::Io { path: path.to_owned(), source }
+    pub(crate) fn io(path: &Path, source: io::Error) -> ArchiveError {
+        ArchiveError::Io { path: path.to_owned(), source }
     }
 
     /// Makes an error about missing or changed data.
-    pub(crate) fn damaged(path: &Path, what: impl Into<String>) -> ShelfError {
-        ShelfError::Damaged { path: path.to_owned(), what: what.into() }
+    pub(crate) fn damaged(path: &Path, what: impl Into<String>) -> ArchiveError {
+        ArchiveError::Damaged { path: path.to_owned(), what: what.into() }
     }
 
     /// Makes an error about an intact snapshot that the service cannot read, for this reason.
-    pub(crate) fn unreadable(slot: Slot, why: &str) -> ShelfError {
+    pub(crate) fn unreadable(slot: Slot, why: &str) -> ArchiveError {
         let line = format!(
             "the service cannot read the snapshot of slot {slot} ({why}). Its checksum is right, \
              so another version or another service wrote it. Keep the store, and use the program \
              that wrote the snapshot, or a later one"
         );
-        ShelfError::io(Path::new("snapshots"), io::Error::new(io::ErrorKind::InvalidData, line))
+        ArchiveError::io(Path::new("snapshots"), io::Error::new(io::ErrorKind::InvalidData, line))
     }
 
     /// Whether this error is about an intact snapshot that the service cannot read.
     pub(crate) fn is_unreadable(&self) -> bool {
-        matches!(self, ShelfError::Io { source, .. } if source.kind() == io::ErrorKind::InvalidData)
+        matches!(self, ArchiveError::Io { source, .. } if source.kind() == io::ErrorKind::InvalidData)
     }
 }
 

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use super::archive::Archive;
-use super::archive_store::{Extent, ShelfError};
+use super::archive_store::{ArchiveError, Extent};
 use super::hash::Rolling;
 use super::machine::{Context, Notice, StateMachine};
 use super::sessions::{Outcome, Sessions};
@@ -162,8 +162,8 @@ impl<M: StateMachine> Executor<M> {
 
     /// Continues from a snapshot like [`restore`](Executor::restore). After an error, the executor
     /// must not be used any more.
-    pub(crate) fn try_restore(&mut self, snapshot: &Snapshot) -> Result<(), ShelfError> {
-        let unreadable = |why: String| ShelfError::unreadable(snapshot.applied, &why);
+    pub(crate) fn try_restore(&mut self, snapshot: &Snapshot) -> Result<(), ArchiveError> {
+        let unreadable = |why: String| ArchiveError::unreadable(snapshot.applied, &why);
         self.machine.try_restore(&snapshot.machine).map_err(unreadable)?;
         self.sessions = snapshot.sessions.clone();
         (self.applied, self.time_ms) = (snapshot.applied, snapshot.time_ms);

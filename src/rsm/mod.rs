@@ -15,7 +15,9 @@ pub mod sessions;
 pub mod snapshot;
 
 pub use archive::Archive;
-pub use archive_store::{Extent, MemoryShelf, Shelf, ShelfError, SnapshotStore, SnapshotToken};
+pub use archive_store::{
+    ArchiveError, ArchiveStore, Extent, MemoryArchive, SnapshotStore, SnapshotToken,
+};
 pub use caller::{Caller, Guard};
 pub use executor::{Applied, Executor, SlotEffect};
 #[cfg(feature = "sim")]

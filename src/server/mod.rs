@@ -35,24 +35,24 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::cluster::Cluster;
 use crate::node::{self, Node, Storage};
 use crate::paxos::{Config, Timing, Wal};
-use crate::rsm::{Guard, Shelf, SnapshotStore, StateMachine};
-use crate::storage::archive::DiskShelf;
+use crate::rsm::{ArchiveStore, Guard, SnapshotStore, StateMachine};
+use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Store};
 use crate::wire::drop::{Dropper, Loss};
 use crate::wire::introduction::Members;
 use connection::accept::accept_all;
 use connection::bulk_sender::BulkSender;
-use connection::limits::Places;
-use connection::refusals::Complaints;
+use connection::limits::ConnectionLimits;
+use connection::refusals::Refusals;
 use connection::registry::Connections;
-use event_loop::Drive;
+use event_loop::EventLoop;
 use event_loop::jobs::{Job, JobQueue};
 use event_loop::peers::Peers;
 use event_loop::progress::Progress;
 use output::log_file::LogFile;
 use output::log_writer::LogWriter;
 use output::trace_file::TraceFile;
-use stats::recorder::Measuring;
+use stats::recorder::StatsRecorder;
 use transport::address_book::AddressBook;
 use transport::incoming::Identity;
 use transport::listener;
@@ -62,7 +62,10 @@ pub use membership::joining::{ChangeError, JoinError, Newcomer, change_members, 
 pub use membership::replacement::format_replacement;
 pub use options::{CLIENTS_PER_ADDRESS, Options, Server};
 pub use output::log_file::{Error as LogFileError, LineOf};
-pub use stats::{Callers, Commits, Counts, Figures, Histogram, Meter};
+pub use stats::{Callers, Commits, Counts, Histogram, Meter, Stats};
+
+#[doc(hidden)]
+pub use crate::compat::server::*;
 
 /// The maximum number of client connections at a time. Peers need no limit: each has only one.
 pub const CLIENTS_MAX: usize = 4096;
@@ -110,8 +113,8 @@ struct Shared {
     news: JobQueue,
     progress: Progress,
     peers: Arc<Peers>,
-    places: Arc<Places>,
-    complaints: Arc<Complaints>,
+    places: Arc<ConnectionLimits>,
+    complaints: Arc<Refusals>,
     loss: Loss,
     /// The number of client connections that were greeted.
     greeted: Arc<AtomicU64>,
@@ -139,7 +142,7 @@ impl Shared {
 /// If the store belongs to another cluster, and as [`run`].
 pub async fn run_member<M>(
     cluster: &Cluster,
-    storage: Storage<Store, DiskShelf>,
+    storage: Storage<Store, DiskArchive>,
     machine: M,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error<wal::Error>>
@@ -165,7 +168,7 @@ pub async fn run<W, S, M>(
 ) -> Result<(), Error<W::Error>>
 where
     W: Wal + Send + 'static,
-    S: Shelf + SnapshotStore + Clone + 'static,
+    S: ArchiveStore + SnapshotStore + Clone + 'static,
     M: StateMachine + Send + 'static,
 {
     Server::new(cluster, options).run(storage, machine, stop).await
@@ -194,7 +197,7 @@ async fn serve<W, S, M>(
 ) -> Result<(), Error<W::Error>>
 where
     W: Wal + Send + 'static,
-    S: Shelf + SnapshotStore + Clone + 'static,
+    S: ArchiveStore + SnapshotStore + Clone + 'static,
     M: StateMachine + Send + 'static,
 {
     let (meter, trace_at_once) = (server.meter.clone(), server.trace_at_once);
@@ -215,7 +218,7 @@ where
     }
     let _written_at_the_end = open_trace(&options, trace_at_once, &mut node)?;
     let log_file = open_log_file(&options, &node)?;
-    let measuring = Measuring::start(meter.as_ref(), &mut node);
+    let measuring = StatsRecorder::start(meter.as_ref(), &mut node);
     tracing::info!(
         node = options.node.0,
         address = listener.local_addr().ok().map(tracing::field::display),
@@ -243,12 +246,12 @@ where
     let thread = std::thread::Builder::new().name("node".to_owned()).spawn(move || {
         // An error means that nobody waits for the end any more: the process is ending.
         let node = (node, snapshot_writer);
-        let drive = Drive::new(node, network, publisher, pages, election, answers);
+        let drive = EventLoop::new(node, network, publisher, pages, election, answers);
         let _ = ended.send(drive.measured(measuring).run(inbox));
     })?;
     let log_writer =
         LogWriter::start(log_file, jobs.clone(), progress.applied.clone(), reopen_log_file)?;
-    let places = Arc::new(Places::new(cluster.nodes.len() - 1, clients_per_address));
+    let places = Arc::new(ConnectionLimits::new(cluster.nodes.len() - 1, clients_per_address));
     let (allow_faults, loss, greeted) = (options.allow_faults, options.loss, Arc::default());
     let is_witness = config.is_witness();
     let shared = Shared {

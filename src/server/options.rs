@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, Member};
 use crate::net::tls::Tls;
 use crate::node::{Pace, Storage};
 use crate::paxos::{Incarnation, NodeId, Slot, Wal};
-use crate::rsm::{Shelf, SnapshotStore, StateMachine};
+use crate::rsm::{ArchiveStore, SnapshotStore, StateMachine};
 use crate::server::transport::listener;
 use crate::storage::wal::Store;
 use crate::wire::drop::Loss;
@@ -177,7 +177,7 @@ impl<'c> Server<'c> {
     ) -> Result<(), Error<W::Error>>
     where
         W: Wal + Send + 'static,
-        S: Shelf + SnapshotStore + Clone + 'static,
+        S: ArchiveStore + SnapshotStore + Clone + 'static,
         M: StateMachine + Send + 'static,
     {
         tokio::pin!(stop);

@@ -139,7 +139,7 @@ mod tests {
     use crate::rsm::Caller;
     use crate::services::chat::Message;
     use crate::services::lock;
-    use crate::services::poll::{Ask, Server, Word};
+    use crate::services::poll::{Ask, Server, ServiceMessage};
 
     /// Fails if a service takes unreadable bytes for an empty state, or if a wrapper does not
     /// forward the error.

@@ -44,10 +44,10 @@ mod run;
 mod tests;
 mod world;
 
-pub use faults::scenario::Weather;
+pub use faults::scenario::Scenario;
 pub use report::Report;
 pub use report::observer::{Camera, Shot};
-pub use report::trace::{Ears, HEADING, Line, Sink, Tracer};
+pub use report::trace::{HEADING, Line, Sink, Sinks, Tracer};
 pub use run::{Findings, Total, run, run_filmed, run_in, run_many, run_told};
 
 #[doc(hidden)]

@@ -2,10 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::faults::scenario::Weather;
+use super::faults::scenario::Scenario;
 use super::report::Report;
 use super::report::observer::Camera;
-use super::report::trace::Ears;
+use super::report::trace::Sinks;
 use super::world::World;
 
 /// Runs the simulation under the weather that the seed draws.
@@ -15,7 +15,7 @@ use super::world::World;
 /// Panics if an invariant breaks, or if the cluster does not recover after the faults stop.
 #[must_use]
 pub fn run(seed: u64) -> Report {
-    run_in(seed, Weather::draw(seed, None))
+    run_in(seed, Scenario::draw(seed, None))
 }
 
 /// Runs the simulation under this weather.
@@ -24,8 +24,8 @@ pub fn run(seed: u64) -> Report {
 ///
 /// Panics like [`run`].
 #[must_use]
-pub fn run_in(seed: u64, weather: Weather) -> Report {
-    whole(World::new(seed, weather, Ears::default()))
+pub fn run_in(seed: u64, weather: Scenario) -> Report {
+    whole(World::new(seed, weather, Sinks::default()))
 }
 
 /// Like [`run_in`], and reports every event to `ears`.
@@ -34,7 +34,7 @@ pub fn run_in(seed: u64, weather: Weather) -> Report {
 ///
 /// Panics like [`run`].
 #[must_use]
-pub fn run_told(seed: u64, weather: Weather, ears: Ears) -> Report {
+pub fn run_told(seed: u64, weather: Scenario, ears: Sinks) -> Report {
     whole(World::new(seed, weather, ears))
 }
 
@@ -44,7 +44,7 @@ pub fn run_told(seed: u64, weather: Weather, ears: Ears) -> Report {
 /// # Errors
 ///
 /// If an invariant breaks, or if the cluster does not recover after the faults stop.
-pub fn run_filmed(seed: u64, weather: Weather, camera: Camera) -> Result<Report, String> {
+pub fn run_filmed(seed: u64, weather: Scenario, camera: Camera) -> Result<Report, String> {
     caught(|| whole(World::new(seed, weather, camera)))
 }
 
@@ -125,7 +125,7 @@ pub fn run_many(
 ) -> Findings {
     let mut findings = Findings::default();
     for seed in seeds {
-        match attempt(seed, Weather::draw(seed, members)) {
+        match attempt(seed, Scenario::draw(seed, members)) {
             Ok(report) => findings.total.add(&report),
             Err(why) => {
                 findings.failed = Some((seed, why));
@@ -140,7 +140,7 @@ pub fn run_many(
 }
 
 /// Runs one seed, and returns the panic message if the run fails.
-fn attempt(seed: u64, weather: Weather) -> Result<Report, String> {
+fn attempt(seed: u64, weather: Scenario) -> Result<Report, String> {
     caught(|| run_in(seed, weather))
 }
 
@@ -159,13 +159,13 @@ mod tests {
     use std::collections::BTreeMap;
     use std::rc::Rc;
 
-    use super::super::faults::scenario::Polling;
+    use super::super::faults::scenario::PollWorkload;
     use super::super::report::trace::Sink;
     use super::*;
 
     #[test]
     fn a_calm_world_decides_everything() {
-        let report = run_in(1, Weather::calm(3, 64));
+        let report = run_in(1, Scenario::calm(3, 64));
         assert!(report.answered > 50 && report.reads > 10, "{report:?}");
         assert_eq!((report.crashes, report.refused), (0, 0));
         assert_eq!(report.decided, report.answered, "dense: nothing but requests takes a slot");
@@ -175,13 +175,13 @@ mod tests {
     /// succeeds takes no more requests.
     #[test]
     fn a_calm_world_hands_over_without_an_election() {
-        let mut weather = Weather::calm(3, 64);
+        let mut weather = Scenario::calm(3, 64);
         weather.load.handover_ticks = 64;
         let counts = Rc::new(RefCell::new(BTreeMap::<&str, u64>::new()));
         let seen = Rc::clone(&counts);
         let sink: Sink =
             Box::new(move |line| *seen.borrow_mut().entry(line.what).or_default() += 1);
-        let report = run_told(1, weather, Ears { sink: Some(sink), tracer: None });
+        let report = run_told(1, weather, Sinks { sink: Some(sink), tracer: None });
         let count = |what| counts.borrow().get(what).copied().unwrap_or_default();
         assert!(report.answered > 50, "{report:?}");
         assert!(count("Handover") > 10 && count("Prepare") > 10, "{counts:?}");
@@ -191,8 +191,8 @@ mod tests {
     /// Fails if voters do nothing, or if nodes do not learn the time from their clocks.
     #[test]
     fn a_calm_world_comes_to_results() {
-        let mut weather = Weather::calm(3, 64);
-        weather.polling = Polling::calm(3, 64);
+        let mut weather = Scenario::calm(3, 64);
+        weather.polling = PollWorkload::calm(3, 64);
         let report = run_in(1, weather);
         assert!(report.polls > 10 && report.results > 2 * report.polls, "{report:?}");
     }
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn what_was_found_once_stays_mended() {
         for (bug, seed) in FOUND {
-            if let Err(why) = attempt(seed, Weather::draw(seed, None)) {
+            if let Err(why) = attempt(seed, Scenario::draw(seed, None)) {
                 panic!("seed {seed}, {bug}: {why}");
             }
         }
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn a_disk_that_lies_is_caught() {
         for seed in 0..50 {
-            let mut weather = Weather::calm(3, 64);
+            let mut weather = Scenario::calm(3, 64);
             weather.disk.lies = 0.1;
             let why = attempt(seed, weather).expect_err("it said what it has not kept");
             let caught = ["persist before send", "watermark"].iter().any(|law| why.contains(law));
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn whoever_goes_astray_stops_and_nobody_else() {
         for seed in 0..20 {
-            let mut weather = Weather::calm(5, 64);
+            let mut weather = Scenario::calm(5, 64);
             assert_eq!(run_in(seed, weather.clone()).stopped, 0, "seed {seed}");
             weather.process.flips = 1.0;
             let report = run_in(seed, weather);
@@ -263,7 +263,7 @@ mod tests {
         let count = number("INDELIBLE_SIM_SEEDS").unwrap_or(60);
         let findings = run_many(from..from + count, None, |_| true);
         if let Some((seed, why)) = findings.failed {
-            panic!("seed {seed} fails in {:?}: {why}", Weather::draw(seed, None));
+            panic!("seed {seed} fails in {:?}: {why}", Scenario::draw(seed, None));
         }
         let sum = findings.total.sum;
         assert!(sum.crashes > 100 && sum.reads > 100, "weather worth the name: {sum:?}");

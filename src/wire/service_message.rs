@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use crate::wire::codec;
 
 /// A message of a service that is encoded as bytes.
-pub trait Word: Serialize + DeserializeOwned {
+pub trait ServiceMessage: Serialize + DeserializeOwned {
     /// Encodes the message.
     #[must_use]
     fn encode(&self) -> Bytes {

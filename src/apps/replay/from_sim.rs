@@ -9,13 +9,13 @@ use std::mem;
 
 use super::moment::{Moment, What};
 use super::narration::{self, Clause};
-use super::timeline::{AtNode, Letter, Tape};
+use super::timeline::{AtNode, Letter, Timeline};
 use crate::node::Event;
 use crate::paxos::{
     AcceptorState, ClientId, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Record,
     Replica, RequestNumber,
 };
-use crate::sim::{Line, Shot, Weather};
+use crate::sim::{Line, Scenario, Shot};
 
 /// The film ends after this number of steps.
 pub const STEPS: u64 = 300;
@@ -26,7 +26,7 @@ pub const STEP_MS: u64 = 20;
 /// Records the shots of a run.
 #[derive(Debug)]
 pub struct Film {
-    tape: Tape,
+    tape: Timeline,
     /// The number of steps to leave out at the beginning.
     skips: u64,
     /// The first and the last step of the film, as soon as they are known.
@@ -65,7 +65,7 @@ impl Film {
     /// Begins a film of a new cluster. It leaves out this number of steps.
     #[must_use]
     pub fn new(members: u16, skips: u64) -> Film {
-        let mut tape = Tape::default();
+        let mut tape = Timeline::default();
         tape.cluster(members);
         Film {
             tape,
@@ -84,7 +84,7 @@ impl Film {
 
     /// Begins a film of a run in this weather. Machines that join later are down at first.
     #[must_use]
-    pub fn of_run(weather: &Weather, skips: u64) -> Film {
+    pub fn of_run(weather: &Scenario, skips: u64) -> Film {
         let mut film = Film::new(weather.machines(), skips);
         (weather.members..weather.machines()).for_each(|node| film.tape.absent(NodeId(node)));
         film

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use super::narration::{self, Clause};
 use super::script::Filter;
 use super::show;
-use super::timeline::{AtNode, Letter, Tape};
+use super::timeline::{AtNode, Letter, Timeline};
 use crate::paxos::invariants::{self, Proposed};
 use crate::paxos::{
     AcceptorState, ClientId, Command, Config, Digest, Effects, Envelope, Incarnation, Input,
@@ -30,10 +30,10 @@ pub(super) struct PowerCut;
 
 /// The content of a node's disk. Clones share the same disk.
 #[derive(Clone, Debug, Default)]
-struct Disk(Rc<RefCell<Platter>>);
+struct Disk(Rc<RefCell<DiskState>>);
 
 #[derive(Debug, Default)]
-struct Platter {
+struct DiskState {
     records: Vec<Record>,
     doomed: Option<Cut>,
 }
@@ -83,7 +83,7 @@ pub(super) struct Rig {
     /// nodes reach each other.
     groups: Vec<Vec<NodeId>>,
     /// The record for the web page.
-    pub(super) tape: Tape,
+    pub(super) tape: Timeline,
     /// The number of members before any of them changed. The other machines may join.
     founders: usize,
     disks: Vec<Disk>,

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::from_sim::{Film, STEP_MS, STEPS};
 use super::moment::{Moment, What};
-use crate::sim::{self, Shot, Weather};
+use crate::sim::{self, Scenario, Shot};
 
 /// Runs the simulator with this seed, and returns what happens as JSON, one object a line.
 ///
@@ -15,7 +15,7 @@ use crate::sim::{self, Shot, Weather};
 ///
 /// If a moment cannot be written as JSON, which does not happen.
 pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
-    let weather = Weather::draw(seed, nodes);
+    let weather = Scenario::draw(seed, nodes);
     let title = format!("Seed {seed}, {} nodes", weather.members);
     let mut lines = format!("{}\n", json!({ "chapter": "A run of the simulator" }));
     lines += &format!("{}\n", json!({ "scene": format!("seed-{seed}"), "title": title }));
@@ -28,7 +28,7 @@ pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
 /// Returns the first steps of a run. If the run fails, returns its last steps, and the broken rule
 /// as the last note. The caller must keep the message of the panic from stderr.
 #[must_use]
-pub fn moments(seed: u64, weather: &Weather) -> Vec<Moment> {
+pub fn moments(seed: u64, weather: &Scenario) -> Vec<Moment> {
     let (mut moments, steps, failed) = film(seed, weather, 0);
     let skipped = steps.saturating_sub(STEPS);
     if failed.is_some() && skipped > 0 {
@@ -56,7 +56,7 @@ pub fn moments(seed: u64, weather: &Weather) -> Vec<Moment> {
 
 /// Returns the moments of a run without its first steps, the number of all its steps, and the
 /// reason if it fails.
-fn film(seed: u64, weather: &Weather, skips: u64) -> (Vec<Moment>, u64, Option<String>) {
+fn film(seed: u64, weather: &Scenario, skips: u64) -> (Vec<Moment>, u64, Option<String>) {
     let film = Arc::new(Mutex::new(Film::of_run(weather, skips)));
     let seen = Arc::clone(&film);
     let see = move |shot: Shot<'_>| {
@@ -76,7 +76,7 @@ mod tests {
     /// rule. The disks confirm some writes that they lose.
     #[test]
     fn a_run_that_fails_ends_with_the_broken_rule() {
-        let mut weather = Weather::calm(3, 64);
+        let mut weather = Scenario::calm(3, 64);
         weather.disk.lies = 0.004;
         let text = |moment: Option<&Moment>| match moment.map(|moment| &moment.what) {
             Some(What::Note(text)) => text.clone(),

@@ -18,7 +18,7 @@ use crate::paxos::{
 pub(super) type Letter = (u64, Envelope);
 
 #[derive(Debug, Default)]
-pub(super) struct Tape {
+pub(super) struct Timeline {
     moments: Vec<Moment>,
     /// The acts of each node, by step.
     deeds: BTreeMap<u64, Vec<(NodeId, Vec<Clause>)>>,
@@ -64,7 +64,7 @@ struct Summary {
 }
 
 /// Observes the disk of one node.
-pub(super) struct AtNode<'a>(pub(super) &'a mut Tape, pub(super) NodeId);
+pub(super) struct AtNode<'a>(pub(super) &'a mut Timeline, pub(super) NodeId);
 
 impl Observer for AtNode<'_> {
     fn hear(&mut self, observed: Observed<'_>) {
@@ -77,7 +77,7 @@ impl Observer for AtNode<'_> {
 }
 
 /// Time: steps, waves and brief commands.
-impl Tape {
+impl Timeline {
     /// Begins a step with a comment of the script.
     pub(super) fn note(&mut self, text: &str) {
         self.end_brief();
@@ -237,7 +237,7 @@ impl Tape {
 }
 
 /// Runs of the simulator, where the steps of a scene have no waves of messages.
-impl Tape {
+impl Timeline {
     /// Returns the number of the last step.
     pub(super) fn last(&self) -> u64 {
         self.last
@@ -297,7 +297,7 @@ impl Tape {
 }
 
 /// Events.
-impl Tape {
+impl Timeline {
     /// A new cluster replaces all nodes.
     pub(super) fn cluster(&mut self, members: u16) {
         self.nodes.clear();

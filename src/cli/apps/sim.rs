@@ -13,7 +13,7 @@ use std::time::Instant;
 use super::replay;
 use crate::cli::common::exit::{Failure, Status};
 use crate::paxos::{Incarnation, NodeId};
-use crate::sim::{self, Findings, Total, Weather, explore};
+use crate::sim::{self, Findings, Scenario, Total, explore};
 use crate::storage::wal;
 use crate::tools::audit;
 
@@ -129,7 +129,7 @@ fn explore(args: &SimArgs, small: SmallWorld) -> Result<(), Failure> {
 
 /// Shows one run while it happens. A broken rule is a panic, which prints the reason.
 fn one(args: &SimArgs) -> Result<(), Failure> {
-    let weather = Weather::draw(args.seed, args.nodes);
+    let weather = Scenario::draw(args.seed, args.nodes);
     let mut out = std::io::stdout().lock();
     let told = writeln!(out, "seed {}: {weather:?}\n{}", args.seed, sim::HEADING);
     drop(out);
@@ -139,7 +139,7 @@ fn one(args: &SimArgs) -> Result<(), Failure> {
         let _ = writeln!(std::io::stdout(), "{line}");
     });
     let tracer = args.trace.as_deref().map(|folder| tracer(folder)).transpose()?;
-    let ears = sim::Ears { sink: Some(sink), tracer };
+    let ears = sim::Sinks { sink: Some(sink), tracer };
     let run = std::panic::AssertUnwindSafe(|| sim::run_told(args.seed, weather, ears));
     let report = std::panic::catch_unwind(run);
     let report = report.map_err(|_| {

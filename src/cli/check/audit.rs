@@ -16,9 +16,9 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cluster::{Cluster, Service};
 use crate::node::{self, Pace, Storage};
 use crate::paxos::{NodeId, Record};
-use crate::rsm::{Executor, Shelf};
+use crate::rsm::{ArchiveStore, Executor};
 use crate::services::hosted::Hosted;
-use crate::storage::archive::ReadShelf;
+use crate::storage::archive::ReadOnlyArchive;
 use crate::storage::wal::{self, Contents};
 use crate::tools::audit::{self, Acknowledged, Book, Failed, Ledger, Proof, Refuted};
 use report::Row;
@@ -67,7 +67,7 @@ pub(crate) struct AuditArgs {
 /// A store that was read, with its name.
 struct Opened {
     name: String,
-    storage: Storage<Contents, ReadShelf>,
+    storage: Storage<Contents, ReadOnlyArchive>,
 }
 
 pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {

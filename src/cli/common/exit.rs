@@ -8,7 +8,7 @@ use super::logging;
 use crate::cluster;
 use crate::net::tls;
 use crate::node;
-use crate::rsm::ShelfError;
+use crate::rsm::ArchiveError;
 use crate::server;
 use crate::server::transport::listener;
 use crate::storage::disk::verdict;
@@ -216,10 +216,10 @@ impl From<node::Error<wal::Error>> for Failure {
         match error {
             node::Error::Log(error) => Failure::from(error),
             node::Error::Shelf(error) => match &*error {
-                ShelfError::Io { path, source } => {
+                ArchiveError::Io { path, source } => {
                     Failure::new(Status::Disk, verdict::line(path, source))
                 }
-                ShelfError::Damaged { .. } => Failure::new(Status::Disk, error),
+                ArchiveError::Damaged { .. } => Failure::new(Status::Disk, error),
             },
             node::Error::Replaced(_)
             | node::Error::Unadmitted { .. }

@@ -13,7 +13,7 @@ use crate::cli::common::logging;
 use crate::cli::write_line;
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome};
-use crate::services::lock::{Broken, By, Edge, Hold, Line, Refusal, Waiter, Word};
+use crate::services::lock::{Broken, By, Edge, Hold, Line, Refusal, ServiceMessage, Waiter};
 use crate::text::escape::{is_harmful, print};
 use crate::text::terminal::harmless;
 use crate::wire::client::Entry;

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Map, Value, json};
 
 use crate::cli::lock::{text, time};
-use crate::services::poll::{Poll, Refusal, Row, Settled, Tally, Why, Word};
+use crate::services::poll::{Poll, Refusal, Row, ServiceMessage, Settled, Tally, Why};
 use crate::text::terminal::harmless;
 use crate::wire::client::Entry;
 

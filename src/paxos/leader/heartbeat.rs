@@ -13,7 +13,7 @@ use crate::paxos::notice::ReadId;
 
 /// The heartbeat rounds of one ballot, kept by its leader.
 #[derive(Clone, Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct Heartbeats {
     me: NodeId,
     quorum: usize,
     round: u64,
@@ -43,18 +43,18 @@ struct Echoed {
 /// The number of rounds kept. An echo of an older round is too late to prove anything.
 const ROUNDS_KEPT: usize = 32;
 
-impl Pulse {
+impl Heartbeats {
     /// The pulse of a leader that has just finished phase 1. Each promise counts as an echo.
     pub(crate) fn new(
         me: NodeId,
         quorum: usize,
         promised: impl IntoIterator<Item = (NodeId, Incarnation)>,
         now: u64,
-    ) -> Pulse {
+    ) -> Heartbeats {
         let echoed = |(node, incarnation)| {
             (node, Echoed { round: 0, sent_at: now, heard_at: now, incarnation })
         };
-        Pulse {
+        Heartbeats {
             me,
             quorum,
             round: 0,
@@ -178,8 +178,8 @@ mod tests {
 
     const STORE: Incarnation = Incarnation(1);
 
-    fn pulse() -> Pulse {
-        Pulse::new(NodeId(0), 2, [(NodeId(1), STORE)], 100)
+    fn pulse() -> Heartbeats {
+        Heartbeats::new(NodeId(0), 2, [(NodeId(1), STORE)], 100)
     }
 
     #[test]

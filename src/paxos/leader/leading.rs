@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::commander::Commander;
-use super::heartbeat::Pulse;
+use super::heartbeat::Heartbeats;
 use super::intake::Next;
 use super::{Closing, Lead, Leadership};
 use crate::paxos::ballot::{NodeId, Slot};
@@ -25,7 +25,8 @@ impl Replica {
         };
         let scout = campaign.scout;
         let ballot = scout.ballot;
-        let pulse = Pulse::new(self.config.node, self.config.quorum(), scout.voters(), self.now);
+        let pulse =
+            Heartbeats::new(self.config.node, self.config.quorum(), scout.voters(), self.now);
         let (ahead, _) = scout.highest_mark();
         // Waiting requests are dropped if another node has led meanwhile: it may have decided them.
         let kept = campaign.intake.filter(|_| scout.is_alone());

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::{Extent, Shelf, ShelfError, SnapshotStore};
+use super::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 use crate::paxos::Slot;
 
 /// Runs the suite on a shelf. `open` opens the shelf again, and `tear` damages its last entry.
@@ -14,7 +14,7 @@ use crate::paxos::Slot;
 /// # Panics
 ///
 /// If the shelf breaks the contract.
-pub fn run<S: Shelf + SnapshotStore>(mut open: impl FnMut() -> S, mut tear: impl FnMut()) {
+pub fn run<S: ArchiveStore + SnapshotStore>(mut open: impl FnMut() -> S, mut tear: impl FnMut()) {
     let entries = example();
     begins_empty(&open());
     let mut shelf = open();
@@ -31,14 +31,14 @@ pub fn run<S: Shelf + SnapshotStore>(mut open: impl FnMut() -> S, mut tear: impl
     takes_back_nothing_behind_another(&mut open(), base);
 }
 
-fn begins_empty(shelf: &impl WholeShelf) {
+fn begins_empty(shelf: &impl WholeStore) {
     assert_eq!(shelf.extent(), Extent::default());
     assert_eq!(page(shelf, 0, 100), []);
     assert_eq!(kept(shelf), []);
 }
 
 /// Appends the first half of the entries in batches of different sizes, and reads each batch back.
-fn grows(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)]) {
+fn grows(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
     let mut done = 0;
     for count in 0..8 {
         shelf.append(&entries[done..done + count]).expect("appended");
@@ -50,7 +50,7 @@ fn grows(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)]) {
 }
 
 /// Appends the second half in three parts, each with a snapshot. Returns the last two extents.
-fn keeps_two(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)]) -> [Extent; 2] {
+fn keeps_two(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)]) -> [Extent; 2] {
     let half = entries.len() / 2;
     let mut extents = Vec::new();
     let mut tokens = Vec::new();
@@ -67,7 +67,7 @@ fn keeps_two(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)]) -> [Extent;
 }
 
 /// Checks after a restart that the stored entries are back, and that a cut removes the others.
-fn outlives(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
+fn outlives(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
     assert_eq!(kept(shelf), [(extents[1].end, snapshot(2)), (extents[0].end, snapshot(1))]);
     shelf.append(&[(extents[1].end, "above".into())]).expect("appended");
     shelf.cut(extents[1]).expect("cut");
@@ -75,7 +75,7 @@ fn outlives(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)], extents: &[E
     pages_are_right(shelf, entries);
 }
 
-fn refuses_what_it_does_not_hold(shelf: &mut impl WholeShelf, extents: &[Extent; 2]) {
+fn refuses_what_it_does_not_hold(shelf: &mut impl WholeStore, extents: &[Extent; 2]) {
     let newest = extents[1];
     let more = newest.then(newest.end, b"never appended");
     let others = [
@@ -87,13 +87,13 @@ fn refuses_what_it_does_not_hold(shelf: &mut impl WholeShelf, extents: &[Extent;
     ];
     for to in others {
         let refused = shelf.cut(to);
-        assert!(matches!(refused, Err(ShelfError::Damaged { .. })), "{to}: {refused:?}");
+        assert!(matches!(refused, Err(ArchiveError::Damaged { .. })), "{to}: {refused:?}");
         assert_eq!(shelf.extent(), newest, "nothing is changed by that");
     }
 }
 
 /// Cuts back to the older snapshot and continues with a different history.
-fn goes_back(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
+fn goes_back(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
     shelf.cut(extents[0]).expect("cut");
     assert_eq!(kept(shelf), [(extents[0].end, snapshot(1))], "the newer's archive is not there");
     assert!(shelf.cut(extents[1]).is_err(), "what was cut is gone");
@@ -116,7 +116,7 @@ fn goes_back(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)], extents: &[
 }
 
 /// Takes back the entries above several cuts. Returns the extent of the last snapshot.
-fn takes_back(shelf: &mut impl WholeShelf) -> Extent {
+fn takes_back(shelf: &mut impl WholeStore) -> Extent {
     let entries = example();
     assert!(!regain(shelf), "nothing was cut");
     shelf.cut(Extent::default()).expect("cut");
@@ -140,13 +140,13 @@ fn takes_back(shelf: &mut impl WholeShelf) -> Extent {
 }
 
 /// Takes back entries above the snapshot after a restart.
-fn takes_back_what_an_earlier_life_left(shelf: &mut impl WholeShelf, base: Extent) {
+fn takes_back_what_an_earlier_life_left(shelf: &mut impl WholeStore, base: Extent) {
     shelf.cut(base).expect("cut");
     assert_regains(shelf, &example());
 }
 
 /// Takes back all entries except the damaged one and those stored together with it.
-fn takes_back_what_is_whole(shelf: &mut impl WholeShelf, base: Extent) {
+fn takes_back_what_is_whole(shelf: &mut impl WholeStore, base: Extent) {
     shelf.cut(base).expect("cut");
     while regain(shelf) {}
     let (entries, held) = (example(), shelf.extent());
@@ -157,7 +157,7 @@ fn takes_back_what_is_whole(shelf: &mut impl WholeShelf, base: Extent) {
 }
 
 /// Checks that entries that were cut are lost as soon as something is appended.
-fn takes_back_nothing_behind_another(shelf: &mut impl WholeShelf, base: Extent) {
+fn takes_back_nothing_behind_another(shelf: &mut impl WholeStore, base: Extent) {
     shelf.cut(base).expect("cut");
     assert!(regain(shelf), "once more");
     shelf.append(&[]).expect("nothing to append");
@@ -173,7 +173,7 @@ fn takes_back_nothing_behind_another(shelf: &mut impl WholeShelf, base: Extent) 
 }
 
 /// Checks that the shelf takes back all of these entries, piece by piece.
-fn assert_regains(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)]) {
+fn assert_regains(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
     let mut before = shelf.extent();
     while regain(shelf) {
         let held = shelf.extent();
@@ -186,7 +186,7 @@ fn assert_regains(shelf: &mut impl WholeShelf, entries: &[(Slot, Bytes)]) {
 }
 
 /// Reads pages from every slot with small and large limits, and checks their content.
-fn pages_are_right(shelf: &impl WholeShelf, entries: &[(Slot, Bytes)]) {
+fn pages_are_right(shelf: &impl WholeStore, entries: &[(Slot, Bytes)]) {
     let end = entries.last().map_or(0, |(slot, _)| slot.0 + 2);
     for from in 0..end {
         let rest: Vec<_> = entries.iter().filter(|(slot, _)| slot.0 >= from).cloned().collect();
@@ -202,11 +202,11 @@ fn pages_are_right(shelf: &impl WholeShelf, entries: &[(Slot, Bytes)]) {
     }
 }
 
-fn page(shelf: &impl Shelf, from: u64, bytes_max: usize) -> Vec<(Slot, Bytes)> {
+fn page(shelf: &impl ArchiveStore, from: u64, bytes_max: usize) -> Vec<(Slot, Bytes)> {
     shelf.page(Slot(from), bytes_max).expect("read")
 }
 
-fn regain(shelf: &mut impl Shelf) -> bool {
+fn regain(shelf: &mut impl ArchiveStore) -> bool {
     shelf.regain().expect("no fault")
 }
 
@@ -229,29 +229,29 @@ fn example() -> Vec<(Slot, Bytes)> {
 }
 
 /// A shelf with both traits.
-trait WholeShelf: Shelf + SnapshotStore {}
+trait WholeStore: ArchiveStore + SnapshotStore {}
 
-impl<S: Shelf + SnapshotStore> WholeShelf for S {}
+impl<S: ArchiveStore + SnapshotStore> WholeStore for S {}
 
 #[cfg(test)]
 mod tests {
     use std::sync::{Arc, Mutex, MutexGuard};
 
     use super::*;
-    use crate::rsm::MemoryShelf;
+    use crate::rsm::MemoryArchive;
 
     /// A shelf in memory that can be reopened.
     #[derive(Clone, Debug, Default)]
-    struct Shared(Arc<Mutex<MemoryShelf>>);
+    struct Shared(Arc<Mutex<MemoryArchive>>);
 
     impl Shared {
-        fn shelf(&self) -> MutexGuard<'_, MemoryShelf> {
+        fn shelf(&self) -> MutexGuard<'_, MemoryArchive> {
             self.0.lock().expect("whole")
         }
     }
 
-    impl Shelf for Shared {
-        fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ShelfError> {
+    impl ArchiveStore for Shared {
+        fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
             self.shelf().append(entries)
         }
 
@@ -259,29 +259,29 @@ mod tests {
             self.shelf().extent()
         }
 
-        fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+        fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
             self.shelf().page(from, bytes_max)
         }
 
-        fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+        fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
             self.shelf().cut(to)
         }
 
-        fn regain(&mut self) -> Result<bool, ShelfError> {
+        fn regain(&mut self) -> Result<bool, ArchiveError> {
             self.shelf().regain()
         }
 
-        fn clone_box(&self) -> Box<dyn Shelf> {
+        fn clone_box(&self) -> Box<dyn ArchiveStore> {
             Box::new(self.clone())
         }
     }
 
     impl SnapshotStore for Shared {
-        fn store(&mut self, slot: Slot, at: Extent, snapshot: &[u8]) -> Result<(), ShelfError> {
+        fn store(&mut self, slot: Slot, at: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
             self.shelf().store(slot, at, snapshot)
         }
 
-        fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+        fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
             self.shelf().kept()
         }
     }

@@ -6,12 +6,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::{Extent, Shelf, ShelfError, SnapshotStore};
+use super::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 use crate::paxos::Slot;
 
 /// An archive and up to two snapshots.
 #[derive(Clone, Debug, Default)]
-pub struct MemoryShelf {
+pub struct MemoryArchive {
     entries: Vec<(Slot, Bytes)>,
     extent: Extent,
     /// The entries that were cut, until something is appended.
@@ -23,8 +23,8 @@ pub struct MemoryShelf {
 /// The number of entries taken back at a time.
 const PIECE: usize = 7;
 
-impl Shelf for MemoryShelf {
-    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ShelfError> {
+impl ArchiveStore for MemoryArchive {
+    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
         if !entries.is_empty() {
             self.above.clear();
         }
@@ -37,7 +37,7 @@ impl Shelf for MemoryShelf {
         self.extent
     }
 
-    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let start = self.entries.partition_point(|(slot, _)| *slot < from);
         let rest = &self.entries[start..];
         let mut bytes = 0;
@@ -49,11 +49,11 @@ impl Shelf for MemoryShelf {
         Ok(rest[..count].to_vec())
     }
 
-    fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+    fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         let length = self.entries.partition_point(|(slot, _)| *slot < to.end);
         let held = extent(Extent::default(), &self.entries[..length]);
         if held != to {
-            return Err(ShelfError::damaged(Path::new("memory"), format!("{held}, not {to}")));
+            return Err(ArchiveError::damaged(Path::new("memory"), format!("{held}, not {to}")));
         }
         let cut = self.entries.split_off(length);
         self.above.splice(0..0, cut);
@@ -62,14 +62,14 @@ impl Shelf for MemoryShelf {
         Ok(())
     }
 
-    fn regain(&mut self) -> Result<bool, ShelfError> {
+    fn regain(&mut self) -> Result<bool, ArchiveError> {
         let piece: Vec<_> = self.above.drain(..PIECE.min(self.above.len())).collect();
         self.extent = extent(self.extent, &piece);
         self.entries.extend_from_slice(&piece);
         Ok(!piece.is_empty())
     }
 
-    fn clone_box(&self) -> Box<dyn Shelf> {
+    fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }
 }
@@ -79,7 +79,7 @@ fn extent(from: Extent, entries: &[(Slot, Bytes)]) -> Extent {
 }
 
 #[cfg(test)]
-impl MemoryShelf {
+impl MemoryArchive {
     /// Removes the last entry, as if it were damaged.
     pub(super) fn tear(&mut self) {
         let last = self.entries.pop();
@@ -88,8 +88,8 @@ impl MemoryShelf {
     }
 }
 
-impl SnapshotStore for MemoryShelf {
-    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ShelfError> {
+impl SnapshotStore for MemoryArchive {
+    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
         assert!(archive.entries <= self.extent.entries, "what a snapshot names is appended before");
         self.snapshots.retain(|(other, ..)| *other < slot);
         self.snapshots.drain(..self.snapshots.len().saturating_sub(1));
@@ -97,7 +97,7 @@ impl SnapshotStore for MemoryShelf {
         Ok(())
     }
 
-    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let newest_first = self.snapshots.iter().rev();
         Ok(newest_first.map(|(slot, _, snapshot)| (*slot, snapshot.clone())).collect())
     }

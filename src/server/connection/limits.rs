@@ -38,7 +38,7 @@ const CONNECTIONS_LEAST: usize = 16;
 pub(crate) const FULL: &str = "too many clients are connected";
 
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct ConnectionLimits {
     strangers: Arc<Room>,
     members: Arc<Room>,
     clients: Arc<Room>,
@@ -71,9 +71,9 @@ pub(crate) struct Place {
     address: IpAddr,
 }
 
-impl Places {
+impl ConnectionLimits {
     /// Creates the places of a node with this number of peers, within the process's file limit.
-    pub(crate) fn new(peers: usize, clients_per_address: usize) -> Places {
+    pub(crate) fn new(peers: usize, clients_per_address: usize) -> ConnectionLimits {
         let descriptors = raise_file_limit();
         let sizes = Sizes::within(descriptors, peers);
         if sizes.clients < CLIENTS_MAX {
@@ -86,11 +86,11 @@ impl Places {
                  time. `ulimit -n` raises the limit"
             );
         }
-        Places::of(sizes, clients_per_address)
+        ConnectionLimits::of(sizes, clients_per_address)
     }
 
-    fn of(sizes: Sizes, clients_per_address: usize) -> Places {
-        Places {
+    fn of(sizes: Sizes, clients_per_address: usize) -> ConnectionLimits {
+        ConnectionLimits {
             strangers: Room::new(sizes.strangers, STRANGERS_PER_ADDRESS),
             members: Room::new(sizes.members, STRANGERS_PER_ADDRESS),
             clients: Room::new(sizes.clients, clients_per_address),
@@ -202,8 +202,8 @@ mod tests {
     const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    fn places() -> Places {
-        Places::of(Sizes { strangers: 100, members: 40, clients: 10 }, 3)
+    fn places() -> ConnectionLimits {
+        ConnectionLimits::of(Sizes { strangers: 100, members: 40, clients: 10 }, 3)
     }
 
     /// Takes places until one is refused.

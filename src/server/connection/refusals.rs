@@ -20,14 +20,14 @@ const AGAIN: Duration = Duration::from_secs(3600);
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(crate) struct Complaints {
+pub(crate) struct Refusals {
     /// The complaints that were logged, with the time of each.
     made: Mutex<BTreeMap<(IpAddr, String), Instant>>,
     /// The number of refused callers by reason.
     refused: Mutex<BTreeMap<&'static str, u64>>,
 }
 
-impl Complaints {
+impl Refusals {
     /// Logs why a caller was refused, or why its connection ended. A new complaint is a warning,
     /// and a repeated one a debug message.
     pub(crate) fn make(&self, address: IpAddr, reason: &str) {
@@ -80,7 +80,7 @@ mod tests {
     /// Fails if each call causes a warning, or if a complaint silences others or other callers.
     #[test]
     fn a_complaint_is_made_once_in_a_while() {
-        let (complaints, now) = (Complaints::default(), Instant::now());
+        let (complaints, now) = (Refusals::default(), Instant::now());
         let (one, two) = (Ipv4Addr::new(10, 0, 0, 1).into(), Ipv4Addr::new(10, 0, 0, 2).into());
         assert!(complaints.is_news(one, "a", now));
         assert!(!complaints.is_news(one, "a", now + AGAIN / 2));

@@ -22,7 +22,7 @@ const PAUSES_MAX: usize = 3;
 
 /// The events, and what decides when the node handles them.
 #[derive(Debug)]
-pub(crate) struct Gathering {
+pub(crate) struct Batcher {
     events: Vec<Event>,
     /// The time at which the node last handled such events.
     handled: Instant,
@@ -32,9 +32,9 @@ pub(crate) struct Gathering {
     pauses: Vec<usize>,
 }
 
-impl Gathering {
-    pub(crate) fn new() -> Gathering {
-        Gathering {
+impl Batcher {
+    pub(crate) fn new() -> Batcher {
+        Batcher {
             events: Vec::new(),
             handled: Instant::now(),
             expected: 0,
@@ -96,7 +96,7 @@ mod tests {
     /// Fails if requests wait for votes that do not come, or if they do not wait at all.
     #[test]
     fn new_requests_wait_for_the_votes_on_earlier_ones() {
-        let mut gathering = Gathering::new();
+        let mut gathering = Batcher::new();
         gathering.handled += Duration::from_secs(1);
         gathering.add(Event::Heal);
         assert!(gathering.take(true).is_empty());
@@ -109,7 +109,7 @@ mod tests {
     /// Fails if a client that never asks again delays the others.
     #[test]
     fn pauses_last_as_long_as_they_bring_more() {
-        let mut gathering = Gathering::new();
+        let mut gathering = Batcher::new();
         let mut pauses_of = |arrivals: &[usize]| {
             (0..9).for_each(|_| gathering.expect_one());
             for (pause, count) in arrivals.iter().enumerate() {

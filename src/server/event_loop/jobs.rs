@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::node::Event;
 use crate::paxos::{Change, ClientId, Members, NodeId, Slot};
-use crate::rsm::{ShelfError, Snapshot};
+use crate::rsm::{ArchiveError, Snapshot};
 use crate::server::connection::reply_queue::ReplyQueue;
 use crate::server::transport::incoming::Sink;
 use crate::wire::client::{Entry, NoChange, NodeStatus, Order, Refusal};
@@ -53,7 +53,7 @@ pub(crate) enum Job {
     /// This client's connection ended.
     Gone(ClientId),
     /// The snapshot writer failed. The node must stop.
-    Fail(Arc<ShelfError>),
+    Fail(Arc<ArchiveError>),
     /// An order to settle the log and end.
     Stop,
 }

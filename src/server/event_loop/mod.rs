@@ -22,18 +22,18 @@ use tokio::sync::mpsc;
 
 use super::connection::bulk_sender::BulkSender;
 use super::connection::reply_queue::ReplyQueue;
-use super::membership::leadership_transfer::Handovers;
-use super::membership::reconfiguration::Changes;
+use super::membership::leadership_transfer::LeadershipTransfers;
+use super::membership::reconfiguration::Reconfigurations;
 use super::output::recovery_log::RecoveryLog;
 use super::output::status_log::{self, StatusLog};
-use super::stats::recorder::Measuring;
+use super::stats::recorder::StatsRecorder;
 use crate::node::{self, Event, Node, Output};
 use crate::paxos::{ClientId, Incarnation, Members, NodeId, Request, RequestNumber, Slot, Wal};
 use crate::rsm::StateMachine;
 use crate::server::transport::address_book::AddressBook;
 use crate::wire::client::{FromNode, Order, Role};
 use crate::wire::protocol;
-use batching::Gathering;
+use batching::Batcher;
 use jobs::{Job, Waiting};
 use peer_network::{DECIDE_DELAY, PeerNetwork};
 use peers::Peers;
@@ -61,7 +61,7 @@ const QUEUED_AFTER: Duration = Duration::from_millis(100);
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
 /// The node, its clock, and the queues for its answers.
-pub(super) struct Drive<W, M> {
+pub(super) struct EventLoop<W, M> {
     node: Node<W, M>,
     snapshot_writer: SnapshotWriter,
     network: PeerNetwork,
@@ -75,7 +75,7 @@ pub(super) struct Drive<W, M> {
     /// The queues with added answers. All answers to one client leave in one write.
     answered: Vec<ReplyQueue>,
     bulk_sender: BulkSender,
-    gathering: Gathering,
+    gathering: Batcher,
     /// The queued requests whose clients were not told yet, with the time of their arrival.
     queued: VecDeque<(Instant, ClientId, RequestNumber)>,
     queries: BTreeMap<u64, (u64, ReplyQueue)>,
@@ -85,12 +85,12 @@ pub(super) struct Drive<W, M> {
     beat: Instant,
     is_settled: bool,
     status_log: StatusLog,
-    handovers: Handovers,
-    changes: Changes,
-    measuring: Measuring,
+    handovers: LeadershipTransfers,
+    changes: Reconfigurations,
+    measuring: StatsRecorder,
 }
 
-impl<W: Wal, M: StateMachine> Drive<W, M> {
+impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     pub(super) fn new(
         (node, snapshot_writer): (Node<W, M>, SnapshotWriter),
         peers: Arc<Peers>,
@@ -98,9 +98,9 @@ impl<W: Wal, M: StateMachine> Drive<W, M> {
         book: Arc<AddressBook>,
         election: Duration,
         bulk_sender: BulkSender,
-    ) -> Drive<W, M> {
+    ) -> EventLoop<W, M> {
         let stores = node.replica().config().peers().map(|peer| (peer, None)).collect();
-        Drive {
+        EventLoop {
             node,
             snapshot_writer,
             network: PeerNetwork::new(Arc::clone(&peers)),
@@ -112,7 +112,7 @@ impl<W: Wal, M: StateMachine> Drive<W, M> {
             routes: BTreeMap::new(),
             answered: Vec::new(),
             bulk_sender,
-            gathering: Gathering::new(),
+            gathering: Batcher::new(),
             queued: VecDeque::new(),
             queries: BTreeMap::new(),
             queries_asked: 0,
@@ -121,14 +121,14 @@ impl<W: Wal, M: StateMachine> Drive<W, M> {
             beat: Instant::now(),
             is_settled: false,
             status_log: StatusLog::default(),
-            handovers: Handovers::default(),
-            changes: Changes::default(),
-            measuring: Measuring::default(),
+            handovers: LeadershipTransfers::default(),
+            changes: Reconfigurations::default(),
+            measuring: StatsRecorder::default(),
         }
     }
 
     /// Publishes the figures of the node, now and from now on.
-    pub(super) fn measured(mut self, measuring: Measuring) -> Drive<W, M> {
+    pub(super) fn measured(mut self, measuring: StatsRecorder) -> EventLoop<W, M> {
         self.measuring = measuring;
         self.measuring.publish(&self.node, &self.network);
         self

@@ -25,9 +25,9 @@ type Done = oneshot::Sender<Result<(), String>>;
 
 /// The hand-over that is under way: everybody who waits for its end, with the chosen member.
 #[derive(Debug, Default)]
-pub(crate) struct Handovers(Vec<(NodeId, Done)>);
+pub(crate) struct LeadershipTransfers(Vec<(NodeId, Done)>);
 
-impl Handovers {
+impl LeadershipTransfers {
     /// Returns the event that begins a hand-over, or answers with the reason why there is none.
     pub(crate) fn begin<W: Wal, M: StateMachine>(
         &mut self,

@@ -15,9 +15,9 @@ type Done = oneshot::Sender<Result<(Slot, Members), NoChange>>;
 
 /// The change that is under way: the new members, and who waits for them.
 #[derive(Debug, Default)]
-pub(crate) struct Changes(Option<(Members, Done)>);
+pub(crate) struct Reconfigurations(Option<(Members, Done)>);
 
-impl Changes {
+impl Reconfigurations {
     /// Returns the event that begins a change, or answers with the reason why there is none.
     pub(crate) fn begin<W: Wal, M: StateMachine>(
         &mut self,

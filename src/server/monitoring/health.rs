@@ -8,7 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::paxos::Limits;
-use crate::server::Figures;
+use crate::server::Stats;
 
 /// The time without new figures after which the node's thread counts as dead. A slow disk may take
 /// seconds for a sync.
@@ -38,11 +38,11 @@ impl fmt::Display for Check {
 }
 
 /// Checks whether the node's thread runs. A node that reads its log has no figures yet, and lives.
-pub(super) fn life(figures: Option<&Figures>) -> Check {
+pub(super) fn life(figures: Option<&Stats>) -> Check {
     moves(figures, DEAD)
 }
 
-fn moves(figures: Option<&Figures>, patience: Duration) -> Check {
+fn moves(figures: Option<&Stats>, patience: Duration) -> Check {
     let silence = figures.map_or(Duration::ZERO, |figures| figures.at.elapsed());
     let is_ok = silence < patience;
     let seconds = silence.as_secs();
@@ -51,7 +51,7 @@ fn moves(figures: Option<&Figures>, patience: Duration) -> Check {
 }
 
 /// Checks whether the node can serve clients.
-pub(super) fn readiness(figures: Option<&Figures>, is_stopping: bool) -> Vec<Check> {
+pub(super) fn readiness(figures: Option<&Stats>, is_stopping: bool) -> Vec<Check> {
     let Some(figures) = figures else { return vec![Check::new(false, "has read its log")] };
     let (status, missing) = (&figures.status, figures.missing_slots);
     let leader = match (status.leader, status.leaderless) {
@@ -87,7 +87,7 @@ pub(super) mod tests {
     use crate::server::{Commits, Counts};
     use crate::wire::client::{NodeStatus, Role};
 
-    pub(in crate::server::monitoring) fn figures() -> Figures {
+    pub(in crate::server::monitoring) fn figures() -> Stats {
         let status = NodeStatus {
             node: NodeId(0),
             incarnation: Incarnation(1),
@@ -109,7 +109,7 @@ pub(super) mod tests {
             silences: Vec::new(),
             leaderless: None,
         };
-        Figures {
+        Stats {
             at: Instant::now(),
             status,
             view: None,
@@ -127,7 +127,7 @@ pub(super) mod tests {
     /// Fails if one of the checks always passes, or if the loss of a leader ends a node's life.
     #[test]
     fn a_node_is_ready_when_it_can_serve_and_lives_as_long_as_it_moves() {
-        let failed = |figures: &Figures, is_stopping| {
+        let failed = |figures: &Stats, is_stopping| {
             let checks = readiness(Some(figures), is_stopping);
             let failed = checks.iter().filter(|check| !check.is_ok);
             failed.map(|check| check.what.clone()).collect::<Vec<_>>()

@@ -18,7 +18,7 @@ use prometheus_client::registry::Registry;
 use super::Monitor;
 use super::process::Process;
 use crate::net::tls::Tls;
-use crate::server::{Callers, Figures, Histogram};
+use crate::server::{Callers, Histogram, Stats};
 use crate::wire::client::Role;
 
 /// Returns the current metrics of a node.
@@ -46,7 +46,7 @@ struct Reading {
     labels: [(&'static str, String); 4],
     certificate_ends: Option<SystemTime>,
     /// `None` while the node reads its log.
-    figures: Option<Arc<Figures>>,
+    figures: Option<Arc<Stats>>,
     callers: Callers,
     free_bytes: u64,
     process: Process,
@@ -92,7 +92,7 @@ impl Collector for Reading {
     }
 }
 
-fn leading(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+fn leading(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     let status = &figures.status;
     let known = figures.view;
     let (configuration, view) = known.map_or((0, 0), |view| (view.configuration, view.number));
@@ -108,11 +108,15 @@ fn leading(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
         "Number of the last change of members, after which views count anew.",
         u64::from(configuration),
     )?;
-    page.counter("indelible_leader_changes_total", "Changes from one leader to another.", changes)?;
+    page.counter(
+        "indelible_leader_changes_total",
+        "Reconfigurations from one leader to another.",
+        changes,
+    )?;
     page.gauge("indelible_members", "Members of the cluster.", u64::from(status.members))
 }
 
-fn log(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+fn log(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     let (status, commits) = (&figures.status, &figures.commits);
     page.gauge("indelible_decided_slot", "All slots below are decided.", status.decided.0)?;
     page.gauge("indelible_applied_slot", "All slots below are executed.", status.applied.0)?;
@@ -135,7 +139,7 @@ fn log(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
     )
 }
 
-fn requests(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+fn requests(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     let counts = &figures.counts;
     let results =
         [("applied", counts.applied), ("busy", counts.busy), ("rejected", counts.rejected)];
@@ -153,7 +157,7 @@ fn requests(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
     page.gauge("indelible_sessions", "Sessions of clients.", figures.sessions as u64)
 }
 
-fn peers(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+fn peers(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     let silences = figures.status.silences.iter();
     let silences = silences.map(|(peer, millis)| (peer.0.to_string(), *millis as f64 / 1000.0));
     let sent = |count: fn(&_) -> u64| {
@@ -180,7 +184,7 @@ fn peers(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
         .values("peer", sent(|traffic| u64::from(traffic.is_encrypted)))
 }
 
-fn store(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
+fn store(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     let counts = &figures.counts;
     let remaining = figures.status.transfer.map_or(0, |transfer| transfer.to_come);
     page.gauge("indelible_snapshot_slot", "Slot of the newest snapshot.", figures.snapshot.0)?;
@@ -202,7 +206,7 @@ fn store(page: &mut Page<'_>, figures: &Figures) -> fmt::Result {
     )
 }
 
-fn callers(page: &mut Page<'_>, callers: &Callers, figures: Option<&Figures>) -> fmt::Result {
+fn callers(page: &mut Page<'_>, callers: &Callers, figures: Option<&Stats>) -> fmt::Result {
     let sent = figures.map_or(&[][..], |figures| &figures.sent);
     let peers = sent.iter().filter(|(_, traffic)| traffic.is_connected).count();
     let kinds = [("client", callers.clients), ("peer", peers), ("unknown", callers.unidentified)];
@@ -288,7 +292,7 @@ mod tests {
         let reading = Reading {
             labels: ["version", "cluster", "service", "node"].map(|name| (name, String::new())),
             certificate_ends: None,
-            figures: Some(Arc::new(Figures { view, ..figures() })),
+            figures: Some(Arc::new(Stats { view, ..figures() })),
             callers: Callers::default(),
             free_bytes: 0,
             process: Process::own(),

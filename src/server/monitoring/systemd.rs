@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 
-use crate::server::{Figures, Meter};
+use crate::server::{Meter, Stats};
 use crate::wire::client::Role;
 
 const LOG_TARGET: &str = "indelible::monitoring::systemd";
@@ -52,7 +52,7 @@ fn notify(states: &[NotifyState<'_>]) {
 }
 
 /// Describes the role of a node and its view.
-fn line(figures: &Figures) -> String {
+fn line(figures: &Stats) -> String {
     let status = &figures.status;
     let view = figures.view.map_or_else(|| "0".to_owned(), |view| view.to_string());
     let role = match (status.role, status.leader) {

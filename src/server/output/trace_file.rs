@@ -25,7 +25,7 @@ use std::time::Duration;
 use super::log_file::{self, Error, Extent};
 use crate::node::trace::Line;
 use crate::paxos::{Envelope, Observed, Observer};
-use formatter::Pen;
+use formatter::Formatter;
 
 const LOG_TARGET: &str = "indelible::server::trace_file";
 
@@ -52,7 +52,7 @@ struct AtOnce {
     /// The file, until it fails.
     file: Option<File>,
     path: PathBuf,
-    pen: Pen,
+    pen: Formatter,
 }
 
 #[derive(Default)]
@@ -63,7 +63,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Waiting {
-    pen: Pen,
+    pen: Formatter,
     lines: Vec<u8>,
     state: State,
 }
@@ -113,7 +113,7 @@ impl TraceFile {
 /// In the same cases as [`TraceFile::open`].
 pub(crate) fn write_at_once(path: &Path) -> Result<Box<dyn Observer + Send>, Error> {
     let (file, path) = (Some(open_own(path)?), path.to_owned());
-    Ok(Box::new(AtOnce { file, path, pen: Pen::default() }))
+    Ok(Box::new(AtOnce { file, path, pen: Formatter::default() }))
 }
 
 /// The beginning of every trace. The rest of that line holds the state from which the node starts.
@@ -166,7 +166,7 @@ impl Drop for TraceFile {
 }
 
 impl Tape {
-    fn write(&self, write: impl FnOnce(&mut Pen, &mut Vec<u8>)) {
+    fn write(&self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
         let mut waiting = self.0.waiting();
         let Waiting { pen, lines, state } = &mut *waiting;
         if *state != State::Open {
@@ -199,7 +199,7 @@ impl Observer for Tape {
 }
 
 impl AtOnce {
-    fn write(&mut self, write: impl FnOnce(&mut Pen, &mut Vec<u8>)) {
+    fn write(&mut self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
         let Some(file) = &mut self.file else { return };
         let mut lines = Vec::new();
         write(&mut self.pen, &mut lines);

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use super::connection::limits::Places;
-use super::connection::refusals::Complaints;
+use super::connection::limits::ConnectionLimits;
+use super::connection::refusals::Refusals;
 use crate::client::View;
 use crate::paxos::{NodeId, Slot};
 use crate::server::transport::outgoing::Traffic;
@@ -21,14 +21,14 @@ use crate::wire::client::NodeStatus;
 /// The place where a server publishes its figures. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Meter {
-    figures: Arc<watch::Sender<Option<Arc<Figures>>>>,
-    callers: Arc<OnceLock<(Arc<Places>, Arc<Complaints>)>>,
+    figures: Arc<watch::Sender<Option<Arc<Stats>>>>,
+    callers: Arc<OnceLock<(Arc<ConnectionLimits>, Arc<Refusals>)>>,
 }
 
 /// The figures of a node at one moment.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Figures {
+pub struct Stats {
     /// The time of these figures. If it is long ago, the node's thread hangs.
     pub at: Instant,
     /// The status of the node, as its clients see it.
@@ -111,13 +111,13 @@ pub struct Histogram {
 impl Meter {
     /// Returns the newest figures, or `None` while the node reads its log.
     #[must_use]
-    pub fn figures(&self) -> Option<Arc<Figures>> {
+    pub fn figures(&self) -> Option<Arc<Stats>> {
         self.figures.borrow().clone()
     }
 
     /// Returns a receiver of all later figures.
     #[must_use]
-    pub fn subscribe(&self) -> watch::Receiver<Option<Arc<Figures>>> {
+    pub fn subscribe(&self) -> watch::Receiver<Option<Arc<Stats>>> {
         self.figures.subscribe()
     }
 
@@ -129,11 +129,11 @@ impl Meter {
         Callers { clients, unidentified, refused: complaints.refused() }
     }
 
-    pub(super) fn publish(&self, figures: Figures) {
+    pub(super) fn publish(&self, figures: Stats) {
         self.figures.send_replace(Some(Arc::new(figures)));
     }
 
-    pub(super) fn watch_callers(&self, places: &Arc<Places>, complaints: &Arc<Complaints>) {
+    pub(super) fn watch_callers(&self, places: &Arc<ConnectionLimits>, complaints: &Arc<Refusals>) {
         // Another server may use the same meter later. Then the callers of the first one count.
         let _ = self.callers.set((Arc::clone(places), Arc::clone(complaints)));
     }

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use super::{Commits, Counts, Figures, Meter};
+use super::{Commits, Counts, Meter, Stats};
 use crate::client::View;
 use crate::node::{Event, Node, Output};
 use crate::paxos::{
@@ -18,7 +18,7 @@ use crate::wire::client::{Outcome, Refusal, Role};
 
 /// The counters of the node's thread, if there is a meter.
 #[derive(Default)]
-pub(crate) struct Measuring(Option<Box<Counters>>);
+pub(crate) struct StatsRecorder(Option<Box<Counters>>);
 
 struct Counters {
     meter: Meter,
@@ -32,14 +32,14 @@ struct Counters {
     leader: Option<NodeId>,
 }
 
-impl Measuring {
+impl StatsRecorder {
     /// Counts for this meter, if there is one. Call it before the first event of the node.
-    pub(crate) fn start<W, M>(meter: Option<&Meter>, node: &mut Node<W, M>) -> Measuring
+    pub(crate) fn start<W, M>(meter: Option<&Meter>, node: &mut Node<W, M>) -> StatsRecorder
     where
         W: Wal,
         M: StateMachine,
     {
-        let Some(meter) = meter.cloned() else { return Measuring(None) };
+        let Some(meter) = meter.cloned() else { return StatsRecorder(None) };
         let commits = Arc::default();
         node.listen(Box::new(Commit {
             all: Arc::clone(&commits),
@@ -47,7 +47,14 @@ impl Measuring {
             began: None,
         }));
         let (counts, open, drafts) = (Counts::default(), BTreeMap::new(), BTreeMap::new());
-        Measuring(Some(Box::new(Counters { meter, counts, commits, open, drafts, leader: None })))
+        StatsRecorder(Some(Box::new(Counters {
+            meter,
+            counts,
+            commits,
+            open,
+            drafts,
+            leader: None,
+        })))
     }
 
     /// Counts a job before the node handles it.
@@ -118,7 +125,7 @@ impl Measuring {
         }
         let is_witness = status.role == Role::Witness;
         let unapplied = if is_witness { 0 } else { status.decided.since(status.applied) };
-        counters.meter.publish(Figures {
+        counters.meter.publish(Stats {
             at: Instant::now(),
             view: status.ballot.map(|ballot| View::known(ballot, replica.config())),
             missing_slots: replica.lag() + unapplied,

@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, Member, Service};
 use crate::net::tls::Tls;
 use crate::node::{Pace, Storage};
 use crate::paxos::{ClientId, Incarnation, NodeId, Slot, Wal};
-use crate::rsm::{Archive, Context, MemoryShelf, StateMachine};
+use crate::rsm::{Archive, Context, MemoryArchive, StateMachine};
 use crate::server::transport::listener::listen;
 use crate::storage::wal::MemoryWal;
 use crate::wire::client::Order;
@@ -104,7 +104,7 @@ impl Rig {
                 let stopped = async {
                     let _ = stopped.await;
                 };
-                let storage = Storage { wal, shelf: MemoryShelf::default() };
+                let storage = Storage { wal, shelf: MemoryArchive::default() };
                 let server = Server::new(&cluster, options).tls(tls);
                 let run = serve(listener, server, storage, Echo, stopped).await;
                 run.expect("runs until it is stopped");

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use crate::wire::service_message::Word;
+pub use crate::wire::service_message::ServiceMessage;
 
 use crate::paxos::{ClientId, Slot};
 
@@ -347,9 +347,9 @@ pub enum Answer {
     Unreadable,
 }
 
-impl Word for Ask {}
-impl Word for Said {}
-impl Word for Told {}
-impl Word for Broken {}
-impl Word for Question {}
-impl Word for Answer {}
+impl ServiceMessage for Ask {}
+impl ServiceMessage for Said {}
+impl ServiceMessage for Told {}
+impl ServiceMessage for Broken {}
+impl ServiceMessage for Question {}
+impl ServiceMessage for Answer {}

@@ -51,8 +51,8 @@ pub mod names;
 
 pub use machine::{Locks, TOLD_MAX};
 pub use messages::{
-    Answer, Ask, Broken, By, Edge, Hold, Line, Mode, Question, Refusal, Said, Told, Wait, Waiter,
-    Word,
+    Answer, Ask, Broken, By, Edge, Hold, Line, Mode, Question, Refusal, Said, ServiceMessage, Told,
+    Wait, Waiter,
 };
 
 #[doc(hidden)]

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::machine::table::Table;
-use super::messages::{Ask, Mode, Word};
+use super::messages::{Ask, Mode, ServiceMessage};
 
 /// Removes blanks around a name, including Unicode blanks such as the no-break space.
 #[must_use]

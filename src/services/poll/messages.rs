@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use crate::wire::service_message::Word;
+pub use crate::wire::service_message::ServiceMessage;
 
 use super::record::{Member, Poll, PollId, Row, Settled, Tally};
 use super::roles::{Office, Server};
@@ -246,9 +246,9 @@ pub enum Answer {
     Office(Office),
 }
 
-impl Word for Ask {}
-impl Word for Said {}
-impl Word for Told {}
-impl Word for Settled {}
-impl Word for Question {}
-impl Word for Answer {}
+impl ServiceMessage for Ask {}
+impl ServiceMessage for Said {}
+impl ServiceMessage for Told {}
+impl ServiceMessage for Settled {}
+impl ServiceMessage for Question {}
+impl ServiceMessage for Answer {}

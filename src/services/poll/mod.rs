@@ -90,7 +90,7 @@ pub mod roles;
 pub mod supervisor;
 
 pub use machine::Polls;
-pub use messages::{Answer, Ask, Question, Refusal, Said, Told, Word};
+pub use messages::{Answer, Ask, Question, Refusal, Said, ServiceMessage, Told};
 pub use record::{Closed, Member, Poll, PollId, Row, Settled, Tally, Why};
 pub use roles::{Backup, Office, Server};
 

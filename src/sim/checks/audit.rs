@@ -3,7 +3,7 @@
 
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{NodeId, Record, Slot};
-use crate::rsm::{Executor, Shelf, SnapshotStore};
+use crate::rsm::{ArchiveStore, Executor, SnapshotStore};
 use crate::services::chat;
 use crate::sim::world::World;
 use crate::sim::world::state_machine::{Asked, Room, message};

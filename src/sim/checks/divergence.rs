@@ -18,7 +18,7 @@ use crate::paxos::{
     Ballot, Config, Difference, Digest, Echo, Incarnation, Members, Message, NodeId, Slot,
 };
 use crate::rsm::{Executor, Flip, Flipped, Rolling, StateMachine};
-use crate::sim::faults::scenario::Weather;
+use crate::sim::faults::scenario::Scenario;
 use crate::sim::lock::checks::News;
 use crate::sim::world::World;
 use crate::sim::world::disk::DiskError;
@@ -27,7 +27,7 @@ use crate::sim::world::state_machine::Room;
 use crate::wire::client::Outcome;
 
 /// The correct states, and the nodes whose state differs.
-pub(crate) struct Astray {
+pub(crate) struct Divergence {
     rng: Rng,
     /// The nodes whose memory suffers bit flips: a minority of the replicas, and none in most runs.
     victims: BTreeSet<NodeId>,
@@ -66,15 +66,15 @@ pub(crate) struct Told {
 /// The number of slots within which a planned bit flip happens.
 const SOON_SLOTS: u64 = 48;
 
-impl Astray {
-    pub(crate) fn new(seed: u64, weather: &Weather) -> Astray {
+impl Divergence {
+    pub(crate) fn new(seed: u64, weather: &Scenario) -> Divergence {
         let mut rng = Rng::with_seed(seed ^ 0xF11B);
         let share = weather.process.flips;
         let count = if share > 0.0 { (weather.replicas() - 1) / 2 } else { 0 };
         let replicas = (0..weather.members).filter(|node| !weather.witnesses.contains(node));
         let victims = rng.choose_multiple(replicas, count.into());
         let truth = Executor::new(Room::default()).with_checkpoints(weather.checkpoint_slots);
-        Astray {
+        Divergence {
             rng,
             victims: victims.into_iter().map(NodeId).collect(),
             share,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::configuration;
 use super::votes::Store;
 use crate::paxos::{AcceptorState, Members, NodeId, Seat, Slot};
-use crate::sim::faults::scenario::Weather;
+use crate::sim::faults::scenario::Scenario;
 use crate::sim::faults::stores::Stores;
 use crate::sim::world::disk::Disk;
 
@@ -36,7 +36,7 @@ struct Entry {
 }
 
 impl Roster {
-    pub(crate) fn new(weather: &Weather) -> Roster {
+    pub(crate) fn new(weather: &Scenario) -> Roster {
         let voters = (0..weather.members).map(NodeId).collect();
         let all = vec![Entry { since: Slot(0), voters, members: None }];
         Roster { all, led: 0, testified: BTreeMap::new(), admitted: BTreeMap::new() }

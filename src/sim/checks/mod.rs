@@ -14,9 +14,9 @@ pub(super) mod votes;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::faults::scenario::Weather;
+use super::faults::scenario::Scenario;
 use super::faults::stores::Stores;
-use super::world::archive::SimShelf;
+use super::world::archive::SimArchive;
 use super::world::disk::Disk;
 use crate::node::Node;
 use crate::paxos::claims::persist_before_send;
@@ -59,7 +59,7 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    pub(super) fn new(weather: &Weather) -> Checks {
+    pub(super) fn new(weather: &Scenario) -> Checks {
         Checks {
             votes: Votes::new(),
             holdings: Holdings::new(weather),
@@ -175,7 +175,7 @@ impl Checks {
 
     /// Checks the records that reached the disk in the last commit. Even a failed commit may have
     /// written all its records, and then the node finds them when it restarts.
-    pub(super) fn committed(&mut self, disk: &Disk, shelf: &SimShelf) {
+    pub(super) fn committed(&mut self, disk: &Disk, shelf: &SimArchive) {
         let written = disk.take_written();
         if written.is_empty() {
             return;
@@ -225,7 +225,7 @@ impl Checks {
     /// Checks that an outgoing message claims only what is already on its sender's disk.
     pub(super) fn released(
         &mut self,
-        (disk, shelf): (&Disk, &SimShelf),
+        (disk, shelf): (&Disk, &SimArchive),
         stores: &Stores,
         envelope: &Envelope,
     ) {
@@ -342,7 +342,7 @@ mod tests {
     /// second copy, or if the second answer is not checked.
     #[test]
     fn each_copy_of_a_question_has_a_time_of_its_own() {
-        let mut checks = Checks::new(&Weather::calm(3, 64));
+        let mut checks = Checks::new(&Scenario::calm(3, 64));
         checks.asked(NodeId(0), 7);
         checks.decided.insert(Slot(0), Command::Noop);
         checks.asked(NodeId(0), 7);

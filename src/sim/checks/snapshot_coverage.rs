@@ -13,8 +13,8 @@ use super::membership::Roster;
 use super::votes::Store;
 use crate::paxos::{Envelope, Incarnation, Message, NodeId, Record, Slot};
 use crate::rsm::SnapshotStore;
-use crate::sim::faults::scenario::Weather;
-use crate::sim::world::archive::SimShelf;
+use crate::sim::faults::scenario::Scenario;
+use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
 
 /// The claims that each store has made about its snapshots.
@@ -25,7 +25,7 @@ pub(crate) struct Holdings {
 }
 
 impl Holdings {
-    pub(crate) fn new(weather: &Weather) -> Holdings {
+    pub(crate) fn new(weather: &Scenario) -> Holdings {
         Holdings {
             witnesses: weather.witnesses.iter().copied().map(NodeId).collect(),
             claimed: BTreeMap::new(),
@@ -37,7 +37,7 @@ impl Holdings {
     }
 
     /// Checks and records the claim in an outgoing message.
-    pub(crate) fn released(&mut self, disk: &Disk, shelf: &SimShelf, envelope: &Envelope) {
+    pub(crate) fn released(&mut self, disk: &Disk, shelf: &SimArchive, envelope: &Envelope) {
         let holds = match &envelope.message {
             Message::Holds(holds) => holds,
             Message::HoldsAmong(among) => &among.holds,
@@ -57,7 +57,7 @@ impl Holdings {
     pub(crate) fn written(
         &self,
         roster: &Roster,
-        (disk, shelf): (&Disk, &SimShelf),
+        (disk, shelf): (&Disk, &SimArchive),
         written: &[Record],
     ) {
         if !self.witnesses.contains(&disk.node()) {
@@ -79,7 +79,7 @@ impl Holdings {
     /// count as known to the witness.
     fn may_trim(
         &self,
-        (witness, shelf): (&Disk, &SimShelf),
+        (witness, shelf): (&Disk, &SimArchive),
         quorum: usize,
         below: Slot,
         after: &[Record],

@@ -3,7 +3,7 @@
 
 use super::Checks;
 use crate::paxos::{NodeId, Slot};
-use crate::sim::faults::scenario::Weather;
+use crate::sim::faults::scenario::Scenario;
 
 /// The slots at which a snapshot is due, as far as the log was examined.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(crate) struct Dues {
 
 impl Dues {
     /// Checks that a snapshot, which a node took itself or received, is at a slot where one is due.
-    pub(crate) fn check(&mut self, node: NodeId, taken: Slot, checks: &Checks, weather: &Weather) {
+    pub(crate) fn check(&mut self, node: NodeId, taken: Slot, checks: &Checks, weather: &Scenario) {
         for (slot, command) in checks.log_from(self.reached).take_while(|(slot, _)| *slot < taken) {
             self.reached = slot.next();
             self.bytes += command.weight() as u64;

@@ -169,7 +169,7 @@ mod tests {
     use crate::paxos::testing::{ballot, command};
 
     fn roster(members: u16) -> Roster {
-        Roster::new(&crate::sim::faults::scenario::Weather::calm(members, 64))
+        Roster::new(&crate::sim::faults::scenario::Scenario::calm(members, 64))
     }
 
     fn run(round: u64, number: u64) -> Run {

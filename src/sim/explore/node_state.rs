@@ -251,10 +251,10 @@ impl Network for Wire {
 
 /// A disk in memory that can lose power during a commit. A clone is an independent copy.
 #[derive(Debug)]
-pub(super) struct Disk(Rc<RefCell<Platter>>);
+pub(super) struct Disk(Rc<RefCell<DiskState>>);
 
 #[derive(Clone, Debug, Default)]
-struct Platter {
+struct DiskState {
     image: AcceptorState,
     /// The number of records in each commit of the current event.
     commits: Vec<usize>,
@@ -277,7 +277,7 @@ pub(super) struct PowerCut;
 
 impl Disk {
     fn holding(image: AcceptorState, is_lying: bool) -> Disk {
-        Disk(Rc::new(RefCell::new(Platter { image, is_lying, ..Platter::default() })))
+        Disk(Rc::new(RefCell::new(DiskState { image, is_lying, ..DiskState::default() })))
     }
 
     /// Returns a handle to the same disk, for inspection while a node uses the disk.

@@ -11,7 +11,7 @@ pub(super) mod stores;
 use super::poll::voter::Voter;
 use super::world::World;
 use super::world::machine::Machine;
-use super::world::queue::Happening;
+use super::world::queue::SimEvent;
 use crate::node::Event;
 use crate::paxos::NodeId;
 
@@ -94,7 +94,7 @@ impl World {
         };
         if mean > 0 {
             let after = 1 + self.rng.u64(0..mean * 2);
-            self.plan(after, Happening::Fault(fault));
+            self.plan(after, SimEvent::Fault(fault));
         }
     }
 
@@ -172,7 +172,7 @@ impl World {
             // before it learns of the new leader.
             self.arrive(leader, Event::Skip(1));
             let ends = elections + self.rng.u64(0..self.weather.election_ticks);
-            self.plan(ends, Happening::Ask(leader, Box::new(Event::Heal)));
+            self.plan(ends, SimEvent::Ask(leader, Box::new(Event::Heal)));
         }
         let stops = self.rng.u64(0..elections);
         self.machine(leader).stop_clock(now, now + stops);
@@ -181,7 +181,7 @@ impl World {
         // have such sessions.
         self.voters.iter_mut().filter(|_| self.rng.bool()).for_each(Voter::start);
         let later = self.rng.u64(0..elections);
-        self.plan(later, Happening::Lure(leader));
+        self.plan(later, SimEvent::Lure(leader));
     }
 
     /// Makes the leader hand over: to the node that it chooses or, in half of the cases, to the
@@ -201,7 +201,7 @@ impl World {
         self.rng.shuffle(&mut replicas);
         if let [away, lost, ..] = replicas[..] {
             let ticks = self.weather.election_ticks * self.rng.u64(4..16);
-            self.plan(ticks, Happening::Lose(lost));
+            self.plan(ticks, SimEvent::Lose(lost));
             self.crash_for(away, "is forsaken", ticks);
         }
     }
@@ -261,11 +261,11 @@ impl World {
                 self.note(node, "rot", || what.to_owned());
             }
         }
-        self.plan(away, Happening::Restart(node));
+        self.plan(away, SimEvent::Restart(node));
         // The operating system closes the sockets of a killed process, so most peers notice soon.
         for peer in self.members().filter(|peer| *peer != node) {
             if self.rng.u8(0..4) > 0 {
-                self.plan(1, Happening::Ask(peer, Box::new(Event::Reset(node))));
+                self.plan(1, SimEvent::Ask(peer, Box::new(Event::Reset(node))));
             }
         }
     }
@@ -275,7 +275,7 @@ impl World {
     pub(super) fn after_question(&mut self, node: NodeId) {
         let share = self.weather.process.crash_after_question;
         if self.faults && share > 0.0 && self.rng.f64() < share {
-            self.plan(0, Happening::End(node));
+            self.plan(0, SimEvent::End(node));
         }
     }
 }

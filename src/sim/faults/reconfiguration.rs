@@ -9,10 +9,10 @@
 use crate::node::Event;
 use crate::paxos::{Change, Config, Incarnation, Members, NodeId, Seat, Slot, Timing};
 use crate::sim::world::World;
-use crate::sim::world::archive::SimShelf;
+use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
 use crate::sim::world::machine::{Machine, Running, TRUE_RATE};
-use crate::sim::world::queue::Happening;
+use crate::sim::world::queue::SimEvent;
 
 impl World {
     /// Returns the number of machines that were ever set up.
@@ -118,7 +118,7 @@ impl World {
         self.note(earlier, "fills slots", || format!("instead of {leader}"));
         self.arrive(earlier, Event::Skip(lacks + 2));
         let soon = self.rng.u64(0..=self.weather.network.delay_ticks);
-        self.plan(soon, Happening::Ask(earlier, Box::new(Event::Heal)));
+        self.plan(soon, SimEvent::Ask(earlier, Box::new(Event::Heal)));
     }
 
     /// Sets up the machine of a new node, unless an earlier attempt did.
@@ -135,10 +135,10 @@ impl World {
         let disk = Disk::joining(id, seed, self.weather.disk.clone());
         self.stores.add(disk.clone());
         self.disks.push(disk);
-        let shelf = SimShelf::new(seed, self.weather.disk.flips);
+        let shelf = SimArchive::new(seed, self.weather.disk.flips);
         self.machines.push(Machine::new(id, TRUE_RATE, shelf));
         self.restart(id);
-        self.plan(1, Happening::Tick(id));
+        self.plan(1, SimEvent::Tick(id));
     }
 
     /// Switches off a machine that has left, as operators do once the others have a leader.
@@ -255,10 +255,10 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scenario::Weather;
+    use super::super::scenario::Scenario;
     use crate::node::Event;
     use crate::paxos::{Change, NodeId};
-    use crate::sim::report::trace::Ears;
+    use crate::sim::report::trace::Sinks;
     use crate::sim::run::run_in;
     use crate::sim::tests::departing_clients::leader;
     use crate::sim::world::World;
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn members_come_and_go_in_a_calm_world() {
         for seed in 0..8 {
-            let mut weather = Weather::calm(1 + seed as u16 % 4, 64);
+            let mut weather = Scenario::calm(1 + seed as u16 % 4, 64);
             (weather.joiners, weather.load.change_ticks) = (4, 64);
             // A witness beside a single member gets no vote, and most orders are in vain then.
             weather.storm_ticks *= 4;
@@ -283,9 +283,9 @@ mod tests {
     fn when_a_leader_is_removed_the_next_one_leads_before_a_heartbeat() {
         const ELECTION: u64 = 1 << 14;
         for seed in 0..20 {
-            let mut weather = Weather::calm(4, ELECTION);
+            let mut weather = Scenario::calm(4, ELECTION);
             (weather.joiners, weather.network.delay_ticks) = (1, 16);
-            let mut world = World::new(seed, weather, Ears::default());
+            let mut world = World::new(seed, weather, Sinks::default());
             let old = leader(&mut world);
             let replica = |world: &World, node: NodeId| {
                 let machine = &world.machines[usize::from(node.0)];

@@ -1,12 +1,12 @@
 //! Restarts a node on its disk and snapshots, which may be damaged. Checks that the node refuses
 //! damaged data and accepts all other data.
 
-use super::scenario::Weather;
+use super::scenario::Scenario;
 use crate::node::{Node, Pace, RecoveredFiles};
 use crate::paxos::{Config, NodeId, Slot, Timing};
-use crate::rsm::{Shelf, SnapshotStore};
+use crate::rsm::{ArchiveStore, SnapshotStore};
 use crate::sim::world::World;
-use crate::sim::world::queue::Happening;
+use crate::sim::world::queue::SimEvent;
 
 impl World {
     /// Starts a node, unless it already runs or is gone for good.
@@ -53,7 +53,7 @@ impl World {
                 self.machines[index].start(opened, self.now);
                 for late in self.kept.late(&mut self.rng, node) {
                     let delay = 1 + self.rng.u64(0..self.weather.election_ticks);
-                    self.plan(delay, Happening::Deliver(Box::new(late)));
+                    self.plan(delay, SimEvent::Deliver(Box::new(late)));
                 }
                 self.inform(node);
             }
@@ -82,7 +82,7 @@ impl World {
                 ..Pace::NEVER
             },
         };
-        let Weather { checkpoint_slots, witness_log_slots, .. } = self.weather;
+        let Scenario { checkpoint_slots, witness_log_slots, .. } = self.weather;
         let pace = Pace { checkpoint_slots, witness_log_slots, ..pace };
         let shelf = &self.machine(node).shelf;
         let snapshots = shelf.kept().expect("a simulated shelf can be read");

@@ -11,12 +11,12 @@ use fastrand::Rng;
 
 use crate::paxos::{Command, NodeId};
 use crate::sim::checks::linearizability;
-pub use crate::sim::lock::workload::Tenancy;
-pub use crate::sim::poll::workload::Polling;
+pub use crate::sim::lock::workload::LockWorkload;
+pub use crate::sim::poll::workload::PollWorkload;
 
 /// The sizes and fault rates of a run.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Weather {
+pub struct Scenario {
     /// The number of members of the cluster.
     pub members: u16,
     /// The number of machines that may join. The members never change if it is 0.
@@ -30,9 +30,9 @@ pub struct Weather {
     /// The clients and their requests.
     pub load: Load,
     /// The lock holders and their sessions.
-    pub tenancy: Tenancy,
+    pub tenancy: LockWorkload,
     /// The voters, and the errors of nodes' clocks.
-    pub polling: Polling,
+    pub polling: PollWorkload,
     /// The faults of the network.
     pub network: Network,
     /// The faults of processes and their clocks.
@@ -179,10 +179,10 @@ const LONG_TIMES: u64 = 20;
 /// The cluster sizes that seeds draw from, each entry with the same probability.
 const SIZES: [u16; 16] = [1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9];
 
-impl Weather {
+impl Scenario {
     /// Draws the weather of a seed, for a cluster of `members` nodes if that number is given.
     #[must_use]
-    pub fn draw(seed: u64, members: Option<u16>) -> Weather {
+    pub fn draw(seed: u64, members: Option<u16>) -> Scenario {
         let mut rng = Rng::with_seed(seed);
         let drawn = *rng.choice(&SIZES).expect("there are sizes");
         let election_ticks = 16 << rng.u64(0..8);
@@ -192,15 +192,15 @@ impl Weather {
         let watch = &mut Rng::with_seed(seed ^ 0x0077_1725);
         let members = members.unwrap_or(drawn);
         let rng = &mut rng;
-        let mut weather = Weather {
+        let mut weather = Scenario {
             members,
             joiners: 0,
             witnesses: witnesses(watch, members),
             election_ticks,
             storm_ticks: election_ticks * STORM_ELECTIONS * storms,
             load: Load::draw(rng, election_ticks),
-            tenancy: Tenancy::NONE,
-            polling: Polling::NONE,
+            tenancy: LockWorkload::NONE,
+            polling: PollWorkload::NONE,
             network: Network::draw(rng, election_ticks),
             process: Process { flips: flips(other), ..Process::draw(rng, election_ticks) },
             disk: Disk::draw(rng, election_ticks),
@@ -225,8 +225,8 @@ impl Weather {
         // With this number, the seeds that tests name have no hand-overs, and run as before.
         weather.load.handover_ticks =
             mean(&mut Rng::with_seed(seed ^ 0x004A_0DE9), election_ticks * 4);
-        weather.tenancy = Tenancy::draw(seed, &weather);
-        weather.polling = Polling::draw(seed, &weather);
+        weather.tenancy = LockWorkload::draw(seed, &weather);
+        weather.polling = PollWorkload::draw(seed, &weather);
         // With this number, the members never change in the seeds that tests name.
         let comings = &mut Rng::with_seed(seed ^ 0x00C0_3E8E);
         if comings.u8(0..4) == 0 {
@@ -261,8 +261,8 @@ impl Weather {
 
     /// Returns weather without faults, in which messages have short delays.
     #[must_use]
-    pub fn calm(members: u16, election_ticks: u64) -> Weather {
-        Weather {
+    pub fn calm(members: u16, election_ticks: u64) -> Scenario {
+        Scenario {
             members,
             joiners: 0,
             witnesses: Vec::new(),
@@ -280,8 +280,8 @@ impl Weather {
                 handover_ticks: 0,
                 change_ticks: 0,
             },
-            tenancy: Tenancy::NONE,
-            polling: Polling::NONE,
+            tenancy: LockWorkload::NONE,
+            polling: PollWorkload::NONE,
             network: Network {
                 delay_ticks: 1 + election_ticks / 16,
                 loss: 0.0,

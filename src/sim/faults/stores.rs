@@ -13,10 +13,10 @@ use crate::paxos::{AcceptorState, Envelope, NodeId};
 use crate::sim::checks::configuration_in;
 use crate::sim::checks::votes::Store;
 use crate::sim::world::World;
-use crate::sim::world::archive::SimShelf;
+use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
 use crate::sim::world::machine::{Machine, TRUE_RATE};
-use crate::sim::world::queue::Happening;
+use crate::sim::world::queue::SimEvent;
 
 /// All stores of a cluster, past and present.
 #[derive(Debug)]
@@ -157,7 +157,7 @@ impl World {
     /// Gives a node another disk. The node's old machine may go on as a ghost.
     fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
         let index = usize::from(node.0);
-        let machine = Machine::new(node, TRUE_RATE, SimShelf::new(seed, self.weather.disk.flips));
+        let machine = Machine::new(node, TRUE_RATE, SimArchive::new(seed, self.weather.disk.flips));
         self.note(node, "loses its store", || format!("now {:?}, ghost {runs_on}", disk.store()));
         self.stores.add(disk.clone());
         let disk = std::mem::replace(&mut self.disks[index], disk);
@@ -168,11 +168,11 @@ impl World {
             let secluded_at = rng.bool().then_some(soon);
             self.ghosts.push(Ghost { machine, disk, secluded_at, company: None });
             if self.ghosts.len() == 1 {
-                self.plan(1, Happening::Haunt);
+                self.plan(1, SimEvent::Haunt);
             }
         }
         let away = 1 + self.rng.u64(0..self.weather.process.restart_ticks.max(1));
-        self.plan(away, Happening::Restart(node));
+        self.plan(away, SimEvent::Restart(node));
     }
 
     /// Runs each ghost for a moment in place of its node.
@@ -198,7 +198,7 @@ impl World {
         self.ghosts = ghosts;
         if !self.ghosts.is_empty() {
             let soon = 1 + self.rng.u64(0..1 + self.weather.election_ticks / 8);
-            self.plan(soon, Happening::Haunt);
+            self.plan(soon, SimEvent::Haunt);
         }
     }
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
 use crate::rsm::{Applied, Notice, Outcome, SlotEffect};
-use crate::services::lock::{Ask, By, Edge, Hold, Line, Mode, Said, Told, Word};
+use crate::services::lock::{Ask, By, Edge, Hold, Line, Mode, Said, ServiceMessage, Told};
 use crate::sim::world::state_machine;
 
 /// The result of applying a slot.

@@ -17,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::workload::Tenancy;
+use super::workload::LockWorkload;
 use crate::client::stepped::Delivery;
 use crate::client::{Notice, Reply};
 use crate::node::{Event, Output};
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
-use crate::services::lock::{Ask, Line, Mode, Question, Said, Word};
+use crate::services::lock::{Ask, Line, Mode, Question, Said, ServiceMessage};
 use crate::sim::world::connection::{Connection, Occasion, Party, Sent};
 use crate::sim::world::state_machine;
 use belief::{Belief, Waits};
@@ -31,7 +31,7 @@ use promise::Promise;
 #[derive(Debug)]
 pub(crate) struct Holder {
     index: usize,
-    tenancy: Tenancy,
+    tenancy: LockWorkload,
     connection: Connection,
     belief: Belief,
     pub(crate) promise: Promise,
@@ -62,7 +62,7 @@ const IN_FLIGHT: usize = 3;
 pub(crate) const NAMES: [&[u8]; 3] = [b"a", b"b", b"c"];
 
 impl Holder {
-    pub(crate) fn new(index: usize, party: Party, tenancy: Tenancy, rng: &mut Rng) -> Holder {
+    pub(crate) fn new(index: usize, party: Party, tenancy: LockWorkload, rng: &mut Rng) -> Holder {
         let mut holder = Holder {
             index,
             tenancy,

@@ -17,12 +17,12 @@ pub(super) mod workload;
 
 use super::world::World;
 use super::world::connection::Party;
-use super::world::queue::Happening;
+use super::world::queue::SimEvent;
 use super::world::state_machine;
 use crate::node::{Event, Output};
 use crate::paxos::{ClientId, NodeId};
 use crate::rsm::StateMachine;
-use crate::services::lock::{Answer, Question, Word};
+use crate::services::lock::{Answer, Question, ServiceMessage};
 use crate::wire::client::Outcome;
 use checks::{Change, News};
 use holder::{Holder, NAMES};
@@ -40,14 +40,14 @@ impl World {
             let holder = Holder::new(index, party, tenancy, &mut self.rng);
             self.holders.push(holder);
             let late = 1 + self.rng.u64(0..self.weather.election_ticks * 4);
-            self.plan(late, Happening::Turn(party.index));
+            self.plan(late, SimEvent::Turn(party.index));
         }
     }
 
     pub(super) fn turn_holder(&mut self, index: usize) {
         self.act(index);
         let wait = 1 + self.rng.u64(0..self.holders[index].turn_ticks() * 2);
-        self.plan(wait, Happening::Turn(self.clients.len() + index));
+        self.plan(wait, SimEvent::Turn(self.clients.len() + index));
     }
 
     /// Lets a holder act and sends its messages.
@@ -66,10 +66,10 @@ impl World {
         if self.faults && duplicates > 0.0 && self.rng.f64() < duplicates {
             let most = (self.weather.election_ticks * LATE_ELECTIONS) as f64;
             let late = 1 + (most * 10f64.powf(-2.0 * self.rng.f64())) as u64;
-            self.plan(late, Happening::Ask(node, Box::new(event.clone())));
+            self.plan(late, SimEvent::Ask(node, Box::new(event.clone())));
         }
         if let Some(delay) = self.net.client_delay(&mut self.rng) {
-            self.plan(delay, Happening::Ask(node, Box::new(event)));
+            self.plan(delay, SimEvent::Ask(node, Box::new(event)));
         }
     }
 

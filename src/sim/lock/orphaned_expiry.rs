@@ -8,7 +8,7 @@
 
 use crate::paxos::{Command, Envelope, Message, NodeId};
 use crate::sim::world::World;
-use crate::sim::world::queue::Happening;
+use crate::sim::world::queue::SimEvent;
 
 /// The number of election timeouts until the second leader learns of the session, and the number
 /// from then until that leader crashes.
@@ -47,7 +47,7 @@ impl World {
         self.hushed_until = now + election * HUSH_ELECTIONS;
         self.net.isolate(leader, self.hushed_until);
         self.note(leader, "orphans an end", String::new);
-        self.plan(election * HEARD_AFTER, Happening::Orphan(leader, Stage::Heard));
+        self.plan(election * HEARD_AFTER, SimEvent::Orphan(leader, Stage::Heard));
     }
 
     pub(crate) fn is_hushed(&self) -> bool {
@@ -70,7 +70,7 @@ impl World {
                     self.holders[index].turn_to(second);
                     self.act(index);
                 }
-                self.plan(election * GONE_AFTER, Happening::Orphan(first, Stage::Gone));
+                self.plan(election * GONE_AFTER, SimEvent::Orphan(first, Stage::Gone));
             }
             Stage::Gone => {
                 self.crash_for(second, "is gone before it proposes anything", election * 8);

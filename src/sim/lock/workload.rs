@@ -2,14 +2,14 @@
 
 use fastrand::Rng;
 
-use crate::sim::faults::scenario::{Weather, length, share};
+use crate::sim::faults::scenario::{Scenario, length, share};
 
 /// The maximum speed of a drifting clock, as a multiple of the true speed.
 pub(crate) const DRIFT_MAX: u64 = 4;
 
 /// The settings of lock holders, whose sessions end when they send nothing for too long.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Tenancy {
+pub struct LockWorkload {
     /// The number of lock holders.
     pub holders: u16,
     /// The shortest time to live of a session.
@@ -34,9 +34,9 @@ pub struct Tenancy {
     pub orphans: f64,
 }
 
-impl Tenancy {
+impl LockWorkload {
     /// A workload without lock holders.
-    pub const NONE: Tenancy = Tenancy {
+    pub const NONE: LockWorkload = LockWorkload {
         holders: 0,
         ttl_ticks_min: 1,
         ttl_ticks_max: 1,
@@ -52,14 +52,14 @@ impl Tenancy {
 
     /// Draws the workload of a seed; every second seed has none. A separate random generator keeps
     /// all other draws of the seed unchanged.
-    pub(crate) fn draw(seed: u64, weather: &Weather) -> Tenancy {
+    pub(crate) fn draw(seed: u64, weather: &Scenario) -> LockWorkload {
         let rng = &mut Rng::with_seed(seed ^ 0x7E4A);
         if rng.bool() {
-            return Tenancy::NONE;
+            return LockWorkload::NONE;
         }
         let election_ticks = weather.election_ticks;
         let ttl_ticks_min = election_ticks * 2;
-        let tenancy = Tenancy {
+        let tenancy = LockWorkload {
             holders: rng.u16(1..=4),
             ttl_ticks_min,
             ttl_ticks_max: ttl_ticks_min + length(rng, election_ticks * 28),
@@ -74,6 +74,6 @@ impl Tenancy {
             orphans: 0.0,
         };
         // An orphaned end needs a session that expires while its holder lives, as during a stop.
-        if rng.bool() { tenancy } else { Tenancy { orphans: 1.0, stops: 0.2, ..tenancy } }
+        if rng.bool() { tenancy } else { LockWorkload { orphans: 1.0, stops: 0.2, ..tenancy } }
     }
 }

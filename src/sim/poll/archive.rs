@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use crate::paxos::Slot;
-use crate::rsm::{Archive, Context, Extent, Shelf, ShelfError};
+use crate::rsm::{Archive, ArchiveError, ArchiveStore, Context, Extent};
 
 /// The first byte of a poll entry. No chat message begins with this byte.
 const MARK: u8 = 0xFE;
@@ -23,7 +23,7 @@ const PIECE_BYTES: usize = 2 << 10;
 
 /// A read-only view of the archive that contains only poll entries.
 #[derive(Clone, Debug)]
-struct Drawer(Archive);
+struct PollArchive(Archive);
 
 /// Runs a step of the poll service within a turn of the room.
 pub(crate) fn turn<T>(context: &mut Context<'_>, step: impl FnOnce(&mut Context<'_>) -> T) -> T {
@@ -43,7 +43,7 @@ pub(crate) fn turn<T>(context: &mut Context<'_>, step: impl FnOnce(&mut Context<
 
 /// Returns the part of this archive that belongs to the polls.
 pub(crate) fn of(archive: &Archive) -> Archive {
-    Archive::on(Box::new(Drawer(archive.clone())))
+    Archive::on(Box::new(PollArchive(archive.clone())))
 }
 
 fn marked(body: &[u8]) -> Bytes {
@@ -52,7 +52,7 @@ fn marked(body: &[u8]) -> Bytes {
 }
 
 /// Returns the content of a poll entry, an error if it is damaged, or `None` for other entries.
-fn unmarked(entry: &Bytes) -> Option<Result<Bytes, ShelfError>> {
+fn unmarked(entry: &Bytes) -> Option<Result<Bytes, ArchiveError>> {
     if entry.first() != Some(&MARK) || entry.len() < HEAD_BYTES {
         return None;
     }
@@ -61,12 +61,12 @@ fn unmarked(entry: &Bytes) -> Option<Result<Bytes, ShelfError>> {
     Some(if is_whole { Ok(body) } else { Err(damaged("an entry of the polls")) })
 }
 
-fn damaged(what: &str) -> ShelfError {
-    ShelfError::Damaged { path: PathBuf::from("sim"), what: what.to_owned() }
+fn damaged(what: &str) -> ArchiveError {
+    ArchiveError::Damaged { path: PathBuf::from("sim"), what: what.to_owned() }
 }
 
-impl Shelf for Drawer {
-    fn append(&mut self, _entries: &[(Slot, Bytes)]) -> Result<(), ShelfError> {
+impl ArchiveStore for PollArchive {
+    fn append(&mut self, _entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
         Err(damaged("nothing is written here"))
     }
 
@@ -74,7 +74,7 @@ impl Shelf for Drawer {
         self.0.extent()
     }
 
-    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let (mut next, mut bytes, mut found) = (from, 0, Vec::new());
         loop {
             let piece = self.0.page(next, PIECE_BYTES);
@@ -91,15 +91,15 @@ impl Shelf for Drawer {
         }
     }
 
-    fn cut(&mut self, _to: Extent) -> Result<(), ShelfError> {
+    fn cut(&mut self, _to: Extent) -> Result<(), ArchiveError> {
         Err(damaged("nothing is written here"))
     }
 
-    fn regain(&mut self) -> Result<bool, ShelfError> {
+    fn regain(&mut self) -> Result<bool, ArchiveError> {
         Ok(false)
     }
 
-    fn clone_box(&self) -> Box<dyn Shelf> {
+    fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }
 }

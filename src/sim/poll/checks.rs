@@ -23,7 +23,7 @@ use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
 use crate::rsm::{Notice, Outcome, SlotEffect};
 use crate::services::poll::messages::UNSETTLED_MAX;
 use crate::services::poll::{
-    Ask, Closed, Member, Poll, PollId, Refusal, Row, Said, Tally, Told, Why, Word,
+    Ask, Closed, Member, Poll, PollId, Refusal, Row, Said, ServiceMessage, Tally, Told, Why,
 };
 use crate::sim::lock::checks::News;
 use crate::sim::world::state_machine;

@@ -14,10 +14,10 @@ use super::lock::LATE_ELECTIONS;
 use super::world::World;
 use super::world::clocks::Clocks;
 use super::world::connection::{Party, Sent};
-use super::world::queue::Happening;
+use super::world::queue::SimEvent;
 use crate::node::Output;
 use crate::rsm::StateMachine;
-use crate::services::poll::{Answer, Member, PollId, Question, Word};
+use crate::services::poll::{Answer, Member, PollId, Question, ServiceMessage};
 use crate::wire::client::Outcome;
 use voter::Voter;
 
@@ -35,7 +35,7 @@ impl World {
                 Party { index: self.place_of_voter(index), election_ticks, posts: polling.posts };
             self.voters.push(Voter::new(index, party, polling));
             let late = 1 + self.rng.u64(0..self.weather.election_ticks * 4);
-            self.plan(late, Happening::Turn(party.index));
+            self.plan(late, SimEvent::Turn(party.index));
         }
     }
 
@@ -46,7 +46,7 @@ impl World {
             self.carry_all(said);
         }
         let wait = 1 + self.rng.u64(0..self.weather.polling.turn_ticks * 2);
-        self.plan(wait, Happening::Turn(self.place_of_voter(index)));
+        self.plan(wait, SimEvent::Turn(self.place_of_voter(index)));
     }
 
     fn carry_all(&mut self, said: Sent) {

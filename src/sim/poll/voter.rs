@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::workload::Polling;
+use super::workload::PollWorkload;
 use crate::paxos::{ClientId, NodeId, RequestNumber};
 use crate::services::poll::{Ask, PollId, Question, Tally};
 use crate::sim::world::connection::{Connection, Occasion, Party, Sent};
@@ -27,7 +27,7 @@ use crate::sim::world::state_machine;
 pub(crate) struct Voter {
     index: usize,
     pub(crate) name: Bytes,
-    polling: Polling,
+    polling: PollWorkload,
     /// The results in the voter's file. Each line is synced before the next.
     pub(crate) file: Vec<Tally>,
     /// The number of sessions that the voter has begun.
@@ -78,7 +78,7 @@ const UNANSWERED_MAX: usize = 3;
 const OPEN_MAX: usize = 4;
 
 impl Voter {
-    pub(crate) fn new(index: usize, party: Party, polling: Polling) -> Voter {
+    pub(crate) fn new(index: usize, party: Party, polling: PollWorkload) -> Voter {
         let mut voter = Voter {
             index,
             name: Bytes::from(format!("voter {index}")),
@@ -192,7 +192,7 @@ impl Voter {
 
     /// Chooses a request that the voter makes of its own accord, perhaps.
     fn wish(&mut self, faults: bool, rng: &mut Rng) {
-        let Polling { opens, timed, for_ticks, closes, changes, tidies, .. } = self.polling;
+        let PollWorkload { opens, timed, for_ticks, closes, changes, tidies, .. } = self.polling;
         let mind = &mut self.mind;
         if !faults {
             let looks = tidies && mind.next.is_none() && rng.bool();

@@ -2,11 +2,11 @@
 
 use fastrand::Rng;
 
-use crate::sim::faults::scenario::{Weather, length, share};
+use crate::sim::faults::scenario::{Scenario, length, share};
 
 /// The settings of voters and their polls, and of nodes' clocks.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Polling {
+pub struct PollWorkload {
     /// The number of voters.
     pub voters: u16,
     /// The mean time between a voter's turns.
@@ -49,9 +49,9 @@ pub struct Polling {
 /// One seed out of this number has polls.
 const EVERY: u8 = 4;
 
-impl Polling {
+impl PollWorkload {
     /// A workload without voters.
-    pub const NONE: Polling = Polling {
+    pub const NONE: PollWorkload = PollWorkload {
         voters: 0,
         turn_ticks: 1,
         ttl_ticks: 1,
@@ -74,8 +74,8 @@ impl Polling {
 
     /// Returns a workload of ordinary polls without faults.
     #[must_use]
-    pub fn calm(voters: u16, election_ticks: u64) -> Polling {
-        Polling {
+    pub fn calm(voters: u16, election_ticks: u64) -> PollWorkload {
+        PollWorkload {
             voters,
             turn_ticks: 1 + election_ticks / 4,
             ttl_ticks: election_ticks * 8,
@@ -85,19 +85,19 @@ impl Polling {
             closes: 0.05,
             changes: 0.1,
             silent: 0.3,
-            ..Polling::NONE
+            ..PollWorkload::NONE
         }
     }
 
     /// Draws the workload of a seed. A separate random generator keeps all other draws unchanged.
-    pub(crate) fn draw(seed: u64, weather: &Weather) -> Polling {
+    pub(crate) fn draw(seed: u64, weather: &Scenario) -> PollWorkload {
         let rng = &mut Rng::with_seed(seed ^ 0x0B0A_2D5A);
         if rng.u8(0..EVERY) > 0 {
-            return Polling::NONE;
+            return PollWorkload::NONE;
         }
         let election_ticks = weather.election_ticks;
         let turn_ticks = election_ticks / 8 + length(rng, election_ticks);
-        Polling {
+        PollWorkload {
             voters: rng.u16(1..=4),
             turn_ticks,
             // A voter that keeps losing its session would prevent the polls from closing.

@@ -21,7 +21,7 @@ pub type Tracer = Arc<Mutex<dyn FnMut((NodeId, Incarnation), &audit::trace::Line
 
 /// The receivers of a run's events.
 #[derive(Default)]
-pub struct Ears {
+pub struct Sinks {
     /// Receives every event of the run.
     pub sink: Option<Sink>,
     /// Receives the trace of each node.
@@ -30,13 +30,13 @@ pub struct Ears {
 
 /// The receiver of a run: ears, or a camera.
 pub(crate) enum Audience {
-    Ears(Ears),
+    Sinks(Sinks),
     Camera(Camera),
 }
 
-impl From<Ears> for Audience {
-    fn from(ears: Ears) -> Audience {
-        Audience::Ears(ears)
+impl From<Sinks> for Audience {
+    fn from(ears: Sinks) -> Audience {
+        Audience::Sinks(ears)
     }
 }
 
@@ -114,7 +114,7 @@ impl Trace {
     pub(crate) fn observer(&self, store: Store) -> Option<Box<dyn Observer + Send>> {
         match &self.audience {
             Audience::Camera(camera) => Some(Box::new(Lens(camera.clone()))),
-            Audience::Ears(ears) => {
+            Audience::Sinks(ears) => {
                 let tracer = ears.tracer.clone()?;
                 Some(Box::new(Tape { store, teller: Teller::default(), tracer }))
             }
@@ -124,7 +124,7 @@ impl Trace {
     pub(crate) fn camera(&self) -> Option<&Camera> {
         match &self.audience {
             Audience::Camera(camera) => Some(camera),
-            Audience::Ears(_) => None,
+            Audience::Sinks(_) => None,
         }
     }
 
@@ -141,7 +141,7 @@ impl Trace {
         self.mix(what);
         self.mix(ballot);
         self.mix(line.slot.map_or(u64::MAX, |slot| slot.0));
-        if let Audience::Ears(Ears { sink: Some(sink), .. }) = &mut self.audience {
+        if let Audience::Sinks(Sinks { sink: Some(sink), .. }) = &mut self.audience {
             sink(line);
         }
     }
@@ -149,7 +149,7 @@ impl Trace {
     /// Whether somebody reads the lines.
     pub(crate) fn is_read(&self) -> bool {
         match &self.audience {
-            Audience::Ears(ears) => ears.sink.is_some(),
+            Audience::Sinks(ears) => ears.sink.is_some(),
             Audience::Camera(_) => true,
         }
     }

@@ -5,8 +5,8 @@ use bytes::Bytes;
 
 use crate::node::Event;
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
-use crate::sim::faults::scenario::Weather;
-use crate::sim::report::trace::Ears;
+use crate::sim::faults::scenario::Scenario;
+use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
 
 /// The id of the first visitor, above those of the world's own clients.
@@ -49,10 +49,10 @@ fn pass(world: &mut World, slots: u64) {
 
 /// Runs a world with visitors. Returns the maximum number of sessions that a node keeps at the end.
 fn visited(seed: u64) -> usize {
-    let mut weather = Weather::calm(3, 64);
+    let mut weather = Scenario::calm(3, 64);
     weather.load.request_ticks = 4;
     (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 10, 4096);
-    let mut world = World::new(seed, weather, Ears::default());
+    let mut world = World::new(seed, weather, Sinks::default());
     for visitor in FIRST..FIRST + VISITORS {
         let leader = leader(&mut world);
         world.arrive(leader, Event::Request(request(visitor)));

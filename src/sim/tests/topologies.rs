@@ -10,8 +10,8 @@
 
 use crate::node::Event;
 use crate::paxos::{Ballot, NodeId};
-use crate::sim::faults::scenario::Weather;
-use crate::sim::report::trace::Ears;
+use crate::sim::faults::scenario::Scenario;
+use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
 
 /// An election timeout, in ticks.
@@ -77,10 +77,10 @@ impl Trial {
     /// Creates a cluster in which `first` leads and a command is decided, then cuts all links
     /// outside `graph`.
     fn new(graph: Graph, first: NodeId, loss: f64) -> Trial {
-        let mut weather = Weather::calm(graph.members, ELECTION);
+        let mut weather = Scenario::calm(graph.members, ELECTION);
         weather.load.reads = 0.0;
         weather.network.delay_ticks = 2;
-        let mut world = World::new(u64::from(first.0), weather, Ears::default());
+        let mut world = World::new(u64::from(first.0), weather, Sinks::default());
         // Only `first` is connected to the others, so only `first` can become leader.
         world.net.keep_only(|from, to| from == first.0 || to == first.0);
         let mut trial =

@@ -2,9 +2,9 @@
 //! not request data again that its disk already holds, unless the earlier transfer failed.
 
 use crate::paxos::NodeId;
-use crate::sim::faults::scenario::Weather;
+use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::Report;
-use crate::sim::report::trace::Ears;
+use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
 use crate::wire::client::Transfer;
 
@@ -34,11 +34,11 @@ struct Story {
 /// Runs three nodes without faults until the other nodes have trimmed the slots that the receiver
 /// still needs.
 fn stranded(seed: u64, flips: f64) -> World {
-    let mut weather = Weather::calm(3, 64);
+    let mut weather = Scenario::calm(3, 64);
     weather.disk.flips = flips;
     weather.load.request_ticks = 4;
     (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 20, 200);
-    let mut world = World::new(seed, weather, Ears::default());
+    let mut world = World::new(seed, weather, Sinks::default());
     while world.checks.decided() < 30 {
         world.next();
     }

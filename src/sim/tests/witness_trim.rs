@@ -3,8 +3,8 @@
 
 use crate::paxos::{AcceptorState, NodeId, Slot};
 use crate::rsm::SnapshotStore;
-use crate::sim::faults::scenario::Weather;
-use crate::sim::report::trace::Ears;
+use crate::sim::faults::scenario::Scenario;
+use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
 
 /// The replica that works with the witness until its store is lost.
@@ -39,12 +39,12 @@ fn well(seed: u64) -> World {
 }
 
 fn begun(seed: u64, log_slots: u64) -> World {
-    let mut weather = Weather::calm(3, 64);
+    let mut weather = Scenario::calm(3, 64);
     weather.witnesses = vec![WITNESS.0];
     weather.load.request_ticks = 4;
     (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 10, 4096);
     weather.witness_log_slots = log_slots;
-    decided(World::new(seed, weather, Ears::default()), 30)
+    decided(World::new(seed, weather, Sinks::default()), 30)
 }
 
 /// Runs the world until `slots` slots are decided.

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use crate::paxos::Slot;
-use crate::rsm::{Extent, Shelf, ShelfError, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
 /// The archive and snapshots of one node, which survive its crashes. Clones share the contents.
 #[derive(Clone, Debug)]
-pub(crate) struct SimShelf(Arc<Mutex<Boards>>);
+pub(crate) struct SimArchive(Arc<Mutex<Boards>>);
 
 #[derive(Debug)]
 struct Boards {
@@ -46,9 +46,9 @@ struct Saved {
 /// The maximum number of entries that are recovered at a time.
 const PIECE: usize = 3;
 
-impl SimShelf {
-    pub(crate) fn new(seed: u64, flips: f64) -> SimShelf {
-        SimShelf(Arc::new(Mutex::new(Boards {
+impl SimArchive {
+    pub(crate) fn new(seed: u64, flips: f64) -> SimArchive {
+        SimArchive(Arc::new(Mutex::new(Boards {
             rng: Rng::with_seed(seed),
             entries: Vec::new(),
             extents: vec![Extent::default()],
@@ -143,7 +143,7 @@ impl Boards {
         (self.extents[..=self.end].get(place) == Some(&extent)).then_some(place)
     }
 
-    fn whole(&self, from: usize, to: usize) -> Result<(), ShelfError> {
+    fn whole(&self, from: usize, to: usize) -> Result<(), ArchiveError> {
         match self.rotten {
             Some(at) if (from..to).contains(&at) => Err(damaged(&format!("entry {at}"))),
             Some(_) | None => Ok(()),
@@ -151,12 +151,12 @@ impl Boards {
     }
 }
 
-fn damaged(what: &str) -> ShelfError {
-    ShelfError::Damaged { path: PathBuf::from("sim"), what: what.to_owned() }
+fn damaged(what: &str) -> ArchiveError {
+    ArchiveError::Damaged { path: PathBuf::from("sim"), what: what.to_owned() }
 }
 
-impl Shelf for SimShelf {
-    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ShelfError> {
+impl ArchiveStore for SimArchive {
+    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
         let mut boards = self.boards();
         if !entries.is_empty() {
             let end = boards.end;
@@ -175,7 +175,7 @@ impl Shelf for SimShelf {
         self.boards().extent()
     }
 
-    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let mut boards = self.boards();
         let archive = &boards.entries[..boards.end];
         let first = archive.partition_point(|(slot, _)| *slot < from);
@@ -195,7 +195,7 @@ impl Shelf for SimShelf {
         Ok(page)
     }
 
-    fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+    fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         let mut boards = self.boards();
         let place = boards.place(to).ok_or_else(|| damaged("it does not go so far"))?;
         boards.whole(0, place)?;
@@ -205,7 +205,7 @@ impl Shelf for SimShelf {
         Ok(())
     }
 
-    fn regain(&mut self) -> Result<bool, ShelfError> {
+    fn regain(&mut self) -> Result<bool, ArchiveError> {
         let mut boards = self.boards();
         let from = boards.end;
         let all = boards.entries.len().min(from + PIECE);
@@ -215,13 +215,13 @@ impl Shelf for SimShelf {
         Ok(boards.end > from)
     }
 
-    fn clone_box(&self) -> Box<dyn Shelf> {
+    fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }
 }
 
-impl SnapshotStore for SimShelf {
-    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ShelfError> {
+impl SnapshotStore for SimArchive {
+    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
         let mut boards = self.boards();
         let place = boards.place(archive).expect("what a snapshot names is appended before");
         boards.synced = boards.synced.max(place);
@@ -234,7 +234,7 @@ impl SnapshotStore for SimShelf {
         Ok(())
     }
 
-    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let boards = self.boards();
         let usable = |saved: &&Saved| saved.is_whole && boards.place(saved.archive).is_some();
         let kept = boards.snapshots.iter().rev().filter(|(_, saved)| usable(saved));
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn it_keeps_the_contract_of_every_shelf() {
-        let shelf = SimShelf::new(7, 0.0);
+        let shelf = SimArchive::new(7, 0.0);
         let tear = || {
             let mut boards = shelf.boards();
             boards.torn = boards.entries.len().checked_sub(1);

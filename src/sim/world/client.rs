@@ -16,7 +16,7 @@ use crate::client::stepped::Delivery;
 use crate::node::Output;
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
 use crate::sim::checks::history::{History, OpId};
-use crate::sim::faults::scenario::Weather;
+use crate::sim::faults::scenario::Scenario;
 use crate::wire::client::Outcome;
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(index: u16, weather: &Weather) -> Client {
+    pub(crate) fn new(index: u16, weather: &Scenario) -> Client {
         let (id, election_ticks) = (ClientId(index.into()), weather.election_ticks);
         let party = Party { index: index.into(), election_ticks, posts: weather.tenancy.posts };
         Client {
@@ -57,7 +57,7 @@ impl Client {
     pub(crate) fn turn(
         &mut self,
         occasion: &Occasion,
-        weather: &Weather,
+        weather: &Scenario,
         history: &mut History<Seen>,
         rng: &mut Rng,
     ) -> Sent {

@@ -2,7 +2,7 @@
 
 use super::World;
 use super::connection::{self, Occasion};
-use super::queue::Happening;
+use super::queue::SimEvent;
 use super::state_machine;
 use crate::node::Output;
 use crate::paxos::{ClientId, NodeId};
@@ -72,7 +72,7 @@ impl World {
                 self.dues.check(node, draft.slot, &self.checks, &self.weather);
                 let takes = 1 + self.rng.u64(0..self.weather.election_ticks);
                 self.machine(node).drafts.push_back(draft);
-                self.plan(busy + takes, Happening::Keep(node));
+                self.plan(busy + takes, SimEvent::Keep(node));
                 continue;
             }
             let party = match (&output, state_machine::whose(&output)) {
@@ -90,7 +90,7 @@ impl World {
             if let Some(delay) = self.net.client_delay(&mut self.rng)
                 && party < self.parties()
             {
-                let answer = if is_told { Happening::Answer } else { Happening::Misled };
+                let answer = if is_told { SimEvent::Answer } else { SimEvent::Misled };
                 self.plan(busy + delay, answer(party, Box::new(output)));
             }
         }
@@ -128,7 +128,7 @@ impl World {
     fn turn_client(&mut self, index: usize) {
         let wait = 1 + self.rng.u64(0..self.weather.load.request_ticks * 2);
         if self.is_hushed() {
-            return self.plan(wait, Happening::Turn(index));
+            return self.plan(wait, SimEvent::Turn(index));
         }
         let (occasion, client) = (self.occasion(), &mut self.clients[index]);
         let events = client.turn(&occasion, &self.weather, &mut self.history, &mut self.rng);
@@ -140,9 +140,9 @@ impl World {
                 delay = self.net.client_delay(&mut self.rng);
             }
             if let Some(delay) = delay {
-                self.plan(delay, Happening::Ask(to, Box::new(event)));
+                self.plan(delay, SimEvent::Ask(to, Box::new(event)));
             }
         }
-        self.plan(wait, Happening::Turn(index));
+        self.plan(wait, SimEvent::Turn(index));
     }
 }

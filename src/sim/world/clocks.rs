@@ -10,12 +10,12 @@ use super::World;
 use super::state_machine;
 use crate::node::Event;
 use crate::paxos::NodeId;
-use crate::sim::poll::workload::Polling;
+use crate::sim::poll::workload::PollWorkload;
 
 #[derive(Debug)]
 pub(crate) struct Clocks {
     rng: Rng,
-    polling: Polling,
+    polling: PollWorkload,
     hands: Vec<Hand>,
     are_right: bool,
     /// The latest time that any clock has ever shown.
@@ -38,7 +38,7 @@ const BEGIN: u64 = 1 << 40;
 const TRUE_RATE: u64 = 16;
 
 impl Clocks {
-    pub(crate) fn new(seed: u64, members: u16, polling: Polling) -> Clocks {
+    pub(crate) fn new(seed: u64, members: u16, polling: PollWorkload) -> Clocks {
         let mut rng = Rng::with_seed(seed ^ 0x0000_C10C);
         let (slow, fast) = (TRUE_RATE - polling.drift, TRUE_RATE + polling.drift);
         let hand =
@@ -55,7 +55,7 @@ impl Clocks {
         if self.are_right {
             return Clocks::right(now);
         }
-        let Polling { skew_ticks, steps, .. } = self.polling;
+        let PollWorkload { skew_ticks, steps, .. } = self.polling;
         let hand = &mut self.hands[usize::from(node.0)];
         if steps > 0.0 && self.rng.f64() < steps {
             hand.ahead = self.rng.u64(0..=skew_ticks * 2);

@@ -23,10 +23,10 @@ use crate::storage::wal::log_codec::{self, Fault, Ledger, Mark, Reading};
 
 /// The disk of one node. Clones share the same contents, and the disk survives crashes of the node.
 #[derive(Clone, Debug)]
-pub(crate) struct Disk(Rc<RefCell<Platter>>);
+pub(crate) struct Disk(Rc<RefCell<DiskState>>);
 
 #[derive(Clone, Debug)]
-struct Platter {
+struct DiskState {
     node: NodeId,
     rng: Rng,
     weather: scenario::Disk,
@@ -123,7 +123,7 @@ impl Disk {
 
     fn of((node, incarnation): Store, seed: u64, weather: scenario::Disk) -> Disk {
         let fingerprint = Identity::new("sim", node, incarnation).fingerprint();
-        Disk(Rc::new(RefCell::new(Platter {
+        Disk(Rc::new(RefCell::new(DiskState {
             node,
             incarnation,
             rng: Rng::with_seed(seed),
@@ -275,7 +275,7 @@ impl Disk {
     }
 }
 
-impl Platter {
+impl DiskState {
     fn happens(&mut self, share: f64) -> bool {
         self.faults && share > 0.0 && self.rng.f64() < share
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use fastrand::Rng;
 
-use super::archive::SimShelf;
+use super::archive::SimArchive;
 use super::disk::Disk;
 use super::state_machine::Room;
 use crate::node::{Draft, Event, Node};
@@ -19,7 +19,7 @@ pub(crate) type Running = Node<Disk, Flipped<Room>>;
 pub(crate) struct Machine {
     pub(crate) id: NodeId,
     pub(crate) node: Option<Running>,
-    pub(crate) shelf: SimShelf,
+    pub(crate) shelf: SimArchive,
     /// Snapshots that are being written and are not durable yet.
     pub(crate) drafts: VecDeque<Draft>,
     /// The events that arrived while the node was busy. The node handles all of them in one turn.
@@ -42,7 +42,7 @@ pub(crate) struct Machine {
 pub(crate) const TRUE_RATE: u64 = 16;
 
 impl Machine {
-    pub(crate) fn new(id: NodeId, rate: u64, shelf: SimShelf) -> Machine {
+    pub(crate) fn new(id: NodeId, rate: u64, shelf: SimArchive) -> Machine {
         Machine {
             id,
             node: None,

@@ -16,12 +16,12 @@ pub(super) mod state_machine;
 use fastrand::Rng;
 
 use super::checks::Checks;
-use super::checks::divergence::Astray;
+use super::checks::divergence::Divergence;
 use super::checks::history::History;
 use super::checks::snapshot_schedule::Dues;
 use super::faults::Fault;
 use super::faults::late_duplicates::Kept;
-use super::faults::scenario::Weather;
+use super::faults::scenario::Scenario;
 use super::faults::stores::{Company, Ghost, Stores};
 use super::lock::checks::Tenants;
 use super::lock::holder::Holder;
@@ -34,17 +34,17 @@ use super::report::transfer_stats::Brought;
 use crate::node::{self, Event, Output};
 use crate::paxos::{Envelope, Message, Network, NodeId, Pledged, Released};
 use crate::wire::codec;
-use archive::SimShelf;
+use archive::SimArchive;
 use client::Client;
 use clocks::Clocks;
 use disk::Disk;
 use machine::{Machine, TRUE_RATE};
 use network::Net;
-use queue::{Happening, Queue};
+use queue::{Queue, SimEvent};
 use state_machine::Seen;
 
 pub(super) struct World {
-    pub(super) weather: Weather,
+    pub(super) weather: Scenario,
     pub(super) rng: Rng,
     pub(super) now: u64,
     /// The sum of all jumps ahead of the nodes' clocks.
@@ -69,7 +69,7 @@ pub(super) struct World {
     pub(super) history: History<Seen>,
     pub(super) checks: Checks,
     pub(super) dues: Dues,
-    pub(super) astray: Astray,
+    pub(super) astray: Divergence,
     pub(super) trace: Trace,
     pub(super) faults: bool,
     pub(super) report: Report,
@@ -79,7 +79,7 @@ pub(super) struct World {
 struct Gate<'a> {
     now: u64,
     from: &'a Disk,
-    shelf: &'a SimShelf,
+    shelf: &'a SimArchive,
     stores: &'a Stores,
     checks: &'a mut Checks,
     passed: Vec<(u64, Envelope)>,
@@ -97,7 +97,7 @@ impl Network for Gate<'_> {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, weather: Weather, audience: impl Into<Audience>) -> World {
+    pub(super) fn new(seed: u64, weather: Scenario, audience: impl Into<Audience>) -> World {
         let (members, clients) = (weather.members, weather.load.clients);
         let machines_max = weather.machines();
         let mut rng = Rng::with_seed(seed ^ 0x5EED);
@@ -106,7 +106,7 @@ impl World {
             false => TRUE_RATE,
         };
         let machine = |id| {
-            let shelf = SimShelf::new(seed ^ u64::from(id) << 32, weather.disk.flips);
+            let shelf = SimArchive::new(seed ^ u64::from(id) << 32, weather.disk.flips);
             Machine::new(NodeId(id), rate(&mut rng), shelf)
         };
         let machines = (0..members).map(machine).collect();
@@ -139,7 +139,7 @@ impl World {
             history: History::new(),
             checks: Checks::new(&weather),
             dues: Dues::default(),
-            astray: Astray::new(seed, &weather),
+            astray: Divergence::new(seed, &weather),
             trace: Trace::new(seed, audience.into()),
             faults: true,
             report: Report::default(),
@@ -147,13 +147,13 @@ impl World {
         };
         for node in world.members() {
             world.restart(node);
-            world.plan(1, Happening::Tick(node));
+            world.plan(1, SimEvent::Tick(node));
         }
         for client in 0..world.clients.len() {
             // Some clients begin late, after the leader has changed.
             let late =
                 if world.rng.bool() { world.rng.u64(0..world.weather.storm_ticks) } else { 0 };
-            world.plan(1 + late, Happening::Turn(client));
+            world.plan(1 + late, SimEvent::Turn(client));
         }
         Fault::ALL.into_iter().for_each(|fault| world.plan_fault(fault));
         world.let_in();
@@ -174,7 +174,7 @@ impl World {
         &self.disks[usize::from(node.0)]
     }
 
-    pub(super) fn plan(&mut self, after: u64, happening: Happening) {
+    pub(super) fn plan(&mut self, after: u64, happening: SimEvent) {
         self.queue.push(self.now + after, happening);
     }
 
@@ -183,28 +183,28 @@ impl World {
         self.now = at;
         self.report.events += 1;
         match happening {
-            Happening::Deliver(envelope) => self.deliver(*envelope),
-            Happening::Receiving { from, to } => self.receiving(from, to),
-            Happening::Ask(node, event) => self.asked(self.in_place_of(node), *event),
-            Happening::Answer(party, output) => self.answered(party, *output),
-            Happening::Misled(party, output) => self.misled(party, *output),
-            Happening::Tick(node) => self.tick(node),
-            Happening::Wake(node) => self.wake(node),
-            Happening::Keep(node) => {
+            SimEvent::Deliver(envelope) => self.deliver(*envelope),
+            SimEvent::Receiving { from, to } => self.receiving(from, to),
+            SimEvent::Ask(node, event) => self.asked(self.in_place_of(node), *event),
+            SimEvent::Answer(party, output) => self.answered(party, *output),
+            SimEvent::Misled(party, output) => self.misled(party, *output),
+            SimEvent::Tick(node) => self.tick(node),
+            SimEvent::Wake(node) => self.wake(node),
+            SimEvent::Keep(node) => {
                 if let Some(event) = self.machine(node).keep_draft() {
                     self.report.copies += u64::from(self.weather.is_witness(node));
                     self.after_question(node);
                     self.arrive(node, event);
                 }
             }
-            Happening::Restart(node) => self.restart(node),
-            Happening::End(node) => self.crash(node, "right after a question"),
-            Happening::Turn(party) => self.turn(party),
-            Happening::Lure(node) => self.lure(node),
-            Happening::Lose(node) => self.lose(node),
-            Happening::Orphan(node, stage) => self.orphan(node, stage),
-            Happening::Haunt => self.haunt(),
-            Happening::Fault(fault) => {
+            SimEvent::Restart(node) => self.restart(node),
+            SimEvent::End(node) => self.crash(node, "right after a question"),
+            SimEvent::Turn(party) => self.turn(party),
+            SimEvent::Lure(node) => self.lure(node),
+            SimEvent::Lose(node) => self.lose(node),
+            SimEvent::Orphan(node, stage) => self.orphan(node, stage),
+            SimEvent::Haunt => self.haunt(),
+            SimEvent::Fault(fault) => {
                 if self.faults {
                     self.strike(fault);
                     self.plan_fault(fault);
@@ -214,7 +214,7 @@ impl World {
     }
 
     fn tick(&mut self, node: NodeId) {
-        self.plan(1 + self.weather.election_ticks / 16, Happening::Tick(node));
+        self.plan(1 + self.weather.election_ticks / 16, SimEvent::Tick(node));
         let now = self.now;
         let machine = self.machine(node);
         if machine.node.is_some() && !machine.is_busy(now) {
@@ -286,7 +286,7 @@ impl World {
         let machine = self.machine(node);
         machine.busy_until = machine.busy_until.max(until);
         let after = machine.busy_until - self.now;
-        self.plan(after, Happening::Wake(node));
+        self.plan(after, SimEvent::Wake(node));
     }
 
     pub(super) fn handle(&mut self, node: NodeId, events: Vec<Event>) {
@@ -367,10 +367,10 @@ impl World {
         self.note_end(&envelope);
         if let Some(old) = self.kept.pass(&mut self.rng, &envelope) {
             let delay = 1 + self.rng.u64(0..self.weather.network.delay_ticks * 2);
-            self.plan(departs - self.now + delay, Happening::Deliver(Box::new(old)));
+            self.plan(departs - self.now + delay, SimEvent::Deliver(Box::new(old)));
         }
         if self.goes_apart(&envelope) {
-            self.plan(1, Happening::Deliver(Box::new(envelope)));
+            self.plan(1, SimEvent::Deliver(Box::new(envelope)));
             return;
         }
         let arrivals = self.route(departs, &envelope);
@@ -391,7 +391,7 @@ impl World {
         let bytes = codec::encode(&envelope);
         for at in arrivals {
             let copy = codec::decode(&bytes).expect("what was encoded can be decoded");
-            self.plan(at - self.now, Happening::Deliver(Box::new(copy)));
+            self.plan(at - self.now, SimEvent::Deliver(Box::new(copy)));
         }
     }
 

@@ -10,7 +10,7 @@ use crate::sim::lock::orphaned_expiry::Stage;
 
 /// A planned event.
 #[derive(Debug)]
-pub(crate) enum Happening {
+pub(crate) enum SimEvent {
     Deliver(Box<Envelope>),
     /// A part of a message arrives over a slow link.
     Receiving {
@@ -51,12 +51,12 @@ pub(crate) struct Queue {
 
 impl Queue {
     /// Plans an event at the given time, after all earlier plans for the same time.
-    pub(crate) fn push(&mut self, at: u64, happening: Happening) {
+    pub(crate) fn push(&mut self, at: u64, happening: SimEvent) {
         self.order += 1;
         self.planned.push(Reverse(Planned { at, order: self.order, happening }));
     }
 
-    pub(crate) fn pop(&mut self) -> Option<(u64, Happening)> {
+    pub(crate) fn pop(&mut self) -> Option<(u64, SimEvent)> {
         self.planned.pop().map(|Reverse(planned)| (planned.at, planned.happening))
     }
 }
@@ -65,7 +65,7 @@ impl Queue {
 struct Planned {
     at: u64,
     order: u64,
-    happening: Happening,
+    happening: SimEvent,
 }
 
 impl PartialEq for Planned {

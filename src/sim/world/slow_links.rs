@@ -7,7 +7,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::World;
-use super::queue::Happening;
+use super::queue::SimEvent;
 use crate::node::{Parcel, parcel_in};
 use crate::paxos::{Envelope, Message, NodeId, Slot};
 
@@ -77,7 +77,7 @@ impl World {
         }
         let route = self.net.route(&mut self.rng, departs, envelope);
         for at in route.partial {
-            self.plan(at - self.now, Happening::Receiving { from, to });
+            self.plan(at - self.now, SimEvent::Receiving { from, to });
         }
         route.arrivals
     }

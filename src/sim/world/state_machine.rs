@@ -12,7 +12,7 @@ use crate::node::Output;
 use crate::paxos::{ClientId, RequestNumber, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
 use crate::services::chat::{Chat, Message};
-use crate::services::lock::{Ask, Locks, Word};
+use crate::services::lock::{Ask, Locks, ServiceMessage};
 use crate::services::poll::{self, Polls};
 use crate::sim::checks::history::Model;
 use crate::sim::poll::archive;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::segments::Segments;
 use super::snapshots::Snapshots;
 use crate::paxos::Slot;
-use crate::rsm::{Extent, Shelf, ShelfError, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 use crate::storage::disk::failure::FirstFailure;
 use crate::storage::disk::sync;
 
@@ -22,7 +22,7 @@ const LOG_TARGET: &str = "indelible::shelf::disk_shelf";
 
 /// The archive and the snapshots of a store on disk. All clones share the same files.
 #[derive(Clone, Debug)]
-pub struct DiskShelf {
+pub struct DiskArchive {
     shared: Arc<Shared>,
 }
 
@@ -41,17 +41,17 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 
 const POISONED: &str = "nothing is written after a panic on the other thread";
 
-impl DiskShelf {
+impl DiskArchive {
     /// Creates empty folders for the archive and the snapshots in a store. Keeps existing files.
     ///
     /// # Errors
     ///
     /// Returns the error of the disk.
-    pub fn format(store: &Path) -> Result<(), ShelfError> {
+    pub fn format(store: &Path) -> Result<(), ArchiveError> {
         for folder in folders(store) {
-            fs::create_dir_all(&folder).map_err(|error| ShelfError::io(&folder, error))?;
+            fs::create_dir_all(&folder).map_err(|error| ArchiveError::io(&folder, error))?;
         }
-        sync::folder(store).map_err(|error| ShelfError::io(store, error))
+        sync::folder(store).map_err(|error| ArchiveError::io(store, error))
     }
 
     /// Opens the archive and the snapshots of a store. The caller must hold the lock of the store.
@@ -61,8 +61,8 @@ impl DiskShelf {
     /// # Errors
     ///
     /// Fails if a folder is missing or unreadable, or if every snapshot lacks archive entries.
-    pub fn open(store: &Path, fingerprint: u32) -> Result<DiskShelf, ShelfError> {
-        DiskShelf::with_segments(store, fingerprint, SEGMENT_BYTES)
+    pub fn open(store: &Path, fingerprint: u32) -> Result<DiskArchive, ArchiveError> {
+        DiskArchive::with_segments(store, fingerprint, SEGMENT_BYTES)
     }
 
     /// Syncs the whole archive, and closes the files that are complete. A long archive has more
@@ -71,7 +71,7 @@ impl DiskShelf {
     /// # Errors
     ///
     /// Returns the error of the disk, which is final.
-    pub fn sync(&self) -> Result<(), ShelfError> {
+    pub fn sync(&self) -> Result<(), ArchiveError> {
         self.write(|| {
             let mut segments = self.segments();
             let extent = segments.extent();
@@ -86,7 +86,7 @@ impl DiskShelf {
 
     /// Whether a store has archive folders. A node creates the folders when it first opens the
     /// store.
-    pub(super) fn is_there(store: &Path) -> Result<bool, ShelfError> {
+    pub(super) fn is_there(store: &Path) -> Result<bool, ArchiveError> {
         let there = folders(store).map(|folder| is_folder(&folder));
         Ok(there.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&true))
     }
@@ -95,11 +95,11 @@ impl DiskShelf {
         store: &Path,
         fingerprint: u32,
         segment_bytes: u64,
-    ) -> Result<DiskShelf, ShelfError> {
+    ) -> Result<DiskArchive, ArchiveError> {
         let [archive, snapshots] = folders(store);
         for folder in [&archive, &snapshots] {
             if !is_folder(folder)? {
-                return Err(ShelfError::damaged(folder, "the folder is gone"));
+                return Err(ArchiveError::damaged(folder, "the folder is gone"));
             }
         }
         let mut snapshots = Snapshots::new(&snapshots, fingerprint);
@@ -112,7 +112,7 @@ impl DiskShelf {
             snapshots: Mutex::new(snapshots),
             failure: FirstFailure::default(),
         };
-        Ok(DiskShelf { shared: Arc::new(shared) })
+        Ok(DiskArchive { shared: Arc::new(shared) })
     }
 
     fn segments(&self) -> MutexGuard<'_, Segments> {
@@ -124,14 +124,14 @@ impl DiskShelf {
     }
 
     /// Runs a write, or refuses it if an earlier write has failed.
-    fn write<T>(&self, act: impl FnOnce() -> Result<T, ShelfError>) -> Result<T, ShelfError> {
+    fn write<T>(&self, act: impl FnOnce() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
         if self.shared.failure.get().is_some() {
             let before = io::Error::other("it failed before, and that is final");
-            return Err(ShelfError::io(&self.shared.path, before));
+            return Err(ArchiveError::io(&self.shared.path, before));
         }
         act().inspect_err(|error| match error {
-            ShelfError::Io { path, source } => self.shared.failure.set(path, source),
-            ShelfError::Damaged { path, what } => {
+            ArchiveError::Io { path, source } => self.shared.failure.set(path, source),
+            ArchiveError::Damaged { path, what } => {
                 self.shared.failure.set(path, &io::Error::other(what.clone()));
             }
         })
@@ -143,23 +143,23 @@ fn folders(store: &Path) -> [PathBuf; 2] {
 }
 
 /// Whether a path is a folder. A missing permission is an error, not a missing folder.
-fn is_folder(path: &Path) -> Result<bool, ShelfError> {
+fn is_folder(path: &Path) -> Result<bool, ArchiveError> {
     match fs::metadata(path) {
         Ok(metadata) => Ok(metadata.is_dir()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(ShelfError::io(path, error)),
+        Err(error) => Err(ArchiveError::io(path, error)),
     }
 }
 
 /// Moves the end of the archive to the newest snapshot with complete entries. Falling back to the
 /// older snapshot is safe, because the log still reaches back to it.
-fn go_to_newest(segments: &mut Segments, snapshots: &Snapshots) -> Result<(), ShelfError> {
+fn go_to_newest(segments: &mut Segments, snapshots: &Snapshots) -> Result<(), ArchiveError> {
     let mut first = None;
     for snapshot in snapshots.whole()? {
         match segments.find(snapshot.archive) {
             Ok(()) => return Ok(()),
-            Err(error @ ShelfError::Io { .. }) => return Err(error),
-            Err(damaged @ ShelfError::Damaged { .. }) => {
+            Err(error @ ArchiveError::Io { .. }) => return Err(error),
+            Err(damaged @ ArchiveError::Damaged { .. }) => {
                 tracing::warn!(
                     target: LOG_TARGET,
                     slot = snapshot.slot.0,
@@ -172,13 +172,13 @@ fn go_to_newest(segments: &mut Segments, snapshots: &Snapshots) -> Result<(), Sh
     first.map_or(Ok(()), Err)
 }
 
-impl Shelf for DiskShelf {
-    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ShelfError> {
+impl ArchiveStore for DiskArchive {
+    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
         let from = self.extent();
         self.append_up_to(entries, from.and_all(entries))
     }
 
-    fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ShelfError> {
+    fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ArchiveError> {
         self.write(|| {
             let is_settled = entries.is_empty() || self.segments().is_settled();
             if !is_settled {
@@ -192,28 +192,28 @@ impl Shelf for DiskShelf {
         self.segments().extent()
     }
 
-    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         self.segments().page(from, bytes_max)
     }
 
-    fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+    fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         self.segments().cut(to)?;
         self.snapshots().cut(to);
         Ok(())
     }
 
-    fn regain(&mut self) -> Result<bool, ShelfError> {
+    fn regain(&mut self) -> Result<bool, ArchiveError> {
         // `regain` counts as a write because it syncs a file.
         self.write(|| self.segments().regain())
     }
 
-    fn clone_box(&self) -> Box<dyn Shelf> {
+    fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }
 }
 
-impl SnapshotStore for DiskShelf {
-    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ShelfError> {
+impl SnapshotStore for DiskArchive {
+    fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
         self.write(|| {
             let mut snapshots = self.snapshots();
             let unsynced = self.segments().unsynced(archive);
@@ -222,7 +222,7 @@ impl SnapshotStore for DiskShelf {
         })
     }
 
-    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let held = self.snapshots().held()?;
         Ok(held.into_iter().map(|snapshot| (snapshot.slot, snapshot.state)).collect())
     }

@@ -43,5 +43,5 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 
-pub use disk_archive::DiskShelf;
-pub use read_only::ReadShelf;
+pub use disk_archive::DiskArchive;
+pub use read_only::ReadOnlyArchive;

@@ -9,43 +9,43 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::DiskShelf;
+use super::DiskArchive;
 use crate::paxos::Slot;
-use crate::rsm::{Extent, Shelf, ShelfError, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
 /// A read-only view of an archive store. All clones share the same view.
 #[derive(Clone, Debug)]
-pub struct ReadShelf(Arc<Mutex<Layers>>);
+pub struct ReadOnlyArchive(Arc<Mutex<Layers>>);
 
 #[derive(Debug)]
 struct Layers {
     path: PathBuf,
     /// The archive on disk; `None` for a store on which no node has run.
-    below: Option<DiskShelf>,
+    below: Option<DiskArchive>,
     /// The entries that were appended in memory.
     above: Vec<(Slot, Bytes)>,
     /// The extent of the archive, including the entries in memory.
     extent: Extent,
 }
 
-impl ReadShelf {
-    /// Opens the archive of a store like [`DiskShelf::open`], but read-only.
+impl ReadOnlyArchive {
+    /// Opens the archive of a store like [`DiskArchive::open`], but read-only.
     ///
     /// # Errors
     ///
     /// Fails if a file is unreadable, or if every snapshot lacks archive entries.
-    pub fn open(store: &Path, fingerprint: u32) -> Result<ReadShelf, ShelfError> {
-        let below = match DiskShelf::is_there(store)? {
-            true => Some(DiskShelf::open(store, fingerprint)?),
+    pub fn open(store: &Path, fingerprint: u32) -> Result<ReadOnlyArchive, ArchiveError> {
+        let below = match DiskArchive::is_there(store)? {
+            true => Some(DiskArchive::open(store, fingerprint)?),
             false => None,
         };
-        Ok(ReadShelf::above(store, below))
+        Ok(ReadOnlyArchive::above(store, below))
     }
 
-    pub(super) fn above(store: &Path, below: Option<DiskShelf>) -> ReadShelf {
-        let extent = below.as_ref().map(Shelf::extent).unwrap_or_default();
+    pub(super) fn above(store: &Path, below: Option<DiskArchive>) -> ReadOnlyArchive {
+        let extent = below.as_ref().map(ArchiveStore::extent).unwrap_or_default();
         let (path, above) = (store.to_owned(), Vec::new());
-        ReadShelf(Arc::new(Mutex::new(Layers { path, below, above, extent })))
+        ReadOnlyArchive(Arc::new(Mutex::new(Layers { path, below, above, extent })))
     }
 
     fn layers(&self) -> MutexGuard<'_, Layers> {
@@ -57,12 +57,12 @@ impl ReadShelf {
 impl Layers {
     /// The extent of the archive on disk.
     fn base(&self) -> Extent {
-        self.below.as_ref().map(Shelf::extent).unwrap_or_default()
+        self.below.as_ref().map(ArchiveStore::extent).unwrap_or_default()
     }
 }
 
-impl Shelf for ReadShelf {
-    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ShelfError> {
+impl ArchiveStore for ReadOnlyArchive {
+    fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
         let mut layers = self.layers();
         for (slot, body) in entries {
             layers.extent = layers.extent.then(*slot, body);
@@ -75,7 +75,7 @@ impl Shelf for ReadShelf {
         self.layers().extent
     }
 
-    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let layers = self.layers();
         let mut page = match &layers.below {
             Some(below) => below.page(from, bytes_max)?,
@@ -96,7 +96,7 @@ impl Shelf for ReadShelf {
         Ok(page)
     }
 
-    fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+    fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         let mut layers = self.layers();
         let base = layers.base();
         let kept = match to.entries.checked_sub(base.entries) {
@@ -112,35 +112,35 @@ impl Shelf for ReadShelf {
         let found = held.fold(base, |extent, (slot, body)| extent.then(*slot, body));
         if found != to {
             let what = format!("it goes to {found}, but {to} is asked for");
-            return Err(ShelfError::damaged(&layers.path, what));
+            return Err(ArchiveError::damaged(&layers.path, what));
         }
         layers.above.truncate(kept);
         layers.extent = to;
         Ok(())
     }
 
-    fn regain(&mut self) -> Result<bool, ShelfError> {
+    fn regain(&mut self) -> Result<bool, ArchiveError> {
         let mut layers = self.layers();
         if !layers.above.is_empty() {
             return Ok(false);
         }
-        let regained = layers.below.as_mut().map_or(Ok(false), Shelf::regain)?;
+        let regained = layers.below.as_mut().map_or(Ok(false), ArchiveStore::regain)?;
         layers.extent = layers.base();
         Ok(regained)
     }
 
-    fn clone_box(&self) -> Box<dyn Shelf> {
+    fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }
 }
 
-impl SnapshotStore for ReadShelf {
-    fn store(&mut self, _slot: Slot, _archive: Extent, _state: &[u8]) -> Result<(), ShelfError> {
+impl SnapshotStore for ReadOnlyArchive {
+    fn store(&mut self, _slot: Slot, _archive: Extent, _state: &[u8]) -> Result<(), ArchiveError> {
         let error = io::Error::new(io::ErrorKind::Unsupported, "it is only read");
-        Err(ShelfError::io(&self.layers().path, error))
+        Err(ArchiveError::io(&self.layers().path, error))
     }
 
-    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         self.layers().below.as_ref().map_or(Ok(Vec::new()), SnapshotStore::kept)
     }
 }

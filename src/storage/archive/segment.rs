@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::file::{SEAL_BYTES, SEGMENT};
 use crate::paxos::Slot;
-use crate::rsm::{Extent, ShelfError};
+use crate::rsm::{ArchiveError, Extent};
 use crate::wire::codec;
 
 #[derive(Debug)]
@@ -70,19 +70,19 @@ impl Segment {
         start: Slot,
         fingerprint: u32,
         limit: u64,
-    ) -> Result<Segment, ShelfError> {
+    ) -> Result<Segment, ArchiveError> {
         let path = SEGMENT.path(folder, start);
         let mut bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(ShelfError::damaged(&path, "it is gone"));
+                return Err(ArchiveError::damaged(&path, "it is gone"));
             }
-            Err(error) => return Err(ShelfError::io(&path, error)),
+            Err(error) => return Err(ArchiveError::io(&path, error)),
         };
         bytes.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
         let base = base(&bytes, fingerprint)
             .and_then(|base| if base.end == start { Ok(base) } else { Err(misnamed(base)) })
-            .map_err(|what| ShelfError::damaged(&path, format!("the header: {what}")))?;
+            .map_err(|what| ArchiveError::damaged(&path, format!("the header: {what}")))?;
         Ok(Segment { path, fingerprint, base, bytes })
     }
 
@@ -91,7 +91,7 @@ impl Segment {
     }
 
     /// Reads up to an extent and checks its hash. Returns the file offset at the end of the extent.
-    pub(super) fn reach(&self, to: Extent) -> Result<u64, ShelfError> {
+    pub(super) fn reach(&self, to: Extent) -> Result<u64, ArchiveError> {
         let (mut entries, mut extent) = (self.entries(), self.base);
         while extent.entries < to.entries
             && let Some(entry) = entries.next()
@@ -104,7 +104,7 @@ impl Segment {
 
     /// Finds the complete entries that follow an extent. Returns the extent and the file offset at
     /// the end of the last complete entry.
-    pub(super) fn beyond(&self, from: Extent) -> Result<(Extent, u64), ShelfError> {
+    pub(super) fn beyond(&self, from: Extent) -> Result<(Extent, u64), ArchiveError> {
         let mut offset = self.reach(from)?;
         let rest = Entries { segment: self, offset: offset as usize, end: from.end };
         let extent = rest.map_while(Result::ok).fold(from, |extent, (slot, body)| {
@@ -114,18 +114,18 @@ impl Segment {
         Ok((extent, offset))
     }
 
-    fn short(&self, found: Extent, to: Extent) -> ShelfError {
+    fn short(&self, found: Extent, to: Extent) -> ArchiveError {
         let what = format!("it goes to {found}, but the snapshot names {to}");
-        ShelfError::damaged(&self.path, what)
+        ArchiveError::damaged(&self.path, what)
     }
 
     /// Checks that the entries end at the start of the next segment, or at the end of the archive.
-    pub(super) fn ends_at(&self, end: Slot, expected: Slot) -> Result<(), ShelfError> {
+    pub(super) fn ends_at(&self, end: Slot, expected: Slot) -> Result<(), ArchiveError> {
         if end == expected {
             return Ok(());
         }
         let what = format!("entries are missing from slot {} up to slot {}", end.0, expected.0);
-        Err(ShelfError::damaged(&self.path, what))
+        Err(ArchiveError::damaged(&self.path, what))
     }
 
     fn entry(&self, offset: usize) -> Result<(Slot, &[u8]), &'static str> {
@@ -162,7 +162,7 @@ impl Entries<'_> {
 }
 
 impl<'a> Iterator for Entries<'a> {
-    type Item = Result<(Slot, &'a [u8]), ShelfError>;
+    type Item = Result<(Slot, &'a [u8]), ArchiveError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let (segment, offset) = (self.segment, self.offset);
@@ -182,7 +182,7 @@ impl<'a> Iterator for Entries<'a> {
             Err(what) => {
                 self.offset = segment.bytes.len();
                 let what = format!("the entry at byte {offset}: {what}");
-                Err(ShelfError::damaged(&segment.path, what))
+                Err(ArchiveError::damaged(&segment.path, what))
             }
         })
     }

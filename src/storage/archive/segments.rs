@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::file::SEGMENT;
 use super::segment::{self, Segment};
 use crate::paxos::Slot;
-use crate::rsm::{Extent, ShelfError};
+use crate::rsm::{ArchiveError, Extent};
 use crate::storage::disk::sync;
 
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl Segments {
         &mut self,
         entries: &[(Slot, Bytes)],
         to: Extent,
-    ) -> Result<(), ShelfError> {
+    ) -> Result<(), ArchiveError> {
         if !self.is_settled() && !entries.is_empty() {
             self.settle()?;
         }
@@ -102,12 +102,12 @@ impl Segments {
 
     /// Cuts the files to the end of the archive, from the last on, so an interruption leaves no
     /// gap.
-    fn settle(&mut self) -> Result<(), ShelfError> {
+    fn settle(&mut self) -> Result<(), ArchiveError> {
         let mut above = self.list()?;
         above.drain(..above.partition_point(|start| *start < self.extent.end));
         for start in above.into_iter().rev() {
             let path = SEGMENT.path(&self.folder, start);
-            fs::remove_file(&path).map_err(|error| ShelfError::io(&path, error))?;
+            fs::remove_file(&path).map_err(|error| ArchiveError::io(&path, error))?;
         }
         if self.starts.is_empty() {
             return Ok(());
@@ -128,14 +128,14 @@ impl Segments {
         self.is_open && (is_first || end + entry as u64 <= self.segment_bytes)
     }
 
-    fn begin(&mut self) -> Result<(), ShelfError> {
+    fn begin(&mut self) -> Result<(), ArchiveError> {
         self.starts.push(self.extent.end);
         self.open_last(true)?;
         (self.offset, self.is_open) = (0, true);
         self.write(&mut segment::header(self.fingerprint, self.extent))
     }
 
-    fn open_last(&mut self, is_new: bool) -> Result<Arc<File>, ShelfError> {
+    fn open_last(&mut self, is_new: bool) -> Result<Arc<File>, ArchiveError> {
         let opened = OpenOptions::new().write(true).create_new(is_new).open(self.path());
         let file = Arc::new(opened.map_err(|error| self.error(error))?);
         self.writer = Some(Arc::clone(&file));
@@ -143,7 +143,7 @@ impl Segments {
         Ok(file)
     }
 
-    fn write(&mut self, batch: &mut Vec<u8>) -> Result<(), ShelfError> {
+    fn write(&mut self, batch: &mut Vec<u8>) -> Result<(), ArchiveError> {
         if let Some(file) = &self.writer {
             file.write_all_at(batch, self.offset).map_err(|error| self.error(error))?;
         }
@@ -152,7 +152,7 @@ impl Segments {
         Ok(())
     }
 
-    pub(super) fn page(&self, from: Slot, max: usize) -> Result<Vec<(Slot, Bytes)>, ShelfError> {
+    pub(super) fn page(&self, from: Slot, max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         if self.extent.end <= from {
             return Ok(page);
@@ -178,27 +178,27 @@ impl Segments {
         Ok(page)
     }
 
-    fn segment(&self, index: usize) -> Result<Segment, ShelfError> {
+    fn segment(&self, index: usize) -> Result<Segment, ArchiveError> {
         let is_last = index + 1 == self.starts.len();
         let limit = if is_last { self.offset } else { u64::MAX };
         Segment::read(&self.folder, self.starts[index], self.fingerprint, limit)
     }
 
-    pub(super) fn cut(&mut self, to: Extent) -> Result<(), ShelfError> {
+    pub(super) fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         if to.entries > self.extent.entries {
             let what = format!("it goes to {}, but {to} is asked for", self.extent);
-            return Err(ShelfError::damaged(&self.folder, what));
+            return Err(ArchiveError::damaged(&self.folder, what));
         }
         self.find(to)
     }
 
     /// Moves the end of the archive to an extent, in either direction. Reads only the last segment.
-    pub(super) fn find(&mut self, to: Extent) -> Result<(), ShelfError> {
+    pub(super) fn find(&mut self, to: Extent) -> Result<(), ArchiveError> {
         let mut starts = self.list()?;
         starts.truncate(starts.partition_point(|start| *start < to.end));
         let offset = match starts.last() {
             _ if starts.first().is_some_and(|first| *first != Slot(0)) => {
-                return Err(ShelfError::damaged(&self.folder, "its first segment is gone"));
+                return Err(ArchiveError::damaged(&self.folder, "its first segment is gone"));
             }
             Some(last) => {
                 Segment::read(&self.folder, *last, self.fingerprint, u64::MAX)?.reach(to)?
@@ -206,7 +206,7 @@ impl Segments {
             None if to == Extent::default() => 0,
             None => {
                 let what = format!("there is nothing, but the snapshot names {to}");
-                return Err(ShelfError::damaged(&self.folder, what));
+                return Err(ArchiveError::damaged(&self.folder, what));
             }
         };
         (self.starts, self.extent, self.offset, self.writer) = (starts, to, offset, None);
@@ -223,7 +223,7 @@ impl Segments {
     /// cache may show data that the disk never received. So `regain` syncs the file and reads the
     /// content again from the disk. Recovered entries are therefore durable, and later syncs need
     /// no descriptor of this file. (Each sync covers the folder too.)
-    pub(super) fn regain(&mut self) -> Result<bool, ShelfError> {
+    pub(super) fn regain(&mut self) -> Result<bool, ArchiveError> {
         if self.writer.is_some() {
             return Ok(false);
         }
@@ -232,7 +232,7 @@ impl Segments {
         if !path.exists() {
             return Ok(false);
         }
-        sync::drop_cache(&path).map_err(|error| ShelfError::io(&path, error))?;
+        sync::drop_cache(&path).map_err(|error| ArchiveError::io(&path, error))?;
         let read = Segment::read(&self.folder, start, self.fingerprint, u64::MAX);
         let beyond = read.and_then(|segment| segment.beyond(self.extent));
         // No message relied on these entries, so damage is not an error here.
@@ -247,7 +247,7 @@ impl Segments {
     }
 
     /// Whether the last segment is longer than its valid part.
-    fn last_goes_on(&self) -> Result<bool, ShelfError> {
+    fn last_goes_on(&self) -> Result<bool, ArchiveError> {
         if self.starts.is_empty() {
             return Ok(false);
         }
@@ -263,8 +263,8 @@ impl Segments {
         Unsynced { folder: self.folder.clone(), written: std::mem::take(&mut self.unsynced) }
     }
 
-    fn list(&self) -> Result<Vec<Slot>, ShelfError> {
-        SEGMENT.list(&self.folder).map_err(|error| ShelfError::io(&self.folder, error))
+    fn list(&self) -> Result<Vec<Slot>, ArchiveError> {
+        SEGMENT.list(&self.folder).map_err(|error| ArchiveError::io(&self.folder, error))
     }
 
     fn last(&self) -> Slot {
@@ -275,18 +275,18 @@ impl Segments {
         SEGMENT.path(&self.folder, self.last())
     }
 
-    fn error(&self, error: std::io::Error) -> ShelfError {
-        ShelfError::io(&self.path(), error)
+    fn error(&self, error: std::io::Error) -> ArchiveError {
+        ArchiveError::io(&self.path(), error)
     }
 }
 
 impl Unsynced {
-    pub(super) fn sync(&self) -> Result<(), ShelfError> {
+    pub(super) fn sync(&self) -> Result<(), ArchiveError> {
         for Written { start, file } in &self.written {
             let path = SEGMENT.path(&self.folder, *start);
-            sync::data(file).map_err(|error| ShelfError::io(&path, error))?;
+            sync::data(file).map_err(|error| ArchiveError::io(&path, error))?;
         }
-        sync::folder(&self.folder).map_err(|error| ShelfError::io(&self.folder, error))
+        sync::folder(&self.folder).map_err(|error| ArchiveError::io(&self.folder, error))
     }
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::file::SNAPSHOT;
 use crate::paxos::Slot;
-use crate::rsm::{Extent, ShelfError};
+use crate::rsm::{ArchiveError, Extent};
 use crate::storage::disk::sync;
 use crate::wire::codec;
 
@@ -56,7 +56,7 @@ impl Snapshots {
     /// Removes the snapshots that a cut has invalidated, before new entries replace theirs. If the
     /// new entries were equal to the old ones, the next start would take such a snapshot as proof
     /// that the entries are synced.
-    pub(super) fn settle(&mut self) -> Result<(), ShelfError> {
+    pub(super) fn settle(&mut self) -> Result<(), ArchiveError> {
         let whole = self.whole()?.into_iter();
         let cut = whole.filter(|it| it.archive.entries > self.entries).map(|it| it.slot);
         self.remove(&cut.collect::<Vec<_>>()).map_err(|error| self.error(error))
@@ -69,7 +69,7 @@ impl Snapshots {
         slot: Slot,
         archive: Extent,
         state: &[u8],
-    ) -> Result<(), ShelfError> {
+    ) -> Result<(), ArchiveError> {
         let older = self.held()?.into_iter().map(|older| older.slot).find(|older| *older < slot);
         remove_temporaries(&self.folder).map_err(|error| self.error(error))?;
         let fingerprint = self.fingerprint;
@@ -77,7 +77,7 @@ impl Snapshots {
         let content = codec::encode(&Snapshot { fingerprint, slot, archive, state });
         let path = SNAPSHOT.path(&self.folder, slot);
         sync::replace(&path, &SNAPSHOT.seal(&content))
-            .map_err(|error| ShelfError::io(&path, error))?;
+            .map_err(|error| ArchiveError::io(&path, error))?;
         self.entries = archive.entries;
         self.remove_all_but([Some(slot), older]).map_err(|error| self.error(error))
     }
@@ -98,7 +98,7 @@ impl Snapshots {
     }
 
     /// The two newest valid snapshots of the current history, newest first.
-    pub(super) fn held(&self) -> Result<Vec<Snapshot>, ShelfError> {
+    pub(super) fn held(&self) -> Result<Vec<Snapshot>, ArchiveError> {
         let mut held = self.whole()?;
         held.retain(|snapshot| snapshot.archive.entries <= self.entries);
         held.truncate(COUNT);
@@ -106,12 +106,12 @@ impl Snapshots {
     }
 
     /// All undamaged snapshots, newest first. Logs a warning for each damaged snapshot.
-    pub(super) fn whole(&self) -> Result<Vec<Snapshot>, ShelfError> {
+    pub(super) fn whole(&self) -> Result<Vec<Snapshot>, ArchiveError> {
         let slots = SNAPSHOT.list(&self.folder).map_err(|error| self.error(error))?;
         let mut whole = Vec::new();
         for slot in slots.into_iter().rev() {
             let path = SNAPSHOT.path(&self.folder, slot);
-            let sealed = fs::read(&path).map_err(|error| ShelfError::io(&path, error))?;
+            let sealed = fs::read(&path).map_err(|error| ArchiveError::io(&path, error))?;
             match self.read(slot, &sealed) {
                 Ok(snapshot) => whole.push(snapshot),
                 Err(what) => tracing::warn!(
@@ -136,8 +136,8 @@ impl Snapshots {
         Ok(snapshot)
     }
 
-    fn error(&self, error: io::Error) -> ShelfError {
-        ShelfError::io(&self.folder, error)
+    fn error(&self, error: io::Error) -> ArchiveError {
+        ArchiveError::io(&self.folder, error)
     }
 }
 

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::DiskShelf;
+use super::DiskArchive;
 use super::file::{SEGMENT, SNAPSHOT};
 use crate::paxos::Slot;
 use crate::rsm::archive_store::contract;
-use crate::rsm::{Extent, Shelf, ShelfError, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
 mod damage;
 mod leftovers;
@@ -29,7 +29,7 @@ struct Case {
 impl Case {
     fn fresh() -> Case {
         let folder = tempfile::tempdir().expect("a folder");
-        DiskShelf::format(folder.path()).expect("formatted");
+        DiskArchive::format(folder.path()).expect("formatted");
         Case { folder }
     }
 
@@ -40,15 +40,15 @@ impl Case {
         case
     }
 
-    fn open(&self) -> Result<DiskShelf, ShelfError> {
+    fn open(&self) -> Result<DiskArchive, ArchiveError> {
         self.open_as(FINGERPRINT)
     }
 
-    fn open_as(&self, fingerprint: u32) -> Result<DiskShelf, ShelfError> {
-        DiskShelf::with_segments(self.folder.path(), fingerprint, SEGMENT_BYTES)
+    fn open_as(&self, fingerprint: u32) -> Result<DiskArchive, ArchiveError> {
+        DiskArchive::with_segments(self.folder.path(), fingerprint, SEGMENT_BYTES)
     }
 
-    fn shelf(&self) -> DiskShelf {
+    fn shelf(&self) -> DiskArchive {
         self.open().expect("opens")
     }
 
@@ -80,9 +80,9 @@ impl Case {
 
 /// Returns the message of an error that reports damage.
 #[track_caller]
-fn damage<T>(result: Result<T, ShelfError>) -> String {
+fn damage<T>(result: Result<T, ArchiveError>) -> String {
     match result {
-        Err(error @ ShelfError::Damaged { .. }) => error.to_string(),
+        Err(error @ ArchiveError::Damaged { .. }) => error.to_string(),
         Err(other) => panic!("refused, but as: {other}"),
         Ok(_) => panic!("it was taken"),
     }
@@ -94,7 +94,7 @@ fn entries(numbers: std::ops::Range<u64>) -> Vec<(Slot, Bytes)> {
 }
 
 /// Appends entries, and stores a snapshot at the end of the archive that names the extent.
-fn append_and_keep(shelf: &mut DiskShelf, numbers: std::ops::Range<u64>) {
+fn append_and_keep(shelf: &mut DiskArchive, numbers: std::ops::Range<u64>) {
     shelf.append(&entries(numbers)).expect("appended");
     let extent = shelf.extent();
     shelf.keep(extent.end, extent, &state(extent)).expect("kept");
@@ -111,7 +111,7 @@ fn extent(count: u64) -> Extent {
 
 /// Asserts that the archive holds exactly the first `count` entries.
 #[track_caller]
-fn assert_holds(shelf: &DiskShelf, count: u64) {
+fn assert_holds(shelf: &DiskArchive, count: u64) {
     assert_eq!(shelf.extent(), extent(count));
     assert_eq!(shelf.page(Slot(0), usize::MAX).expect("read"), entries(0..count));
 }
@@ -122,7 +122,7 @@ fn assert_holds(shelf: &DiskShelf, count: u64) {
 fn the_disk_keeps_the_contract() {
     for segment_bytes in [1, SEGMENT_BYTES, 1 << 20] {
         let case = Case::fresh();
-        let open = || DiskShelf::with_segments(case.folder.path(), FINGERPRINT, segment_bytes);
+        let open = || DiskArchive::with_segments(case.folder.path(), FINGERPRINT, segment_bytes);
         let tear = || {
             let last = case.segments().pop().expect("a segment");
             let file = fs::OpenOptions::new().write(true).open(last).expect("opens");
@@ -203,7 +203,7 @@ fn an_error_of_the_disk_is_final() {
     let mut shelf = case.shelf();
     fs::remove_dir(case.archive()).expect("removed");
     let failed = shelf.append(&entries(0..3)).expect_err("there is no folder");
-    assert!(matches!(failed, ShelfError::Io { .. }), "{failed}");
+    assert!(matches!(failed, ArchiveError::Io { .. }), "{failed}");
     fs::create_dir(case.archive()).expect("made");
     let after = shelf.append(&entries(3..4)).expect_err("it failed before");
     assert!(after.to_string().contains("it failed before"), "{after}");

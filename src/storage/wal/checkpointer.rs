@@ -9,14 +9,14 @@ use super::tail::Room;
 
 /// The handle of the thread, which does one step at a time. Dropping the handle ends the thread.
 #[derive(Debug)]
-pub(super) struct Mover {
+pub(super) struct Checkpointer {
     worker: Box<dyn Worker>,
     is_busy: bool,
 }
 
-impl Mover {
-    pub(super) fn new(worker: Box<dyn Worker>) -> Mover {
-        Mover { worker, is_busy: false }
+impl Checkpointer {
+    pub(super) fn new(worker: Box<dyn Worker>) -> Checkpointer {
+        Checkpointer { worker, is_busy: false }
     }
 
     /// Begins a step after the last one has ended.

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::ops::Range;
 
-use super::checkpointer::Mover;
+use super::checkpointer::Checkpointer;
 use super::device::{Device, Sled};
 use super::error::Error;
 use super::group;
@@ -70,7 +70,7 @@ pub(super) struct Journal {
     device: Box<dyn Device>,
     fingerprint: u32,
     tail: Tail,
-    sled: Mover,
+    sled: Checkpointer,
     /// Whether commits bypass the tail.
     commits_to_sled: bool,
     /// The values in the tail.
@@ -133,7 +133,7 @@ impl<V> Found<V> {
             return Err(Error::damaged(path, "a complete record holds an incomplete commit"));
         }
         let mut sled =
-            Mover::new(device.start_worker(sled).map_err(|error| Error::io(path, error))?);
+            Checkpointer::new(device.start_worker(sled).map_err(|error| Error::io(path, error))?);
         let signpost = fills.front().copied();
         let removed = torn.chain(ignored).rev().map(|number| (number, None));
         let trimmed = left.start..signpost.map_or(left.end, |(number, _)| number.min(left.end));

@@ -13,7 +13,7 @@ use super::electorates::Electorates;
 use super::ledger::Ledger;
 use super::refuted::{Exhibit, Refuted, body, value};
 use crate::paxos::{Command, Slot};
-use crate::rsm::ShelfError;
+use crate::rsm::ArchiveError;
 use crate::services::chat::Message;
 
 /// A client's acknowledgement of a message: the line and the slot.
@@ -62,7 +62,7 @@ impl<'b, 'a> Cursor<'b, 'a> {
         Cursor { book, page: VecDeque::new(), next: Slot(0) }
     }
 
-    fn peek(&mut self) -> Result<Option<Slot>, ShelfError> {
+    fn peek(&mut self) -> Result<Option<Slot>, ArchiveError> {
         if self.page.is_empty() && self.next < self.book.applied {
             let mut page = self.book.archive.page(self.next, PAGE_BYTES)?;
             page.retain(|(slot, _)| *slot < self.book.applied);
@@ -86,7 +86,7 @@ struct Merge<'b, 'a> {
 }
 
 impl Merge<'_, '_> {
-    fn next_slot(&mut self) -> Result<Option<Slot>, ShelfError> {
+    fn next_slot(&mut self) -> Result<Option<Slot>, ArchiveError> {
         let mut lowest = None;
         for cursor in &mut self.cursors {
             let slot = cursor.peek()?;

@@ -11,7 +11,7 @@ use super::ledger::{Ledger, Read};
 use super::refuted::Refuted;
 use super::slots::{self, Slots};
 use crate::paxos::{Digest, NodeId, Record, Slot};
-use crate::rsm::{Rolling, Shelf, ShelfError};
+use crate::rsm::{ArchiveError, ArchiveStore, Rolling};
 
 /// The contents of one store: its log, archive, state hash and snapshots.
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ pub struct Book<'a> {
     /// The log of the store.
     pub ledger: Ledger<'a>,
     /// The archive of the store, up to the last applied slot.
-    pub archive: &'a dyn Shelf,
+    pub archive: &'a dyn ArchiveStore,
     /// Whether the archive has an entry for each command, and each entry is the command itself.
     pub is_whole: bool,
     /// The next slot to apply. All archive entries of earlier slots are present.
@@ -57,7 +57,7 @@ pub enum Failed {
     Refuted(#[from] Refuted),
     /// An archive cannot be read.
     #[error(transparent)]
-    Shelf(#[from] ShelfError),
+    Shelf(#[from] ArchiveError),
     /// A store has been replaced by a newer store of the same node.
     #[error("{store}: node {}, by what {by} says, has a newer store: give that one", node.0)]
     Replaced {

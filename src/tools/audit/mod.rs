@@ -13,7 +13,8 @@
 //! The audit also checks traces, which list the actions of a node in order ([`trace`]).
 //!
 //! **Architecture invariant:** no IO, clock or thread. Records come as slices and archives as
-//! [`Shelf`](crate::rsm::Shelf) values, so the same code audits disks, tests and the simulator.
+//! [`ArchiveStore`](crate::rsm::ArchiveStore) values, so the same code audits disks, tests and the
+//! simulator.
 //!
 //! Deliberately absent: trust in the protocol's code. The audit shares only the meaning of records
 //! with it ([`AcceptorState`](crate::paxos::AcceptorState)), and implements the rules a second

@@ -10,7 +10,7 @@ use crate::paxos::{
     AcceptorState, Ballot, Chain, ClientId, Command, Digest, Incarnation, Members, NodeId, PValue,
     Record, Request, RequestNumber, Run, Seat, Slot,
 };
-use crate::rsm::{MemoryShelf, Shelf};
+use crate::rsm::{ArchiveStore, MemoryArchive};
 use crate::services::chat::Message;
 
 /// The incarnation of every audited store.
@@ -97,7 +97,7 @@ fn trimmed(records: Vec<Record>, below: u64) -> Vec<Record> {
 #[derive(Clone, Debug)]
 struct Store {
     records: Vec<(u64, Record)>,
-    archive: MemoryShelf,
+    archive: MemoryArchive,
     applied: Slot,
     snapshots: Vec<(Slot, Bytes)>,
     hash: u64,
@@ -107,7 +107,7 @@ impl Store {
     /// Creates a store whose archive matches its log. `first` is the number of the first record.
     fn of(first: u64, records: &[Record]) -> Store {
         let state = AcceptorState::replay(records.to_vec());
-        let mut archive = MemoryShelf::default();
+        let mut archive = MemoryArchive::default();
         for (slot, vote) in state.votes(Slot(0)).take_while(|(slot, _)| *slot < state.mark()) {
             if let Command::Request(request) = &vote.command {
                 archive.append(&[(slot, request.body.clone())]).expect("memory takes all");
@@ -129,7 +129,7 @@ impl Store {
 
     /// Replaces the archive by one with these requests in the slots from 0 on.
     fn archived(mut self, numbers: &[u64]) -> Store {
-        self.archive = MemoryShelf::default();
+        self.archive = MemoryArchive::default();
         for (slot, number) in (0..).map(Slot).zip(numbers) {
             if let Command::Request(request) = said(*number) {
                 self.archive.append(&[(slot, request.body)]).expect("memory takes all");
@@ -328,7 +328,7 @@ fn damage_before_a_trim_is_none_of_its_faults() {
 #[test]
 fn a_store_that_was_replaced_is_not_audited() {
     let (older, newer) = ([], [(0, met(0, STORE + 1))]);
-    let shelf = MemoryShelf::default();
+    let shelf = MemoryArchive::default();
     let book = |name: &str, node, records| Book {
         ledger: Ledger::read(name, (NodeId(node), Incarnation(STORE)), records).expect("lawful"),
         archive: &shelf,

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 
 use crate::client::LinkError;
 use crate::node::grouped;
-use crate::rsm::ShelfError;
+use crate::rsm::ArchiveError;
 use crate::storage::disk::verdict::Verdict;
 use crate::storage::wal;
 
@@ -109,7 +109,7 @@ pub enum Error {
     Store(#[from] wal::Error),
     /// The archive of the new store cannot be written.
     #[error(transparent)]
-    Shelf(#[from] ShelfError),
+    Shelf(#[from] ArchiveError),
 }
 
 impl Error {

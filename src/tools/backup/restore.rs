@@ -7,9 +7,9 @@ use super::Error;
 use super::file::{Header, Reader};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{Digest, NodeId, Slot};
-use crate::rsm::{Rolling, Shelf, Snapshot, SnapshotStore, StateMachine};
+use crate::rsm::{ArchiveStore, Rolling, Snapshot, SnapshotStore, StateMachine};
 use crate::services::hosted::Hosted;
-use crate::storage::archive::DiskShelf;
+use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Identity, Store};
 use crate::wire::codec;
 use crate::wire::introduction::Members;
@@ -55,8 +55,8 @@ pub fn restore(
     let members = cluster.nodes.iter().map(|member| (member.id, member.witness)).collect();
     let identity = Identity::of_first_store(&cluster.identity(), node);
     Store::format_restored(store, &identity, options, (&Members(members), beginning), || {
-        DiskShelf::format(store)?;
-        let mut shelf = DiskShelf::open(store, identity.fingerprint())?;
+        DiskArchive::format(store)?;
+        let mut shelf = DiskArchive::open(store, identity.fingerprint())?;
         let mut reader = Reader::open(backup)?;
         let mut pages = 0_u64;
         while let Some(page) = reader.page()? {

@@ -17,9 +17,9 @@ use super::logs::{Log, Logs};
 use crate::cluster::{Cluster, Service};
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
-use crate::rsm::{Archive, Extent, ShelfError, SnapshotStore, StateMachine};
+use crate::rsm::{Archive, ArchiveError, Extent, SnapshotStore, StateMachine};
 use crate::services::chat::Message;
-use crate::storage::archive::ReadShelf;
+use crate::storage::archive::ReadOnlyArchive;
 use crate::storage::wal::{self, Contents};
 
 const LOG_TARGET: &str = "indelible::backup::stores";
@@ -94,7 +94,7 @@ pub enum StoresError {
         /// The path of the store.
         store: PathBuf,
         /// The error, which names the snapshot.
-        error: Arc<ShelfError>,
+        error: Arc<ArchiveError>,
     },
     /// The backup cannot be written.
     #[error(transparent)]
@@ -122,7 +122,7 @@ impl From<wal::Error> for StoresError {
 /// The reason why one snapshot gives no backup.
 enum Failed {
     /// The snapshot or its archive cannot be used.
-    Shelf(Arc<ShelfError>),
+    Shelf(Arc<ArchiveError>),
     /// No other snapshot would help.
     Final(StoresError),
 }
@@ -278,8 +278,8 @@ impl Stores {
 fn snapshots_in(
     store: &Path,
     fingerprint: u32,
-) -> Result<impl Iterator<Item = RecoveredFiles>, ShelfError> {
-    let shelf = ReadShelf::open(store, fingerprint)?;
+) -> Result<impl Iterator<Item = RecoveredFiles>, ArchiveError> {
+    let shelf = ReadOnlyArchive::open(store, fingerprint)?;
     Ok(shelf.kept()?.into_iter().map(move |snapshot| RecoveredFiles {
         shelf: Box::new(shelf.clone()),
         snapshots: vec![snapshot],
@@ -296,7 +296,7 @@ fn copy(archive: &mut Archive, file: &mut Writer) -> Result<(), Failed> {
         archive.check().map_err(Failed::Shelf)?;
         if page.is_empty() {
             let error = io::Error::other("its entries do not match the snapshot");
-            return Err(Failed::Shelf(Arc::new(ShelfError::io(Path::new("archive"), error))));
+            return Err(Failed::Shelf(Arc::new(ArchiveError::io(Path::new("archive"), error))));
         }
         copied = copied.and_all(&page);
         file.add(&page)?;
@@ -305,10 +305,10 @@ fn copy(archive: &mut Archive, file: &mut Writer) -> Result<(), Failed> {
 }
 
 /// Logs that a snapshot or its archive is left out.
-fn warn(error: &ShelfError) {
+fn warn(error: &ArchiveError) {
     let (path, what) = match error {
-        ShelfError::Io { path, source } => (path, source.to_string()),
-        ShelfError::Damaged { path, what } => (path, what.clone()),
+        ArchiveError::Io { path, source } => (path, source.to_string()),
+        ArchiveError::Damaged { path, what } => (path, what.clone()),
     };
     tracing::warn!(
         target: LOG_TARGET,

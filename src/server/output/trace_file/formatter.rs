@@ -14,7 +14,7 @@ use crate::paxos::{Envelope, Observed, Slot};
 const TIME_STEP: Duration = Duration::from_micros(20);
 
 /// Formats events as lines.
-pub(super) struct Pen {
+pub(super) struct Formatter {
     teller: Teller,
     /// The start of the clock, also in microseconds since 1970. A change of the system clock does
     /// not reorder the trace.
@@ -34,15 +34,15 @@ struct Executed {
     is_ahead: bool,
 }
 
-impl Default for Pen {
-    fn default() -> Pen {
+impl Default for Formatter {
+    fn default() -> Formatter {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let start = (Instant::now(), since.as_micros() as u64);
-        Pen { teller: Teller::default(), start, told: Duration::ZERO, executed: None }
+        Formatter { teller: Teller::default(), start, told: Duration::ZERO, executed: None }
     }
 }
 
-impl Pen {
+impl Formatter {
     /// Appends the line of an event. A line with the time precedes it if time has passed. It
     /// follows a start, because a trace begins with a start. Decided and applied slots may wait for
     /// the next event, or for `finish`.
@@ -117,7 +117,7 @@ impl Executed {
 mod tests {
     use super::*;
 
-    fn written(pen: &mut Pen, heard: &[Observed<'_>]) -> Vec<Line> {
+    fn written(pen: &mut Formatter, heard: &[Observed<'_>]) -> Vec<Line> {
         let mut text = Vec::new();
         heard.iter().for_each(|heard| pen.write(*heard, &mut text));
         pen.finish(&mut text);
@@ -128,7 +128,7 @@ mod tests {
     /// Fails if the time is missing after a pause, or if each line has a time.
     #[test]
     fn lines_that_follow_at_once_share_a_time() {
-        let mut pen = Pen::default();
+        let mut pen = Formatter::default();
         let mut lines = |told| {
             pen.told = told;
             written(&mut pen, &[Observed::Synced]).len()
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn only_slots_in_turn_are_joined() {
         use Observed::{Applied, Decided, Synced};
-        let mut pen = Pen { told: Duration::from_secs(3600), ..Pen::default() };
+        let mut pen = Formatter { told: Duration::from_secs(3600), ..Formatter::default() };
         let in_turn = [5, 6, 7].map(|it| [Decided(Slot(it)), Applied(Slot(it))]).concat();
         assert_eq!(written(&mut pen, &in_turn), [Line::Executed(Slot(5), Slot(8))]);
         let then = [Decided(Slot(1)), Applied(Slot(1)), Decided(Slot(2)), Synced];

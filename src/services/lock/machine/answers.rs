@@ -9,7 +9,9 @@ use super::graph::LAST;
 use super::waiting::Entry;
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::Archive;
-use crate::services::lock::messages::{Answer, Broken, Line, PAGE_BYTES_MAX, Question, Wait, Word};
+use crate::services::lock::messages::{
+    Answer, Broken, Line, PAGE_BYTES_MAX, Question, ServiceMessage, Wait,
+};
 
 /// An upper bound on the size of an item of a page, in bytes, without its names and labels.
 const ITEM_BYTES: usize = 96;

@@ -16,7 +16,7 @@ use self::graph::{Graph, InOrder, LAST};
 use self::table::Table;
 use self::waiting::{Entry, Waiting, Wish};
 use super::messages::{
-    Answer, Ask, Broken, Edge, Hold, Line, Mode, Question, Refusal, Said, Told, Word,
+    Answer, Ask, Broken, Edge, Hold, Line, Mode, Question, Refusal, Said, ServiceMessage, Told,
 };
 use super::messages::{EDGES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX, NAMES_MAX, REASON_BYTES_MAX};
 use crate::paxos::{ClientId, Slot};

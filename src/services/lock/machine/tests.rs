@@ -9,7 +9,7 @@ mod steps;
 
 use bytes::Bytes;
 
-use super::{Answer, Ask, Locks, Mode, Question, Said, Told, Word};
+use super::{Answer, Ask, Locks, Mode, Question, Said, ServiceMessage, Told};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
 

@@ -10,7 +10,7 @@ use super::Polls;
 use super::{Poll, PollId, Row, Settled};
 use crate::paxos::Slot;
 use crate::rsm::Archive;
-use crate::services::poll::messages::{Answer, PAGE_BYTES_MAX, Question, Word};
+use crate::services::poll::messages::{Answer, PAGE_BYTES_MAX, Question, ServiceMessage};
 
 impl Polls {
     pub(super) fn answer(&self, question: Question, archive: &Archive) -> Answer {

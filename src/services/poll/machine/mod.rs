@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::messages::{Answer, Ask, Question, Refusal, Said, Told, Word};
+use super::messages::{Answer, Ask, Question, Refusal, Said, ServiceMessage, Told};
 use super::messages::{
     ENTRY_BYTES_MAX, FOR_MS_MAX, NAME_BYTES_MAX, NAMES_MAX, QUESTION_BYTES_MAX, UNSETTLED_MAX,
 };

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{Answer, Ask, Poll, PollId, Polls, Question, Row, Said, Settled, Told};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
-use crate::services::poll::messages::Word;
+use crate::services::poll::messages::ServiceMessage;
 
 /// A poll service with its own archive. Each command takes one slot.
 #[derive(Default)]

@@ -285,9 +285,9 @@ fn what_is_refused_is_told_with_both_operations() {
 
 /// Independent registers, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Shelf(BTreeMap<String, u64>);
+struct Registers(BTreeMap<String, u64>);
 
-impl Model for Shelf {
+impl Model for Registers {
     type Input = (String, Option<u64>);
     type Output = Option<u64>;
 
@@ -310,14 +310,14 @@ impl Model for Shelf {
 #[test]
 fn each_object_is_searched_by_itself_and_none_is_passed_unjudged() {
     let judge = |writers: usize, wrong: bool| {
-        let mut history = History::<Shelf>::new();
+        let mut history = History::<Registers>::new();
         for client in 0..3 * writers {
             let name = format!("lock {}", client % 3);
             history.invoke(ClientId(client as u128), 0, (name, Some(client as u64)));
         }
         let read = history.invoke(ClientId(99), 1, ("another".to_owned(), None));
         history.answer(read, 2, Slot(0), wrong.then_some(7));
-        history.check_linear(Shelf::default())
+        history.check_linear(Registers::default())
     };
     assert!(is_linear(&judge(WIDTH_MAX, false)));
     assert_eq!(judge(WIDTH_MAX + 1, false), Verdict::TooWide { width: WIDTH_MAX + 1 });

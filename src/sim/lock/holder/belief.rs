@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::paxos::Slot;
-use crate::services::lock::{Answer, Ask, Line, Mode, Said, Told, Word};
+use crate::services::lock::{Answer, Ask, Line, Mode, Said, ServiceMessage, Told};
 
 /// The locks of a session as its client knows them.
 #[derive(Debug, Default)]

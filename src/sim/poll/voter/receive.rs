@@ -6,7 +6,7 @@ use super::{Look, Voter};
 use crate::client::stepped::Delivery;
 use crate::node::Output;
 use crate::paxos::RequestNumber;
-use crate::services::poll::{Answer, Ask, PollId, Row, Said, Told, Word};
+use crate::services::poll::{Answer, Ask, PollId, Row, Said, ServiceMessage, Told};
 use crate::sim::world::connection::Occasion;
 
 impl Voter {

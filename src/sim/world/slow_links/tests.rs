@@ -9,9 +9,9 @@ use crate::node::{Event, Node, Output, Pace, RecoveredFiles};
 use crate::paxos::{
     ClientId, Config, Incarnation, Network, Released, Request, RequestNumber, Timing,
 };
-use crate::rsm::{Archive, Context, Shelf, SnapshotStore, StateMachine};
-use crate::sim::faults::scenario::Weather;
-use crate::sim::world::archive::SimShelf;
+use crate::rsm::{Archive, ArchiveStore, Context, SnapshotStore, StateMachine};
+use crate::sim::faults::scenario::Scenario;
+use crate::sim::world::archive::SimArchive;
 use crate::sim::world::network::Net;
 use crate::storage::wal::MemoryWal;
 use crate::wire::codec;
@@ -57,7 +57,7 @@ impl Network for Sent {
 
 struct Cluster {
     now: u64,
-    nodes: Vec<(Node<MemoryWal, Padded>, SimShelf)>,
+    nodes: Vec<(Node<MemoryWal, Padded>, SimArchive)>,
     /// The node that stands still, and whose messages are lost.
     away: Option<NodeId>,
     net: Net,
@@ -76,12 +76,12 @@ impl Cluster {
         let open = |id| {
             let timing = Timing::from_election(ELECTION);
             let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
-            let shelf = SimShelf::new(0, 0.0);
+            let shelf = SimArchive::new(0, 0.0);
             let files = RecoveredFiles { shelf: shelf.clone_box(), snapshots: Vec::new(), pace };
             let node = Node::open(config, MemoryWal::default(), files, Padded(state_bytes));
             (node.expect("an empty store"), shelf)
         };
-        let mut weather = Weather::calm(3, ELECTION).network;
+        let mut weather = Scenario::calm(3, ELECTION).network;
         weather.delay_ticks = 1;
         let mut cluster = Cluster {
             now: 0,

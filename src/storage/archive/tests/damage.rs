@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{Case, FINGERPRINT, append_and_keep, damage, entries, extent, state};
 use crate::paxos::Slot;
-use crate::rsm::{Extent, Shelf, SnapshotStore};
+use crate::rsm::{ArchiveStore, Extent, SnapshotStore};
 use crate::storage::archive::segment;
 
 /// Calls a function for each flipped bit of a file, and restores the file afterwards.

@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt;
 
 use super::{Case, FINGERPRINT, append_and_keep, assert_holds, entries, extent, state};
 use crate::paxos::Slot;
-use crate::rsm::{Extent, Shelf, SnapshotStore};
+use crate::rsm::{ArchiveStore, Extent, SnapshotStore};
 use crate::storage::archive::file::{SEGMENT, SNAPSHOT};
-use crate::storage::archive::{DiskShelf, segment};
+use crate::storage::archive::{DiskArchive, segment};
 
 /// Creates an archive with 12 entries below a snapshot, and later ones up to `count`.
 fn grown(count: u64) -> Case {
@@ -206,7 +206,7 @@ fn many_lives_without_a_snapshot_come_to_the_same() {
 
 /// Recovers all entries after the end of the archive, checks them, and returns the total number.
 #[track_caller]
-fn regain(shelf: &mut DiskShelf) -> u64 {
+fn regain(shelf: &mut DiskArchive) -> u64 {
     while shelf.regain().expect("no fault") {}
     let count = shelf.extent().entries;
     assert_holds(shelf, count);

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use super::{Case, FINGERPRINT};
 use crate::paxos::Slot;
-use crate::rsm::{Extent, MemoryShelf, Shelf, SnapshotStore};
-use crate::storage::archive::{DiskShelf, ReadShelf};
+use crate::rsm::{ArchiveStore, Extent, MemoryArchive, SnapshotStore};
+use crate::storage::archive::{DiskArchive, ReadOnlyArchive};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -43,11 +43,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 struct Pair {
     case: Case,
     segment_bytes: u64,
-    disk: DiskShelf,
-    memory: MemoryShelf,
+    disk: DiskArchive,
+    memory: MemoryArchive,
     kept: Vec<Extent>,
     /// The expected content of the files. A cut changes no file until the next append.
-    files: (MemoryShelf, Vec<Extent>),
+    files: (MemoryArchive, Vec<Extent>),
     count: usize,
 }
 
@@ -55,7 +55,7 @@ impl Pair {
     fn fresh(segment_bytes: u64) -> Pair {
         let case = Case::fresh();
         let disk = open(&case, segment_bytes);
-        let (memory, kept) = (MemoryShelf::default(), Vec::new());
+        let (memory, kept) = (MemoryArchive::default(), Vec::new());
         let files = (memory.clone(), kept.clone());
         Pair { case, segment_bytes, disk, memory, kept, files, count: 0 }
     }
@@ -64,7 +64,7 @@ impl Pair {
         match step {
             Step::Append(entries) => self.append(&entries),
             Step::Page(from, max) => {
-                let page = |shelf: &dyn Shelf| shelf.page(Slot(from), max).expect("read");
+                let page = |shelf: &dyn ArchiveStore| shelf.page(Slot(from), max).expect("read");
                 assert_eq!(page(&self.disk), page(&self.memory));
             }
             Step::Keep => self.keep(),
@@ -123,17 +123,17 @@ fn assert_reads_the_same(pair: &Pair) {
     let mut memory = pair.memory.clone();
     let below = open(&pair.case, pair.segment_bytes);
     memory.cut(below.extent()).expect("cut");
-    let mut reader = ReadShelf::above(pair.case.folder.path(), Some(below));
+    let mut reader = ReadOnlyArchive::above(pair.case.folder.path(), Some(below));
     let before = pair.case.contents();
     for length in [3, 0, 40] {
         let entry = (memory.extent().end.next(), Bytes::from(vec![1; length]));
         let cut_back = reader.extent();
-        for shelf in [&mut reader as &mut dyn Shelf, &mut memory] {
+        for shelf in [&mut reader as &mut dyn ArchiveStore, &mut memory] {
             shelf.append(&[entry.clone(), (entry.0.next(), entry.1.clone())]).expect("appended");
         }
         assert_eq!(reader.extent(), memory.extent());
         for (from, max) in [(0, 0), (0, 50), (0, 1 << 20), (entry.0.0, 1), (entry.0.0 + 1, 1)] {
-            let page = |shelf: &dyn Shelf| shelf.page(Slot(from), max).expect("read");
+            let page = |shelf: &dyn ArchiveStore| shelf.page(Slot(from), max).expect("read");
             assert_eq!(page(&reader), page(&memory), "{max} bytes from slot {from}");
         }
         if length == 0 {
@@ -145,8 +145,8 @@ fn assert_reads_the_same(pair: &Pair) {
     assert_eq!(pair.case.contents(), before, "no file has changed");
 }
 
-fn open(case: &Case, segment_bytes: u64) -> DiskShelf {
-    DiskShelf::with_segments(case.folder.path(), FINGERPRINT, segment_bytes).expect("opens")
+fn open(case: &Case, segment_bytes: u64) -> DiskArchive {
+    DiskArchive::with_segments(case.folder.path(), FINGERPRINT, segment_bytes).expect("opens")
 }
 
 /// Runs a quarter of the usual number of cases, because each step may wait for the disk.

@@ -6,7 +6,9 @@ use super::{Room, lock, session, time_ms};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
 use crate::services::lock::messages::PAGE_BYTES_MAX;
-use crate::services::lock::{Answer, Ask, Broken, Hold, Line, Mode, Question, Wait, Waiter, Word};
+use crate::services::lock::{
+    Answer, Ask, Broken, Hold, Line, Mode, Question, ServiceMessage, Wait, Waiter,
+};
 use crate::wire::frame::ANSWER_BYTES_MAX;
 
 fn bytes(text: &str) -> Bytes {

@@ -6,7 +6,9 @@ use serde::Serialize;
 use super::{Room, lock};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
-use crate::services::lock::{Answer, Ask, Broken, Hold, Mode, Question, Refusal, Said, Told, Word};
+use crate::services::lock::{
+    Answer, Ask, Broken, Hold, Mode, Question, Refusal, Said, ServiceMessage, Told,
+};
 use crate::wire::codec;
 
 fn hex(bytes: &[u8]) -> String {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Room, lock, session};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
-use crate::services::lock::{Ask, Locks, Mode, Refusal, Said, TOLD_MAX, Told, Word};
+use crate::services::lock::{Ask, Locks, Mode, Refusal, Said, ServiceMessage, TOLD_MAX, Told};
 
 /// Fails if a limit is off by one or not checked.
 #[test]

@@ -12,7 +12,7 @@ use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
 use crate::services::lock::machine::table::Table;
 use crate::services::lock::machine::waiting::{Entry, Waiting};
-use crate::services::lock::{Ask, Edge, Line, Locks, Mode, Question, Said, Told, Word};
+use crate::services::lock::{Ask, Edge, Line, Locks, Mode, Question, Said, ServiceMessage, Told};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::{Room, join, open};
 use crate::paxos::ClientId;
 use crate::rsm::StateMachine;
-use crate::services::poll::messages::Word;
+use crate::services::poll::messages::ServiceMessage;
 use crate::services::poll::{
     Answer, Ask, Closed, Office, Poll, PollId, Question, Refusal, Said, Server,
 };

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::{Came, Room, bytes, join, open, session, vote};
 use crate::paxos::ClientId;
 use crate::rsm::StateMachine;
-use crate::services::poll::messages::Word;
+use crate::services::poll::messages::ServiceMessage;
 use crate::services::poll::{Ask, PollId, Polls, Question, Said, Tally, Told};
 
 #[derive(Clone, Debug)]

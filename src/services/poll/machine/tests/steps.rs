@@ -7,7 +7,7 @@ use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
 use crate::services::poll::Why;
 use crate::services::poll::messages::{
-    ENTRY_BYTES_MAX, FOR_MS_MAX, NAMES_MAX, QUESTION_BYTES_MAX, UNSETTLED_MAX, Word,
+    ENTRY_BYTES_MAX, FOR_MS_MAX, NAMES_MAX, QUESTION_BYTES_MAX, ServiceMessage, UNSETTLED_MAX,
 };
 use crate::services::poll::{
     Answer, Ask, PollId, Polls, Question, Refusal, Said, Server, Tally, Told,
