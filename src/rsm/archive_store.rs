@@ -206,7 +206,7 @@ impl ArchiveError {
 
     /// Whether this error is about an intact snapshot that the service cannot read.
     pub(crate) fn is_unreadable(&self) -> bool {
-        matches!(self, ArchiveError::Io { source, .. } if source.kind() == io::ErrorKind::InvalidData)
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::InvalidData)
     }
 }
 
