@@ -2,16 +2,22 @@
 
 CARGO ?= cargo
 DIR ?= tests/cases
+COUNTS ?= quick
+ifeq ($(filter quick full,$(COUNTS)),)
+$(error COUNTS is "$(COUNTS)"; expected quick or full)
+endif
 BENCH := $(CARGO) bench --locked --features bench
 
 # Where cargo builds; COMMAND says target/release, wherever that is.
 BUILT := $(or $(CARGO_TARGET_DIR),$(CARGO_BUILD_TARGET_DIR),target)/release/indelible
 BINARY := target/release/indelible
+SKIPPED := $(CURDIR)/target/skipped-tests.txt
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 
-.PHONY: build demo test all-tests test-build seeds cases lint quick check soak sim sabotage bench \
-	bench-growth bench-transfer bench-waits bench-peers bench-check rivals man released dist clean
+.PHONY: build demo test all-tests test-build seeds cases lint quick check licenses semver soak sim \
+	sabotage bench bench-growth bench-transfer bench-waits bench-peers bench-check rivals man \
+	released dist clean
 
 build:
 	$(CARGO) build --release --locked
@@ -21,52 +27,62 @@ build:
 
 # Servers are killed while messages flow, and the proof is read from the disks.
 demo:
-	@echo "Building first: ten minutes or so when nothing is built yet, seconds after that."
+	@echo "Building first: several minutes when nothing is built yet, seconds after that."
 	@$(MAKE) --no-print-directory build
 	@$(BINARY) demo kill
 
-# Everything that should pass before a change goes in. Its trials run the program of `make`, and those
-# of `make soak` a slower one that checks for overflows.
+# Every kind of test, with small counts; COUNTS=full has the counts of continuous integration. The
+# system tests run the program of `make`, and in `make soak` a slower one that checks for overflows.
 test: all-tests seeds
+	@cat $(SKIPPED)
 
-TEST := INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) $(CARGO) test --locked
+TEST = INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) INDELIBLE_COUNTS=$(COUNTS) $(CARGO) test --locked
 all-tests: build
-	$(TEST) --no-fail-fast
+	INDELIBLE_SKIPPED=$(SKIPPED) $(TEST) --no-fail-fast
 
 # `released` takes the program out of the folder in which the tests are built, so it comes first.
 test-build: | $(filter released,$(MAKECMDGOALS))
 	$(TEST) --no-run
 
-# With --jobs=2, the simulator takes only the time in which the trials wait.
+# With --jobs=2, the simulator takes only the time in which the system tests wait.
 seeds: build
-	nice -n 19 $(BINARY) sim --count 20000
-	nice -n 19 $(BINARY) sim --wal --count 5000
+	nice -n 19 $(BINARY) sim --count $(if $(filter full,$(COUNTS)),20000,1000)
+	nice -n 19 $(BINARY) sim --wal --count $(if $(filter full,$(COUNTS)),5000,500)
 
 # Runs every scenario in DIR like the grader.
 cases: build
 	$(BINARY) grade $(DIR)
 
-# Format and lints of everything: library, program, tests and benches; and of the library alone.
+# Format and lints of everything: library, program, tests and benches; the library alone; rustdoc.
 lint:
 	$(CARGO) fmt --check
 	$(CARGO) clippy --locked --all-targets --all-features -- -D warnings
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features
 
-# In two minutes, when most is built already.
+# The checks that need neither the release build nor real processes.
 quick: lint
-	$(CARGO) test --locked --lib --test tidy --test golden
+	$(CARGO) test --locked --lib --test tidy --test golden --test released_paths
 
-check: quick test cases
+check: lint test cases
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --document-private-items
 	$(BENCH) --no-run
+
+# Licenses and sources of all dependencies (needs cargo-deny).
+licenses:
+	$(CARGO) deny --locked --all-features check licenses bans sources
+
+# Breaking changes since release 0.2.0 (needs cargo-semver-checks). See docs/testing.md.
+semver:
+	$(CARGO) semver-checks --baseline-rev 2b1fd2b --release-type minor --default-features
 
 # The same tests with their full counts, on new random cases: the first line prints the seed, and
 # `make soak INDELIBLE_SEED=n` repeats a run. What it finds becomes a test with a name.
 soak: build
 	@seed=$${INDELIBLE_SEED:-$$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}; \
 	echo "the seed of this soak: INDELIBLE_SEED=$$seed"; \
-	INDELIBLE_SOAK=1 INDELIBLE_SEED=$$seed PROPTEST_RNG_SEED=$$seed PROPTEST_CASES=5000 \
-		$(CARGO) test --locked --no-fail-fast || \
+	INDELIBLE_SOAK=1 INDELIBLE_COUNTS=full INDELIBLE_SEED=$$seed PROPTEST_RNG_SEED=$$seed \
+		PROPTEST_CASES=5000 $(CARGO) test --locked --no-fail-fast || \
 		{ echo "this soak again: make soak INDELIBLE_SEED=$$seed"; exit 1; }
 	$(BINARY) sim --count 1000000
 	$(BINARY) sim --wal --count 1000000
@@ -97,7 +113,8 @@ bench-transfer:
 	@$(BENCH) --bench transfer -- $(MISSED) $(ROUNDS)
 
 # The waits of clients beside their goals: during restarts, changes of members and `allClear`, and (as
-# root) after cut links. These are trials of tests/system, one at a time.
+# root) after cut links. These are tests of tests/system, one at a time.
+bench-waits: COUNTS := full
 bench-waits: build
 	$(TEST) --test system -- --bench --format terse
 	$(TEST) --test system -- --test-threads 1 hosts::cuts::
@@ -124,7 +141,7 @@ man: build
 	@for shell in bash zsh fish; do $(BINARY) completions $$shell > $(SHARE)/$$shell; done
 	@echo "manual pages: $(SHARE)/man; completions: $(SHARE)/bash, zsh and fish"
 
-# The programs of releases 0.1.0 and 0.2.0, for trials of upgrades: each built once from its own sources,
+# The programs of releases 0.1.0 and 0.2.0, for tests of upgrades: each built once from its own sources,
 # without optimisation. Today's manifest, and a test beside the program, select exactly the dependencies
 # that the tests compile. The version must differ, or cargo would take a release's artifacts for today's.
 released:
