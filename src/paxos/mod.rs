@@ -1,7 +1,162 @@
-//! The core: Multi-Paxos as a value with one method, [`Replica::step`].
+//! Multi-Paxos consensus as a deterministic state machine with one method, [`Replica::step`].
+//!
+//! This page explains the protocol with the names of *Paxos Made Moderately Complex* (PMMC; van
+//! Renesse and Altinbuken), and lists where the code differs from that paper. "Ongaro" is the
+//! dissertation *Consensus: Bridging Theory and Practice*. `docs/protocol.md` describes the
+//! features around the core: log compaction, witnesses, store replacement and reconfiguration.
 //!
 //! **Architecture invariant:** this module does no IO, reads no clock and starts no thread. Random
 //! numbers come from a seed in the configuration. The same inputs always give the same effects.
+//!
+//! # The problem
+//!
+//! The nodes of a cluster must agree on a log of commands. Each position in the log is a *slot*
+//! ([`Slot`]). Nodes that apply the same commands in slot order reach the same state. Nodes may
+//! crash and restart with their disks, and the network may lose, delay, duplicate and reorder
+//! messages. Under all of these faults, no two nodes may decide different commands for one slot.
+//! Progress needs more: a *quorum*, which is any majority of the members, must run and communicate.
+//!
+//! Safety follows from one fact: any two quorums share a member. If a quorum has stored a command,
+//! anybody who later asks a quorum finds that command.
+//!
+//! # Ballots and pvalues
+//!
+//! A node needs a *ballot* ([`Ballot`]) to propose. A ballot is a round number and the id of its
+//! owner, written `round.node`. Ballots are totally ordered, and no two nodes share one. A proposal
+//! is a *pvalue* ([`PValue`]): the triple of ballot, slot and command. A command is *decided* as
+//! soon as a quorum has accepted the same pvalue, whether or not any node knows that yet.
+//!
+//! # Roles
+//!
+//! | PMMC | task | file |
+//! |---|---|---|
+//! | acceptor | stores the promised ballot and the accepted pvalues | `replica/acceptor.rs` |
+//! | leader | owns a ballot, and assigns commands to slots | `leader.rs`, `leader/leading.rs` |
+//! | scout | runs phase 1 for a leader | `election/scout.rs` |
+//! | commander | runs phase 2 for a leader | `leader/commander.rs` |
+//! | replica | learns the decisions in slot order | `replica/learner.rs` |
+//! | | applies them to the service | `rsm/executor.rs`, outside this module |
+//!
+//! In PMMC each role is a process. Here every node has all roles, in one [`Replica`].
+//!
+//! # Phase 1: become the leader
+//!
+//! A node picks a ballot above every ballot that it knows, and sends [`Prepare`] (p1a) to all
+//! acceptors. An acceptor that has promised a higher ballot answers [`Preempted`]. Any other
+//! acceptor *promises* to accept nothing below the new ballot, and answers with a [`Promise`]
+//! (p1b), which lists its accepted pvalues.
+//!
+//! The scout waits for the promises of a quorum. From then on no lower ballot can get a quorum for
+//! anything new, and every command that a lower ballot has decided appears in one of the promises.
+//! The scout cannot tell which of the listed commands were decided. PMMC therefore keeps, for each
+//! slot, the command with the highest ballot (*pmax*), and the new leader proposes it again.
+//!
+//! Phase 1 covers all slots at once, so it runs once per leader, not once per command. This is the
+//! difference between Multi-Paxos and single-decree Paxos.
+//!
+//! # Phase 2: decide commands
+//!
+//! The leader assigns commands to the next free slots and sends [`Accept`] (p2a). An acceptor that
+//! has promised no higher ballot stores the pvalues and answers [`Accepted`] (p2b), which is its
+//! *vote*. The commander counts the votes. With a quorum of votes, the commands are decided. A
+//! command thus costs one round trip, and one disk sync on each node, all in parallel.
+//!
+//! The commander's *watermark* is the slot below which all proposals of its ballot are decided. The
+//! leader sends it with each `Accept` and [`Heartbeat`], or alone in a [`Decide`]. A follower that
+//! accepted a slot below the watermark in the same ballot now knows its decision. A follower with a
+//! hole in its log fetches the decided commands from a peer ([`CatchUpAsk`], [`CatchUp`]).
+//!
+//! # An example
+//!
+//! Node 0 leads in ballot 0.0 and crashes. Its last proposal, `b`, has reached only node 1:
+//!
+//! ```text
+//!           slot 0       slot 1       promised
+//! node 0    a (0.0)      b (0.0)      0.0        crashed
+//! node 1    a (0.0)      b (0.0)      0.0
+//! node 2    a (0.0)      -            0.0
+//! ```
+//!
+//! Two of three acceptors hold `b`, so `b` is decided, and its client may have the reply. Suppose
+//! that node 2 runs phase 1 in ballot 0.2. Its quorum must include node 1, whose promise lists
+//! `(0.0, 1, b)`. Node 2 therefore proposes `b` again in slot 1, and a new command `c` after it:
+//!
+//! ```text
+//!           slot 0       slot 1       slot 2       promised
+//! node 1    a (0.0)      b (0.2)      c (0.2)      0.2
+//! node 2    a (0.0)      b (0.2)      c (0.2)      0.2
+//! ```
+//!
+//! If node 0 was only paused and sends another `Accept` in ballot 0.0, both nodes refuse it. Two
+//! nodes may believe that they lead, but the one with the lower ballot can decide nothing new.
+//! `indelible replay` shows this case and many others, message by message.
+//!
+//! # Invariants
+//!
+//! | PMMC | invariant |
+//! |---|---|
+//! | A1 | The promise of an acceptor only increases. |
+//! | A2 | An acceptor accepts nothing below its promise. |
+//! | A3 | An acceptor never forgets a vote, except for a higher ballot or the decided command. |
+//! | A4 | All acceptors hold the same command for one ballot and slot. |
+//! | A5 | If a quorum accepted a command, no higher ballot has another one accepted in that slot. |
+//! | L1 | A ballot proposes at most one command for each slot. |
+//! | L2 | If a quorum accepted a command, no higher ballot proposes another one in that slot. |
+//! | R1 | No two replicas decide different commands for one slot. |
+//! | R2 | A replica knows the decision of every slot that it has applied. |
+//! | R3 | A replica's state is the result of applying the decisions in slot order. |
+//! | R4 | The number of decided slots never decreases while a replica runs. |
+//! | R5 | A leader proposes only within a fixed window above the decided slots. |
+//!
+//! L1 gives A4. Phase 1 gives L2, which gives A5, which gives R1. `invariants.rs` has a function
+//! for each invariant, and the simulator checks them after every event.
+//!
+//! # Persist before send
+//!
+//! A1 and A3 must survive a crash. So an acceptor writes each promise and vote to its write-ahead
+//! log, as a [`Record`], and syncs it *before* the message that reports it is sent. A candidate
+//! also syncs its own promise before it sends `Prepare`. Otherwise it could use the same ballot
+//! again after a restart, and break L1.
+//!
+//! Types enforce this order. [`Replica::step`] takes an [`Input`] and returns [`Effects`]: records,
+//! messages, and notices such as decisions. Only a [`Persister`] can open the effects. It commits
+//! the records, and then returns the messages as [`Released`], the only type that a [`Network`]
+//! accepts. Messages that claim nothing about the sender's disk, such as `Accept`, may be sent
+//! before the commit. `durable.rs` has the details.
+//!
+//! # Differences from PMMC
+//!
+//! - **Only the leader proposes.** In PMMC, replicas compete for slots, so one request can be
+//!   decided twice. Here clients send to the leader, whose queue (`leader/intake.rs`) takes each
+//!   request once, in the order of its session.
+//! - **Commands are batched.** An `Accept` carries a [`Run`]: commands for consecutive slots. Votes
+//!   are cumulative, so one commander serves all slots of a ballot, where PMMC starts one per slot.
+//! - **Acceptors take runs only in order.** Each run names the end of the previous one. An acceptor
+//!   that lacks that run answers [`Resend`]. So an acceptor that has voted in a ballot holds all
+//!   earlier proposals of that ballot, or knows that they are decided.
+//! - **The scout adopts less than pmax.** It adopts only the pvalues of the highest ballot in which
+//!   any member of its quorum has voted, and fills holes with no-ops. By the previous rule, that
+//!   ballot holds every decided command (`election/scout.rs` has the proof). A command that appears
+//!   only in an older ballot was never decided, and its client retries it. Adopting it as well
+//!   could decide one request twice.
+//! - **Acceptors keep less.** An acceptor keeps one pvalue per slot, that of the highest ballot. It
+//!   also stores its *decided mark*, below which every slot is decided. A promise lists only the
+//!   pvalues from that mark on, so its size is bounded. A new leader first fetches the decisions
+//!   below the highest mark of its quorum. Snapshots let a node drop old slots
+//!   (`replica/trimming.rs`).
+//! - **Elections use pre-vote** (Ongaro 9.6). After an election timeout without a heartbeat, the
+//!   nodes take turns in the order of their ids. A node starts phase 1 only if a quorum answers its
+//!   [`Canvass`] with yes. So a partitioned node cannot depose a working leader when it returns.
+//!   Timeouts affect only liveness (`election.rs`).
+//! - **Reads bypass the log** (Ongaro 6.4). The leader answers a read once a quorum has
+//!   acknowledged ([`Echo`]) a heartbeat that was sent after the read arrived. This is linearizable
+//!   without a leader lease, so it needs no clock (`leader/heartbeat.rs`).
+//! - **A reconfiguration takes effect in the next slot.** PMMC delays it by a window of slots. Here
+//!   the leader proposes nothing after the command, and the new members run phase 1. So an idle
+//!   cluster needs no filler commands to complete a change (`members.rs`).
+//! - **Disks may be lost or rolled back.** PMMC assumes that an acceptor never forgets. Here each
+//!   store of a node has an [`Incarnation`], which its ballots and votes carry. A replacement store
+//!   votes only after it has recovered what the lost one may have promised (`stores.rs`).
 
 // Makes the compiler point at every `match` that a new kind of record or message concerns.
 #![warn(clippy::wildcard_enum_match_arm)]
