@@ -28,6 +28,7 @@ mod hosts;
 mod kills;
 mod kv;
 mod ledgers;
+mod library;
 mod live;
 mod local;
 mod lock_command;
@@ -59,6 +60,7 @@ mod rounds;
 mod run;
 mod scale;
 mod scripts;
+mod services;
 mod shelves;
 mod shutdown_ioctl;
 mod skip_slot;
@@ -160,6 +162,7 @@ fn trials() -> Vec<Trial> {
         kills::trials(),
         kv::trials(),
         ledgers::trials(),
+        library::tests(),
         live::trials(),
         local::trials(),
         lock_command::trials(),
@@ -187,6 +190,7 @@ fn trials() -> Vec<Trial> {
         restarts::trials(),
         rounds::trials(),
         scripts::trials(),
+        services::tests(),
         shelves::trials(),
         skip_slot::trials(),
         slow_clients::trials(),

@@ -1,105 +1,130 @@
-//! The amount of work and the seed of the tests: little work in `make test`, more in the soak.
+//! The amount of work and the seed of the tests. There are three levels:
 //!
-//! `INDELIBLE_SOAK=1` selects the full amount and a new seed. `INDELIBLE_SEED=n` repeats a run. The
-//! seed is always printed.
+//! - quick, the default of `make test`: every kind of test, with few repetitions;
+//! - full, with `INDELIBLE_COUNTS=full`: the counts of the continuous integration;
+//! - soak, with `INDELIBLE_SOAK=1`: at least the full counts, and a new seed.
 //!
-//! No test asserts a latency. A trial with a goal of speed prints its figure beside the goal. `make
-//! bench-waits` runs these trials as benchmarks: alone, and with the full amount of work.
+//! `INDELIBLE_SEED=n` repeats a run. The seed is always printed.
+//!
+//! No test asserts a latency. A test with a goal of speed prints its figure beside the goal. `make
+//! bench-waits` runs these tests as benchmarks: alone, and with the full counts.
 
 use std::sync::{OnceLock, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Measurement, Trial};
 
+/// Returns `quick` by default, and `full` at the levels full and soak.
+pub(crate) fn count<T>(quick: T, full: T) -> T {
+    if is_full() { full } else { quick }
+}
+
+/// Returns the value for the level of this run.
+fn by_level<T>(quick: T, full: T, in_soak: T) -> T {
+    if soak() { in_soak } else { count(quick, full) }
+}
+
+/// The number of generated scripts for the master.
 pub(crate) fn scripts() -> u64 {
-    if soak() { 200 } else { 20 }
+    by_level(4, 20, 200)
 }
 
 /// The number of random kills in the storm.
 pub(crate) fn kills() -> u32 {
-    if soak() { 100 } else { 15 }
+    by_level(5, 15, 100)
 }
 
 /// The number of lines that each web page sends while gateways and leaders are killed.
 pub(crate) fn page_lines() -> u64 {
-    if soak() { 100 } else { 20 }
+    by_level(8, 20, 100)
 }
 
 /// The number of kills during snapshots, trims and transfers.
 pub(crate) fn ledger_kills() -> u32 {
-    if soak() { 200 } else { 15 }
+    by_level(4, 15, 200)
 }
 
 /// The number of disks that are wiped, set back or damaged under load.
 pub(crate) fn lost_disks() -> u32 {
-    if soak() { 200 } else { 15 }
+    by_level(5, 15, 200)
 }
 
 /// The total number of `lock` and `unlock` requests of all sessions.
 pub(crate) fn lock_operations() -> u64 {
-    if soak() { 20_000 } else { 2_000 }
+    by_level(640, 2_000, 20_000)
 }
 
 /// The number of kills of replicas and clients of the poll service.
 pub(crate) fn poll_kills() -> u32 {
-    if soak() { 500 } else { 30 }
+    by_level(8, 30, 500)
 }
 
 /// The number of poll replicas that are killed and restarted by the other replica.
 pub(crate) fn revivals() -> u32 {
-    if soak() { 30 } else { 4 }
+    by_level(2, 4, 30)
 }
 
 /// The time for which replicas are killed in turn.
 pub(crate) fn rounds() -> Duration {
-    Duration::from_secs(if soak() { 60 } else { 10 })
+    Duration::from_secs(by_level(2, 10, 60))
 }
 
 /// The number of times that all nodes of a cluster are restarted in turn.
 pub(crate) fn rolling_restarts() -> u32 {
-    if soak() || is_benchmark() { 20 } else { 3 }
+    if is_benchmark() { 20 } else { by_level(1, 3, 20) }
 }
 
 /// The number of times that a cluster grows from one member to five and shrinks again.
 pub(crate) fn growths() -> u16 {
-    if soak() { 50 } else { 5 }
+    by_level(5, 5, 50)
 }
 
 /// The number of nodes that join and leave while the waits of clients are measured.
 pub(crate) fn changes() -> u16 {
-    if is_benchmark() { 50 } else { 2 }
+    if is_benchmark() { 50 } else { count(1, 2) }
 }
 
 /// The factor by which tests with lost packets exceed their minimum number of messages.
 pub(crate) fn lossy_times() -> usize {
-    if soak() { 5 } else { 1 }
+    by_level(1, 1, 5)
 }
 
 /// The number of replies of simulated nodes that are compared with their disks.
 pub(crate) fn traced_replies() -> u64 {
-    if soak() { 1_000_000 } else { 20_000 }
+    by_level(4_000, 20_000, 1_000_000)
 }
 
+/// The number of power cuts.
 pub(crate) fn cuts() -> u32 {
-    if soak() { 300 } else { 20 }
+    by_level(8, 20, 300)
 }
 
 /// The number of lives of a node in which a sync fails: the n-th sync in the n-th life.
 pub(crate) fn failing_syncs() -> u64 {
-    if soak() { 40 } else { 8 }
+    by_level(4, 8, 40)
 }
 
 /// The number of bytes that are written to a log and trimmed in turn.
 pub(crate) fn growth_bytes() -> u64 {
-    if soak() { 1 << 30 } else { 128 << 20 }
+    by_level(128 << 20, 128 << 20, 1 << 30)
 }
 
-/// Returns whether the full amount of work is requested.
+/// Returns whether this run has at least the full counts.
+pub(crate) fn is_full() -> bool {
+    let is_asked = match std::env::var("INDELIBLE_COUNTS").unwrap_or_default().as_str() {
+        "" | "quick" => false,
+        "full" => true,
+        other => panic!("INDELIBLE_COUNTS is `quick` or `full`, not `{other}`"),
+    };
+    is_asked || soak() || is_benchmark()
+}
+
+/// Returns whether this run is a soak.
 pub(crate) fn soak() -> bool {
     std::env::var_os("INDELIBLE_SOAK").is_some_and(|soak| !soak.is_empty() && soak != "0")
 }
 
-/// Returns the seed of this run, from which all random choices of the trials derive. Only a soak
+/// Returns the seed of this run, from which all random choices of the tests derive. Only a soak
 /// selects a new seed.
 pub(crate) fn seed() -> u64 {
     static SEED: OnceLock<u64> = OnceLock::new();
@@ -112,15 +137,15 @@ pub(crate) fn seed() -> u64 {
 
 /// Prints how this run can be repeated.
 pub(crate) fn announce() {
-    let full = if soak() { " INDELIBLE_SOAK=1" } else { "" };
-    eprintln!("the seed of this run: INDELIBLE_SEED={}{full}", seed());
+    let level = by_level("", " INDELIBLE_COUNTS=full", " INDELIBLE_SOAK=1");
+    eprintln!("the seed of this run: INDELIBLE_SEED={}{level}", seed());
 }
 
-/// The lock that lets benchmarks run alone. All other trials that start a cluster hold it for
+/// The lock that lets benchmarks run alone. All other tests that start a cluster hold it for
 /// reading.
 static ALONE: RwLock<()> = RwLock::new(());
 
-/// Returns the guard of a trial that may run beside others.
+/// Returns the guard of a test that may run beside others.
 pub(crate) fn beside() -> RwLockReadGuard<'static, ()> {
     ALONE.read().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
