@@ -64,61 +64,58 @@
 //! |---|---|
 //! | [`StateMachine`] | the trait of a service: commands in, replies out |
 //! | [`Context`] | the context of a command: its slot, its session, the time in the log |
-//! | [`Archive`] | the entries that a service keeps for ever, on disk |
+//! | [`Archive`] | the entries that a service keeps permanently, on disk |
 //! | [`Cluster`] | the name of the cluster, and its members with their addresses |
 //! | [`NodeId`] | the number of a member, from 0 |
-//! | [`Storage`] | the store of a member: made once, opened at each start |
+//! | [`Storage`] | the store of a member: created once, opened at each start |
 //! | [`Server`] | a member with other settings than [`server::run_member`] gives it |
 //! | [`Client`] | a session: sends commands and queries, and finds the leader |
 //! | [`Reply`] | the answer to a command |
-//! | [`Slot`] | a place in the log |
+//! | [`Slot`] | a position in the log |
 //!
 //! # The map
 //!
-//! A module imports only from the layers below its own; modules of one layer do not import each
-//! other (`tests/tidy` holds the sources to that).
+//! A module imports only from the layers below its own, and modules of one layer do not import each
+//! other; `tests/tidy` checks this. `docs/architecture.md` follows one request through them.
 //!
-//! | layer | module | what it is |
+//! | layer | module | content |
 //! |---:|---|---|
-//! | 0 | [`paxos`] | the protocol, as a value with one method; pure |
-//! | 0 | [`text`] | text files as people save them |
-//! | 1 | [`rsm`] | state machines, client sessions, the executor, archive and snapshots |
-//! | 1 | [`wire`] | the codec, frames, what clients and nodes say |
-//! | 1 | [`disk`] | syncs, locks, small files; the only `unsafe` |
+//! | | **engine** | |
+//! | 0 | [`paxos`] | the consensus protocol, without IO |
+//! | 0 | `text` | encodings of text files, and escapes for printing |
+//! | 1 | [`rsm`] | replicated state machines: the trait, client sessions, archive and snapshots |
+//! | 1 | `wire` | the codec, frames, and the messages of clients |
 //! | 1 | [`cluster`] | the cluster file |
-//! | 1 | [`net`] | names of machines, looked up without holding anybody up |
-//! | 2 | [`services`] | chat room, locks, polls; know nothing of Paxos |
-//! | 2 | [`wal`] | stable storage: sled, held so that it keeps what it says |
-//! | 2 | [`shelf`] | what the log need not hold: the archive, and snapshots |
-//! | 2 | [`tls`] | certificates, the rights of clients, and encrypted connections |
-//! | 3 | [`node`] | a whole node without a socket |
-//! | 3 | [`audit`] | what stores say together, proved or refuted offline |
-//! | 4 | [`transport`] | TCP between processes |
-//! | 4 | [`client`] | a session that outlives connections and leaders |
-//! | 5 | [`sim`] | a cluster in one thread, from one seed |
-//! | 5 | [`server`] | threads, sockets and the real clock around a node |
-//! | 5 | [`backup`] | the whole content of a cluster in a file, and a new cluster from it |
-//! | 5 | [`local`] | a cluster of child processes on this machine |
-//! | 5 | [`lock_client`] | a session with the lock service |
-//! | 5 | [`poll_client`] | a session with the poll service, and the file of its results |
-//! | 6 | [`poll_supervisor`] | keeps primary and backup of the poll service on record |
-//! | 6 | [`monitoring`] | metrics, health, and reports to systemd |
-//! | 6 | [`scenes`] | scripts that drive a cluster by hand, and the book that they make |
-//! | 7 | [`web`] | web pages: the chat room, running nodes, and scenes that play |
-//! | 8 | [`master`] | the harness that reads commands from standard input |
-//! | 8 | [`demo`] | what a person would do to convince themselves, played and checked |
-//! | 8 | [`cli`] | what people see |
+//! | 2 | [`storage`] | the write-ahead log on sled, the archive on disk, syncs and file locks |
+//! | 2 | [`net`] | name resolution and mutual TLS |
+//! | 3 | [`node`] | protocol, log and state machine together, without sockets or a clock |
+//! | 3 | [`client`] | a session that outlives connections and leaders |
+//! | 4 | [`server`] | threads, sockets, the real clock and monitoring around a node |
+//! | | **services** | |
+//! | 4 | [`services`] | chat, locks and polls: each with its state machine and its client |
+//! | | **tools** | |
+//! | 5 | [`tools`] | audit, backup, comparison of logs, load, and local clusters |
+//! | 6 | `sim` | deterministic simulation and model checking |
+//! | | **applications** | |
+//! | 7 | `apps` | the master program, the replay of the protocol, web pages, demonstrations |
+//! | 8 | `cli` | the command line: parses and prints |
 //!
-//! The modules [`cli`], [`demo`], [`master`], [`monitoring`], [`scenes`] and [`web`] need the
-//! feature `cli`; [`sim`] needs `sim`. Both are default features: `default-features = false` leaves
-//! the library.
+//! Rustdoc shows what the author of a service needs. The modules without a link serve the program
+//! and its tests, and are documented in their sources. `compat.rs` keeps the paths of earlier
+//! releases.
 //!
-//! Where to begin: [`paxos::durable`] is the rule that all the rest serves; [`node`] is the loop;
-//! [`paxos::replica`] dispatches; [`wal::store`] is what is on the disk.
+//! `apps`, `cli`, `server::monitoring` and `tools::load` need the feature `cli`, and `sim` needs
+//! `sim`. Both are default features: `default-features = false` leaves the library.
+//!
+//! To read the engine, begin with the head of [`paxos`]. Then `paxos/durable.rs` enforces "persist
+//! before send", `paxos/replica.rs` dispatches messages, `node/mod.rs` handles each event, and
+//! `storage/wal/store.rs` describes what is on the disk.
 
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod apps;
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod cli;
 pub mod client;
 pub mod cluster;
@@ -130,10 +127,13 @@ pub mod rsm;
 pub mod server;
 pub mod services;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod sim;
 pub mod storage;
+#[doc(hidden)]
 pub mod text;
 pub mod tools;
+#[doc(hidden)]
 pub mod wire;
 
 #[doc(inline)]
