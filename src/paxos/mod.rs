@@ -68,7 +68,8 @@
 //!
 //! # An example
 //!
-//! Node 0 leads in ballot 0.0 and crashes. Its last proposal, `b`, has reached only node 1:
+//! All nodes know that `a` is decided in slot 0. Node 0, the leader in ballot 0.0, proposes `b` and
+//! crashes. Its `Accept` has reached only node 1:
 //!
 //! ```text
 //!           slot 0       slot 1       promised
