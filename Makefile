@@ -94,10 +94,11 @@ sim: build
 	$(BINARY) sim $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
 		$(if $(NODES),--nodes $(NODES))
 
-# Plants the bugs of tests/sabotage one at a time, in a copy: the simulator must find each. One takes
-# one or two minutes; some, by how their names begin: make sabotage PATCHES="007 012".
+# Builds a copy of the library with the planted bugs of tests/sabotage: the simulator must find each.
+# PATCHES="007 012" selects bugs by the beginning of their names, and SEEDS=new records new seeds.
 sabotage:
-	@CARGO="$(CARGO)" tests/sabotage/run $(PATCHES)
+	@INDELIBLE_SABOTAGE_BUGS="$(PATCHES)" INDELIBLE_SABOTAGE_SEEDS="$(SEEDS)" \
+		$(CARGO) test --locked --test tidy -- --ignored --nocapture planted_bugs::runner
 
 bench:
 	$(BENCH)

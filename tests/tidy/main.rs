@@ -2,13 +2,13 @@
 //!
 //! The rules state which modules may import each other, and which may use the disk, the clock or a
 //! certain crate. Otherwise a reviewer would have to check this each time. `rules` defines the
-//! rules, and `planted` proves that each of them can fail. `patches` checks the bugs that are
-//! planted for the simulator.
+//! rules, and `planted` proves that each of them can fail. `planted_bugs` checks the bugs that
+//! are planted for the simulator.
 
 mod lexer;
-mod patches;
 mod paths;
 mod planted;
+mod planted_bugs;
 mod rules;
 
 use std::collections::BTreeSet;

@@ -25,7 +25,8 @@ pub mod memory;
 mod repair;
 mod restored;
 mod sealed;
-#[cfg(feature = "cli")]
+#[cfg(feature = "sim")]
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "`make sabotage` runs it"))]
 pub(crate) mod sim;
 mod sled_log;
 pub mod store;
