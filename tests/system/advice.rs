@@ -4,22 +4,20 @@
 //! The tests fail if a recommended command lacks a flag that it needs, or does not help.
 
 use std::fs::{self, File};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-use indelible::local::Rig;
 use indelible::node::Error;
 use indelible::paxos::NodeId;
+use indelible::tools::local::Rig;
 use libtest_mimic::{Failed, Trial};
-use tokio::time::sleep;
 
-use crate::history::{self, PATIENCE, PROGRAM, Teller};
-use crate::{replace, run};
+use crate::history::{PACE, Teller};
+use crate::support::{PATIENCE, Run, TestCluster, indelible, test, until};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        history::trial("advice::the_commands_of_a_lost_or_damaged_store_help", lost),
-        history::trial("advice::the_commands_that_compare_and_print_stores_work", compared),
+        test("advice::the_commands_of_a_lost_or_damaged_store_help", lost),
+        test("advice::the_commands_that_compare_and_print_stores_work", compared),
     ]
 }
 
@@ -33,7 +31,7 @@ fn advised(message: &str) -> Vec<String> {
 
 /// Makes a command as printed, with the words in capitals filled in.
 fn command(rig: &Rig, advice: &str) -> Command {
-    let mut command = Command::new(PROGRAM);
+    let mut command = indelible("");
     for word in advice.split_whitespace().skip(1) {
         match word {
             "FILE" => drop(command.arg(rig.cluster_file())),
@@ -43,22 +41,17 @@ fn command(rig: &Rig, advice: &str) -> Command {
             _ => drop(command.arg(word)),
         }
     }
-    command.stdin(Stdio::null());
     command
 }
 
 /// Runs a command to its end, and fails if it fails or prints nothing.
 fn follow(rig: &Rig, advice: &str) -> Result<(), Failed> {
-    let output = command(rig, advice).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "`{advice}`: {}: {said}", output.status);
-    assert!(!output.stdout.is_empty(), "`{advice}` prints nothing");
+    assert!(!command(rig, advice).run()?.success()?.is_empty(), "`{advice}` prints nothing");
     Ok(())
 }
 
 async fn lost() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = history::rig(3, data.path()).await?;
+    let mut rig = TestCluster::running(3, &PACE).await?;
     for damage in ["gone", "cut"] {
         rig.kill(VICTIM);
         let store = rig.store(VICTIM);
@@ -68,29 +61,26 @@ async fn lost() -> Result<(), Failed> {
             File::options().write(true).open(store.join("log/db"))?.set_len(0)?;
         }
         rig.start(VICTIM)?;
-        let (_, message) = replace::ended(&mut rig, VICTIM).await?;
+        let (_, message) = rig.wait_for_exit(VICTIM).await?;
         let advice = advised(&message);
         let advice = advice.iter().find(|it| it.contains(" replace ")).ok_or(message.clone())?;
         if store.exists() {
             // The message says so, too.
-            fs::rename(&store, data.path().join("kept"))?;
+            fs::rename(&store, rig.path("kept"))?;
         }
         // It goes on as the node.
-        let mut node = command(&rig, advice).spawn()?;
-        let until = Instant::now() + PATIENCE;
-        while !rig.status(VICTIM).await.is_some_and(|status| status.votes) {
-            assert!(Instant::now() < until && node.try_wait()?.is_none(), "`{advice}`: no vote");
-            sleep(Duration::from_millis(20)).await;
-        }
-        node.kill()?;
-        node.wait()?;
+        let mut node = command(&rig, advice).start()?;
+        until(advice, async || {
+            assert!(node.is_alive(), "`{advice}` has ended");
+            Ok(rig.status(VICTIM).await.is_some_and(|status| status.votes))
+        })
+        .await?;
     }
     Ok(())
 }
 
 async fn compared() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = history::rig(3, data.path()).await?;
+    let mut rig = TestCluster::running(3, &PACE).await?;
     let mut teller = Teller::new(&rig);
     teller.say(20, 10).await?;
     rig.ready(PATIENCE).await?;

@@ -2,109 +2,75 @@
 //! it cannot decide.
 //!
 //! Each case forges one record. The library writes the record, so all checksums hold and only its
-//! meaning is wrong. (Every other trial with a storm ends with an audit too, in `ending`.)
+//! meaning is wrong. (Every other test with a storm ends with an audit too, in `ending`.)
 //!
 //! The tests fail if the exit status is always 0, if the reader omits the last commit, if a trimmed
 //! slot counts as proved, or if the acknowledgements are not read.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
-use indelible::demo::proof;
-use indelible::demo::storm::Storm;
-use indelible::local::{Options, Rig};
+use indelible::apps::demo::proof;
+use indelible::apps::demo::storm::Storm;
 use indelible::paxos::{Ballot, Command as Value, Incarnation, NodeId, Record, Run, Slot, Wal};
-use indelible::wal::Store;
+use indelible::storage::wal::Store;
 use libtest_mimic::{Failed, Trial};
 use serde_json::Value as Json;
 
-use crate::history::{self, PATIENCE, PROGRAM, Teller};
-use crate::{ending, run, scale};
+use crate::ending;
+use crate::history::{self, PACE, Teller};
+use crate::support::exit::{BUSY, CONFIG, DISK, MISSING, REFUTED, USAGE};
+use crate::support::{Output, PATIENCE, PROGRAM, Run as _, TestCluster, test};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        Trial::test("audits::a_forged_record_is_refuted", forged),
-        history::trial("audits::what_is_trimmed_is_told_by_the_archives", trimmed),
-        history::trial("audits::whatever_chat_prints_proves", printed),
+        test("audits::a_forged_record_is_refuted", forged),
+        test("audits::what_is_trimmed_is_told_by_the_archives", trimmed),
+        test("audits::whatever_chat_prints_proves", printed),
     ]
 }
 
-struct Audited {
-    status: i32,
-    told: Json,
-    err: String,
+const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+
+fn audit(rig: &TestCluster, words: &str) -> Result<Output, Failed> {
+    rig.offline(&format!("audit --json {words}")).run()
 }
 
-fn audit(stores: &[PathBuf], flags: &[&str]) -> Result<Audited, Failed> {
-    let output =
-        Command::new(PROGRAM).args(["audit", "--json"]).args(flags).args(stores).output()?;
-    Ok(Audited {
-        status: output.status.code().unwrap_or(-1),
-        told: serde_json::from_slice(&output.stdout).unwrap_or_default(),
-        err: String::from_utf8_lossy(&output.stderr).into_owned(),
-    })
+/// Audits all stores, and checks the exit status.
+fn audit_all(rig: &TestCluster, flags: &str, status: i32) -> Result<Json, Failed> {
+    Ok(audit(rig, &format!("{flags} node-0 node-1 node-2"))?.fails(status, "")?.json())
 }
 
-fn forged() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
-    let mut rig = Rig::format(Options {
-        nodes: 3,
-        data: data.path().to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let storm = storm(&mut rig);
-    runtime.block_on(tokio::task::LocalSet::new().run_until(storm))?;
-    let stores: Vec<PathBuf> = (0..3).map(|node| rig.store(NodeId(node))).collect();
-    let cluster = rig.cluster_file().display().to_string();
-    let whole = audit(&stores, &["--cluster-file", &cluster])?;
-    assert_eq!(
-        (whole.status, whole.told["verdict"].as_str()),
-        (0, Some("proved")),
-        "{}",
-        whole.err
-    );
-    assert_eq!(whole.told["slots"]["decided"], whole.told["slots"]["proved"]);
-    refused(&stores, data.path())?;
+async fn forged() -> Result<(), Failed> {
+    let mut rig = TestCluster::running(3, &[]).await?;
+    storm(&mut rig).await?;
+    let whole = audit_all(&rig, "--cluster-file cluster.toml", 0)?;
+    assert_eq!(whole["verdict"], "proved");
+    assert_eq!(whole["slots"]["decided"], whole["slots"]["proved"]);
+    refused(&mut rig)?;
     for (forgery, invariant) in FORGERIES {
-        let copy = data.path().join(format!("forged-{invariant}"));
-        copy_folder(&stores[1], &copy)?;
-        let value = write(&copy, forgery)?;
-        let found = audit(&[stores[0].clone(), copy.clone(), stores[2].clone()], &[])?;
-        let refuted = &found.told["refuted"];
-        assert_eq!(
-            (found.status, refuted["invariant"].as_str()),
-            (65, Some(invariant)),
-            "{refuted}"
-        );
-        let name = copy.display().to_string();
-        let is_shown = |it: &Json| it["store"] == *name && it["value"] == value;
+        let value = write(&rig.keep_copy(NodeId(1))?, forgery)?;
+        let found = audit(&rig, "node-0 copy-1 node-2")?.fails(REFUTED, "")?;
+        let refuted = &found.json()["refuted"];
+        assert_eq!(refuted["invariant"], invariant, "{refuted}");
+        let is_shown = |it: &Json| it["store"] == "copy-1" && it["value"] == value;
         let shown = refuted["records"].as_array().is_some_and(|all| all.iter().any(is_shown));
-        assert!(shown, "value {value} of {name} is not shown: {refuted}");
+        assert!(shown, "value {value} of the copy is not shown: {refuted}");
         assert!(found.err.starts_with("indelible: refuted: "), "{}", found.err);
     }
     Ok(())
 }
 
 /// Sends some messages with a change of leader among them. Then stops all nodes.
-async fn storm(rig: &mut Rig) -> Result<(), Failed> {
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+async fn storm(rig: &mut TestCluster) -> Result<(), Failed> {
     let storm = Storm::start(rig.cluster(), 2);
     ending::more(&storm, 50, PATIENCE).await?;
-    let store = rig.store(NodeId(0));
-    assert_eq!(audit(&[store], &[])?.status, 75, "the store is in use");
-    let leader = rig.leader().await.ok_or("nobody leads")?;
+    audit(rig, "node-0")?.fails(BUSY, "")?;
+    let leader = rig.wait_for_leader().await?;
     rig.kill(leader);
     ending::more(&storm, 50, PATIENCE).await?;
     rig.start(leader)?;
-    ending::prove(storm, rig, PATIENCE).await?;
-    Ok(())
+    ending::prove(storm, rig, PATIENCE).await.map(drop)
 }
 
 /// A function that creates the forged record for a store with these properties.
@@ -145,61 +111,47 @@ fn write(store: &Path, forgery: Forgery) -> Result<u64, Failed> {
 }
 
 /// Audits stores that cannot be audited, and checks the exit status for each.
-fn refused(stores: &[PathBuf], data: &Path) -> Result<(), Failed> {
-    let (other, damaged) = (data.join("other"), data.join("damaged"));
-    copy_folder(&stores[0], &other)?;
-    copy_folder(&stores[1], &damaged)?;
-    fs::remove_file(damaged.join("high-water"))?;
-    let missing = data.join("missing");
-    let cases =
-        [(missing, 66, "no store"), (other, 78, "two stores of node"), (damaged, 74, "damaged")];
-    for (store, status, why) in cases {
-        let found = audit(&[stores[0].clone(), store], &[])?;
-        assert_eq!(found.status, status, "{}", found.err);
-        assert!(found.err.contains(why), "{why}: {}", found.err);
-    }
-    let (listed, list) = (data.join("listed"), data.join("no-list"));
-    fs::write(&listed, "hello\n")?;
-    for (acks, status) in [(&listed, 64), (&list, 66)] {
-        let acks = acks.display().to_string();
-        assert_eq!(audit(&stores[..1], &["--acks", &acks])?.status, status);
+fn refused(rig: &mut TestCluster) -> Result<(), Failed> {
+    rig.keep_copy(NodeId(0))?;
+    fs::remove_file(rig.keep_copy(NodeId(1))?.join("high-water"))?;
+    fs::write(rig.path("listed"), "hello\n")?;
+    for (words, status, why) in [
+        ("node-0 missing", MISSING, "no store"),
+        ("node-0 copy-0", CONFIG, "two stores of node"),
+        ("node-0 copy-1", DISK, "damaged"),
+        ("--acks listed node-0", USAGE, ""),
+        ("--acks no-list node-0", MISSING, ""),
+    ] {
+        audit(rig, words)?.fails(status, why)?;
     }
     Ok(())
 }
 
 async fn trimmed() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = history::rig(3, data.path()).await?;
+    let mut rig = TestCluster::running(3, &PACE).await?;
     let mut teller = Teller::new(&rig);
     for _ in 0..20 {
         teller.say(25, 100).await?;
     }
     history::all_show(&mut rig, 3, |status| status.trimmed > Slot(100)).await?;
     rig.ready(PATIENCE).await?;
-    let all = rig.alive();
-    rig.kill_all(&all);
+    rig.kill_all(&NODES);
     proof::prove(Path::new(PROGRAM), &rig, &[])?;
-    let stores: Vec<PathBuf> = all.iter().map(|node| rig.store(*node)).collect();
-    let entries = Command::new(PROGRAM).arg("inspect").arg(&stores[0]).arg("--entries").output()?;
-    let said = String::from_utf8(entries.stdout)?;
-    let list = data.path().join("said.log");
-    let acks = list.display().to_string();
-    fs::write(&list, &said)?;
-    let found = audit(&stores, &["--acks", &acks])?;
-    let slots = &found.told["slots"];
+    let said = rig.offline("inspect node-0 --entries").run()?.out;
+    fs::write(rig.path("said.log"), &said)?;
+    let found = audit_all(&rig, "--acks said.log", 0)?;
+    let slots = &found["slots"];
     let number = |name: &str| slots[name].as_u64().unwrap_or_default();
     // A disk may not know the last decisions, so the count has only a lower bound.
-    let lines = said.lines().count() as u64;
+    let lines = said.lines().count();
     assert!(lines > 400, "{lines} lines");
-    assert_eq!((found.status, found.told["acknowledged"].as_u64()), (0, Some(lines)), "{slots}");
+    assert_eq!(found["acknowledged"], lines, "{slots}");
     let told = (number("undecided"), number("trimmed"), number("absent"));
     assert!(told.0 > 100 && told.1 == told.0 && told.2 == 0, "{slots}");
     assert_eq!(number("proved") + number("undecided"), number("decided"));
-    let moved = said.replacen("7 teller", "8 teller", 1);
-    fs::write(&list, moved)?;
-    let found = audit(&stores, &["--acks", &acks])?;
-    let refuted = &found.told["refuted"];
-    assert_eq!((found.status, refuted["invariant"].as_str()), (65, Some("acknowledged")));
+    fs::write(rig.path("said.log"), said.replacen("7 teller", "8 teller", 1))?;
+    let refuted = &audit_all(&rig, "--acks said.log", REFUTED)?["refuted"];
+    assert_eq!(refuted["invariant"], "acknowledged");
     assert_eq!(refuted["records"].as_array().map(Vec::len), Some(3), "{refuted}");
     Ok(())
 }
@@ -217,67 +169,34 @@ const SAID: [(&str, &str); 3] = [
 /// Fails if readers of lists misread a line that `chat` prints, or if a list proves nothing after
 /// an editor has saved it.
 async fn printed() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = history::rig(3, data.path()).await?;
-    let cluster = format!("--cluster-file={}", rig.cluster_file().display());
-    let mut told = Vec::new();
+    let mut rig = TestCluster::running(3, &PACE).await?;
+    let mut told = String::new();
     for (name, text) in SAID {
-        let input = data.path().join("input");
-        fs::write(&input, text)?;
-        let mut chat = Command::new(PROGRAM);
-        chat.args(["chat", &cluster, "--name", name]).stdin(fs::File::open(&input)?);
-        let output = chat.output()?;
-        assert!(output.status.success(), "{output:?}");
-        told = output.stdout;
+        told = rig.command("chat").args(["--name", name]).run_with(text)?.success()?;
     }
-    let told = String::from_utf8(told)?;
     let said: usize = SAID.iter().map(|(_, text)| text.matches('\n').count()).sum();
     assert_eq!(told.lines().count(), said, "{told}");
     let end = history::end(&mut rig).await;
     history::all_show(&mut rig, 3, |status| status.applied >= end).await?;
     let utf_16 = format!("\u{feff}{told}");
     let saved: [(&str, Vec<u8>); 6] = [
-        ("as it is", told.clone().into()),
-        ("CR LF", told.replace('\n', "\r\n").into()),
-        ("a mark", format!("\u{feff}{told}\n").into()),
-        ("blanks at the end", told.replace('\n', "  \n").into()),
+        ("as-it-is", told.clone().into()),
+        ("CR-LF", told.replace('\n', "\r\n").into()),
+        ("a-mark", format!("\u{feff}{told}\n").into()),
+        ("blanks-at-the-end", told.replace('\n', "  \n").into()),
         (
-            "no blanks at the end",
+            "no-blanks-at-the-end",
             told.lines().flat_map(|it| [it.trim_end(), "\n"]).collect::<String>().into(),
         ),
         ("UTF-16", utf_16.encode_utf16().flat_map(u16::to_le_bytes).collect()),
     ];
-    let lists = saved.iter().map(|(how, bytes)| {
-        let path = data.path().join(how.replace(' ', "-"));
-        fs::write(&path, bytes).map(|()| (how, path.display().to_string()))
-    });
-    let lists: Vec<_> = lists.collect::<Result<_, _>>()?;
-    for (how, list) in &lists {
-        let verified = Command::new(PROGRAM).args(["verify", list, &cluster]).output()?;
-        let out = String::from_utf8_lossy(&verified.stdout);
-        assert!(verified.status.success() && out.contains("identical"), "{how}: {verified:?}");
+    for (list, bytes) in &saved {
+        fs::write(rig.path(list), bytes)?;
+        rig.command(&format!("verify {list}")).run()?.prints(0, "identical")?;
     }
-    let all = rig.alive();
-    rig.kill_all(&all);
-    let stores: Vec<PathBuf> = all.iter().map(|node| rig.store(*node)).collect();
-    for (how, list) in &lists {
-        let found = audit(&stores, &["--acks", list])?;
-        let count = found.told["acknowledged"].as_u64();
-        assert_eq!((found.status, count), (0, Some(said as u64)), "{how}: {}", found.err);
-    }
-    Ok(())
-}
-
-fn copy_folder(from: &Path, to: &Path) -> std::io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let to = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_folder(&entry.path(), &to)?;
-        } else {
-            fs::copy(entry.path(), to)?;
-        }
+    rig.kill_all(&NODES);
+    for (list, _) in &saved {
+        assert_eq!(audit_all(&rig, &format!("--acks {list}"), 0)?["acknowledged"], said, "{list}");
     }
     Ok(())
 }

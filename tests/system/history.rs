@@ -5,27 +5,19 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use indelible::client::Client;
-use indelible::local::{Options, Rig};
 use indelible::paxos::{ClientId, NodeId, Slot, Wal};
 use indelible::services::chat::Message;
-use indelible::wal::Store;
+use indelible::storage::wal::Store;
+use indelible::tools::local::Rig;
 use indelible::wire::client::NodeStatus;
 use libtest_mimic::{Failed, Trial};
 
 use crate::scale;
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The program under test: the release program if `make test` runs the trials, and otherwise the one
-/// that cargo builds for them, which checks for overflows and takes twice the time.
-pub(crate) const PROGRAM: &str = match option_env!("INDELIBLE_PROGRAM") {
-    Some(program) => program,
-    None => env!("CARGO_BIN_EXE_indelible"),
-};
+pub(crate) use crate::support::{PATIENCE, PROGRAM};
+use crate::support::{options, until};
 
 /// A pace at which a snapshot is always being written.
 pub(crate) const PACE: [&str; 2] = ["--snapshot-slots=50", "--margin-slots=20"];
@@ -61,14 +53,8 @@ pub(crate) async fn rig(nodes: u16, data: &Path) -> Result<Rig, Failed> {
 
 /// Creates a cluster with the pace [`PACE`], and starts none of its nodes.
 pub(crate) fn format(nodes: u16, data: &Path) -> Result<Rig, Failed> {
-    let mut rig = Rig::format(Options {
-        nodes,
-        data: data.to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
+    let mut rig =
+        Rig::format(indelible::tools::local::Options { data: data.to_owned(), ..options(nodes) })?;
     rig.set_flags(&PACE);
     Ok(rig)
 }
@@ -112,17 +98,12 @@ pub(crate) async fn all_show(
     nodes: usize,
     shows: impl Fn(&NodeStatus) -> bool,
 ) -> Result<(), Failed> {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        let answers: Vec<NodeStatus> = rig.statuses().await.into_iter().flatten().collect();
-        if answers.len() == nodes && answers.iter().all(&shows) {
-            return Ok(());
-        }
-        if Instant::now() > until {
-            return Err(format!("not as they should be: {answers:#?}").into());
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let mut answers: Vec<NodeStatus> = Vec::new();
+    let shown = until("the nodes are as expected", async || {
+        answers = rig.statuses().await.into_iter().flatten().collect();
+        Ok(answers.len() == nodes && answers.iter().all(&shows))
+    });
+    shown.await.map_err(|failed| format!("{failed:?}: {answers:#?}").into())
 }
 
 /// Returns the highest end of a log among the live nodes. No dead node has decided a slot above it.

@@ -11,20 +11,17 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use indelible::demo::storm::Storm;
-use indelible::local::{Options, Rig};
+use indelible::apps::demo::storm::Storm;
 use indelible::paxos::NodeId;
+use indelible::tools::local::Rig;
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::PROGRAM;
-use crate::{ending, run, scale};
+use crate::support::{PATIENCE, TestCluster, test};
+use crate::{ending, scale};
 
-pub(crate) fn trials() -> Vec<Trial> {
-    vec![Trial::test("kills::nothing_acknowledged_is_lost", kills)]
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![test("kills::nothing_acknowledged_is_lost", kills)]
 }
-
-/// The time within which the cluster must work again.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 struct Hits {
@@ -33,64 +30,41 @@ struct Hits {
     majority: u32,
 }
 
-fn kills() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+async fn kills() -> Result<(), Failed> {
     let mut rng = Rng::with_seed(scale::seed());
-    let rig = Rig::format(Options {
-        nodes: 5,
-        data: data.path().to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let play = play(rig, &mut rng);
-    let hits = runtime.block_on(tokio::task::LocalSet::new().run_until(play))?;
+    let mut rig = TestCluster::running(5, &[]).await?;
+    let storm = Storm::start(rig.cluster(), 4);
+    let mut hits = Hits::default();
+    while hits.kills < scale::kills() {
+        storm.next(PATIENCE).await.ok_or("no answer came any more")?;
+        tokio::time::sleep(Duration::from_millis(rng.u64(0..150))).await;
+        let leader = rig.wait_for_leader().await?;
+        let victims = choose(&mut rig, leader, hits.kills, &mut rng);
+        while storm.unacknowledged() == 0 {
+            tokio::time::sleep(Duration::from_micros(100)).await;
+        }
+        rig.kill_all(&victims);
+        hits.kills += 1;
+        hits.leader += u32::from(victims.contains(&leader));
+        hits.majority += u32::from(victims.len() >= 3);
+        if victims.len() < 3 && rng.bool() {
+            storm.next(PATIENCE).await.ok_or("a majority did not go on")?;
+        }
+        rig.restart(&victims).await?;
+    }
+    ending::prove(storm, &mut rig, PATIENCE).await?;
     eprintln!("kills: {hits:?}");
     assert!(hits.leader * 4 >= hits.kills, "too few kills hit the leader: {hits:?}");
     assert!(hits.majority * 4 >= hits.kills, "too few kills took the majority: {hits:?}");
     Ok(())
 }
 
-async fn play(mut rig: Rig, rng: &mut Rng) -> Result<Hits, Failed> {
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
-    let storm = Storm::start(rig.cluster(), 4);
-    let mut hits = Hits::default();
-    while hits.kills < scale::kills() {
-        storm.next(PATIENCE).await.ok_or("no answer came any more")?;
-        tokio::time::sleep(Duration::from_millis(rng.u64(0..150))).await;
-        let leader = rig.leader().await;
-        let victims = choose(&mut rig, leader, hits.kills, rng);
-        while storm.unacknowledged() == 0 {
-            tokio::time::sleep(Duration::from_micros(100)).await;
-        }
-        rig.kill_all(&victims);
-        hits.kills += 1;
-        hits.leader += u32::from(leader.is_some_and(|leader| victims.contains(&leader)));
-        hits.majority += u32::from(victims.len() >= 3);
-        if victims.len() < 3 && rng.bool() {
-            storm.next(PATIENCE).await.ok_or("a majority did not go on")?;
-        }
-        for victim in &victims {
-            rig.start(*victim)?;
-        }
-        for victim in &victims {
-            rig.answers(*victim, PATIENCE).await?;
-        }
-    }
-    ending::prove(storm, &mut rig, PATIENCE).await?;
-    Ok(hits)
-}
-
 /// Selects the nodes to kill: half of the times a majority, and at least as often the leader.
-fn choose(rig: &mut Rig, leader: Option<NodeId>, kill: u32, rng: &mut Rng) -> Vec<NodeId> {
+fn choose(rig: &mut Rig, leader: NodeId, kill: u32, rng: &mut Rng) -> Vec<NodeId> {
     let mut nodes = rig.alive();
     rng.shuffle(&mut nodes);
     if (kill / 2).is_multiple_of(2) {
-        nodes.sort_by_key(|node| Some(*node) != leader);
+        nodes.sort_by_key(|node| *node != leader);
     }
     let count = if kill.is_multiple_of(2) { rng.usize(3..=5) } else { rng.usize(1..=2) };
     nodes.truncate(count);

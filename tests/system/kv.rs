@@ -5,25 +5,24 @@
 //! example does nothing; `apply` does not compare.
 
 use std::error::Error;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::path::Path;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use indelible::client::Probe;
-use indelible::local::{ports::Ports, tied};
 use indelible::node::Pace;
 use indelible::paxos::Incarnation;
+use indelible::storage::wal;
+use indelible::tools::local::tied;
 use indelible::wire::client::NodeStatus;
-use indelible::{Client, Cluster, NodeId, Storage, server, wal};
+use indelible::{Client, Cluster, NodeId, Storage, server};
 use libtest_mimic::{Failed, Trial};
-use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use crate::scale;
+use crate::support::{Child, PATIENCE, TestCluster, command, test, until};
 
 #[path = "../../examples/kv.rs"]
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "a program, used in parts here")]
@@ -31,19 +30,15 @@ mod example;
 
 use example::{Kv, read, write};
 
-/// All of them.
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        Trial::test("kv::acknowledged_writes_survive_kills", || run(survive())),
-        Trial::test("kv::a_lost_store_is_noticed_and_replaced", || run(lose_a_store())),
+        test("kv::acknowledged_writes_survive_kills", async || {
+            timeout(3 * PATIENCE, survive()).await?
+        }),
+        test("kv::a_lost_store_is_noticed_and_replaced", async || {
+            timeout(3 * PATIENCE, lose_a_store()).await?
+        }),
     ]
-}
-
-fn run(trial: impl Future<Output = Result<(), Box<dyn Error>>>) -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let runtime = tokio::runtime::Runtime::new()?;
-    let done = runtime.block_on(async { tokio::time::timeout(PATIENCE, trial).await });
-    done?.map_err(|error| Failed::from(error.to_string()))
 }
 
 /// The role of a node.
@@ -54,9 +49,6 @@ pub(crate) const ROLES: &[(&str, crate::Role)] = &[("kv-node", |words| match run
         ExitCode::FAILURE
     }
 })];
-
-/// How long a trial may take.
-const PATIENCE: Duration = Duration::from_secs(180);
 
 const NODES: usize = 3;
 
@@ -69,100 +61,38 @@ const SHARED: &str = "shared";
 /// So often that restarts meet snapshots and a trimmed log.
 const PACE: Pace = Pace { snapshot_slots: 100, margin_slots: 20, ..Pace::NEVER };
 
-/// A node: its folder, its id, the addresses of all.
+/// Runs a node. The words are its id, its store, the cluster file, and the flag `--tied`.
 #[tokio::main]
 async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
-    let [parent, folder, id, addresses @ ..] = words else {
-        return Err("words are missing".into());
-    };
-    tied::die_with(parent.parse()?)?;
-    let cluster = Cluster::from_addresses("kv", addresses)?;
+    let [id, folder, file, tied] = words else { return Err("words are missing".into()) };
+    tied::die_with(tied.trim_start_matches("--tied=").parse()?)?;
+    let cluster = Cluster::read(Path::new(file))?;
     let storage = Storage::open_or_format(Path::new(folder), &cluster, NodeId(id.parse()?))?;
     let options = server::Options { pace: PACE, ..server::Options::of(&storage) };
     Ok(server::run(&cluster, options, storage, Kv::default(), std::future::pending()).await?)
 }
 
-/// The processes of a cluster.
-struct Nodes {
-    cluster: Cluster,
-    running: Vec<Child>,
-    folder: TempDir,
-    _ports: Ports,
+/// Starts a cluster whose nodes format their own stores.
+fn start() -> Result<(TestCluster, [Option<Child>; NODES]), Failed> {
+    let mut rig = TestCluster::formatted(NODES as u16)?;
+    (0..NODES as u16).try_for_each(|id| rig.wipe(NodeId(id)))?;
+    let nodes = [Some(spawn(&rig, 0)?), Some(spawn(&rig, 1)?), Some(spawn(&rig, 2)?)];
+    Ok((rig, nodes))
 }
 
-impl Nodes {
-    fn start() -> Result<Nodes, Box<dyn Error>> {
-        let ports = Ports::reserve(NODES)?;
-        let addresses: Vec<String> =
-            (0..NODES).map(|id| format!("127.0.0.1:{}", ports.port(id))).collect();
-        let cluster = Cluster::from_addresses("kv", &addresses)?;
-        let folder = tempfile::tempdir()?;
-        let mut nodes = Nodes { cluster, running: Vec::new(), folder, _ports: ports };
-        for id in 0..NODES {
-            let child = nodes.spawn(id)?;
-            nodes.running.push(child);
-        }
-        Ok(nodes)
-    }
-
-    fn store(&self, id: usize) -> PathBuf {
-        self.folder.path().join(id.to_string())
-    }
-
-    fn spawn(&self, id: usize) -> std::io::Result<Child> {
-        Command::new(std::env::current_exe()?)
-            .args(["--role", "kv-node", &std::process::id().to_string()])
-            .arg(self.store(id))
-            .arg(id.to_string())
-            .args(self.cluster.nodes.iter().map(|member| &member.address))
-            .stdin(Stdio::null())
-            .spawn()
-    }
-
-    fn kill(&mut self, id: usize) -> std::io::Result<()> {
-        self.running[id].kill()?;
-        self.running[id].wait().map(drop)
-    }
-
-    /// Asks a node for its status until it is as wanted.
-    async fn wait_until(&self, id: usize, is_so: impl Fn(&NodeStatus) -> bool) {
-        let status = async || {
-            let node = &self.cluster.nodes[id];
-            Probe::find(&self.cluster, node, Duration::from_secs(2)).await?.status().await
-        };
-        while !status().await.is_ok_and(|status| is_so(&status)) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
-    /// Kills these nodes, and starts them again on their stores.
-    fn restart(&mut self, ids: &[usize]) -> std::io::Result<()> {
-        for id in ids {
-            self.kill(*id)?;
-        }
-        for id in ids {
-            self.running[*id] = self.spawn(*id)?;
-        }
-        Ok(())
-    }
+fn spawn(rig: &TestCluster, id: usize) -> Result<Child, Failed> {
+    let node = NodeId(id.try_into()?);
+    let mut role = command(std::env::current_exe()?, &format!("--role kv-node {id}"));
+    rig.spawn(node, role.arg(rig.store(node)).arg(rig.cluster_file()))
 }
 
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for child in &mut self.running {
-            let _ended_before = child.kill();
-            let _reaped_before = child.wait();
-        }
-    }
-}
-
-async fn survive() -> Result<(), Box<dyn Error>> {
-    let mut nodes = Nodes::start()?;
+async fn survive() -> Result<(), Failed> {
+    let (rig, mut nodes) = start()?;
     let (stop, stopped) = watch::channel(false);
     let acknowledged = Arc::new(AtomicU64::new(0));
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| {
-            let (client, stopped) = (Client::connect(&nodes.cluster), stopped.clone());
+            let (client, stopped) = (Client::connect(rig.cluster()), stopped.clone());
             let acknowledged = Arc::clone(&acknowledged);
             tokio::spawn(async move {
                 let counted = count_up(&client, number, &stopped, &acknowledged).await;
@@ -174,55 +104,55 @@ async fn survive() -> Result<(), Box<dyn Error>> {
     for kill in 0..scale::kills() as usize {
         let goal = acknowledged.load(Ordering::Relaxed) + rng.u64(1..100);
         // A client ends early if it has found something wrong.
-        while acknowledged.load(Ordering::Relaxed) < goal
-            && !clients.iter().any(JoinHandle::is_finished)
-        {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        let has_ended = || clients.iter().any(JoinHandle::is_finished);
+        let is_due = async || Ok(acknowledged.load(Ordering::Relaxed) >= goal || has_ended());
+        until("further writes are acknowledged", is_due).await?;
         // One of three does not stop the others; two do, until they are back.
-        let victims = [kill % NODES, (kill + 1) % NODES];
-        nodes.restart(&victims[..1 + kill % 2])?;
+        let victims = &[kill % NODES, (kill + 1) % NODES][..1 + kill % 2];
+        victims.iter().for_each(|id| nodes[*id] = None);
+        for id in victims {
+            nodes[*id] = Some(spawn(&rig, *id)?);
+        }
     }
     stop.send(true)?;
     let mut counted = 0;
     for client in clients {
         counted += client.await??;
     }
-    let shared = read(&Client::connect(&nodes.cluster), SHARED).await?;
+    let shared = read(&Client::connect(rig.cluster()), SHARED).await?;
     assert_eq!(shared, counted.to_string(), "each compare-and-set that was acknowledged, once");
     Ok(())
 }
 
 /// A node whose folder is gone makes an empty store, but never votes from it. One that replaces the
 /// lost store votes.
-async fn lose_a_store() -> Result<(), Box<dyn Error>> {
-    let mut nodes = Nodes::start()?;
-    let client = Client::connect(&nodes.cluster);
+async fn lose_a_store() -> Result<(), Failed> {
+    let (mut rig, mut nodes) = start()?;
+    let client = Client::connect(rig.cluster());
     assert_eq!(write(&client, "colour", None, "blue").await?, "ok");
     // A store that nobody knows yet has promised nothing: an empty one may take its place.
     let is_known = |status: &NodeStatus| {
         status.stores.iter().any(|(node, store)| *node == NodeId(1) && *store != Incarnation::NONE)
     };
-    nodes.wait_until(0, is_known).await;
-    nodes.wait_until(2, is_known).await;
-    nodes.kill(1)?;
-    fs::remove_dir_all(nodes.store(1))?;
-    nodes.running[1] = nodes.spawn(1)?;
-    let ended = loop {
-        match nodes.running[1].try_wait()? {
-            Some(status) => break status,
-            None => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
-    };
-    assert!(!ended.success(), "a node refuses to vote from an empty store");
-    fs::remove_dir_all(nodes.store(1))?;
+    for node in [NodeId(0), NodeId(2)] {
+        let knows = async || Ok(rig.status(node).await.as_ref().is_some_and(is_known));
+        until("the others know the store", knows).await?;
+    }
+    let lost = NodeId(1);
+    nodes[1] = None;
+    rig.wipe(lost)?;
+    assert!(
+        !spawn(&rig, 1)?.ended().await?.success(),
+        "a node refuses to vote from an empty store"
+    );
+    rig.wipe(lost)?;
     let options = wal::Options { ballast_bytes: 0 };
-    server::format_replacement(&nodes.store(1), &nodes.cluster, NodeId(1), options).await?;
-    nodes.running[1] = nodes.spawn(1)?;
-    nodes.wait_until(1, |status| status.votes).await;
+    server::format_replacement(&rig.store(lost), rig.cluster(), lost, options).await?;
+    nodes[1] = Some(spawn(&rig, 1)?);
+    until("it votes", async || Ok(rig.status(lost).await.is_some_and(|it| it.votes))).await?;
     assert_eq!(write(&client, "colour", Some("blue"), "green").await?, "ok");
     // From here on nothing is decided without the replaced node.
-    nodes.kill(0)?;
+    nodes[0] = None;
     assert_eq!(write(&client, "colour", Some("green"), "red").await?, "ok");
     Ok(())
 }

@@ -39,7 +39,6 @@ mod loss;
 mod master;
 mod members;
 mod membership;
-mod mishaps;
 mod monitoring;
 mod names;
 mod need;
@@ -50,6 +49,7 @@ mod packaging;
 mod pages;
 mod polls;
 mod power;
+mod process_faults;
 mod processes;
 mod programs;
 mod released;
@@ -70,6 +70,7 @@ mod stewards;
 mod store;
 mod strace;
 mod strace_node;
+mod support;
 mod traces;
 mod transfers;
 mod upgrade;
@@ -147,48 +148,48 @@ fn trials() -> Vec<Trial> {
     let parts = [
         need::trials(),
         processes::trials(),
-        advice::trials(),
-        audits::trials(),
-        backups::trials(),
-        bad_input::trials(),
+        advice::tests(),
+        audits::tests(),
+        backups::tests(),
+        bad_input::tests(),
         cases::trials(),
-        certificates::trials(),
+        certificates::tests(),
         chat::trials(),
         corrupt::trials(),
         disks::trials(),
-        environment::trials(),
+        environment::tests(),
         growth::trials(),
         hosts::trials(),
-        kills::trials(),
-        kv::trials(),
+        kills::tests(),
+        kv::tests(),
         ledgers::trials(),
         library::tests(),
         live::trials(),
-        local::trials(),
+        local::tests(),
         lock_command::trials(),
         lock_job::trials(),
         locks::trials(),
-        logs::trials(),
+        logs::tests(),
         loss::trials(),
         master::trials(),
         membership::trials(),
-        members::trials(),
-        mishaps::trials(),
-        monitoring::trials(),
-        names::trials(),
-        new_members::trials(),
-        node_disk::trials(),
-        one_machine::trials(),
+        members::tests(),
+        process_faults::tests(),
+        monitoring::tests(),
+        names::tests(),
+        new_members::tests(),
+        node_disk::tests(),
+        one_machine::tests(),
         packaging::trials(),
         pages::trials(),
         polls::trials(),
         power::trials(),
         programs::trials(),
-        released::trials(),
-        replace::trials(),
+        released::tests(),
+        replace::tests(),
         replay::trials(),
-        restarts::trials(),
-        rounds::trials(),
+        restarts::tests(),
+        rounds::tests(),
         scripts::trials(),
         services::tests(),
         shelves::trials(),
@@ -197,9 +198,9 @@ fn trials() -> Vec<Trial> {
         stewards::trials(),
         store::trials(),
         strace_node::trials(),
-        traces::trials(),
+        traces::tests(),
         transfers::trials(),
-        upgrade::trials(),
+        upgrade::tests(),
         views::trials(),
         witness::trials(),
     ];

@@ -6,128 +6,107 @@
 
 mod joins;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
-use std::path::PathBuf;
-use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use indelible::cluster::{Cluster, ELECTION_DEFAULT, Member, Service};
-use indelible::demo::storm::{Acknowledgement, Storm};
-use indelible::local::ports::Ports;
-use indelible::local::process::{self, Process};
+use indelible::apps::demo::storm::{Acknowledgement, Storm};
 use indelible::paxos::NodeId;
-use indelible::wal::{self, Identity, Store};
+use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
-use tempfile::TempDir;
-use tokio::process::Command;
 use tokio::time::sleep;
 
-use crate::history::PROGRAM;
-use crate::{run, scale};
+use crate::scale;
+use crate::support::exit::{CONFIG, UNAVAILABLE};
+use crate::support::{Child, PATIENCE, Run, TestCluster, block_on, test, until};
 
-pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = vec![
-        Trial::test("members::three_become_five_and_one", || play(3, 2, three_five_one)),
-        Trial::test("members::one_that_was_away_finds_the_others", || play(3, 2, away)),
-        Trial::test("members::one_becomes_five_and_one_again", || {
-            (0..scale::growths() / GROWTHS).try_for_each(|_| play(1, 4 * GROWTHS, again_and_again))
+pub(crate) fn tests() -> Vec<Trial> {
+    let mut tests = vec![
+        test("members::three_become_five_and_one", || under_load(3, 2, three_five_one)),
+        test("members::one_that_was_away_finds_the_others", || under_load(3, 2, away)),
+        test("members::one_becomes_five_and_one_again", async || {
+            for _ in 0..scale::growths().div_ceil(GROWTHS) {
+                under_load(1, 4 * GROWTHS, again_and_again).await?;
+            }
+            Ok(())
         }),
         scale::benchmark("members::the_wait_of_clients_during_a_change", || {
-            under_load(3, scale::changes(), longest_waits)
+            block_on(under_load(3, changes(), longest_waits))
         }),
     ];
-    trials.extend(joins::trials());
-    trials
+    tests.extend(joins::tests());
+    tests
 }
 
-/// The number of times that one cluster grows and shrinks. Each node takes a port of its own.
+/// The maximum number of times that one cluster grows and shrinks. Each node takes its own port.
 const GROWTHS: u16 = 5;
 
-/// The time within which each step must end.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The number of measured changes. At least one leader and one follower leave.
+fn changes() -> u16 {
+    scale::changes().max(2)
+}
 
-/// The exit status of a node that was removed.
-const REMOVED: i32 = 78;
-
-/// The exit status of a command that changes nothing at present.
-const UNAVAILABLE: i32 = 69;
+const CLIENTS: usize = 4;
 
 /// The longest pause before a node is killed during a change.
 const MOMENT_MS: u64 = 200;
 
-/// A cluster in which nodes join and leave.
-struct Site {
-    folder: TempDir,
+/// The members of a cluster in which nodes join and leave.
+struct Members {
+    nodes: BTreeMap<u16, Child>,
+    rig: TestCluster,
+    /// The ports of the nodes that join, by id.
     ports: Ports,
-    nodes: BTreeMap<u16, Process>,
     /// The members that should be there.
     present: Vec<u16>,
     next: u16,
     rng: fastrand::Rng,
 }
 
-/// Runs a trial beside others.
-fn play(
+/// Runs a test while clients send, and then audits the stores.
+async fn under_load<T>(
     first: u16,
     joiners: u16,
-    trial: impl AsyncFnOnce(&mut Site, &Storm) -> Result<(), Failed>,
-) -> Result<(), Failed> {
-    let _beside = scale::beside();
-    under_load(first, joiners, trial)
-}
-
-/// Runs a trial while clients send, and then audits the stores.
-fn under_load<T>(
-    first: u16,
-    joiners: u16,
-    trial: impl AsyncFnOnce(&mut Site, &Storm) -> Result<T, Failed>,
+    body: impl AsyncFnOnce(&mut Members, &Storm) -> Result<T, Failed>,
 ) -> Result<T, Failed> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(tokio::task::LocalSet::new().run_until(async {
-        let (mut site, cluster) = Site::start(first, joiners)?;
-        let storm = Storm::start(&cluster, 4);
-        storm.next(PATIENCE).await.ok_or("nobody is answered")?;
-        let outcome = trial(&mut site, &storm).await;
-        let outcome = outcome.map_err(|failed| {
-            format!("{}\n{}", failed.message().unwrap_or_default(), site.logs())
-        })?;
-        let acknowledged = storm.end(PATIENCE).await;
-        let acknowledged = acknowledged
-            .map_err(|open| format!("{open} messages had no answer\n{}", site.logs()))?;
-        site.prove(&acknowledged).await?;
-        Ok(outcome)
-    }))
+    let mut members = Members::start(first, joiners)?;
+    let storm = Storm::start(members.rig.cluster(), CLIENTS);
+    storm.next(PATIENCE).await.ok_or("nobody is answered")?;
+    let outcome = body(&mut members, &storm).await.map_err(|failed| members.with_logs(failed))?;
+    let unanswered = |open| members.with_logs(format!("{open} messages had no answer").into());
+    let acknowledged = storm.end(PATIENCE).await.map_err(unanswered)?;
+    members.prove(&acknowledged)?;
+    Ok(outcome)
 }
 
 /// Fails if a change loses an acknowledged line, if a node that joins never votes, or if one that
 /// leaves does not end. Also fails if a killed node or a client does not find the members again.
-async fn three_five_one(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
+async fn three_five_one(members: &mut Members, storm: &Storm) -> Result<(), Failed> {
     for _ in 0..2 {
-        site.grow(true).await?;
+        members.grow(true).await?;
     }
     for _ in 0..4 {
-        site.shrink(true).await?;
+        members.shrink(true).await?;
     }
     storm.next(PATIENCE).await.ok_or("the last member does not go on")?;
     Ok(())
 }
 
-/// Like the trial above, from one member to five and back, again and again.
-async fn again_and_again(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
-    let start = Instant::now();
-    for _ in 0..GROWTHS {
+/// Like the test above, from one member to five and back, again and again.
+async fn again_and_again(members: &mut Members, storm: &Storm) -> Result<(), Failed> {
+    let (start, growths) = (Instant::now(), scale::count(1, GROWTHS));
+    for _ in 0..growths {
         for _ in 0..4 {
-            site.grow(true).await?;
+            members.grow(true).await?;
         }
         for _ in 0..4 {
-            site.shrink(true).await?;
+            members.shrink(true).await?;
         }
         storm.next(PATIENCE).await.ok_or("the last member does not go on")?;
     }
-    eprintln!("members: 1 to 5 to 1, {GROWTHS} times in {:.1?}", start.elapsed());
+    eprintln!("members: 1 to 5 to 1, {growths} times in {:.1?}", start.elapsed());
     Ok(())
 }
 
@@ -136,27 +115,31 @@ async fn again_and_again(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
 ///
 /// Fails if a node refuses the call of a member that it does not know yet, or if `replace` goes by
 /// the cluster file.
-async fn away(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
+async fn away(members: &mut Members, storm: &Storm) -> Result<(), Failed> {
     let away = 2;
     // The first change needs the release of each member, so all must have connected.
-    sleep(Duration::from_secs(2)).await;
-    site.kill(away);
+    for node in (0..3).map(NodeId) {
+        let votes = async || Ok(members.rig.status(node).await.is_some_and(|status| status.votes));
+        until("each member votes", votes).await?;
+    }
+    sleep(Duration::from_secs(1)).await;
+    members.kill(away);
     for _ in 0..2 {
-        site.grow(false).await?;
+        members.grow(false).await?;
     }
     for id in [0, 1] {
-        site.remove(id, false).await?;
+        members.remove(id, false).await?;
     }
-    site.run(away)?;
-    site.says(away, "on: 2, 3, 4").await?;
-    site.kill(3);
+    members.run(away)?;
+    members.rig.wait_for_log(NodeId(away), "on: 2, 3, 4").await?;
+    members.kill(3);
     storm.next(PATIENCE).await.ok_or("it does not take part")?;
-    site.run(3)?;
-    site.kill(4);
-    fs::remove_dir_all(site.store(4))?;
-    site.start_with(4, vec!["replace".to_owned(), "4".to_owned(), "--ballast=0".to_owned()])?;
-    site.says(4, "this member votes from now on").await?;
-    site.kill(away);
+    members.run(3)?;
+    members.kill(4);
+    fs::remove_dir_all(members.rig.store(NodeId(4)))?;
+    members.start_with(4, "replace 4 --ballast=0 -f cluster.toml")?;
+    members.rig.wait_for_log(NodeId(4), "this member votes from now on").await?;
+    members.kill(away);
     storm.next(PATIENCE).await.ok_or("the replaced store does not vote")?;
     Ok(())
 }
@@ -164,14 +147,18 @@ async fn away(site: &mut Site, storm: &Storm) -> Result<(), Failed> {
 /// Measures the longest wait of a client during a change, beside that during a hand-over. The goal
 /// for the median of each kind is twice as long. It is missed if a leader waits for a timer after a
 /// change, or if a node that joins holds up the shared disk, for instance by opening sled twice.
-async fn longest_waits(site: &mut Site, storm: &Storm) -> Result<(Duration, Duration), Failed> {
+async fn longest_waits(
+    members: &mut Members,
+    storm: &Storm,
+) -> Result<(Duration, Duration), Failed> {
     let [mut handovers, mut joined, mut left, mut leaders] = [(); 4].map(|()| Vec::new());
     // The first messages wait for the first leader.
-    sleep(Duration::from_secs(1)).await;
+    let clients = || storm.acknowledgements().iter().map(|it| it.client).collect::<BTreeSet<_>>();
+    until("each client has an answer", async || Ok(clients().len() == CLIENTS)).await?;
     let mut join_took = Duration::ZERO;
-    for round in 0..scale::changes() {
+    for round in 0..changes() {
         let _ = storm.take_longest();
-        let line = site.told(&["handover"]).await?;
+        let line = members.command("handover").await?;
         let leader = line.split(' ').nth(1).and_then(|id| id.parse().ok()).ok_or(line)?;
         let wait = async || {
             storm.next(PATIENCE).await.ok_or("no answer")?;
@@ -181,15 +168,15 @@ async fn longest_waits(site: &mut Site, storm: &Storm) -> Result<(Duration, Dura
         sleep(join_took).await;
         handovers.push(wait().await?);
         let since = Instant::now();
-        site.grow(false).await?;
+        members.grow(false).await?;
         join_took = since.elapsed();
         joined.push(wait().await?);
         if round % 2 == 0 {
-            site.remove(leader, false).await?;
+            members.remove(leader, false).await?;
             leaders.push(wait().await?);
         } else {
-            let other = site.present.iter().copied().find(|id| *id != leader);
-            site.remove(other.ok_or("no follower")?, false).await?;
+            let other = members.present.iter().copied().find(|id| *id != leader);
+            members.remove(other.ok_or("no follower")?, false).await?;
             left.push(wait().await?);
         }
     }
@@ -222,111 +209,58 @@ impl fmt::Display for Waits {
     }
 }
 
-impl Site {
+impl Members {
     /// Makes the first members and starts them. Reserves ports for `joiners` more.
-    fn start(first: u16, joiners: u16) -> Result<(Site, Cluster), Failed> {
-        let folder = run::data()?;
-        let ports = Ports::reserve(usize::from(first + joiners))?;
-        let member = |id: u16| Member {
-            id: NodeId(id),
-            address: format!("127.0.0.1:{}", ports.port(usize::from(id))),
-            witness: false,
-        };
-        let cluster = Cluster {
-            // The name keeps nodes of other runs out.
-            name: format!("members-{}", ports.port(0)),
-            service: Service::Chat,
-            election: ELECTION_DEFAULT,
-            nodes: (0..first).map(member).collect(),
-        };
-        let (nodes, present) = (BTreeMap::new(), (0..first).collect());
+    fn start(first: u16, joiners: u16) -> Result<Members, Failed> {
         static CLUSTERS: AtomicU64 = AtomicU64::new(0);
         let seed = scale::seed().wrapping_add(CLUSTERS.fetch_add(1, Ordering::Relaxed));
-        let rng = fastrand::Rng::with_seed(seed);
-        let mut site = Site { folder, ports, nodes, present, next: first, rng };
-        for file in ["first.toml", "cluster.toml"] {
-            cluster.write(&site.folder.path().join(file))?;
-        }
-        for id in 0..first {
-            let identity = Identity::of_first_store(&cluster.identity(), NodeId(id));
-            Store::format(&site.store(id), &identity, wal::Options { ballast_bytes: 0 })?;
-            site.run(id)?;
-        }
-        Ok((site, cluster))
-    }
-
-    fn store(&self, id: u16) -> PathBuf {
-        self.folder.path().join(format!("node-{id}"))
-    }
-
-    fn log(&self, id: u16) -> PathBuf {
-        self.folder.path().join(format!("node-{id}.log"))
+        let mut members = Members {
+            nodes: BTreeMap::new(),
+            rig: TestCluster::formatted(first)?,
+            ports: Ports::reserve(usize::from(first + joiners))?,
+            present: (0..first).collect(),
+            next: first,
+            rng: fastrand::Rng::with_seed(seed),
+        };
+        fs::copy(members.rig.cluster_file(), members.rig.path("present.toml"))?;
+        members.rig.flag = "--cluster-file=present.toml".to_owned();
+        (0..first).try_for_each(|id| members.run(id))?;
+        Ok(members)
     }
 
     /// Starts the process of a node: on its store, or to get one.
     fn run(&mut self, id: u16) -> Result<(), Failed> {
-        let store = self.store(id);
+        let store = self.rig.store(NodeId(id));
         // A node that is killed while it makes its store must join again.
         if store.join("identity").exists() && !store.join("unfinished-replacement").exists() {
-            return self.start_with(id, vec!["node".to_owned(), format!("--id={id}")]);
+            return self.start_with(id, &format!("node --id={id} -f cluster.toml"));
         }
-        let address = format!("--address=127.0.0.1:{}", self.ports.port(usize::from(id)));
-        let ballast = "--ballast=0".to_owned();
-        self.start_with(id, vec!["join".to_owned(), id.to_string(), address, ballast])
+        // A member in the file must still answer a node that joins.
+        let address = format!("127.0.0.1:{}", self.ports.port(usize::from(id)));
+        self.start_with(id, &format!("join {id} --address={address} --ballast=0 -f present.toml"))
     }
 
-    fn start_with(&mut self, id: u16, mut args: Vec<String>) -> Result<(), Failed> {
-        // Somebody in the file must still answer a node that joins.
-        let file = if args[0] == "join" { "cluster.toml" } else { "first.toml" };
-        args.push(format!("--cluster-file={}", self.folder.path().join(file).display()));
-        args.extend([format!("--store={}", self.store(id).display()), "--log=info".to_owned()]);
-        // So most nodes that join need a snapshot.
-        args.extend(["--snapshot-every=300", "--margin-slots=50"].map(str::to_owned));
-        let (program, log) = (PROGRAM.as_ref(), self.log(id));
-        let process = Process::spawn(program, args, process::Output::Nowhere, &log)?;
-        self.nodes.insert(id, process);
+    fn start_with(&mut self, id: u16, line: &str) -> Result<(), Failed> {
+        let mut command = self.rig.offline(&format!("{line} --store=node-{id} --log=info"));
+        // At this pace, most nodes that join need a snapshot.
+        command.args(["--snapshot-every=300", "--margin-slots=50"]);
+        self.nodes.insert(id, self.rig.spawn(NodeId(id), &mut command)?);
         Ok(())
-    }
-
-    /// Runs a command.
-    async fn command(&self, words: &[&str]) -> Result<Output, Failed> {
-        let mut command = Command::new(PROGRAM);
-        command.current_dir(self.folder.path()).arg(words[0]).args(["-f", "cluster.toml"]);
-        command.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true);
-        Ok(command.output().await?)
     }
 
     /// Runs a command, again and again while it changes nothing at present, and returns its output.
-    async fn told(&self, words: &[&str]) -> Result<String, Failed> {
-        let since = Instant::now();
-        loop {
-            let output = self.command(words).await?;
-            if output.status.success() {
-                return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-            }
-            if output.status.code() != Some(UNAVAILABLE) || since.elapsed() > PATIENCE {
-                let why = String::from_utf8_lossy(&output.stderr);
-                return Err(format!("{words:?}: {}: {why}", output.status).into());
-            }
-        }
+    async fn command(&self, line: &str) -> Result<String, Failed> {
+        let mut last = String::new();
+        let ended = until(line, async || {
+            let output = self.rig.command(line).run_async().await?;
+            last.clone_from(&output.err);
+            Ok((output.status != UNAVAILABLE).then_some(output))
+        });
+        ended.await.map_err(|failed| format!("{failed:?}: {last}"))?.success()
     }
 
     fn kill(&mut self, id: u16) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.kill();
-        }
-    }
-
-    /// Waits until the log of a node has this text.
-    async fn says(&self, id: u16, text: &str) -> Result<(), Failed> {
-        let since = Instant::now();
-        while !self.log_of(id).contains(text) {
-            if since.elapsed() > PATIENCE {
-                return Err(format!("node {id} does not log: {text}").into());
-            }
-            sleep(Duration::from_millis(5)).await;
-        }
-        Ok(())
+        self.nodes.remove(&id);
     }
 
     /// Kills a random node with SIGKILL after a random moment, and starts it again.
@@ -346,18 +280,15 @@ impl Site {
         if with_kill {
             self.disturb().await?;
         }
-        let since = Instant::now();
-        while !self.log_of(id).contains("this node votes from slot ") {
-            if since.elapsed() > PATIENCE {
-                return Err(format!("node {id} does not get its vote").into());
-            }
-            if self.nodes.get_mut(&id).is_some_and(|node| !node.is_alive()) {
+        until(&format!("node {id} gets its vote"), async || {
+            let votes = self.rig.log(NodeId(id)).contains("this node votes from slot ");
+            if !votes && self.nodes.get_mut(&id).is_some_and(|node| !node.is_alive()) {
                 // The cluster could not change just then.
                 self.run(id)?;
             }
-            sleep(Duration::from_millis(5)).await;
-        }
-        Ok(())
+            Ok(votes)
+        })
+        .await
     }
 
     /// Removes a random member, and waits until its process ends.
@@ -367,58 +298,34 @@ impl Site {
     }
 
     async fn remove(&mut self, id: u16, with_kill: bool) -> Result<(), Failed> {
-        self.told(&["members", "--write", "cluster.toml"]).await?;
+        self.command("members --write present.toml").await?;
         if with_kill {
             self.disturb().await?;
         }
-        let lines = self.told(&["remove", &id.to_string()]).await?;
+        let lines = self.command(&format!("remove {id}")).await?;
         assert!(lines.ends_with(&format!("Machine {id} may be switched off\n")), "{lines}");
         self.present.retain(|present| *present != id);
-        let (since, node) = (Instant::now(), self.nodes.get_mut(&id).ok_or("no such node")?);
-        let ended = loop {
-            if let Some(status) = node.ended() {
-                break status;
-            }
-            if since.elapsed() > PATIENCE {
-                return Err(format!("node {id} was removed and does not end").into());
-            }
-            sleep(Duration::from_millis(2)).await;
-        };
-        let log = self.log_of(id);
+        let ended = self.nodes.get_mut(&id).ok_or("no such node")?.ended().await?;
+        let log = self.rig.log(NodeId(id));
         let last = log.lines().last().unwrap_or_default();
         let is_told = last.contains(&format!("node {id} was removed in slot "));
-        assert!(ended.code() == Some(REMOVED) && is_told, "node {id}, {ended}: {log}");
+        assert!(ended.code() == Some(CONFIG) && is_told, "node {id}, {ended}: {log}");
         Ok(())
     }
 
     /// Kills all nodes, and audits the stores of all that were ever members.
-    async fn prove(&mut self, acknowledged: &[Acknowledgement]) -> Result<(), Failed> {
+    fn prove(&mut self, acknowledged: &[Acknowledgement]) -> Result<(), Failed> {
         assert!(!acknowledged.is_empty(), "a storm");
-        self.nodes.values_mut().for_each(Process::kill);
+        self.nodes.clear();
         let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
-        fs::write(self.folder.path().join("acknowledged.log"), lines)?;
-        let mut words = vec!["audit".to_owned(), "--acks=acknowledged.log".to_owned()];
-        words.extend((0..self.next).map(|id| format!("node-{id}")));
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let output = self.command(&words).await?;
-        if output.status.success() {
-            return Ok(());
-        }
-        let text = [output.stdout, output.stderr].concat();
-        Err(format!("audit: {}\n{}", output.status, String::from_utf8_lossy(&text)).into())
+        fs::write(self.rig.path("acknowledged.log"), lines)?;
+        let stores = (0..self.next).map(|id| format!("node-{id}"));
+        self.rig.command("audit --acks=acknowledged.log").args(stores).run()?.success().map(drop)
     }
 
-    fn log_of(&self, id: u16) -> String {
-        fs::read_to_string(self.log(id)).unwrap_or_default()
-    }
-
-    /// Returns the ends of the logs of the newest nodes.
-    fn logs(&self) -> String {
-        let end = |id: u16| {
-            let log = self.log_of(id);
-            let lines: Vec<&str> = log.lines().collect();
-            format!("node {id}:\n{}\n", lines[lines.len().saturating_sub(12)..].join("\n"))
-        };
-        (self.next.saturating_sub(8)..self.next).map(end).collect()
+    /// Adds the ends of the logs of the newest nodes to a failure.
+    fn with_logs(&self, failed: Failed) -> Failed {
+        let newest = self.next.saturating_sub(8)..self.next;
+        newest.fold(failed, |failed, id| self.rig.with_log(NodeId(id), &failed))
     }
 }

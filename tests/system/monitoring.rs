@@ -1,30 +1,27 @@
 //! Tests of what watches a node: the port for monitors, systemd, and logs in JSON.
 
-use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use indelible::local::ports::Ports;
 use indelible::paxos::NodeId;
+use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::history::{PROGRAM, format};
-use crate::need::{Need, trial};
-use crate::{run, scale};
+use crate::history::PACE;
+use crate::need::Need;
+use crate::support::{PATIENCE, Run, TestCluster, command, exit, test, test_if, until};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        Trial::test("monitoring::a_port_shows_metrics_and_health", port),
-        Trial::test("monitoring::systemd_learns_when_a_node_is_ready_and_stops", systemd),
-        trial("monitoring::promtool_finds_no_fault", &[Need::Extra("promtool")], promtool),
+        test("monitoring::a_port_shows_metrics_and_health", port),
+        test("monitoring::systemd_learns_when_a_node_is_ready_and_stops", systemd),
+        test_if("monitoring::promtool_finds_no_fault", &[Need::Program("promtool")], promtool),
     ]
 }
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// All metrics, in the order of the page. Alerts and dashboards rest on these names.
 const METRICS: [&str; 38] = [
@@ -69,9 +66,9 @@ const METRICS: [&str; 38] = [
 ];
 
 /// Sends a request, and returns the status and the text of the answer.
-fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), Failed> {
+fn ask(port: u16, method: &str, path: &str, limit: Duration) -> Result<(u16, String), Failed> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(limit))?;
     write!(stream, "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
@@ -80,8 +77,8 @@ fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), Failed> {
     Ok((status.ok_or("no status")?, text.ok_or("no text")?))
 }
 
-pub(crate) fn get(port: u16, path: &str) -> Result<(u16, String), Failed> {
-    ask(port, "GET", path)
+fn get(port: u16, path: &str) -> Result<(u16, String), Failed> {
+    ask(port, "GET", path, PATIENCE)
 }
 
 /// Returns the value of a metric, which is named with its labels.
@@ -90,47 +87,44 @@ fn value(page: &str, name: &str) -> Result<f64, Failed> {
     Ok(found.ok_or_else(|| format!("no {name} in\n{page}"))?.parse()?)
 }
 
-pub(crate) fn until(
-    what: &str,
-    mut holds: impl FnMut() -> Result<bool, Failed>,
-) -> Result<(), Failed> {
-    let end = Instant::now() + PATIENCE;
-    while !holds().unwrap_or(false) {
-        if Instant::now() > end {
-            return Err(format!("not in {PATIENCE:?}: {what}").into());
-        }
-        std::thread::sleep(Duration::from_millis(50));
+/// Waits until a path has this status.
+pub(crate) async fn wait_for(port: u16, path: &str, status: u16) -> Result<(), Failed> {
+    let what = format!("{path} at port {port} has status {status}");
+    until(&what, async || Ok(get(port, path).is_ok_and(|answer| answer.0 == status))).await
+}
+
+/// Starts a cluster whose nodes have these ports for monitors, and waits until all are ready.
+async fn start(nodes: u16, ports: &Ports) -> Result<TestCluster, Failed> {
+    let mut rig = TestCluster::formatted(nodes)?;
+    rig.set_flags(&PACE);
+    for node in 0..nodes {
+        rig.set_flags_of(NodeId(node), &[&format!("--http=127.0.0.1:{}", ports.port(node.into()))]);
     }
-    Ok(())
+    rig.start_all()?;
+    for node in 0..nodes {
+        wait_for(ports.port(node.into()), "/readyz", 200).await?;
+    }
+    Ok(rig)
 }
 
 /// Fails if a metric is missing or always 0, if a node without a majority counts as dead or as
 /// ready, or if a hanging node counts as alive.
-fn port() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let (data, ports) = (run::data()?, Ports::reserve(3)?);
-    let mut rig = format(3, data.path())?;
-    for node in 0..3 {
-        let http = format!("--http=127.0.0.1:{}", ports.port(node));
-        rig.set_flags_of(NodeId(node as u16), &[&http]);
-    }
-    rig.start_all()?;
-    until("all are ready", || {
-        Ok((0..3).all(|node| get(ports.port(node), "/readyz").is_ok_and(|it| it.0 == 200)))
-    })?;
-    let mut chat = Command::new(PROGRAM);
-    chat.args(["chat", "--batch=100", "--clients=4", "-f"]).arg(rig.cluster_file());
-    assert!(chat.stdin(Stdio::null()).output()?.status.success());
+async fn port() -> Result<(), Failed> {
+    let ports = Ports::reserve(3)?;
+    let mut rig = start(3, &ports).await?;
+    rig.command("chat --batch=100 --clients=4").run()?.success()?;
     let leads = |node: &usize| {
         get(ports.port(*node), "/metrics").is_ok_and(|(_, page)| {
             value(&page, "indelible_is_leader").is_ok_and(|value| value == 1.0)
         })
     };
     let leader = (0..3).find(leads).ok_or("one leads")?;
-    until("the leader has counted all", || {
+    until("the leader has counted all", async || {
         let (_, page) = get(ports.port(leader), "/metrics")?;
-        Ok(value(&page, "indelible_requests_total{result=\"applied\"}")? >= 100.0)
-    })?;
+        Ok(value(&page, "indelible_requests_total{result=\"applied\"}")? >= 100.0
+            && value(&page, "indelible_snapshot_slot")? > 0.0)
+    })
+    .await?;
     let (_, page) = get(ports.port(leader), "/metrics")?;
     let names = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect::<Vec<_>>();
     assert_eq!(names, METRICS);
@@ -152,7 +146,7 @@ fn port() -> Result<(), Failed> {
     ] {
         assert!(value(&page, name)? > 0.0, "{name} in\n{page}");
     }
-    assert_eq!(ask(ports.port(leader), "POST", "/livez")?.0, 405);
+    assert_eq!(ask(ports.port(leader), "POST", "/livez", PATIENCE)?.0, 405);
     let (_, text) = get(ports.port(leader), "/readyz?verbose")?;
     assert!(text.contains(&format!("ok       hears a leader (node {leader})\n")), "{text}");
 
@@ -160,27 +154,24 @@ fn port() -> Result<(), Failed> {
         (0..3).filter(|it| *it != leader).map(|it| NodeId(it as u16)).collect();
     rig.kill_all(&others);
     let port = ports.port(leader);
-    until("a node alone is not ready", || Ok(get(port, "/readyz")?.0 == 503))?;
+    wait_for(port, "/readyz", 503).await?;
     assert!(get(port, "/readyz")?.1.starts_with("NOT YET  hears a leader: none for "));
     assert_eq!(get(port, "/livez")?, (200, "ok\n".to_owned()));
     rig.stop(NodeId(leader as u16));
-    assert!(get(port, "/livez").is_err(), "a stopped process answers");
+    assert!(
+        ask(port, "GET", "/livez", Duration::from_millis(500)).is_err(),
+        "a stopped process answers"
+    );
     Ok(())
 }
 
 /// Fails if a node waits for a majority before it is ready, if it does not report its end, or if a
 /// line of its log is no JSON.
-fn systemd() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let (data, ports) = (run::data()?, Ports::reserve(4)?);
-    let address = |port| format!("127.0.0.1:{}", ports.port(port));
-    let replicas = format!("--replicas={},{},{}", address(0), address(1), address(2));
-    let store = format!("--store={}", data.path().join("store").display());
-    let made = Command::new(PROGRAM)
-        .args(["format", &replicas, "--id=1", &store, "--ballast=0"])
-        .status()?;
-    assert!(made.success());
-    let (socket, log) = (data.path().join("notify"), data.path().join("log"));
+async fn systemd() -> Result<(), Failed> {
+    let (rig, node, ports) = (TestCluster::by_addresses(3)?, NodeId(1), Ports::reserve(1)?);
+    // The path of a socket has at most 107 bytes.
+    let folder = tempfile::tempdir()?;
+    let socket = folder.path().join("notify");
     let systemd = UnixDatagram::bind(&socket)?;
     systemd.set_read_timeout(Some(PATIENCE))?;
     let next = || -> Result<String, Failed> {
@@ -188,31 +179,19 @@ fn systemd() -> Result<(), Failed> {
         let length = systemd.recv(&mut bytes)?;
         Ok(String::from_utf8_lossy(&bytes[..length]).into_owned())
     };
-    let http = format!("--http={}", address(3));
-    let mut node = Command::new(PROGRAM);
-    node.args(["node", &replicas, "--id=1", &store, "--log=info", "--log-format=json", &http]);
-    node.env("NOTIFY_SOCKET", &socket).stdin(Stdio::null()).stderr(File::create(&log)?);
-    let mut child = node.spawn()?;
-    let played = (|| -> Result<(), Failed> {
-        let ready = next()?;
-        assert!(ready.contains("READY=1\nSTATUS=hears no leader in view "), "{ready}");
-        let mut other = Command::new(PROGRAM);
-        other.args(["node", &replicas, "--id=1", "--store=none", "--log-format=json", &http]);
-        let refused = other.stdin(Stdio::null()).output()?;
-        let reason: Value = serde_json::from_slice(&refused.stderr)?;
-        assert_eq!(refused.status.code(), Some(69), "{reason}");
-        let reason = reason["message"].as_str().unwrap_or_default().to_owned();
-        assert!(reason.starts_with("--http: address 127.0.0.1:"), "{reason}");
-        let pid = rustix::process::Pid::from_child(&child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
-        while !next()?.starts_with("STOPPING=1\n") {}
-        Ok(())
-    })();
-    if played.is_err() {
-        let _ended_before = child.kill();
-    }
-    assert!(child.wait()?.success());
-    let log = fs::read_to_string(log)?;
+    let flags = format!("--log-format=json --http=127.0.0.1:{}", ports.port(0));
+    let mut child =
+        rig.spawn(node, rig.node(node, &flags).arg("--log=info").env("NOTIFY_SOCKET", &socket))?;
+    let ready = next()?;
+    assert!(ready.contains("READY=1\nSTATUS=hears no leader in view "), "{ready}");
+    let refused = rig.command(&format!("node --id=1 --store=none {flags}")).run()?;
+    let reason: Value = serde_json::from_str(&refused.fails(exit::UNAVAILABLE, "")?.err)?;
+    let reason = reason["message"].as_str().unwrap_or_default();
+    assert!(reason.starts_with("--http: address 127.0.0.1:"), "{reason}");
+    child.signal(Signal::TERM)?;
+    while !next()?.starts_with("STOPPING=1\n") {}
+    assert!(child.ended().await?.success());
+    let log = rig.log(node);
     for line in log.lines() {
         let event: Value =
             serde_json::from_str(line).map_err(|error| format!("{error}: {line}"))?;
@@ -220,26 +199,17 @@ fn systemd() -> Result<(), Failed> {
         assert!(event["node"] == 1 && has("timestamp") && has("level") && has("message"), "{line}");
     }
     assert!(log.contains("\"message\":\"listening\""), "{log}");
-    played
+    Ok(())
 }
 
 /// Fails if a metric breaks a rule for names or types, or if an alert does not fire.
-fn promtool() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let check = |args: &[&str], input: Stdio| -> Result<(), Failed> {
-        let output = Command::new("promtool").args(args).stdin(input).output()?;
-        let text = String::from_utf8_lossy(&output.stderr);
-        if output.status.success() { Ok(()) } else { Err(format!("{args:?}: {text}").into()) }
-    };
+async fn promtool() -> Result<(), Failed> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging");
-    check(&["check", "rules", &format!("{folder}/alerts.yml")], Stdio::null())?;
-    check(&["test", "rules", &format!("{folder}/alerts-test.yml")], Stdio::null())?;
-    let (data, ports) = (run::data()?, Ports::reserve(1)?);
-    let mut rig = format(1, data.path())?;
-    rig.set_flags_of(NodeId(0), &[&format!("--http=127.0.0.1:{}", ports.port(0))]);
-    rig.start_all()?;
-    until("the node is ready", || Ok(get(ports.port(0), "/readyz")?.0 == 200))?;
-    let page = data.path().join("page");
-    fs::write(&page, get(ports.port(0), "/metrics")?.1)?;
-    check(&["check", "metrics"], File::open(&page)?.into())
+    for line in ["check rules alerts.yml", "test rules alerts-test.yml"] {
+        command("promtool", line).current_dir(folder).run()?.success()?;
+    }
+    let ports = Ports::reserve(1)?;
+    let _rig = start(1, &ports).await?;
+    let (_, page) = get(ports.port(0), "/metrics")?;
+    command("promtool", "check metrics").run_with(page)?.success().map(drop)
 }

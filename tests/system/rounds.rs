@@ -11,16 +11,15 @@
 
 use std::time::{Duration, Instant};
 
-use indelible::demo::storm::Storm;
-use indelible::local::{Options, Rig};
+use indelible::apps::demo::storm::Storm;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::PROGRAM;
-use crate::{ending, run, scale};
+use crate::support::{PATIENCE, TestCluster, test};
+use crate::{ending, scale};
 
-pub(crate) fn trials() -> Vec<Trial> {
-    vec![Trial::test("rounds::no_number_of_kills_over_time_is_too_many", rounds)]
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![test("rounds::no_number_of_kills_over_time_is_too_many", rounds)]
 }
 
 /// The number of replicas that may be down at a time.
@@ -31,27 +30,8 @@ const NODES: u16 = 2 * F + 1;
 /// The minimum number of rounds, however slow the machine is: one of each kind.
 const ROUNDS_MIN: u32 = 2;
 
-/// The time within which the cluster must work again.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-fn rounds() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
-    let rig = Rig::format(Options {
-        nodes: NODES,
-        data: data.path().to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(tokio::task::LocalSet::new().run_until(play(rig)))
-}
-
-async fn play(mut rig: Rig) -> Result<(), Failed> {
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+async fn rounds() -> Result<(), Failed> {
+    let mut rig = TestCluster::running(NODES, &[]).await?;
     let storm = Storm::start(rig.cluster(), 4);
     let (start, mut round, mut kills, mut longest) = (Instant::now(), 0, 0, Duration::ZERO);
     while round < ROUNDS_MIN || start.elapsed() < scale::rounds() {
@@ -63,14 +43,14 @@ async fn play(mut rig: Rig) -> Result<(), Failed> {
             let others = storm.next(PATIENCE).await.ok_or("f+1 replicas do not go on")?;
             longest = longest.max(others);
             kills += victims.len();
-            come_back(&mut rig, &victims).await?;
+            rig.restart(&victims).await?;
         }
         round += 1;
     }
     let all = rig.alive();
     rig.kill_all(&all);
     kills += all.len();
-    come_back(&mut rig, &all).await?;
+    rig.restart(&all).await?;
     storm.next(PATIENCE).await.ok_or("they do not come back to work")?;
     let acknowledged = ending::prove(storm, &mut rig, PATIENCE).await?;
     eprintln!(
@@ -78,16 +58,5 @@ async fn play(mut rig: Rig) -> Result<(), Failed> {
          answer {longest:.0?}; {acknowledged} acknowledged",
         start.elapsed()
     );
-    Ok(())
-}
-
-/// Restarts replicas, and waits until they answer.
-async fn come_back(rig: &mut Rig, nodes: &[NodeId]) -> Result<(), Failed> {
-    for node in nodes {
-        rig.start(*node)?;
-    }
-    for node in nodes {
-        rig.answers(*node, PATIENCE).await?;
-    }
     Ok(())
 }

@@ -6,16 +6,17 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
+use std::path::Path;
+use std::process::{ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Failed;
 
-use crate::history::PROGRAM;
 use crate::processes::{Process, survivors};
+use crate::support::{Child, Run, indelible};
+pub(crate) use crate::support::{data, entries};
 
 /// The time within which processes must end after their parent has ended.
 const GOING: Duration = Duration::from_secs(20);
@@ -63,7 +64,7 @@ impl Master {
 
     fn piped(mut command: Command) -> Result<Master, Failed> {
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = pipes.spawn()?;
+        let mut child = pipes.start()?;
         let (input, unread) = (child.stdin.take(), child.stdout.take());
         let errors = child.stderr.take().map(|mut stderr| spawn(move || all(&mut stderr)));
         Ok(Master { child, input, output: None, unread, errors })
@@ -128,13 +129,6 @@ impl Master {
     }
 }
 
-impl Drop for Master {
-    fn drop(&mut self) {
-        let _ended_before = self.child.kill();
-        let _reaped_before = self.child.wait();
-    }
-}
-
 impl Finished {
     /// Checks that standard error is empty, that the exit status is 0, and that no process remains.
     pub(crate) fn cleanly(self) -> Result<Finished, Failed> {
@@ -153,31 +147,18 @@ impl Finished {
 }
 
 fn command(data: &Path, flags: &[&str]) -> Command {
-    let mut command = Command::new(PROGRAM);
-    command.arg("master").arg("--data").arg(data).args(flags);
+    let mut command = indelible("master --data");
+    command.arg(data).args(flags);
     command
 }
 
 /// Plays a demonstration, which must succeed and print all of these texts.
 pub(crate) fn demonstration(play: &str, told: &[&str]) -> Result<(), Failed> {
-    let data = data()?;
-    let mut command = Command::new(PROGRAM);
-    command.args(["demo", play, "--data"]).arg(data.path()).stdin(Stdio::null());
-    let output = command.output()?;
-    let out = String::from_utf8_lossy(&output.stdout);
-    let err = String::from_utf8_lossy(&output.stderr);
-    if !output.status.success() {
-        return Err(format!("{}\n{out}{err}", output.status).into());
-    }
+    let out = indelible("demo").args([play, "--data"]).arg(data()?.path()).run()?.success()?;
     match told.iter().find(|told| !out.contains(**told)) {
         Some(missing) => Err(format!("\"{missing}\" is not told in\n{out}").into()),
         None => Ok(()),
     }
-}
-
-/// Creates a folder for stores. Dropping it removes the folder with its content.
-pub(crate) fn data() -> Result<tempfile::TempDir, Failed> {
-    Ok(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?)
 }
 
 /// Runs `script` until it ends, in its own data folder. Checks that nothing remains there.
@@ -186,10 +167,6 @@ pub(crate) fn script(script: &[u8], limit: Duration) -> Result<Finished, Failed>
     let finished = Master::start(data.path())?.finish(script, limit)?.cleanly()?;
     let left = entries(data.path())?;
     if left.is_empty() { Ok(finished) } else { Err(format!("left behind: {left:?}").into()) }
-}
-
-pub(crate) fn entries(folder: &Path) -> Result<Vec<PathBuf>, Failed> {
-    std::fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
 }
 
 fn late(limit: Duration, output: &[u8]) -> Failed {

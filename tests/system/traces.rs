@@ -10,36 +10,28 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use fastrand::Rng;
-use indelible::audit::trace::{Line, Replay};
-use indelible::demo::storm::Storm;
-use indelible::local::{Options, Rig};
+use indelible::apps::demo::storm::Storm;
+use indelible::node::trace::Line;
 use indelible::paxos::{Incarnation, NodeId};
-use indelible::sim::{self, Ears, Weather};
+use indelible::sim::{self, Scenario, Sinks};
+use indelible::tools::audit::trace::Replay;
 use libtest_mimic::{Failed, Trial};
-use serde_json::Value;
 
-use crate::history::{PATIENCE, PROGRAM};
-use crate::{ending, run, scale};
+use crate::support::{PATIENCE, Run, TestCluster, exit, test, until};
+use crate::{ending, scale};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("traces::replies_of_the_simulator_rest_on_their_disks", simulated),
-        Trial::test("traces::killed_nodes_say_nothing_that_they_could_forget", killed),
+        test("traces::killed_nodes_say_nothing_that_they_could_forget", killed),
     ]
 }
 
 const NODES: u16 = 3;
-
-/// The time after which a traced action is in the file.
-const WRITTEN: Duration = Duration::from_millis(300);
-
-const KILLS: usize = 6;
 
 /// The traces of all stores of one run, each checked while it is written.
 #[derive(Default)]
@@ -66,15 +58,15 @@ fn simulated() -> Result<(), Failed> {
     let mut rng = Rng::with_seed(scale::seed());
     while replies < wanted {
         let seed = rng.u64(..);
-        let mut weather = Weather::draw(seed, None);
+        let mut scenario = Scenario::draw(seed, None);
         // A store that is set back loses synced records, and its trace would show this as an error.
-        weather.process.roll_back_ticks = 0;
+        scenario.process.roll_back_ticks = 0;
         let replays = Arc::new(Mutex::new(Replays::default()));
         let of_run = Arc::clone(&replays);
         let tracer: sim::Tracer = Arc::new(Mutex::new(move |store, line: &Line| {
             of_run.lock().expect("nobody panicked").take(store, line);
         }));
-        let report = sim::run_told(seed, weather, Ears { sink: None, tracer: Some(tracer) });
+        let report = sim::run_told(seed, scenario, Sinks { sink: None, tracer: Some(tracer) });
         let replays = replays.lock().expect("nobody panicked");
         if let Some(broken) = &replays.broken {
             return Err(format!("seed {seed}: {broken}").into());
@@ -91,66 +83,52 @@ fn simulated() -> Result<(), Failed> {
     Ok(())
 }
 
-fn killed() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
-    let rig = Rig::format(Options {
-        nodes: NODES,
-        data: data.path().to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
-    let traces: Vec<PathBuf> =
-        (0..NODES).map(|node| data.path().join(format!("{node}.trace"))).collect();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let play = play(rig, &traces);
-    runtime.block_on(tokio::task::LocalSet::new().run_until(play))?;
-    let (status, told) = audit(&traces)?;
-    assert_eq!((status, told["verdict"].as_str()), (0, Some("proved")), "{told}");
-    let sum = |name: &str| -> u64 {
-        let all = told["traces"].as_array().into_iter().flatten();
-        all.filter_map(|trace| trace[name].as_u64()).sum()
-    };
-    let starts = u64::from(NODES) + KILLS as u64;
-    assert_eq!(sum("starts"), starts, "each start is told, in one file: {told}");
-    assert!(sum("claims") > 200 && sum("decided") > 200, "{told}");
-    eprintln!("traces: {} lines, {} sends, {} claims", sum("lines"), sum("sends"), sum("claims"));
-    doctored(&traces)
-}
-
 /// Runs a storm while one node after the other is killed and restarted.
-async fn play(mut rig: Rig, traces: &[PathBuf]) -> Result<(), Failed> {
-    let start = |rig: &mut Rig, node: NodeId| {
-        rig.set_flags(&[&format!("--trace={}", traces[usize::from(node.0)].display())]);
-        rig.start(node)
-    };
+async fn killed() -> Result<(), Failed> {
+    let (mut rig, kills) = (TestCluster::formatted(NODES)?, scale::count(2, 6));
     for node in (0..NODES).map(NodeId) {
-        start(&mut rig, node)?;
+        let flag = format!("--trace={}", rig.path(&format!("{}.trace", node.0)).display());
+        rig.set_flags_of(node, &[&flag]);
     }
-    rig.ready(PATIENCE).await?;
-    tokio::time::sleep(WRITTEN).await;
+    rig.up().await?;
     let storm = Storm::start(rig.cluster(), 4);
-    for kill in 0..KILLS {
-        ending::more(&storm, 40, PATIENCE).await?;
+    for kill in 0..kills {
+        ending::more(&storm, 240 / usize::from(kills), PATIENCE).await?;
+        starts_are_written(&rig, NODES + kill).await?;
         let leader = rig.leader().await;
-        let victim = leader.filter(|_| kill % 2 == 0).unwrap_or(NodeId(kill as u16 % NODES));
+        let victim = leader.filter(|_| kill % 2 == 0).unwrap_or(NodeId(kill % NODES));
         rig.kill(victim);
         ending::more(&storm, 10, PATIENCE).await?;
-        start(&mut rig, victim)?;
-        rig.answers(victim, PATIENCE).await?;
-        // The actions just before a kill may be missing in the file.
-        tokio::time::sleep(WRITTEN).await;
+        rig.restart(&[victim]).await?;
     }
+    starts_are_written(&rig, NODES + kills).await?;
     ending::prove(storm, &mut rig, PATIENCE).await?;
-    Ok(())
+    let report =
+        rig.offline("audit --json --trace 0.trace 1.trace 2.trace").run()?.fails(0, "")?.json();
+    assert_eq!(report["verdict"], "proved", "{report}");
+    let sum = |name: &str| -> u64 {
+        let all = report["traces"].as_array().into_iter().flatten();
+        all.filter_map(|trace| trace[name].as_u64()).sum()
+    };
+    assert_eq!(sum("starts"), u64::from(NODES + kills), "each start, in one file: {report}");
+    assert!(sum("claims") > 200 && sum("decided") > 200, "{report}");
+    eprintln!("traces: {} lines, {} sends, {} claims", sum("lines"), sum("sends"), sum("claims"));
+    doctored(&rig)
+}
+
+/// Waits until the traces have this number of starts. The actions just before a kill may be missing
+/// in the file.
+async fn starts_are_written(rig: &TestCluster, starts: u16) -> Result<(), Failed> {
+    let trace = |node| fs::read_to_string(rig.path(&format!("{node}.trace"))).unwrap_or_default();
+    let count =
+        || (0..NODES).map(|node| trace(node).matches("{\"started\"").count()).sum::<usize>();
+    until("each start is in a trace", async || Ok(count() >= starts.into())).await
 }
 
 /// Checks three changed traces. A vote moved before its sync must be refuted, a torn end must be
 /// ignored, and a file that is not a trace must be reported.
-fn doctored(traces: &[PathBuf]) -> Result<(), Failed> {
-    let text = fs::read_to_string(&traces[0])?;
+fn doctored(rig: &TestCluster) -> Result<(), Failed> {
+    let text = fs::read_to_string(rig.path("0.trace"))?;
     let whole = &text[..text.rfind('\n').map_or(0, |at| at + 1)];
     let mut lines: Vec<&str> = whole.lines().collect();
     // A line with the time may be between the two.
@@ -161,24 +139,15 @@ fn doctored(traces: &[PathBuf]) -> Result<(), Failed> {
     };
     let (sync, vote) = (2..lines.len()).find_map(sync_before).ok_or("no vote behind a sync")?;
     lines.swap(sync, vote);
-    let other = traces[0].with_extension("other");
-    fs::write(&other, lines.join("\n") + "\n")?;
-    let (status, told) = audit(std::slice::from_ref(&other))?;
-    let refuted = &told["traces"][0]["refuted"];
-    assert_eq!((status, refuted["rule"].as_str()), (65, Some("persist before send")), "{refuted}");
-    assert_eq!(refuted["line"].as_u64(), Some(sync as u64 + 1), "{refuted}");
-    fs::write(&other, &whole[..whole.len() - 3])?;
-    let (status, told) = audit(std::slice::from_ref(&other))?;
-    assert_eq!((status, told["traces"][0]["torn"].as_u64() > Some(0)), (0, true), "{told}");
-    fs::write(&other, "hello\n")?;
-    assert_eq!(audit(std::slice::from_ref(&other))?.0, 74);
-    assert_eq!(audit(&[traces[0].with_extension("missing")])?.0, 66);
-    Ok(())
-}
-
-fn audit(traces: &[PathBuf]) -> Result<(i32, Value), Failed> {
-    let output =
-        Command::new(PROGRAM).args(["audit", "--json", "--trace"]).args(traces).output()?;
-    let told = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    Ok((output.status.code().unwrap_or(-1), told))
+    let audit = |text: &str, status| {
+        fs::write(rig.path("other"), text)?;
+        Ok::<_, Failed>(rig.offline("audit --json --trace other").run()?.fails(status, "")?.json())
+    };
+    let refuted = &audit(&(lines.join("\n") + "\n"), exit::REFUTED)?["traces"][0]["refuted"];
+    assert_eq!(refuted["rule"], "persist before send", "{refuted}");
+    assert_eq!(refuted["line"], sync + 1, "{refuted}");
+    let torn = audit(&whole[..whole.len() - 3], 0)?;
+    assert!(torn["traces"][0]["torn"].as_u64() > Some(0), "{torn}");
+    audit("hello\n", exit::DISK)?;
+    rig.offline("audit --json --trace missing").run()?.fails(exit::MISSING, "").map(drop)
 }

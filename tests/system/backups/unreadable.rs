@@ -3,46 +3,39 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use indelible::lock_client::{LockClient, Outcome, Terms, Want};
 use indelible::rsm::{Snapshot, SnapshotStore};
+use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
 use indelible::wire::codec;
 use indelible::{Archive, Context, NodeId, StateMachine, Storage, server};
 use libtest_mimic::Failed;
-use tokio::process::Command;
-use tokio::time::{Duration, Instant, sleep, timeout};
+use tokio::time::timeout;
 
-use super::{DISK, granted};
-use crate::history::{self, PATIENCE, PROGRAM, Teller};
-use crate::{locks, replace, run};
+use super::{granted, lock_cluster};
+use crate::history::{self, PACE, Teller};
+use crate::support::exit::DISK;
+use crate::support::{PATIENCE, Run, TestCluster, until};
 
 const MESSAGE: &str = "the service cannot read the snapshot of slot ";
 
 /// Fails if a node, `audit` or `inspect` goes on with an empty state, or if the refusal changes the
 /// store: the lock must still be held once the snapshot is readable again.
 pub(super) async fn at_the_start() -> Result<(), Failed> {
-    let (data, node) = (run::data()?, NodeId(0));
-    let mut rig = locks::rig(1, data.path(), &["--snapshot-slots=4"]).await?;
+    let (mut rig, node) = (lock_cluster(1, &["--snapshot-slots=4"]).await?, NodeId(0));
     let store = rig.store(node);
     let terms = || Terms { ttl: PATIENCE * 10, patience: PATIENCE, ..Terms::default() };
     let mut holder = LockClient::open(rig.cluster(), terms());
     for lock in ["held", "a", "b", "c", "d"] {
         granted(&mut holder, lock).await?;
     }
-    let until = Instant::now() + PATIENCE;
-    while history::snapshots(&store).is_empty() {
-        assert!(Instant::now() < until, "no snapshot");
-        sleep(Duration::from_millis(10)).await;
-    }
+    until("a snapshot", async || Ok(!history::snapshots(&store).is_empty())).await?;
     rig.kill(node);
 
     let state = exchange_state(&store, Bytes::from_static(b"a later format"))?;
     rig.start(node)?;
-    let (status, log) = replace::ended(&mut rig, node).await?;
+    let (status, log) = rig.wait_for_exit(node).await?;
     assert!(status == DISK && log.contains(MESSAGE), "{status}: {log}");
     for tool in ["audit", "inspect"] {
-        let output = Command::new(PROGRAM).arg(tool).arg(&store).output().await?;
-        let is_named = String::from_utf8_lossy(&output.stderr).contains(MESSAGE);
-        assert!(output.status.code() == Some(DISK) && is_named, "{tool}: {output:?}");
+        rig.offline(tool).arg(&store).run_async().await?.fails(DISK, MESSAGE)?;
     }
 
     exchange_state(&store, state)?;
@@ -92,15 +85,15 @@ impl StateMachine for Incompatible {
 
 /// Fails if a node installs the snapshot of another without looking at the result.
 pub(super) async fn after_a_transfer() -> Result<(), Failed> {
-    let (data, late) = (run::data()?, NodeId(2));
-    let mut rig = history::format(3, data.path())?;
-    rig.start(NodeId(0))?;
-    rig.start(NodeId(1))?;
-    let (mut teller, until) = (Teller::new(&rig), Instant::now() + PATIENCE);
-    while rig.statuses().await.iter().flatten().filter(|it| it.trimmed.0 > 0).count() < 2 {
-        assert!(Instant::now() < until, "the logs are not trimmed");
+    let (mut rig, late) = (TestCluster::formatted(3)?, NodeId(2));
+    rig.set_flags(&PACE);
+    rig.restart(&[NodeId(0), NodeId(1)]).await?;
+    let mut teller = Teller::new(&rig);
+    until("the logs are trimmed", async || {
         teller.say(50, 10).await?;
-    }
+        Ok(rig.statuses().await.iter().flatten().filter(|it| it.trimmed.0 > 0).count() == 2)
+    })
+    .await?;
     let storage = Storage::open(&rig.store(late))?;
     let member = server::run_member(rig.cluster(), storage, Incompatible, std::future::pending());
     let why = timeout(PATIENCE, member).await?.err().ok_or("the node ends well")?.to_string();

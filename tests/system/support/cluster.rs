@@ -1,0 +1,200 @@
+//! The cluster of a test: a [`Rig`] with commands, waits, and nodes that the test starts itself.
+
+use std::fs::File;
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
+use std::process::Command;
+
+use indelible::cluster::Cluster;
+use indelible::paxos::NodeId;
+use indelible::tools::local::{Options, Rig};
+use libtest_mimic::Failed;
+
+use super::{Child, PATIENCE, PROGRAM, Run, indelible, until};
+
+/// The number of log lines that a failure quotes.
+const LOG_TAIL_LINES: usize = 20;
+
+/// Returns the options of a rig that runs the program under test, with stores on a real disk.
+pub(crate) fn options(nodes: u16) -> Options {
+    Options {
+        nodes,
+        data: env!("CARGO_TARGET_TMPDIR").into(),
+        keep: false,
+        program: PROGRAM.into(),
+        allow_faults: false,
+        log: "info".to_owned(),
+    }
+}
+
+/// A cluster of processes in a temporary folder, with all methods of [`Rig`]. Dropping this value
+/// kills the nodes and removes the folder.
+pub(crate) struct TestCluster {
+    rig: Rig,
+    /// The flag that names the cluster in commands.
+    pub(crate) flag: String,
+}
+
+impl TestCluster {
+    /// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
+    pub(crate) async fn running(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
+        let mut cluster = TestCluster::formatted(nodes)?;
+        cluster.set_flags(flags);
+        cluster.up().await?;
+        Ok(cluster)
+    }
+
+    /// Creates a chat cluster, and starts none of its nodes.
+    pub(crate) fn formatted(nodes: u16) -> Result<TestCluster, Failed> {
+        TestCluster::new(options(nodes), |cluster| cluster)
+    }
+
+    /// Like [`TestCluster::formatted`], but commands name the cluster by its addresses alone.
+    pub(crate) fn by_addresses(nodes: u16) -> Result<TestCluster, Failed> {
+        let default_name = |cluster| Cluster { name: "room".to_owned(), ..cluster };
+        let rig = Rig::format_as(options(nodes), default_name)?;
+        let addresses: Vec<&str> = rig.cluster().nodes.iter().map(|it| &*it.address).collect();
+        Ok(TestCluster { flag: format!("--replicas={}", addresses.join(",")), rig })
+    }
+
+    /// Like [`TestCluster::formatted`], with any options. `shape` changes the cluster file.
+    pub(crate) fn new(
+        options: Options,
+        shape: impl FnOnce(Cluster) -> Cluster,
+    ) -> Result<TestCluster, Failed> {
+        // Names in certificates have lower case.
+        let named = |it: Cluster| shape(Cluster { name: it.name.to_lowercase(), ..it });
+        Ok(Rig::format_as(options, named)?.into())
+    }
+
+    /// Starts all nodes that do not run, and waits until the cluster is ready.
+    pub(crate) async fn up(&mut self) -> Result<(), Failed> {
+        self.start_all()?;
+        Ok(self.ready(PATIENCE).await?)
+    }
+
+    /// Starts nodes that were killed, and waits until they answer.
+    pub(crate) async fn restart(&mut self, nodes: &[NodeId]) -> Result<(), Failed> {
+        nodes.iter().try_for_each(|node| self.start(*node))?;
+        for node in nodes {
+            self.answers(*node, PATIENCE).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the path of a file in the folder of the cluster.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.folder().join(name)
+    }
+
+    pub(crate) fn address(&self, node: NodeId) -> &str {
+        &self.cluster().nodes[usize::from(node.0)].address
+    }
+
+    /// Returns a command that runs in the folder of the cluster, and does not name the cluster. The
+    /// stores there are `node-0`, `node-1` and so on.
+    pub(crate) fn offline(&self, line: &str) -> Command {
+        let mut command = indelible(line);
+        command.current_dir(self.folder());
+        command
+    }
+
+    /// Like [`TestCluster::offline`], and the command names the cluster.
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let mut command = self.offline(line);
+        command.arg(&self.flag);
+        command
+    }
+
+    /// Like [`TestCluster::command`], and the command names the store of a node. Any id will do.
+    pub(crate) fn on_store(&self, node: NodeId, line: &str) -> Command {
+        let mut command = self.command(line);
+        command.arg("--store").arg(self.store(node));
+        command
+    }
+
+    /// Returns the command that runs a node, with these flags only.
+    pub(crate) fn node(&self, node: NodeId, flags: &str) -> Command {
+        self.on_store(node, &format!("node --id={} {flags}", node.0))
+    }
+
+    /// Starts a command that runs a node, and appends its standard error to the log of that node.
+    /// The rig does not know this process.
+    pub(crate) fn spawn(&self, node: NodeId, command: &mut Command) -> Result<Child, Failed> {
+        let log = self.store(node).with_extension("log");
+        command.stderr(File::options().create(true).append(true).open(log)?).start_tied()
+    }
+
+    /// Sends lines as `ann`, and returns the whole chat after they are decided.
+    pub(crate) fn send(&self, lines: &str) -> Result<String, Failed> {
+        self.command("chat --name=ann --wait=60s").run_with(lines)?.success()
+    }
+
+    /// Waits until a node of the rig leads, and returns it.
+    pub(crate) async fn wait_for_leader(&mut self) -> Result<NodeId, Failed> {
+        until("a node leads", async || Ok(self.leader().await)).await
+    }
+
+    /// Waits until a node of the rig votes. Fails if it ends.
+    pub(crate) async fn wait_for_vote(&mut self, node: NodeId) -> Result<(), Failed> {
+        let votes = until("the node votes", async || {
+            if !self.is_alive(node) {
+                return Err("the node has ended".into());
+            }
+            Ok(self.status(node).await.is_some_and(|status| status.votes))
+        });
+        votes.await.map_err(|failed| self.with_log(node, &failed))
+    }
+
+    /// Waits until a node of the rig ends. Returns its exit status and the last line of its log.
+    pub(crate) async fn wait_for_exit(&mut self, node: NodeId) -> Result<(i32, String), Failed> {
+        let ended = until("the node ends", async || Ok(self.ended(node))).await;
+        let status = ended.map_err(|failed| self.with_log(node, &failed))?;
+        let line = self.log(node).lines().last().unwrap_or_default().to_owned();
+        Ok((status.code().ok_or("the node was killed")?, line))
+    }
+
+    /// Waits until the log of a node has this text.
+    pub(crate) async fn wait_for_log(&self, node: NodeId, text: &str) -> Result<(), Failed> {
+        let what = format!("the node logs {text:?}");
+        let logged = until(&what, async || Ok(self.log(node).contains(text))).await;
+        logged.map_err(|failed| self.with_log(node, &failed))
+    }
+
+    /// Ends a node of the rig as an operator does (SIGTERM), and checks its exit status.
+    pub(crate) async fn shut_down(&mut self, node: NodeId) -> Result<(), Failed> {
+        self.terminate(node);
+        match self.wait_for_exit(node).await? {
+            (0, _) => Ok(()),
+            (status, _) => Err(self.with_log(node, &format!("exit status {status}").into())),
+        }
+    }
+
+    /// Adds the end of a node's log to a failure.
+    pub(crate) fn with_log(&self, node: NodeId, failed: &Failed) -> Failed {
+        let log = self.log(node);
+        let lines: Vec<&str> = log.lines().collect();
+        let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
+        format!("{}\nthe log of node {}:\n{tail}", failed.message().unwrap_or(""), node.0).into()
+    }
+}
+
+impl From<Rig> for TestCluster {
+    fn from(rig: Rig) -> TestCluster {
+        TestCluster { flag: format!("--cluster-file={}", rig.cluster_file().display()), rig }
+    }
+}
+
+impl Deref for TestCluster {
+    type Target = Rig;
+
+    fn deref(&self) -> &Rig {
+        &self.rig
+    }
+}
+
+impl DerefMut for TestCluster {
+    fn deref_mut(&mut self) -> &mut Rig {
+        &mut self.rig
+    }
+}

@@ -1,0 +1,102 @@
+//! The shared parts of the system tests.
+//!
+//! - [`test`] and [`test_if`] make a test of an async function.
+//! - [`until`] waits for a condition.
+//! - [`indelible`] makes a command, and [`Run`] runs it.
+//! - [`TestCluster`] is a cluster of processes in a temporary folder.
+
+mod cluster;
+mod program;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use indelible::tools::local::Pause;
+use libtest_mimic::{Failed, Trial};
+use tokio::task::LocalSet;
+
+pub(crate) use self::cluster::{TestCluster, options};
+pub(crate) use self::program::{Child, Output, PROGRAM, Run, command, exit, indelible};
+use crate::need::{self, Need};
+use crate::scale;
+
+/// The deadline of each wait. It is generous, because the machine may be busy.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Returns a test that runs on one thread. The kernel kills a node when the thread that started it
+/// ends.
+pub(crate) fn test(
+    name: &str,
+    body: impl AsyncFnOnce() -> Result<(), Failed> + Send + 'static,
+) -> Trial {
+    test_if(name, &[], body)
+}
+
+/// Like [`test`], but the test runs only if all `needs` are met.
+pub(crate) fn test_if(
+    name: &str,
+    needs: &'static [Need],
+    body: impl AsyncFnOnce() -> Result<(), Failed> + Send + 'static,
+) -> Trial {
+    need::trial(name, needs, move || {
+        let _beside = scale::beside();
+        block_on(body())
+    })
+}
+
+/// Runs a future on this thread, inside a `LocalSet`.
+pub(crate) fn block_on<T>(future: impl Future<Output = Result<T, Failed>>) -> Result<T, Failed> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(LocalSet::new().run_until(future))
+}
+
+/// Repeats a check until it returns `true` or `Some`. An error of the check ends the wait.
+pub(crate) async fn until<C: Condition>(
+    what: &str,
+    mut check: impl AsyncFnMut() -> Result<C, Failed>,
+) -> Result<C::Value, Failed> {
+    let (start, mut pause) = (Instant::now(), Pause::default());
+    loop {
+        let began = Instant::now();
+        if let Some(value) = check().await?.value() {
+            return Ok(value);
+        }
+        if start.elapsed() > PATIENCE {
+            return Err(format!("not within {PATIENCE:?}: {what}").into());
+        }
+        pause.wait_after(began.elapsed().min(Duration::from_millis(100))).await;
+    }
+}
+
+/// The result of a check of [`until`].
+pub(crate) trait Condition {
+    type Value;
+
+    fn value(self) -> Option<Self::Value>;
+}
+
+impl Condition for bool {
+    type Value = ();
+
+    fn value(self) -> Option<()> {
+        self.then_some(())
+    }
+}
+
+impl<T> Condition for Option<T> {
+    type Value = T;
+
+    fn value(self) -> Option<T> {
+        self
+    }
+}
+
+/// Creates a folder on a real disk. Dropping it removes the folder with its content.
+pub(crate) fn data() -> Result<tempfile::TempDir, Failed> {
+    Ok(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?)
+}
+
+pub(crate) fn entries(folder: &Path) -> Result<Vec<PathBuf>, Failed> {
+    fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
+}
