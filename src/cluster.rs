@@ -63,7 +63,8 @@ pub struct Cluster {
     pub nodes: Vec<Member>,
 }
 
-/// The service that runs on a cluster's log.
+/// The service that runs on a cluster's log. A cluster of an application's own service keeps the
+/// default; its name comes from [`StateMachine::service`](crate::rsm::StateMachine::service).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Service {
@@ -145,7 +146,7 @@ impl Service {
 
     /// Returns the name of the service as written in the cluster file.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Service::Chat => "chat",
             Service::Lock => "lock",
@@ -155,7 +156,7 @@ impl Service {
 
     /// Returns the default election timeout of the service.
     #[must_use]
-    pub fn election(self) -> Duration {
+    pub const fn election(self) -> Duration {
         match self {
             Service::Chat | Service::Lock => ELECTION_DEFAULT,
             Service::Poll => ELECTION_POLLS,

@@ -290,6 +290,17 @@ pub trait Wal {
         Ok(())
     }
 
+    /// Checks the name of the service that is about to apply the log. A replica calls this method
+    /// at each start; a witness applies nothing, and does not.
+    ///
+    /// # Errors
+    ///
+    /// If the log belongs to another service.
+    fn admit_service(&mut self, name: &str, state: &AcceptorState) -> Result<(), Self::Error> {
+        let _ = (name, state);
+        Ok(())
+    }
+
     /// The state with which the log of all members began, if they were restored from a backup.
     fn restored(&self) -> Option<super::Digest> {
         None

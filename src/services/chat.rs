@@ -13,6 +13,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::Service;
 use crate::paxos::Slot;
 use crate::rsm::{Archive, Context, Guard, StateMachine};
 use crate::text::escape::{self, is_harmful, print, print_plainly};
@@ -138,6 +139,10 @@ pub fn logged(entry: &Entry) -> Option<String> {
 pub const LOGGED_BYTES_MAX: usize = BODY_BYTES_MAX * 6 + 32;
 
 impl StateMachine for Chat {
+    fn service(&self) -> &'static str {
+        Service::Chat.name()
+    }
+
     /// Replaces with a blank each character of the sender's name that would end the line, act on a
     /// terminal, or change the direction of the text after it.
     fn admit(&self, command: &Bytes) -> Bytes {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::chat::Chat;
 use super::lock::Locks;
 use super::poll::Polls;
+use super::table;
 use crate::cluster::Service;
 use crate::rsm::{Archive, Context, Guard, StateMachine};
 
@@ -33,102 +34,98 @@ impl Hosted {
     /// Whether each entry of the service's archive equals the command decided in the same slot.
     #[must_use]
     pub fn archives_commands(&self) -> bool {
+        table::named(self.service()).is_some_and(|spec| spec.archives_commands)
+    }
+
+    fn inner(&self) -> &dyn StateMachine {
         match self {
-            Hosted::Chat(_) => true,
-            Hosted::Lock(_) | Hosted::Poll(_) => false,
+            Hosted::Chat(chat) => chat,
+            Hosted::Lock(locks) => &**locks,
+            Hosted::Poll(polls) => &**polls,
+        }
+    }
+
+    fn inner_mut(&mut self) -> &mut dyn StateMachine {
+        match self {
+            Hosted::Chat(chat) => chat,
+            Hosted::Lock(locks) => &mut **locks,
+            Hosted::Poll(polls) => &mut **polls,
         }
     }
 }
 
-impl StateMachine for Hosted {
-    fn service(&self) -> &'static str {
-        match self {
-            Hosted::Chat(_) => Service::Chat.name(),
-            Hosted::Lock(_) => Service::Lock.name(),
-            Hosted::Poll(_) => Service::Poll.name(),
-        }
+/// The state machine of any row in the table of services. [`Hosted`] cannot get more variants.
+pub(crate) struct BoxedMachine(Box<dyn StateMachine + Send>);
+
+impl BoxedMachine {
+    pub(super) fn new(machine: impl StateMachine + Send + 'static) -> BoxedMachine {
+        BoxedMachine(Box::new(machine))
     }
 
-    fn admit(&self, command: &Bytes) -> Bytes {
-        match self {
-            Hosted::Chat(chat) => chat.admit(command),
-            Hosted::Lock(locks) => locks.admit(command),
-            Hosted::Poll(polls) => polls.admit(command),
-        }
+    fn inner(&self) -> &dyn StateMachine {
+        &*self.0
     }
 
-    fn guard(&self) -> Guard {
-        match self {
-            Hosted::Chat(chat) => chat.guard(),
-            Hosted::Lock(locks) => locks.guard(),
-            Hosted::Poll(polls) => polls.guard(),
-        }
-    }
-
-    fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
-        match self {
-            Hosted::Chat(chat) => chat.apply(context, command),
-            Hosted::Lock(locks) => locks.apply(context, command),
-            Hosted::Poll(polls) => polls.apply(context, command),
-        }
-    }
-
-    fn end(&mut self, context: &mut Context<'_>) {
-        match self {
-            Hosted::Chat(chat) => chat.end(context),
-            Hosted::Lock(locks) => locks.end(context),
-            Hosted::Poll(polls) => polls.end(context),
-        }
-    }
-
-    fn deadline(&self) -> Option<u64> {
-        match self {
-            Hosted::Chat(chat) => chat.deadline(),
-            Hosted::Lock(locks) => locks.deadline(),
-            Hosted::Poll(polls) => polls.deadline(),
-        }
-    }
-
-    fn wake(&mut self, context: &mut Context<'_>) {
-        match self {
-            Hosted::Chat(chat) => chat.wake(context),
-            Hosted::Lock(locks) => locks.wake(context),
-            Hosted::Poll(polls) => polls.wake(context),
-        }
-    }
-
-    fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
-        match self {
-            Hosted::Chat(chat) => chat.query(query, archive),
-            Hosted::Lock(locks) => locks.query(query, archive),
-            Hosted::Poll(polls) => polls.query(query, archive),
-        }
-    }
-
-    fn snapshot(&self) -> Vec<u8> {
-        match self {
-            Hosted::Chat(chat) => chat.snapshot(),
-            Hosted::Lock(locks) => locks.snapshot(),
-            Hosted::Poll(polls) => polls.snapshot(),
-        }
-    }
-
-    fn restore(&mut self, snapshot: &[u8]) {
-        match self {
-            Hosted::Chat(chat) => chat.restore(snapshot),
-            Hosted::Lock(locks) => locks.restore(snapshot),
-            Hosted::Poll(polls) => polls.restore(snapshot),
-        }
-    }
-
-    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        match self {
-            Hosted::Chat(chat) => chat.try_restore(snapshot),
-            Hosted::Lock(locks) => locks.try_restore(snapshot),
-            Hosted::Poll(polls) => polls.try_restore(snapshot),
-        }
+    fn inner_mut(&mut self) -> &mut dyn StateMachine {
+        &mut *self.0
     }
 }
+
+/// Implements [`StateMachine`] for a type with `inner` and `inner_mut`.
+macro_rules! delegate {
+    ($wrapper:ty) => {
+        // A default method would hide that of the service.
+        #[warn(clippy::missing_trait_methods)]
+        impl StateMachine for $wrapper {
+            fn service(&self) -> &'static str {
+                self.inner().service()
+            }
+
+            fn admit(&self, command: &Bytes) -> Bytes {
+                self.inner().admit(command)
+            }
+
+            fn guard(&self) -> Guard {
+                self.inner().guard()
+            }
+
+            fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+                self.inner_mut().apply(context, command)
+            }
+
+            fn end(&mut self, context: &mut Context<'_>) {
+                self.inner_mut().end(context);
+            }
+
+            fn deadline(&self) -> Option<u64> {
+                self.inner().deadline()
+            }
+
+            fn wake(&mut self, context: &mut Context<'_>) {
+                self.inner_mut().wake(context);
+            }
+
+            fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
+                self.inner().query(query, archive)
+            }
+
+            fn snapshot(&self) -> Vec<u8> {
+                self.inner().snapshot()
+            }
+
+            fn restore(&mut self, snapshot: &[u8]) {
+                self.inner_mut().restore(snapshot);
+            }
+
+            fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+                self.inner_mut().try_restore(snapshot)
+            }
+        }
+    };
+}
+
+delegate!(Hosted);
+delegate!(BoxedMachine);
 
 #[cfg(test)]
 mod tests {

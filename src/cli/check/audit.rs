@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cluster::{Cluster, Service};
+use crate::cluster::Cluster;
 use crate::node::{self, Pace, Storage};
 use crate::paxos::{NodeId, Record};
-use crate::rsm::{ArchiveStore, Executor};
-use crate::services::hosted::Hosted;
+use crate::rsm::ArchiveStore;
+use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
 use crate::storage::wal::{self, Contents};
 use crate::tools::audit::{self, Acknowledged, Book, Failed, Ledger, Proof, Refuted};
@@ -59,6 +59,10 @@ pub(crate) struct AuditArgs {
     /// unfinished last line does not count
     #[arg(long, env = "INDELIBLE_ACKS", value_name = "FILE")]
     acks: Option<PathBuf>,
+    /// Apply no commands, as for the stores of a service that this program lacks. Logs are checked
+    /// in full, archives and states only up to the newest snapshot of each store
+    #[arg(long, env = "INDELIBLE_NO_REPLAY")]
+    no_replay: bool,
     /// Print the result as one JSON object
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
@@ -132,15 +136,15 @@ fn audit(
     for ((ledger, Opened { storage, .. }), row) in ledgers.into_iter().zip(opened).zip(rows) {
         let beside = storage.found::<wal::Error>(Pace::NEVER)?;
         let snapshots = beside.snapshots.clone();
-        let machine = Hosted::of(Service::of_identity(&storage.wal.identity().cluster));
-        let is_whole = machine.archives_commands();
         let seat = ledger.state().members().and_then(|(_, members)| members.seat(ledger.node()));
         let is_witness = named.as_ref().is_some_and(|it| it.witnesses().contains(&ledger.node()));
         let is_witness = seat.map_or(is_witness, |seat| seat.is_witness);
-        let digest = match is_witness {
+        let service = service(opened);
+        let is_whole = !args.no_replay && service.as_ref().is_ok_and(|it| it.archives_commands);
+        let digest = match is_witness || args.no_replay {
             true => node::copied(ledger.state(), beside),
-            false => node::replay(ledger.state(), beside, machine)
-                .map(|executor: Executor<Hosted>| executor.digest()),
+            false => node::replay(ledger.state(), beside, (service?.machine)())
+                .map(|executor| executor.digest()),
         };
         let digest = digest.map_err(|error| unreadable(error, named.as_ref(), ledger.name()))?;
         row.note(digest, storage.shelf.extent());
@@ -156,6 +160,17 @@ fn audit(
             Err(Failure::new(Status::Config, replaced).into())
         }
     }
+}
+
+/// Returns the service of the stores, which belong to one cluster. The record of one store counts
+/// for all: a witness has none, and neither has a store of an earlier release.
+fn service(opened: &[Opened]) -> Result<&'static ServiceSpec, Failure> {
+    let recording = opened.iter().find(|it| it.storage.wal.service().is_some());
+    let Opened { name, storage } = recording.unwrap_or(&opened[0]);
+    table::of_store(&storage.wal.identity().cluster, storage.wal.service()).map_err(|unknown| {
+        let advice = "Add --no-replay to check the logs and snapshots without the service";
+        Failure::new(Status::Config, format!("{name}: {unknown}. {advice}"))
+    })
 }
 
 /// Returns the failure of a store without a state. A witness has none, but only the cluster file

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use crate::cli::common::exit::Failure;
-use crate::cluster::Service;
+use crate::cli::common::exit::{Failure, Status};
 use crate::node::{self, Pace, Storage};
 use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::Executor;
 use crate::services::chat::Message;
-use crate::services::hosted::Hosted;
+use crate::services::hosted::BoxedMachine;
+use crate::services::table;
 use crate::storage::wal::{self, Contents};
 
 /// Read the store of a member that does not run.
@@ -44,10 +44,15 @@ const PAGE_BYTES: usize = 1 << 20;
 
 pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let storage = Storage::read(&args.store)?;
+    let service = table::of_store(&storage.wal.identity().cluster, storage.wal.service());
+    let machine = service.map(|it| it.machine).map_err(|unknown| {
+        let store = args.store.display();
+        let advice = format!("`indelible audit --no-replay {store}` shows its promise and slots");
+        Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
+    })?;
     let state = storage.wal.state();
     // This store knows that everything below its mark is decided.
     let beside = storage.found::<wal::Error>(Pace::NEVER)?;
-    let machine = || Hosted::of(Service::of_identity(&storage.wal.identity().cluster));
     let (executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {
         Ok(executor) => (executor, true),
         // A witness has no snapshot. Any other node without one reports that when it starts.
@@ -70,16 +75,16 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
 
 /// Returns the slot where the log continues the archive: the beginning of the log, or the end of a
 /// snapshot that is ahead of the log and replaces it when the node starts.
-fn begin(executor: &Executor<Hosted>, state: &AcceptorState) -> Slot {
+fn begin(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Slot {
     if executor.applied() > state.mark() { executor.applied() } else { state.trimmed() }
 }
 
 /// Returns the end of the decided slots, by the log or by a snapshot that is ahead of it.
-fn decided(executor: &Executor<Hosted>, state: &AcceptorState) -> Slot {
+fn decided(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Slot {
     executor.applied().max(state.mark())
 }
 
-fn holes(executor: &Executor<Hosted>, state: &AcceptorState) -> Vec<(Slot, Slot)> {
+fn holes(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Vec<(Slot, Slot)> {
     let mut holes = Vec::new();
     let mut next = begin(executor, state);
     for (slot, _) in state.votes(next) {
@@ -92,7 +97,11 @@ fn holes(executor: &Executor<Hosted>, state: &AcceptorState) -> Vec<(Slot, Slot)
 }
 
 /// Prints the lines below a slot.
-fn print_entries(out: &mut impl Write, executor: &Executor<Hosted>, end: Slot) -> io::Result<()> {
+fn print_entries(
+    out: &mut impl Write,
+    executor: &Executor<BoxedMachine>,
+    end: Slot,
+) -> io::Result<()> {
     let mut next = Slot(0);
     while next < end {
         let page = executor.archive().page(next, PAGE_BYTES);
@@ -109,7 +118,7 @@ fn print_entries(out: &mut impl Write, executor: &Executor<Hosted>, end: Slot) -
 
 fn print_held(
     out: &mut impl Write,
-    executor: &Executor<Hosted>,
+    executor: &Executor<BoxedMachine>,
     state: &AcceptorState,
 ) -> io::Result<()> {
     let begin = begin(executor, state);
@@ -128,7 +137,7 @@ fn print_json(
     out: &mut impl Write,
     store: &Contents,
     state: &AcceptorState,
-    executor: &Executor<Hosted>,
+    executor: &Executor<BoxedMachine>,
 ) -> io::Result<()> {
     let (identity, recovery) = (store.identity(), store.recovery());
     let decided = decided(executor, state);
@@ -163,7 +172,7 @@ fn print_text(
     out: &mut impl Write,
     store: &Contents,
     state: &AcceptorState,
-    (executor, has_state): (&Executor<Hosted>, bool),
+    (executor, has_state): (&Executor<BoxedMachine>, bool),
 ) -> io::Result<()> {
     let (identity, recovery) = (store.identity(), store.recovery());
     let decided = decided(executor, state);
@@ -239,7 +248,7 @@ mod tests {
     /// Fails if only the log's mark counts, because lines on this disk would be missing.
     #[test]
     fn a_snapshot_ahead_of_the_log_takes_its_place() {
-        let mut executor = Executor::new(Hosted::of(Service::Chat));
+        let mut executor = Executor::new((table::DEFAULT.machine)());
         (0..5).for_each(|slot| drop(executor.apply(Slot(slot), &said(slot))));
         let learned = Record::Learned { first: Slot(0), commands: vec![said(0), said(1)] };
         let state = AcceptorState::replay([learned]);

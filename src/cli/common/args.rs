@@ -14,6 +14,7 @@ use super::exit::{Failure, Status};
 use super::home;
 use crate::cli::node::revive::{absolute, flag};
 use crate::cluster::{Cluster, Service};
+use crate::services::table::{self, ServiceSpec};
 
 /// The name of a cluster that is given by addresses without a name.
 const NAME_DEFAULT: &str = "room";
@@ -51,11 +52,14 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "INDELIBLE_CLUSTER", value_name = "FILE|NAME", value_parser = file_or_name)]
     #[arg(hide = true)]
     cluster: Option<String>,
-    /// Service that a cluster without a file runs: chat, lock or poll. By default the one that the
-    /// command is for
+    #[arg(help = format!(
+        "Service that a cluster without a file runs: {}. By default the one that the command is \
+         for",
+        table::names()
+    ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
     #[arg(help_heading = HEADING)]
-    service: Option<Service>,
+    service: Option<&'static ServiceSpec>,
     /// Number of members that may fail at the same time. The command refuses a cluster that has not
     /// exactly 2N+1 members
     #[arg(long = "f", env = "INDELIBLE_F", value_name = "N")]
@@ -112,7 +116,7 @@ impl ClusterArgs {
         if !self.peer.is_empty() {
             words.push(format!("--peer={}", self.peer.join(",")).into());
         }
-        words.extend(self.service.map(|it| format!("--service={}", it.name()).into()));
+        words.extend(self.service.map(|it| format!("--service={}", it.name).into()));
         words.extend(self.faults.map(|faults| format!("--f={faults}").into()));
         Ok(words)
     }
@@ -121,10 +125,10 @@ impl ClusterArgs {
     /// file it does.
     pub(crate) fn cluster_of(&self, service: Service) -> Result<Cluster, Failure> {
         let cluster = self.given(service)?;
-        if cluster.service == service {
+        let (name, found, wanted) = (&cluster.name, table::of(&cluster).name, service.name());
+        if found == wanted {
             return Ok(cluster);
         }
-        let (name, found, wanted) = (&cluster.name, cluster.service.name(), service.name());
         let line = format!(
             "cluster \"{name}\" runs the {found} service, but this command needs the {wanted} \
              service"
@@ -138,7 +142,7 @@ impl ClusterArgs {
     }
 
     /// The service that `--service` names.
-    pub(crate) fn service(&self) -> Option<Service> {
+    pub(crate) fn service(&self) -> Option<&'static ServiceSpec> {
         self.service
     }
 
@@ -147,10 +151,10 @@ impl ClusterArgs {
         let cluster = self.named()?;
         let by_flags = !self.replicas.is_empty() || !self.peer.is_empty();
         let cluster = match self.service {
-            None if by_flags => by_default(cluster, unsaid),
-            Some(service) if by_flags => by_default(cluster, service),
-            Some(service) if service != cluster.service => {
-                let (name, found, given) = (&cluster.name, cluster.service.name(), service.name());
+            None if by_flags => Cluster { service: unsaid, election: unsaid.election(), ..cluster },
+            Some(service) if by_flags => service.configure(cluster),
+            Some(service) if service != table::of(&cluster) => {
+                let (name, found, given) = (&cluster.name, table::of(&cluster).name, service.name);
                 let line = format!("cluster \"{name}\" runs the {found} service, not {given}");
                 return Err(Failure::new(Status::Config, line));
             }
@@ -204,11 +208,6 @@ impl ClusterArgs {
     }
 }
 
-/// Sets the service of a cluster that has no file.
-fn by_default(cluster: Cluster, service: Service) -> Cluster {
-    Cluster { election: service.election(), ..cluster.with_service(service) }
-}
-
 /// Reads a cluster file, and checks the name of the cluster if one is given.
 fn from_file(file: &Path, name: Option<&str>) -> Result<Cluster, Failure> {
     let cluster = Cluster::read(file)?;
@@ -235,9 +234,8 @@ fn is_file(word: &str) -> bool {
 }
 
 /// Parses the name of a service.
-pub(crate) fn service(text: &str) -> Result<Service, String> {
-    let named = Service::ALL.into_iter().find(|service| service.name() == text);
-    named.ok_or_else(|| "expected chat, lock or poll".to_owned())
+pub(crate) fn service(text: &str) -> Result<&'static ServiceSpec, String> {
+    table::named(text).ok_or_else(|| format!("expected {}", table::names()))
 }
 
 fn usage(line: &str) -> Failure {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::preflight::check_service;
 use super::revive::Own;
 use super::{BallastArgs, RunArgs, serve};
 use crate::cli::admin::reconfiguration;
@@ -10,7 +11,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
 use crate::cli::write_line;
-use crate::client::{Present, Probe};
+use crate::client::{MemberAnswer, Present, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{Change, Incarnation, NodeId, Seat, Slot};
 use crate::server::membership::joining::callback;
@@ -33,8 +34,8 @@ use crate::storage::wal::Store;
 /// as well. A cluster of even size tolerates no more failures than with one member less, so add
 /// two.
 ///
-/// Exit status 69 if the members cannot change now or do not reach the address, and 77 if the
-/// client lacks the right. Then nothing has changed.
+/// Exit status 69 if the members cannot change now or do not reach the address, 77 if the client
+/// lacks the right, and 78 if the members run another service. Then nothing has changed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -110,7 +111,19 @@ async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failur
         let line = format!("{address} is the address of node {}: give another one", other.id.0);
         return Err(Failure::new(Status::Usage, line));
     }
+    if !is_witness {
+        check_service(cluster, &any_replica(present.clone()).await?)?;
+    }
     Ok(present)
+}
+
+/// Connects to the first member that answers and is no witness.
+async fn any_replica(mut present: Present) -> Result<Probe, Failure> {
+    let replica = present.ask_until(PATIENCE, |present, answer| {
+        let MemberAnswer { probe, .. } = answer.ok()?;
+        (!present.cluster.member(probe.node())?.witness).then_some(probe)
+    });
+    replica.await.ok_or_else(|| unanswered::no_quorum("no member that can lead answers"))
 }
 
 fn learns(NodeId(node): NodeId, since: Slot) -> String {

@@ -12,8 +12,9 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::cli::lock::interrupted;
 use crate::cli::write_line;
-use crate::cluster::{Cluster, MEMBERS_MAX, Member, Service};
+use crate::cluster::{Cluster, MEMBERS_MAX, Member};
 use crate::server::transport::listener;
+use crate::services::table::{self, ServiceSpec};
 use crate::storage::wal::{Identity, Options, Store};
 use crate::tools::local::process::{Output, Process};
 
@@ -39,9 +40,11 @@ pub(crate) struct LocalArgs {
     /// Port of member 0 of a new cluster, 7100 by default. The other members get the next ports
     #[arg(long, env = "INDELIBLE_PORT")]
     port: Option<u16>,
-    /// Service of a new cluster: chat, lock or poll. By default chat
+    #[arg(help = format!(
+        "Service of a new cluster: {}. By default {}", table::names(), table::DEFAULT.name
+    ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_parser = service)]
-    service: Option<Service>,
+    service: Option<&'static ServiceSpec>,
     /// Answer monitors, as `node --http` does: member 0 at this address, and the others on the next
     /// ports
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "HOST:PORT", value_parser = address)]
@@ -71,14 +74,8 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         write_line(&format!("node {id} at {} is process {}", member.address, process.id()))?;
         nodes.push((id, process));
     }
-    let (dir, path) = (args.dir.display(), file.display());
-    let client = match cluster.service {
-        Service::Chat => format!("indelible chat -f {path} --name ann"),
-        Service::Lock => format!("indelible lock -f {path} backup -- sleep 10"),
-        Service::Poll => {
-            format!("indelible poll client -f {path} --name ann --results ann.results")
-        }
-    };
+    let dir = args.dir.display();
+    let client = table::of(&cluster).example.replace("FILE", &file.to_string_lossy());
     write_line(&format!("In another terminal, type: {client}"))?;
     write_line(&format!("Ctrl-C stops the cluster. `indelible local {dir}` starts it again."))?;
     runtime.block_on(async {
@@ -100,8 +97,8 @@ fn reopen(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     let port = args.port.filter(|port| !has_port(port)).map(|port| format!("--port {port}"));
     let members = args.members.filter(|count| usize::from(*count) != cluster.nodes.len());
     let members = members.map(|count| format!("--members {count}"));
-    let service = args.service.filter(|service| *service != cluster.service);
-    let service = service.map(|service| format!("--service {}", service.name()));
+    let service = args.service.filter(|service| *service != table::of(&cluster));
+    let service = service.map(|service| format!("--service {}", service.name));
     if let Some(flag) = port.or(members).or(service) {
         let line = format!(
             "{flag} does not fit the cluster that {} has already: leave the flag out, or choose \
@@ -153,7 +150,8 @@ impl LocalArgs {
 fn create(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     let usage = |line: String| Failure::new(Status::Usage, line);
     let members = args.members.unwrap_or(MEMBERS_DEFAULT);
-    let (port, service) = (args.port.unwrap_or(PORT_DEFAULT), args.service.unwrap_or_default());
+    let (port, service) =
+        (args.port.unwrap_or(PORT_DEFAULT), args.service.unwrap_or(table::DEFAULT));
     if !(1..=MEMBERS_MAX).contains(&usize::from(members)) {
         return Err(usage(format!("--members {members}: give 1 to {MEMBERS_MAX}")));
     }
@@ -162,8 +160,7 @@ fn create(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     let addresses: Vec<_> = (port..=last).map(|port| format!("127.0.0.1:{port}")).collect();
     let name = std::path::absolute(&args.dir).map_err(|error| Failure::system(&error))?;
     let name = name.file_name().unwrap_or_default().to_string_lossy();
-    let cluster = Cluster::from_addresses(&name, &addresses)?.with_service(service);
-    let cluster = Cluster { election: service.election(), ..cluster };
+    let cluster = service.configure(Cluster::from_addresses(&name, &addresses)?);
     check_ports(args, &cluster, "choose other ports with --port")?;
     for member in &cluster.nodes {
         let identity = Identity::of_first_store(&cluster.identity(), member.id);

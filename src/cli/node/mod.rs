@@ -21,7 +21,7 @@ use super::common::exit::{Failure, Status};
 use super::common::logging;
 use super::common::message_loss::{FAULTS, LossArgs};
 use super::common::remote::RemoteArgs;
-use crate::cluster::{Cluster, Service, is_address};
+use crate::cluster::{Cluster, is_address};
 use crate::net::tls;
 use crate::node::{LOG_BYTES, Pace, Storage};
 use crate::paxos::{NodeId, Slot, Wal};
@@ -29,9 +29,8 @@ use crate::rsm::{Flip, Flipped};
 use crate::server::monitoring::{self, Monitor};
 use crate::server::transport::listener::listen;
 use crate::server::{self, Meter, Server};
-use crate::services::chat;
-use crate::services::hosted::Hosted;
 use crate::services::poll::supervisor;
+use crate::services::table;
 use crate::storage::wal::{CommitMode, Identity, Options, Store};
 use crate::tools::local::tied;
 use revive::{Own, ReviveArgs};
@@ -252,8 +251,8 @@ pub(super) fn run(args: NodeArgs) -> Result<(), Failure> {
 }
 
 impl RunArgs {
-    /// Returns the options of the steward, which runs beside each replica of a poll service.
-    fn steward(&self, own: &Own<'_>) -> Result<Option<supervisor::Options>, Failure> {
+    /// Returns the options of the supervisor, which runs beside each replica of a poll service.
+    fn supervisor_options(&self, own: &Own<'_>) -> Result<Option<supervisor::Options>, Failure> {
         // By names that release 0.1.0 has, too: the file of the program may hold that by now.
         let (snapshot, margin) = (self.snapshot_every, self.margin_slots);
         let mut run = vec![
@@ -265,7 +264,7 @@ impl RunArgs {
         run.extend(self.lossy.words().map(OsString::from));
         let revival = self.revive.revival(own, &run)?;
         let is_needed =
-            own.cluster.service == Service::Poll && !own.cluster.witnesses().contains(&own.node);
+            table::of(own.cluster).has_supervisor && !own.cluster.witnesses().contains(&own.node);
         let listed = || own.cluster.member(own.node).map(|member| member.address.clone());
         // A member that has joined since the file was written has its address in its store.
         let address = self.address.clone().or_else(listed).unwrap_or_default();
@@ -284,8 +283,9 @@ impl RunArgs {
 /// process has just created it.
 pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result<(), Failure> {
     let Own { cluster, node, store, .. } = *own;
+    let service = table::of(cluster);
     logging::name_node(node.0);
-    let mut steward = args.steward(own)?;
+    let mut supervision = args.supervisor_options(own)?;
     let tls = tls::installed(&cluster.identity());
     tls.as_ref().map_or(Ok(()), |tls| tls.check_own(node))?;
     server::raise_file_limit();
@@ -307,10 +307,10 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         Commit::Tail => CommitMode::Tail,
         Commit::Sled => CommitMode::Sled,
     })?;
-    if let (Some(steward), Some(address)) = (&mut steward, storage.wal.own_address())
-        && steward.address.is_empty()
+    if let (Some(supervision), Some(address)) = (&mut supervision, storage.wal.own_address())
+        && supervision.address.is_empty()
     {
-        steward.address = String::from_utf8_lossy(&address).into_owned();
+        supervision.address = String::from_utf8_lossy(&address).into_owned();
     }
     own.note_start();
     let recovery = storage.wal.recovery();
@@ -327,12 +327,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
     if cluster.witnesses().contains(&node) && args.log_file.is_some() {
         tracing::warn!("a witness executes nothing: its --log-file stays empty");
     }
-    let line_of: server::LineOf = match cluster.service {
-        Service::Chat => chat::logged,
-        Service::Lock => super::lock::logged,
-        Service::Poll => super::poll::logged,
-    };
-    let log_file = args.log_file.map(|path| (path, line_of));
+    let log_file = args.log_file.map(|path| (path, service.line_of));
     let options = server::Options {
         address: args.address,
         allow_faults: args.allow_faults,
@@ -351,7 +346,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
     let monitor = Monitor {
         node,
         cluster: cluster.name.clone(),
-        service: cluster.service.name(),
+        service: service.name,
         store: store.to_owned(),
         tls: tls.clone(),
         meter: Meter::default(),
@@ -378,10 +373,10 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
             stop.await;
             stopping.cancel();
         };
-        let machine = Flipped::new(Hosted::of(cluster.service), flip);
+        let machine = Flipped::new((service.machine)(), flip);
         let beside = async {
-            match steward {
-                Some(steward) => supervisor::run(cluster, steward).await,
+            match supervision {
+                Some(supervision) => supervisor::run(cluster, supervision).await,
                 None => std::future::pending().await,
             }
         };
@@ -391,7 +386,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
                 own.note_stop();
                 Ok(())
             }
-            () = beside => unreachable!("a steward never ends"),
+            () = beside => unreachable!("the supervisor never ends"),
             never = monitor.run(http) => match never {},
         }
     })

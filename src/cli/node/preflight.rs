@@ -1,13 +1,16 @@
-//! Checks the flags of a member before `join` or `replace` gives it a new store.
+//! Checks the flags and the service of a member before `join` or `replace` gives it a new store.
 
 use tokio::net::TcpListener;
 
 use super::{RunArgs, check_log_file};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::node::revive::Own;
+use crate::client::Probe;
+use crate::cluster::Cluster;
 use crate::net::tls;
 use crate::server::membership::joining::{self, preflight};
 use crate::server::transport::listener::listen;
+use crate::services::table;
 
 impl RunArgs {
     /// Fails wherever [`serve`](super::serve) would, except for the store. Returns the open port of
@@ -22,7 +25,7 @@ impl RunArgs {
             joining::check_address(address).map_err(|why| Failure::new(Status::Usage, why))?;
         }
         tls::installed(&cluster.identity()).map_or(Ok(()), |tls| tls.check_own(node))?;
-        self.steward(own)?;
+        self.supervisor_options(own)?;
         let listener = preflight::open_port(cluster, node, address, self.listen.clone()).await?;
         let http = self.http.as_deref().map(listen).transpose();
         http.map_err(|error| Failure::new(Status::Unavailable, format!("--http: {error}")))?;
@@ -30,4 +33,22 @@ impl RunArgs {
         preflight::check_files(store, self.log_file.as_deref(), self.trace.as_deref())?;
         Ok(listener)
     }
+}
+
+/// Refuses to become a replica beside one that runs another service. Only replicas count on both
+/// sides: a witness applies nothing, so this program can be the witness of any service.
+pub(super) fn check_service(cluster: &Cluster, replica: &Probe) -> Result<(), Failure> {
+    let own = table::of(cluster).name;
+    let other = match replica.service() {
+        Some("") => "a service without a name".to_owned(),
+        Some(other) if other != own => format!("the service {other:?}"),
+        Some(_) | None => return Ok(()),
+    };
+    let line = format!(
+        "node {} of cluster {:?} runs {other}, but this member would run {own:?}. Only the program \
+         of that service can add or replace a replica: see docs/service.md. Nothing has changed",
+        replica.node().0,
+        cluster.name
+    );
+    Err(Failure::new(Status::Config, line))
 }

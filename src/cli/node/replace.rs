@@ -6,14 +6,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::preflight::check_service;
 use super::revive::Own;
 use super::{BallastArgs, RunArgs, serve};
 use crate::cli::admin::reconfiguration::voter;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::client::Present;
+use crate::client::{Present, Probe};
 use crate::cluster::LOST_MAJORITY;
-use crate::server;
+use crate::server::membership::replacement;
 use crate::storage::wal::Store;
 
 /// The time that a member may take to report the others.
@@ -81,7 +82,8 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
     {
         runtime.block_on(async { args.run.preflight(&own, address).await.map(drop) })?;
     }
-    let made = server::format_replacement(&args.store, &cluster, node, options);
+    let check = |replica: &Probe| check_service(&cluster, replica);
+    let made = replacement::format_checked(&args.store, &cluster, node, options, check);
     let made = runtime.block_on(made)?;
     drop(runtime);
     serve(&own, Some(made), args.run)

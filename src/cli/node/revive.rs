@@ -8,9 +8,10 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::home;
 use crate::cli::common::logging;
 use crate::cli::common::remote::RemoteArgs;
-use crate::cluster::{Cluster, Service};
+use crate::cluster::Cluster;
 use crate::paxos::NodeId;
 use crate::services::poll::supervisor::{self, Launch, Revival};
+use crate::services::table;
 
 const LOG_TARGET: &str = "indelible::cli::revive";
 
@@ -54,11 +55,11 @@ impl ReviveArgs {
 
     fn check(&self, own: &Own<'_>, id: u16) -> Result<(), Failure> {
         let usage = |line: String| Failure::new(Status::Usage, format!("--revive {id}: {line}"));
-        let Cluster { service, .. } = own.cluster;
-        if *service != Service::Poll {
+        let service = table::of(own.cluster);
+        if !service.has_supervisor {
             return Err(usage(format!(
                 "only members of a poll service restart each other, and this is a {} service",
-                service.name()
+                service.name
             )));
         }
         let member = |node: NodeId| {
@@ -117,7 +118,7 @@ impl Own<'_> {
     }
 
     fn note(&self, note: fn(&Path) -> std::io::Result<()>) {
-        if self.cluster.service == Service::Poll
+        if table::of(self.cluster).has_supervisor
             && let Err(error) = note(self.store)
         {
             let store = self.store.display();

@@ -39,12 +39,24 @@ pub async fn format_replacement(
     node: NodeId,
     options: wal::Options,
 ) -> Result<Store, wal::Error> {
+    format_checked(path, cluster, node, options, |_| Ok(())).await
+}
+
+/// Like [`format_replacement`]. If the member is no witness, `check` sees each replica that
+/// answers, and may refuse it before anything is written.
+pub(crate) async fn format_checked<E: From<wal::Error>>(
+    path: &Path,
+    cluster: &Cluster,
+    node: NodeId,
+    options: wal::Options,
+    check: impl Fn(&Probe) -> Result<(), E>,
+) -> Result<Store, E> {
     if Store::exists(path) {
-        return Err(wal::Error::Exists(path.to_owned()));
+        return Err(wal::Error::Exists(path.to_owned()).into());
     }
-    let (newest, facts) = newest(cluster, node).await;
+    let (newest, facts) = newest(cluster, node, check).await?;
     let identity = Identity::new(&cluster.identity(), node, above(newest));
-    Store::format_into(&facts, path, &identity, options)
+    Ok(Store::format_into(&facts, path, &identity, options)?)
 }
 
 /// Returns a number for a store that replaces this one. It does not depend on the clock, which may
@@ -56,7 +68,11 @@ pub(crate) fn above(known: Incarnation) -> Incarnation {
 /// Returns the newest known store of a member, and the facts for its next store, once as many of
 /// the other voting members have answered as are a majority. At least that many members know every
 /// store that has replaced another, so one of these does.
-async fn newest(listed: &Cluster, node: NodeId) -> (Incarnation, ClusterFacts) {
+async fn newest<E>(
+    listed: &Cluster,
+    node: NodeId,
+    check: impl Fn(&Probe) -> Result<(), E>,
+) -> Result<(Incarnation, ClusterFacts), E> {
     let mut reported = None;
     loop {
         // The members may have changed since the cluster file was written.
@@ -65,17 +81,23 @@ async fn newest(listed: &Cluster, node: NodeId) -> (Incarnation, ClusterFacts) {
         let needed = cluster.quorum();
         let ask = async |other| {
             let mut probe = Probe::find(&cluster, other, PATIENCE).await?;
-            Ok::<_, LinkError>((probe.status().await?, probe.restored()))
+            Ok::<_, LinkError>((probe.status().await?, probe))
         };
-        let answers = join_all(others().map(ask)).await.into_iter().flatten();
-        let voters = answers.filter(|(status, _)| status.votes);
+        let answers: Vec<_> = join_all(others().map(ask)).await.into_iter().flatten().collect();
+        let witnesses = cluster.witnesses();
+        if !witnesses.contains(&node) {
+            let mut replicas = answers.iter().filter(|(it, _)| !witnesses.contains(&it.node));
+            replicas.try_for_each(|(_, probe)| check(probe))?;
+        }
+        let voters = answers.into_iter().filter(|(status, _)| status.votes);
+        let voters = voters.map(|(status, probe)| (status, probe.restored()));
         let (voters, restored): (Vec<NodeStatus>, Vec<_>) = voters.unzip();
         if voters.len() >= needed {
             let stores = voters.into_iter().flat_map(|status| status.stores);
             let known = stores.filter(|(of, _)| *of == node).map(|(_, store)| store).max();
             // Members that began differently refuse each other, so all of these report the same.
             let restored = restored.into_iter().flatten().next();
-            return (known.unwrap_or(Incarnation::NONE), ClusterFacts { restored, ..facts });
+            return Ok((known.unwrap_or(Incarnation::NONE), ClusterFacts { restored, ..facts }));
         }
         if reported.replace(voters.len()) != Some(voters.len()) {
             let is_silent = |other: &&Member| voters.iter().all(|it| it.node != other.id);

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub use crate::wire::service_message::ServiceMessage;
 
 use crate::paxos::{ClientId, Slot};
+use crate::text::escape::{is_harmful, print};
+use crate::wire::client::Entry;
 
 /// The maximum length of a lock's name, in bytes. The minimum is one byte.
 pub const NAME_BYTES_MAX: usize = 1024;
@@ -345,6 +347,18 @@ pub enum Answer {
     },
     /// The bytes are not a query.
     Unreadable,
+}
+
+/// Returns the line of the executed log for an archive entry: a lock that was broken.
+pub(crate) fn logged(entry: &Entry) -> Option<String> {
+    let broken = Broken::decode(&entry.body)?;
+    let mut line = format!("{} broke ", entry.slot);
+    let parts = [("", &broken.name), (" for ", &broken.by), (": ", &broken.reason)];
+    for (before, part) in parts {
+        line.push_str(before);
+        print(&mut line, part, |char| is_harmful(char) || matches!(char, '\\' | ':'));
+    }
+    Some(line)
 }
 
 impl ServiceMessage for Ask {}

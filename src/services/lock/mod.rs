@@ -1,5 +1,12 @@
 //! The lock service: each name is held by at most one session at a time.
 //!
+//! | module | content |
+//! |---|---|
+//! | `machine` | the state machine, [`Locks`], which every replica runs |
+//! | [`messages`] | its commands, replies, notices, queries and archive entries |
+//! | [`names`] | the rules for the names of locks |
+//! | [`client`] | a session that takes and holds locks |
+//!
 //! # What a lock promises
 //!
 //! At most one session holds a name at any point of the log: between the slot that grants a name
@@ -27,9 +34,9 @@
 //! already its own, and if no earlier queued request wants one of the names. So two requests for
 //! one name are granted in order, and requests for few names cannot starve a request for many. The
 //! exception is an earlier request that cannot go on before the asker does: the asker overtakes it,
-//! or both would wait for ever (see `graph.rs`). If sessions would wait in a cycle for locks that
-//! the next session *holds*, the request that closes the cycle is refused, and the refusal lists
-//! the cycle.
+//! or both would wait for ever (see `machine::graph`). If sessions would wait in a cycle for locks
+//! that the next session *holds*, the request that closes the cycle is refused, and the refusal
+//! lists the cycle.
 //!
 //! A session waits for one request at a time, but may send further requests without waiting
 //! (`Mode::Now`). While the session is in the queue, such a request overtakes nobody. Its grant
@@ -50,6 +57,7 @@ pub mod messages;
 pub mod names;
 
 pub use machine::{Locks, TOLD_MAX};
+pub(crate) use messages::logged;
 pub use messages::{
     Answer, Ask, Broken, By, Edge, Hold, Line, Mode, Question, Refusal, Said, ServiceMessage, Told,
     Wait, Waiter,

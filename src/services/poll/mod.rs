@@ -2,6 +2,15 @@
 //!
 //! (The word ballot is reserved for the protocol below.)
 //!
+//! | module | content |
+//! |---|---|
+//! | `machine` | the state machine, [`Polls`], which every replica runs |
+//! | [`messages`] | its commands, replies, notices and queries |
+//! | `record` | a poll and its result, as the state and the archive hold them |
+//! | [`roles`] | the primary and the backups, as the log records them |
+//! | [`client`] | a session that opens polls and votes, and the file of its results |
+//! | [`supervisor`] | the task beside each replica that keeps the roles up to date |
+//!
 //! # Guarantees of a poll
 //!
 //! Poll ids are assigned in the log: 1, 2, 3, ... A poll asks the names that are joined when it
@@ -79,8 +88,6 @@
 //!   <---- Office: view 2, primary B ---
 //!   <------- Asked, of what is open ---
 //! ```
-//!
-//! [`office`]: super::roles::Office
 
 pub mod client;
 mod machine;
@@ -91,6 +98,7 @@ pub mod supervisor;
 
 pub use machine::Polls;
 pub use messages::{Answer, Ask, Question, Refusal, Said, ServiceMessage, Told};
+pub(crate) use record::logged;
 pub use record::{Closed, Member, Poll, PollId, Row, Settled, Tally, Why};
 pub use roles::{Backup, Office, Server};
 

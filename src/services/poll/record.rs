@@ -8,8 +8,9 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::messages::Told;
+use super::messages::{ServiceMessage, Told};
 use crate::paxos::ClientId;
+use crate::wire::client::Entry;
 
 /// The id of a poll: 1, 2, 3, ... in the order of opening.
 #[derive(
@@ -100,6 +101,14 @@ pub struct Member {
     pub confirmed: PollId,
 }
 
+/// Returns the line of the executed log for an archive entry: results of polls.
+pub(crate) fn logged(entry: &Entry) -> Option<String> {
+    let Settled(polls) = Settled::decode(&entry.body)?;
+    let of = |it: Tally| format!("poll {}: {}", it.poll, it.counts());
+    let all: Vec<String> = polls.iter().filter_map(Poll::tally).map(of).collect();
+    Some(format!("{} {}", entry.slot, all.join("; ")))
+}
+
 impl fmt::Display for PollId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
@@ -117,6 +126,11 @@ impl Tally {
     #[must_use]
     pub fn percent(&self) -> Option<u64> {
         (100 * self.yes).checked_div(self.asked())
+    }
+
+    /// Formats the numbers of answers: `5 yes, 4 no, 0 abstained`.
+    pub(crate) fn counts(&self) -> String {
+        format!("{} yes, {} no, {} abstained", self.yes, self.no, self.abstained)
     }
 }
 

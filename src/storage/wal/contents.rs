@@ -23,6 +23,7 @@ use crate::storage::disk::verdict::Verdict;
 #[derive(Debug)]
 pub struct Contents {
     identity: Identity,
+    service: Option<String>,
     records: Vec<(u64, Record)>,
     recovery: Recovery,
     _lock: Option<Lock>,
@@ -37,11 +38,12 @@ impl Contents {
     pub fn read(path: &Path) -> Result<Contents, Error> {
         read_identity(path)?;
         let lock = Lock::share(&path.join("lock")).map_err(|refusal| refused(path, refusal))?;
+        let service = super::service::read(path)?;
         let copy = copy_log(path)?;
         let store = Store::open_copy(copy.path(), path);
         let (identity, recovery, records) =
             store.map_err(|error| error.of_original(copy.path(), path))?.into_parts();
-        Ok(Contents { identity, records, recovery, _lock: lock })
+        Ok(Contents { identity, service, records, recovery, _lock: lock })
     }
 
     /// Reads the members with which the cluster of a store began; `None` if the store has no intact
@@ -54,6 +56,11 @@ impl Contents {
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// The name of the service that the store records, if any.
+    pub(crate) fn service(&self) -> Option<&str> {
+        self.service.as_deref()
     }
 
     /// The report of what was found in the log.

@@ -25,6 +25,7 @@ use super::identity::Identity;
 use super::log_codec::Ledger;
 use super::members;
 use super::restored;
+use super::service;
 use super::sled_log::SledLog;
 use super::store::{Options, Store, take_lock};
 use super::tail;
@@ -244,7 +245,7 @@ fn make<E: From<Error>>(
 const PARTS: [&str; 4] = ["log", "high-water", "ballast", "identity"];
 
 /// The files and folders that only a restored store has before its first start.
-const FILLED: [&str; 4] = ["archive", "snapshots", "members", "restored"];
+const FILLED: [&str; 5] = ["archive", "snapshots", "members", "restored", service::FILE_NAME];
 
 fn remove(path: &Path, parts: &[&str]) -> io::Result<()> {
     parts.iter().try_for_each(|part| remove_if_there(&path.join(part)))

@@ -25,6 +25,7 @@ pub mod memory;
 mod repair;
 mod restored;
 mod sealed;
+mod service;
 #[cfg(feature = "sim")]
 #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "`make sabotage` runs it"))]
 pub(crate) mod sim;

@@ -39,7 +39,7 @@ impl Kind {
         let damaged = |what: String| Error::damaged(path, what);
         let too_short = || damaged("too short".to_owned());
         let rest = content.strip_prefix(self.magic);
-        let rest = rest.ok_or_else(|| damaged(format!("not an {} file", self.name)))?;
+        let rest = rest.ok_or_else(|| damaged(format!("not the {} file of a store", self.name)))?;
         let (format, rest) = rest.split_first().ok_or_else(too_short)?;
         if *format != self.format {
             let (path, found, known) = (path.to_owned(), *format, self.format);

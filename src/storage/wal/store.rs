@@ -10,6 +10,7 @@
 //! | `tail` | the newest values, until they are moved to sled |
 //! | `high-water` | a lower bound on the content of the log |
 //! | `members` | the members of the cluster; written at the first start |
+//! | `service-name` | the service, if the identity does not name it; written at the first start |
 //! | `restored` | the state with which the cluster began, if it was restored from a backup |
 //! | `ballast` | reserved disk space; may be removed when the disk is full |
 //! | `unfinished` | marks a store that is being created: no node has used it |
@@ -40,6 +41,7 @@ use super::journal::{self, Journal};
 use super::log_codec::{self, Fault, Ledger, Reading};
 use super::members;
 use super::restored;
+use super::service;
 use super::sled_log::{SEGMENT_BYTES, SledLog};
 use crate::paxos::{AcceptorState, Config, Digest, Members, NodeId, Record, Slot, Wal};
 use crate::storage::disk::failure::FirstFailure;
@@ -206,6 +208,11 @@ impl Store {
         Store::open(path)
     }
 
+    /// Records the service of a store that is being restored, unless its identity names it.
+    pub(crate) fn record_service(path: &Path, cluster: &str, name: &str) -> Result<(), Error> {
+        service::write(path, cluster, name)
+    }
+
     /// Splits the store into its identity, its recovery report and its records.
     pub(super) fn into_parts(self) -> (Identity, Recovery, Vec<(u64, Record)>) {
         (self.identity, self.recovery, self.records)
@@ -333,6 +340,10 @@ impl Wal for Store {
     fn admit_members(&mut self, config: &Config, state: &AcceptorState) -> Result<(), Error> {
         self.identity.admit(&self.path, config)?;
         members::admit(&self.path, config, state)
+    }
+
+    fn admit_service(&mut self, name: &str, state: &AcceptorState) -> Result<(), Error> {
+        service::admit(&self.path, &self.identity.cluster, name, state)
     }
 
     fn restored(&self) -> Option<Digest> {

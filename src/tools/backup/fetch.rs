@@ -11,12 +11,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::Error;
 use super::file::{Header, Page, Writer};
+use super::{Error, own_service};
 use crate::client::{Present, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{NodeId, Slot};
 use crate::rsm::{Extent, Snapshot};
+use crate::services::table;
 use crate::wire::client::{Refusal, Role};
 use crate::wire::codec;
 
@@ -59,9 +60,11 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     let (mut probe, from, snapshot) = snapshot(&cluster, frontier).await?;
     let (below, archive) = (snapshot.applied, snapshot.archive);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let listed = table::of(&cluster);
+    let own = probe.service().and_then(|name| own_service(listed, name));
     file.add(&Header {
         cluster: cluster.name.clone(),
-        service: cluster.service.name().to_owned(),
+        service: own.unwrap_or(listed.name).to_owned(),
         made_ms: since.as_millis() as u64,
         snapshot,
     })?;

@@ -31,7 +31,8 @@ const HEAD_BYTES: u64 = 8;
 pub struct Header {
     /// The name of the cluster.
     pub cluster: String,
-    /// The service in the cluster file.
+    /// The service in the cluster file, or the name of an application's own. Release 0.2.0 wrote
+    /// `chat` for the latter, as this one does if the service has no name.
     pub service: String,
     /// The time of the backup, in milliseconds since 1970. For a backup from stopped stores, this
     /// is the log time of its last command.

@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use crate::client::LinkError;
 use crate::node::grouped;
 use crate::rsm::ArchiveError;
+use crate::services::table::{self, ServiceSpec};
 use crate::storage::disk::verdict::Verdict;
 use crate::storage::wal;
 
@@ -116,6 +117,12 @@ impl Error {
     fn io(path: &Path, error: io::Error) -> Error {
         Error::Io { path: path.to_owned(), error }
     }
+}
+
+/// Returns the name of an application's own service, which a cluster file cannot give. `listed` is
+/// the service of the cluster file, and `name` that of a state machine or a backup.
+fn own_service<'a>(listed: &ServiceSpec, name: &'a str) -> Option<&'a str> {
+    (listed == table::DEFAULT && !name.is_empty() && table::named(name).is_none()).then_some(name)
 }
 
 fn line(path: &Path, error: &io::Error) -> String {

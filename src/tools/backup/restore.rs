@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::Error;
 use super::file::{Header, Reader};
-use crate::cluster::{Cluster, Service};
+use super::{Error, own_service};
+use crate::cluster::Cluster;
 use crate::paxos::{Digest, NodeId, Slot};
 use crate::rsm::{ArchiveStore, Rolling, Snapshot, SnapshotStore, StateMachine};
-use crate::services::hosted::Hosted;
+use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Identity, Store};
 use crate::wire::codec;
@@ -26,6 +26,8 @@ const PAGES_TO_SYNC: u64 = 256;
 /// `first` makes the log begin later, and must be the same for all members. A cluster of locks
 /// needs it: the old cluster went on after the backup, and the tokens of its locks must not return.
 ///
+/// The backup of an application's own service is copied as it is, and the store records its name.
+///
 /// # Errors
 ///
 /// If the backup is damaged or does not fit the cluster, if there is a store already, or if the
@@ -42,9 +44,12 @@ pub fn restore(
         return Err(wal::Error::Exists(store.to_owned()).into());
     }
     let mut reader = Reader::open(backup)?;
-    check_cluster(reader.header(), cluster)?;
-    check_state(reader.header(), cluster.service)?;
-    let begin = begin(reader.header(), cluster, first)?;
+    let spec = table::of(cluster);
+    let service = reader.header().service.clone();
+    check_service(&service, cluster, spec)?;
+    check_name(reader.header(), cluster)?;
+    check_state(reader.header(), spec)?;
+    let begin = begin(reader.header(), spec, first)?;
     while reader.page()?.is_some() {}
 
     let snapshot = Snapshot { applied: begin, ..reader.header().snapshot.clone() };
@@ -55,6 +60,7 @@ pub fn restore(
     let members = cluster.nodes.iter().map(|member| (member.id, member.witness)).collect();
     let identity = Identity::of_first_store(&cluster.identity(), node);
     Store::format_restored(store, &identity, options, (&Members(members), beginning), || {
+        Store::record_service(store, &identity.cluster, &service)?;
         DiskArchive::format(store)?;
         let mut shelf = DiskArchive::open(store, identity.fingerprint())?;
         let mut reader = Reader::open(backup)?;
@@ -71,18 +77,27 @@ pub fn restore(
     Ok(begin)
 }
 
-/// Refuses a cluster that old clients and members could take for theirs, or that runs another
-/// service.
-fn check_cluster(header: &Header, cluster: &Cluster) -> Result<(), Error> {
-    if header.service != cluster.service.name() {
-        return Err(Error::Misfit(format!(
-            "the backup is of the {} service, but cluster {:?} runs the {} service: change \
-             `service` in the cluster file",
-            header.service,
-            cluster.name,
-            cluster.service.name()
-        )));
+/// Refuses a cluster that runs another service than the backup.
+fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result<(), Error> {
+    if service == spec.name || own_service(spec, service).is_some() {
+        return Ok(());
     }
+    let runs = format!("cluster {:?} runs the {} service", cluster.name, spec.name);
+    Err(Error::Misfit(match table::named(service) {
+        Some(_) => format!(
+            "the backup is of the {service} service, but {runs}: change `service` in the cluster \
+             file"
+        ),
+        None => format!(
+            "the backup is of the service {service:?}, which is not {}, but {runs}: remove \
+             `service` from the cluster file",
+            table::names()
+        ),
+    }))
+}
+
+/// Refuses a cluster that old clients and members could take for theirs.
+fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
     if header.cluster == cluster.name {
         return Err(Error::Misfit(format!(
             "the cluster is called {:?} like that of the backup: give it another name, or members \
@@ -94,29 +109,29 @@ fn check_cluster(header: &Header, cluster: &Cluster) -> Result<(), Error> {
 }
 
 /// Refuses a state with which no member could start. The backup of an application's own service
-/// counts as chat, so only its nodes can check it.
-fn check_state(header: &Header, service: Service) -> Result<(), Error> {
-    if service == Service::Chat {
+/// may name the default service, so only its nodes can check it.
+fn check_state(header: &Header, spec: &ServiceSpec) -> Result<(), Error> {
+    if spec == table::DEFAULT {
         return Ok(());
     }
-    Hosted::of(service).try_restore(&header.snapshot.machine).map_err(|why| {
+    (spec.machine)().try_restore(&header.snapshot.machine).map_err(|why| {
         Error::Misfit(format!(
             "the {} service cannot read the state in the backup ({why}): use the program that \
              wrote it, or a later one",
-            service.name()
+            spec.name
         ))
     })
 }
 
 /// Returns the first slot of the new log.
-fn begin(header: &Header, cluster: &Cluster, first: Option<Slot>) -> Result<Slot, Error> {
+fn begin(header: &Header, spec: &ServiceSpec, first: Option<Slot>) -> Result<Slot, Error> {
     let end = header.snapshot.applied;
     match first {
         Some(first) if first < end => Err(Error::FirstSlot(format!(
             "the backup holds all below slot {end}, so the new log cannot begin at slot {first}"
         ))),
         Some(first) => Ok(first),
-        None if cluster.service == Service::Lock => Err(Error::FirstSlot(missing(header))),
+        None if spec.has_fencing_tokens => Err(Error::FirstSlot(missing(header))),
         None => Ok(end),
     }
 }
@@ -145,8 +160,10 @@ fn missing(header: &Header) -> String {
 mod tests {
     use super::super::file::tests::write;
     use super::*;
+    use crate::cluster::Service;
     use crate::node::{Pace, RecoveredFiles, Storage, replay};
     use crate::paxos::Wal;
+    use crate::services::hosted::Hosted;
 
     const NO_BALLAST: wal::Options = wal::Options { ballast_bytes: 0 };
 
@@ -185,6 +202,22 @@ mod tests {
         }
     }
 
+    /// Release 0.2.0 names the chat service in the backup of any application.
+    ///
+    /// Fails if an application's backup is refused, if its store lacks the name, or if `chat` is
+    /// recorded.
+    #[test]
+    fn a_restored_store_records_the_service_of_an_application() {
+        let folder = tempfile::tempdir().expect("a folder");
+        for (service, recorded) in [("kv", Some("kv")), ("chat", None)] {
+            let store = folder.path().join(service);
+            let (backup, hall) = (store.with_extension("backup"), cluster("hall", Service::Chat));
+            write(&backup, service).expect("written");
+            restore(&backup, &hall, NodeId(0), &store, NO_BALLAST, None).expect("restored");
+            assert_eq!(wal::Contents::read(&store).expect("a store").service(), recorded);
+        }
+    }
+
     /// Fails if one of these is accepted, or leaves anything behind.
     #[test]
     fn what_does_not_fit_is_refused_before_anything_is_written() {
@@ -193,6 +226,7 @@ mod tests {
         write(&file("chat"), "chat").expect("written");
         write(&file("lock"), "lock").expect("written");
         write(&file("poll"), "poll").expect("written");
+        write(&file("kv"), "kv").expect("written");
         std::fs::write(file("text"), "dear diary, today I lost a disk").expect("written");
         let whole = std::fs::read(file("chat")).expect("read");
         std::fs::write(file("torn"), &whole[..whole.len() - 9]).expect("written");
@@ -203,6 +237,8 @@ mod tests {
             ("none", &hall, None, "No such file"),
             ("chat", &cluster("room", Service::Chat), None, "give it another name"),
             ("chat", &locks, None, "is of the chat service, but cluster \"hall\" runs the lock"),
+            ("lock", &hall, None, "is of the lock service, but cluster \"hall\" runs the chat"),
+            ("kv", &locks, None, "is of the service \"kv\", which is not chat, lock or poll"),
             ("chat", &hall, Some(Slot(8)), "cannot begin at slot 8"),
             ("lock", &locks, None, "Add --first-slot "),
             ("poll", &cluster("hall", Service::Poll), None, "cannot read the state in the backup"),

@@ -11,14 +11,15 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::Error;
 use super::file::{Header, Writer};
 use super::logs::{Log, Logs};
+use super::{Error, own_service};
 use crate::cluster::{Cluster, Service};
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
 use crate::rsm::{Archive, ArchiveError, Extent, SnapshotStore, StateMachine};
 use crate::services::chat::Message;
+use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
 use crate::storage::wal::{self, Contents};
 
@@ -36,7 +37,8 @@ pub struct Stores {
     snapshots: Vec<(PathBuf, RecoveredFiles)>,
     /// The members with which the cluster began, if they are known.
     first_voters: Option<Vec<NodeId>>,
-    _locks: Vec<Contents>,
+    /// The stores, whose locks keep nodes from starting.
+    contents: Vec<Contents>,
 }
 
 /// A finished backup from stores.
@@ -73,7 +75,7 @@ pub enum StoresError {
         /// The damage and its position.
         what: String,
     },
-    /// The stores belong to different clusters, or not to the given one.
+    /// The stores belong to different clusters, or not to the given cluster or service.
     #[error("{0}")]
     Mismatch(String),
     /// Decided slots are in no log and in no intact snapshot.
@@ -154,7 +156,7 @@ impl Stores {
         }
         snapshots.sort_by_key(|(_, files)| Reverse(files.snapshots[0].0));
         let first_voters = paths.iter().find_map(|path| Contents::first_members(path.as_ref()));
-        Ok(Stores { logs: Logs::of_one_cluster(logs)?, snapshots, first_voters, _locks: locks })
+        Ok(Stores { logs: Logs::of_one_cluster(logs)?, snapshots, first_voters, contents: locks })
     }
 
     /// Checks that the stores belong to this cluster. Stores of release 0.1.0 do not record their
@@ -176,11 +178,7 @@ impl Stores {
     /// The name of the cluster.
     #[must_use]
     pub fn name(&self) -> &str {
-        let identity = self.logs.cluster();
-        match self.service() {
-            Service::Chat => identity,
-            Service::Lock | Service::Poll => identity.rsplit_once('/').map_or(identity, |it| it.0),
-        }
+        table::split(self.logs.cluster()).0
     }
 
     /// The service in the cluster file. An application's own service counts as chat.
@@ -189,11 +187,28 @@ impl Stores {
         Service::of_identity(self.logs.cluster())
     }
 
+    /// The name of the service that any of the stores records.
+    fn recorded_service(&self) -> Option<&str> {
+        self.contents.iter().find_map(Contents::service)
+    }
+
+    /// Returns the service of the stores from the table of the program.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "applications bring a machine"))]
+    pub(crate) fn spec(&self) -> Result<&'static ServiceSpec, StoresError> {
+        table::of_store(self.logs.cluster(), self.recorded_service()).map_err(|unknown| {
+            StoresError::Mismatch(format!(
+                "{unknown}. Only the program of that service can make the backup: see \
+                 docs/service.md"
+            ))
+        })
+    }
+
     /// Whether the stores count as chat, but hold a request that no chat client sends.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program must guess"))]
     pub(crate) fn suggest_another_service(&self) -> bool {
         let mut requests = self.logs.commands().filter_map(Command::request);
-        self.service() == Service::Chat && requests.any(|it| Message::decode(&it.body).is_none())
+        self.spec().is_ok_and(|spec| spec.name == Service::Chat.name())
+            && requests.any(|it| Message::decode(&it.body).is_none())
     }
 
     /// Writes a backup to this file, which must not exist. `machine` creates the cluster's state
@@ -201,8 +216,8 @@ impl Stores {
     ///
     /// # Errors
     ///
-    /// If decided slots are missing, if the service cannot read the snapshot, or if the file cannot
-    /// be written. Then there is no file.
+    /// If the stores record another service, if decided slots are missing, if the service cannot
+    /// read the snapshot, or if the file cannot be written. Then there is no file.
     pub fn back_up<M: StateMachine>(
         mut self,
         machine: impl Fn() -> M,
@@ -230,6 +245,7 @@ impl Stores {
         machine: M,
         target: &Path,
     ) -> Result<Recovered, Failed> {
+        let service = self.service_of_backup(machine.service())?.to_owned();
         let mut file = Writer::create(target)?;
         let mut executor = match node::replay::<M, ()>(&AcceptorState::default(), files, machine) {
             Ok(executor) => executor,
@@ -253,12 +269,23 @@ impl Stores {
             .or_else(|| self.logs.decided_beyond(executor.applied()));
 
         let snapshot = executor.snapshot();
-        let (cluster, service) = (self.name().to_owned(), self.service().name().to_owned());
+        let cluster = self.name().to_owned();
         // `restore` estimates from this date how far the old cluster went on without these stores.
         file.add(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
         copy(executor.archive_mut(), &mut file)?;
         let (accepted, entries) = (adopted.len() as u64, executor.archive().extent().entries);
         Ok(Recovered { decided, accepted, entries, bytes: file.finish()?, incomplete })
+    }
+
+    /// Returns the service for the header of a backup that a state machine of this name makes.
+    fn service_of_backup(&self, machine: &'static str) -> Result<&str, StoresError> {
+        let name = self.recorded_service().unwrap_or(machine);
+        if name != machine && !machine.is_empty() {
+            let line = format!("the stores belong to the service {name:?}, not to {machine:?}");
+            return Err(StoresError::Mismatch(line));
+        }
+        let (_, listed) = table::split(self.logs.cluster());
+        Ok(own_service(listed, name).unwrap_or(listed.name))
     }
 
     /// Explains why the stores are no majority of these members, or of the first ones for `None`.

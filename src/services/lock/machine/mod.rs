@@ -19,6 +19,7 @@ use super::messages::{
     Answer, Ask, Broken, Edge, Hold, Line, Mode, Question, Refusal, Said, ServiceMessage, Told,
 };
 use super::messages::{EDGES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX, NAMES_MAX, REASON_BYTES_MAX};
+use crate::cluster::Service;
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::{Archive, Context, Guard, StateMachine};
 use crate::wire::codec;
@@ -36,6 +37,10 @@ pub struct Locks {
 pub const TOLD_MAX: usize = 128;
 
 impl StateMachine for Locks {
+    fn service(&self) -> &'static str {
+        Service::Lock.name()
+    }
+
     /// Removes blanks around the names of locks.
     fn admit(&self, command: &Bytes) -> Bytes {
         super::names::admit(command, &self.table)

@@ -15,6 +15,7 @@ use super::messages::{
 };
 use super::record::{Closed, Member, Poll, PollId, Row, Settled, Why};
 use super::roles::{Office, Server};
+use crate::cluster::Service;
 use crate::paxos::ClientId;
 use crate::rsm::{Archive, Context, Guard, StateMachine};
 use crate::wire::codec;
@@ -32,6 +33,10 @@ pub struct Polls {
 }
 
 impl StateMachine for Polls {
+    fn service(&self) -> &'static str {
+        Service::Poll.name()
+    }
+
     /// Everybody joins under their own name. Only members report the primary and the backups.
     fn guard(&self) -> Guard {
         |caller, command| match Ask::decode(command) {

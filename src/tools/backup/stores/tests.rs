@@ -173,3 +173,17 @@ fn the_stores_of_another_service_do_not_pass_for_chat() {
     let why = refused.expect_err("chat has no state").to_string();
     assert!(why.contains("s0/snapshots: the service cannot read the snapshot of slot 2"), "{why}");
 }
+
+/// Fails if a backup calls a recorded service chat, or if another service may replay the stores.
+#[test]
+fn a_recorded_service_names_the_backup_and_excludes_others() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = |node| Content { node, decided: 0..3, ..Content::default() }.write(folder.path());
+    let (old, new) = (store(0), store(1));
+    Store::record_service(&new, "count", "counter").expect("recorded");
+    assert_eq!(back_up(&[&old]).expect("a backup").1.service, "chat");
+    assert_eq!(back_up(&[&old, &new]).expect("a backup").1.service, "counter");
+    let (stores, target) = (Stores::read(&[old, new]).expect("read"), folder.path().join("file"));
+    let why = stores.back_up(|| Chat, &target).expect_err("another service").to_string();
+    assert!(why.contains("the service \"counter\", not to \"chat\"") && !target.exists(), "{why}");
+}

@@ -1,0 +1,175 @@
+//! The table of the services that the program runs.
+//!
+//! Commands and tools look a service up here, and never match on it. The key is the identity of a
+//! cluster, which its file, its stores and its connections all have: `NAME/SERVICE`, or `NAME` for
+//! the default service. So a row needs no variant of its own in [`Service`].
+//!
+//! An application's own service has no row, and its cluster has the identity of the default
+//! service. Only the name from [`StateMachine::service`] distinguishes it, which its nodes report
+//! and its stores record.
+
+#![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "most columns serve the program"))]
+
+use std::time::Duration;
+
+use super::chat::{self, Chat};
+use super::hosted::BoxedMachine;
+use super::lock::{self, Locks};
+use super::poll::{self, Polls};
+use crate::cluster::{Cluster, Service};
+#[cfg(doc)]
+use crate::rsm::StateMachine;
+use crate::wire::client::Entry;
+
+/// A row of the table: the description of one service.
+#[derive(Debug)]
+pub(crate) struct ServiceSpec {
+    /// The name in flags, cluster files, stores and backups. The state machine has the same.
+    pub(crate) name: &'static str,
+    /// The value of [`Cluster::service`].
+    pub(crate) service: Service,
+    /// Creates the state machine as it is before the first command.
+    pub(crate) machine: fn() -> BoxedMachine,
+    /// Decodes an archive entry into a line of `--log-file`.
+    pub(crate) line_of: fn(&Entry) -> Option<String>,
+    /// The default election timeout.
+    pub(crate) election: Duration,
+    /// Whether each archive entry equals the command that was decided in its slot.
+    pub(crate) archives_commands: bool,
+    /// Whether slots serve as fencing tokens, which a restored cluster must not use again.
+    pub(crate) has_fencing_tokens: bool,
+    /// Whether the supervisor of polls runs beside each replica.
+    pub(crate) has_supervisor: bool,
+    /// A command line of a client, with `FILE` for the cluster file.
+    pub(crate) example: &'static str,
+}
+
+/// All services. The first is the default.
+static SERVICES: [ServiceSpec; 3] = [
+    ServiceSpec {
+        name: Service::Chat.name(),
+        service: Service::Chat,
+        machine: || BoxedMachine::new(Chat),
+        line_of: chat::logged,
+        election: Service::Chat.election(),
+        archives_commands: true,
+        has_fencing_tokens: false,
+        has_supervisor: false,
+        example: "indelible chat -f FILE --name ann",
+    },
+    ServiceSpec {
+        name: Service::Lock.name(),
+        service: Service::Lock,
+        machine: || BoxedMachine::new(Locks::default()),
+        line_of: lock::logged,
+        election: Service::Lock.election(),
+        archives_commands: false,
+        has_fencing_tokens: true,
+        has_supervisor: false,
+        example: "indelible lock -f FILE backup -- sleep 10",
+    },
+    ServiceSpec {
+        name: Service::Poll.name(),
+        service: Service::Poll,
+        machine: || BoxedMachine::new(Polls::default()),
+        line_of: poll::logged,
+        election: Service::Poll.election(),
+        archives_commands: false,
+        has_fencing_tokens: false,
+        has_supervisor: true,
+        example: "indelible poll client -f FILE --name ann --results ann.results",
+    },
+];
+
+/// The service of a cluster that names none.
+pub(crate) static DEFAULT: &ServiceSpec = &SERVICES[0];
+
+/// Returns the service with this name; `None` for an application's own.
+pub(crate) fn named(name: &str) -> Option<&'static ServiceSpec> {
+    SERVICES.iter().find(|spec| spec.name == name)
+}
+
+/// Lists the names of all services for a message: `chat, lock or poll`.
+pub(crate) fn names() -> String {
+    let [others @ .., last] = SERVICES.each_ref().map(|spec| spec.name);
+    format!("{} or {last}", others.join(", "))
+}
+
+/// Returns the service of a cluster.
+pub(crate) fn of(cluster: &Cluster) -> &'static ServiceSpec {
+    split(&cluster.identity()).1
+}
+
+/// Splits the identity of a cluster into its name and its service.
+pub(crate) fn split(identity: &str) -> (&str, &'static ServiceSpec) {
+    let parts = identity.rsplit_once('/').and_then(|(name, suffix)| Some((name, named(suffix)?)));
+    parts.filter(|(_, spec)| *spec != DEFAULT).unwrap_or((identity, DEFAULT))
+}
+
+/// Returns the service of a store: the one that it records, or else the one in its identity.
+///
+/// # Errors
+///
+/// If the store records a service that the table lacks.
+pub(crate) fn of_store(
+    identity: &str,
+    recorded: Option<&str>,
+) -> Result<&'static ServiceSpec, UnknownService> {
+    let Some(name) = recorded else { return Ok(split(identity).1) };
+    named(name).ok_or_else(|| UnknownService(name.to_owned()))
+}
+
+/// The name of a service that the table lacks.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the store belongs to the service {0:?}, but this program runs only {all}", all = names())]
+pub(crate) struct UnknownService(String);
+
+impl ServiceSpec {
+    /// Returns a cluster that has no file with this service and its defaults.
+    pub(crate) fn configure(&self, cluster: Cluster) -> Cluster {
+        Cluster { service: self.service, election: self.election, ..cluster }
+    }
+}
+
+impl PartialEq for ServiceSpec {
+    fn eq(&self, other: &ServiceSpec) -> bool {
+        self.name == other.name
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rsm::StateMachine;
+
+    /// Fails if a row has the machine or the identity of another, or if two rows have one name.
+    #[test]
+    fn each_row_is_found_by_its_name_and_by_its_cluster() {
+        for spec in &SERVICES {
+            let cluster = Cluster::from_addresses("a/b", &["a:1".to_owned()]).expect("a cluster");
+            let cluster = spec.configure(cluster);
+            assert_eq!((spec.machine)().service(), spec.name);
+            assert!(named(spec.name).is_some_and(|found| std::ptr::eq(found, spec)));
+            assert_eq!(split(&cluster.identity()), ("a/b", spec));
+            assert_eq!(cluster.election, cluster.service.election());
+        }
+        assert_eq!(names(), "chat, lock or poll");
+    }
+
+    /// Fails if a cluster with such a name loses a part of it.
+    #[test]
+    fn the_default_service_has_no_suffix() {
+        assert_eq!(split("team/chat"), ("team/chat", DEFAULT));
+    }
+
+    /// Fails if an unknown service counts as the default, or if a store needs a record.
+    #[test]
+    fn the_record_of_a_store_precedes_its_identity() {
+        let name = |identity, recorded| of_store(identity, recorded).map(|spec| spec.name);
+        assert_eq!((name("room", None), name("vault/lock", None)), (Ok("chat"), Ok("lock")));
+        assert_eq!(name("room", Some("poll")), Ok("poll"));
+        for identity in ["room", "vault/lock"] {
+            assert_eq!(name(identity, Some("kv")), Err(UnknownService("kv".to_owned())));
+        }
+    }
+}
