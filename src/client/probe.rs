@@ -173,6 +173,13 @@ impl Probe {
         self.link.introduction.members.clone()
     }
 
+    /// Returns the name of the node's service, which is empty if it has none. Release 0.1.0 does
+    /// not report this.
+    pub(crate) fn service(&self) -> Option<&str> {
+        let introduction = &self.link.introduction;
+        introduction.members.is_some().then_some(&introduction.service)
+    }
+
     /// Returns the state with which the node's cluster began, if it was restored from a backup.
     #[must_use]
     pub fn restored(&self) -> Option<Digest> {

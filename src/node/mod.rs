@@ -112,6 +112,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let state = wal.load().map_err(Error::Log)?;
         wal.admit_members(&config, &state).map_err(Error::Log)?;
         let config = config.with_members_of(&state);
+        if !config.is_witness() {
+            wal.admit_service(machine.service(), &state).map_err(Error::Log)?;
+        }
         let pace = beside.pace;
         let older = beside.snapshots.get(1).map(|(slot, _)| Input::Hold(*slot));
         let (mut executor, newest) = match config.is_witness() {

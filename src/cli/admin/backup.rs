@@ -11,10 +11,10 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{logging, unanswered};
 use crate::cli::node::{BallastArgs, check_is_new, member};
-use crate::cluster::{Cluster, Service};
+use crate::cluster::Cluster;
 use crate::node;
 use crate::paxos::Slot;
-use crate::services::hosted::Hosted;
+use crate::services::table::ServiceSpec;
 use crate::storage::wal;
 use crate::text::terminal::harmless;
 use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError};
@@ -141,16 +141,17 @@ async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Failure> {
 /// Writes a backup from stopped stores, and prints what it holds.
 fn from_stores(paths: &[PathBuf], flags: &ClusterArgs, target: &Path) -> Result<(), Failure> {
     let mut stores = Stores::read(paths)?;
-    let (name, service) = (harmless(stores.name().as_bytes()), stores.service());
+    let (name, service) = (harmless(stores.name().as_bytes()), stores.spec()?);
     if flags.is_given() {
-        stores = stores.of_cluster(&flags.given(service)?)?;
+        let cluster = flags.given(stores.service())?;
+        stores = stores.of_cluster(&cluster)?;
     }
-    check_service(&stores, flags.service())?;
-    let recovered = stores.back_up(|| Hosted::of(service), target)?;
+    check_service(&stores, service, flags.service())?;
+    let recovered = stores.back_up(service.machine, target)?;
     crate::cli::write_line(&format!(
         "{}: {name} ({}), {} slots decided and {} accepted, {} entries, {}",
         target.display(),
-        service.name(),
+        service.name,
         recovered.decided,
         recovered.accepted,
         recovered.entries,
@@ -164,14 +165,14 @@ fn from_stores(paths: &[PathBuf], flags: &ClusterArgs, target: &Path) -> Result<
 }
 
 /// Refuses stores that this program would replay with the wrong state machine.
-fn check_service(stores: &Stores, given: Option<Service>) -> Result<(), Failure> {
+fn check_service(
+    stores: &Stores,
+    found: &ServiceSpec,
+    given: Option<&ServiceSpec>,
+) -> Result<(), Failure> {
     let line = match given {
-        Some(given) if given != stores.service() => {
-            format!(
-                "the stores are of the {} service, not {}",
-                stores.service().name(),
-                given.name()
-            )
+        Some(given) if given != found => {
+            format!("the stores are of the {} service, not {}", found.name, given.name)
         }
         None if stores.suggest_another_service() => {
             "the stores hold commands that are no chat messages. If they belong to a service of \

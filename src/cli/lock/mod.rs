@@ -40,7 +40,7 @@ pub(super) use commands::{
     run_unlock,
 };
 use output::Tell;
-pub(super) use output::{logged, text, time};
+pub(super) use output::{text, time};
 pub(super) use signals::interrupted;
 use signals::{PASSED_ON, Signals, status_of};
 pub(super) use tied::{TiedArgs, run_tied};

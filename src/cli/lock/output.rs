@@ -13,10 +13,9 @@ use crate::cli::common::logging;
 use crate::cli::write_line;
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome};
-use crate::services::lock::{Broken, By, Edge, Hold, Line, Refusal, ServiceMessage, Waiter};
-use crate::text::escape::{is_harmful, print};
+use crate::services::lock::{By, Edge, Hold, Line, Refusal, Waiter};
+use crate::text::escape::print;
 use crate::text::terminal::harmless;
-use crate::wire::client::Entry;
 
 const LOG_TARGET: &str = "indelible::cli::lock::tell";
 
@@ -190,18 +189,6 @@ impl Tell {
     pub(super) fn broken(name: &[u8], by: &[u8], reason: &[u8]) -> String {
         format!("\"{}\" was broken by {}: {}", harmless(name), harmless(by), harmless(reason))
     }
-}
-
-/// Returns the line of the executed log for an entry of the archive: a lock that was broken.
-pub(crate) fn logged(entry: &Entry) -> Option<String> {
-    let broken = Broken::decode(&entry.body)?;
-    let mut line = format!("{} broke ", entry.slot);
-    let parts = [("", &broken.name), (" for ", &broken.by), (": ", &broken.reason)];
-    for (before, part) in parts {
-        line.push_str(before);
-        print(&mut line, part, |char| is_harmful(char) || matches!(char, '\\' | ':'));
-    }
-    Some(line)
 }
 
 /// Prints an object on stderr, beside the output of the command.

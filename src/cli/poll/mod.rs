@@ -24,8 +24,6 @@ use crate::cluster::{Cluster, Service};
 use crate::services::poll::client::{Error, PollClient, Terms};
 use crate::text::terminal::harmless;
 
-pub(super) use output::logged;
-
 /// Open a poll, answer polls, and show results.
 ///
 /// A poll asks one question, yes or no. `open` asks all clients that have joined at that moment.

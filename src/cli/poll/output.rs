@@ -8,27 +8,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Map, Value, json};
 
 use crate::cli::lock::{text, time};
-use crate::services::poll::{Poll, Refusal, Row, ServiceMessage, Settled, Tally, Why};
+use crate::services::poll::{Poll, Refusal, Row, Tally, Why};
 use crate::text::terminal::harmless;
-use crate::wire::client::Entry;
-
-/// Returns the line of the executed log for an entry of the archive: results of polls.
-pub(crate) fn logged(entry: &Entry) -> Option<String> {
-    let Settled(polls) = Settled::decode(&entry.body)?;
-    let of = |it: Tally| format!("poll {}: {}", it.poll, counts(&it));
-    let all: Vec<String> = polls.iter().filter_map(Poll::tally).map(of).collect();
-    Some(format!("{} {}", entry.slot, all.join("; ")))
-}
-
-/// `5 yes, 4 no, 0 abstained`.
-pub(super) fn counts(tally: &Tally) -> String {
-    format!("{} yes, {} no, {} abstained", tally.yes, tally.no, tally.abstained)
-}
 
 /// `55 % voted yes (5 yes, 4 no, 0 abstained)`.
 pub(super) fn result(tally: &Tally) -> String {
     match tally.percent() {
-        Some(percent) => format!("{percent} % voted yes ({})", counts(tally)),
+        Some(percent) => format!("{percent} % voted yes ({})", tally.counts()),
         None => "nobody was asked".to_owned(),
     }
 }
@@ -125,7 +111,8 @@ mod tests {
 
     use super::*;
     use crate::paxos::Slot;
-    use crate::services::poll::{Closed, PollId};
+    use crate::services::poll::{Closed, PollId, ServiceMessage, Settled, logged};
+    use crate::wire::client::Entry;
 
     /// Fails if the share counts only those who voted, if it is rounded up, if answers are shown
     /// while the poll is open, or if a poll without participants causes a division by zero.

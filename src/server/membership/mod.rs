@@ -3,4 +3,4 @@
 pub(crate) mod joining;
 pub(super) mod leadership_transfer;
 pub(super) mod reconfiguration;
-pub(super) mod replacement;
+pub(crate) mod replacement;

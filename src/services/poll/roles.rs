@@ -65,9 +65,9 @@ pub struct Office {
 
 impl Office {
     /// Records a replica as the primary. Returns whether the record has changed.
-    pub(crate) fn preside(&mut self, server: Server, view: u64) -> bool {
+    pub(crate) fn set_primary(&mut self, server: Server, view: u64) -> bool {
         let is_known = self.primary.as_ref() == Some(&server);
-        if view != self.view || is_known || !is_sound(&server) {
+        if view != self.view || is_known || !is_valid(&server) {
             return false;
         }
         if self.primary.as_ref().map(|it| it.id) != Some(server.id) {
@@ -81,11 +81,11 @@ impl Office {
 
     /// Records a backup that has applied all slots before `at`. Returns whether the record has
     /// changed.
-    pub(crate) fn attend(&mut self, server: Server, view: u64, at: Slot) -> bool {
-        let presides = self.primary.as_ref().is_none_or(|it| it.id == server.id);
+    pub(crate) fn add_backup(&mut self, server: Server, view: u64, at: Slot) -> bool {
+        let is_primary = self.primary.as_ref().is_none_or(|it| it.id == server.id);
         let known = self.backups.get(&server.id).map(|it| &it.address);
         let is_full = known.is_none() && self.backups.len() + 1 >= SERVERS_MAX;
-        let counts = view == self.view && !presides && !is_full && is_sound(&server);
+        let counts = view == self.view && !is_primary && !is_full && is_valid(&server);
         if !counts || known == Some(&server.address) {
             return false;
         }
@@ -95,10 +95,10 @@ impl Office {
     }
 
     /// Removes a backup that has fallen silent. Returns whether the record has changed.
-    pub(crate) fn dismiss(&mut self, id: u16, view: u64) -> bool {
-        let is_news = view == self.view && self.backups.remove(&id).is_some();
-        self.announcement += u64::from(is_news);
-        is_news
+    pub(crate) fn remove_backup(&mut self, id: u16, view: u64) -> bool {
+        let has_changed = view == self.view && self.backups.remove(&id).is_some();
+        self.announcement += u64::from(has_changed);
+        has_changed
     }
 
     /// The ids of the primary and all backups. A client sends its votes to the primary and to all
@@ -110,7 +110,7 @@ impl Office {
 }
 
 /// Whether the address of a replica is valid.
-fn is_sound(server: &Server) -> bool {
+fn is_valid(server: &Server) -> bool {
     let address = &server.address;
     let is_plain = address.iter().all(u8::is_ascii_graphic);
     !address.is_empty() && address.len() <= ADDRESS_BYTES_MAX && is_plain
@@ -152,30 +152,30 @@ mod tests {
     /// match. Also fails if a new primary stays on record as a backup, or if the primary can join
     /// as its own backup.
     #[test]
-    fn offices_change_in_their_view_and_each_change_has_a_number() {
-        let mut office = Office::default();
-        assert!(!office.attend(server(1), 0, Slot(1)), "nobody presides");
-        assert!(office.preside(server(0), 0));
-        assert!(!office.preside(server(0), 1), "it does already");
-        assert!(!office.preside(server(1), 0), "that view is over");
-        assert!(!office.attend(server(0), 1, Slot(2)), "it presides");
-        assert!(!office.attend(server(1), 0, Slot(2)));
-        assert!(office.attend(server(1), 1, Slot(3)));
-        assert!(!office.attend(server(1), 1, Slot(4)), "it has joined already");
+    fn roles_change_in_their_view_and_each_change_has_a_number() {
+        let mut roles = Office::default();
+        assert!(!roles.add_backup(server(1), 0, Slot(1)), "there is no primary");
+        assert!(roles.set_primary(server(0), 0));
+        assert!(!roles.set_primary(server(0), 1), "it does already");
+        assert!(!roles.set_primary(server(1), 0), "that view is over");
+        assert!(!roles.add_backup(server(0), 1, Slot(2)), "it is the primary");
+        assert!(!roles.add_backup(server(1), 0, Slot(2)));
+        assert!(roles.add_backup(server(1), 1, Slot(3)));
+        assert!(!roles.add_backup(server(1), 1, Slot(4)), "it has joined already");
         let line = "announcement 2, view 1: primary a:7000, backup b:7000 (joined at slot 3)";
-        assert_eq!(office.to_string(), line);
-        assert_eq!(office.servers().collect::<Vec<_>>(), [0, 1]);
-        assert!(!office.dismiss(1, 0));
-        assert!(!office.dismiss(2, 1));
-        assert!(office.dismiss(1, 1));
-        assert!(office.attend(server(1), 1, Slot(5)));
-        assert!(office.attend(server(2), 1, Slot(6)));
-        assert!(office.preside(server(1), 1));
+        assert_eq!(roles.to_string(), line);
+        assert_eq!(roles.servers().collect::<Vec<_>>(), [0, 1]);
+        assert!(!roles.remove_backup(1, 0));
+        assert!(!roles.remove_backup(2, 1));
+        assert!(roles.remove_backup(1, 1));
+        assert!(roles.add_backup(server(1), 1, Slot(5)));
+        assert!(roles.add_backup(server(2), 1, Slot(6)));
+        assert!(roles.set_primary(server(1), 1));
         let line = "announcement 6, view 2: primary b:7000, backup c:7000 (joined at slot 6)";
-        assert_eq!(office.to_string(), line);
+        assert_eq!(roles.to_string(), line);
         let moved = Server { id: 1, address: Bytes::from_static(b"d:7000") };
-        assert!(office.preside(moved, 2), "it is elsewhere now");
-        assert_eq!((office.announcement, office.view), (7, 2));
+        assert!(roles.set_primary(moved, 2), "it is elsewhere now");
+        assert_eq!((roles.announcement, roles.view), (7, 2));
     }
 
     /// Fails if an address can contain a line break or a blank, or has no maximum length.
@@ -183,7 +183,7 @@ mod tests {
     fn an_address_is_one_word() {
         for bad in ["", "a b:1", "a:1\n", &"a".repeat(ADDRESS_BYTES_MAX + 1)] {
             let server = Server { id: 0, address: Bytes::copy_from_slice(bad.as_bytes()) };
-            assert!(!Office::default().preside(server, 0), "{bad:?}");
+            assert!(!Office::default().set_primary(server, 0), "{bad:?}");
         }
         assert_eq!(Office::default().to_string(), "announcement 0, view 0: no primary, no backup");
     }

@@ -1,6 +1,6 @@
 //! A simulated disk: holds the same bytes as a real log, and fails as real disks do.
 //!
-//! The code of the real store (`wal::ledger`) writes and reads the bytes on this disk. The disk
+//! The code of the real store (`wal::log_codec`) writes and reads the bytes on this disk. The disk
 //! also keeps the *image*: the acceptor state that a node would recover after a crash now. The
 //! checks read this image, and compare each restart with it.
 //!
@@ -19,7 +19,7 @@ use crate::sim::checks::votes::Store;
 use crate::sim::faults::bit_rot::{self, Rot};
 use crate::sim::faults::scenario;
 use crate::storage::wal::Identity;
-use crate::storage::wal::log_codec::{self, Fault, Ledger, Mark, Reading};
+use crate::storage::wal::log_codec::{self, DecodedLog, Fault, LogEncoder, Mark};
 
 /// The disk of one node. Clones share the same contents, and the disk survives crashes of the node.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ struct DiskState {
     fingerprint: u32,
     values: BTreeMap<u64, Vec<u8>>,
     water: Mark,
-    ledger: Ledger,
+    ledger: LogEncoder,
     image: AcceptorState,
     /// The records written since the last call of `take_written`.
     written: Vec<Record>,
@@ -132,7 +132,7 @@ impl Disk {
             fingerprint,
             values: BTreeMap::new(),
             water: Mark::default(),
-            ledger: Ledger::fresh(fingerprint),
+            ledger: LogEncoder::fresh(fingerprint),
             image: AcceptorState::default(),
             written: Vec::new(),
             failed: false,
@@ -358,7 +358,7 @@ impl DiskState {
         Some(what)
     }
 
-    fn reading(&self) -> Result<Reading, DiskError> {
+    fn reading(&self) -> Result<DecodedLog, DiskError> {
         let values: Vec<(u64, &[u8])> =
             self.values.iter().map(|(number, value)| (*number, &value[..])).collect();
         log_codec::read(&values, self.fingerprint, self.water).map_err(|fault| match fault {
@@ -372,7 +372,7 @@ impl DiskState {
         for number in reading.torn.clone().chain(reading.left.clone()) {
             self.values.remove(&number);
         }
-        self.ledger = reading.ledger;
+        self.ledger = reading.encoder;
         self.failed = false;
         Ok(log_codec::replay(&reading.records))
     }

@@ -5,7 +5,7 @@ use std::mem;
 use super::device::{Sled, Worker};
 use super::error::Error;
 use super::journal::Step;
-use super::tail::Room;
+use super::tail::Preallocation;
 
 /// The handle of the thread, which does one step at a time. Dropping the handle ends the thread.
 #[derive(Debug)]
@@ -40,10 +40,10 @@ impl Checkpointer {
     }
 }
 
-/// Does a step, on the thread of the mover.
+/// Does a step, on the thread of the checkpointer.
 pub(super) fn run(sled: &dyn Sled, step: &Step) -> Result<(), Error> {
     if step.changes().next().is_some() {
         sled.apply(step)?;
     }
-    step.room.as_ref().map_or(Ok(()), Room::make)
+    step.preallocation.as_ref().map_or(Ok(()), Preallocation::run)
 }

@@ -1,5 +1,5 @@
 //! The interface between the journal and the operating system: the file of the tail, sled, and the
-//! mover's thread. [`Folder`] is the real implementation, and `sim` has a simulated one.
+//! checkpointer's thread. [`Folder`] is the real implementation, and `sim` has a simulated one.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};

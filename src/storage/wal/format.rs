@@ -22,7 +22,7 @@ use std::path::Path;
 use super::error::Error;
 use super::high_water::HighWater;
 use super::identity::Identity;
-use super::log_codec::Ledger;
+use super::log_codec::LogEncoder;
 use super::members;
 use super::restored;
 use super::service;
@@ -35,7 +35,7 @@ use crate::storage::disk::{ballast, sync};
 use crate::wire::introduction::Members;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Making {
+enum StoreKind {
     /// The first store of a member, which votes at once.
     First,
     /// A store of a running cluster, which votes only after it has learned what the others know.
@@ -46,13 +46,13 @@ enum Making {
 
 const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
-impl Making {
+impl StoreKind {
     /// The name of the marker file of an unfinished store.
     fn marker(self) -> &'static str {
         match self {
-            Making::First => "unfinished",
-            Making::Replacement => "unfinished-replacement",
-            Making::Restored => UNFINISHED_RESTORE,
+            StoreKind::First => "unfinished",
+            StoreKind::Replacement => "unfinished-replacement",
+            StoreKind::Restored => UNFINISHED_RESTORE,
         }
     }
 }
@@ -114,13 +114,13 @@ impl Store {
     /// Fails if a store exists already, or if the disk is full. An unfinished first store is
     /// created again, but not an unfinished replacement.
     pub fn format(path: &Path, identity: &Identity, options: Options) -> Result<(), Error> {
-        if path.join(Making::Replacement.marker()).exists() {
+        if path.join(StoreKind::Replacement.marker()).exists() {
             return Err(Error::UnfinishedReplacement(path.to_owned()));
         }
         if path.join(UNFINISHED_RESTORE).exists() {
             return Err(Error::Unfinished(path.to_owned()));
         }
-        make(path, identity, options, (Making::First, Vec::new()), || Ok(())).map(drop)
+        make(path, identity, options, (StoreKind::First, Vec::new()), || Ok(())).map(drop)
     }
 
     /// Creates a store that replaces a lost one and does not vote yet. The new incarnation must be
@@ -153,8 +153,8 @@ impl Store {
         identity: &Identity,
         options: Options,
     ) -> Result<Store, Error> {
-        let making = (Making::Replacement, cluster.records(identity.node));
-        let (log, lock) = make(path, identity, options, making, || cluster.write(path))?;
+        let kind = (StoreKind::Replacement, cluster.records(identity.node));
+        let (log, lock) = make(path, identity, options, kind, || cluster.write(path))?;
         tail::create_in_pieces(path)?;
         Store::open_locked(path, path, identity.clone(), lock, Some(log))
     }
@@ -173,15 +173,15 @@ impl Store {
         (members, state): (&Members, Digest),
         fill: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
-        if path.join(Making::Replacement.marker()).exists() {
+        if path.join(StoreKind::Replacement.marker()).exists() {
             return Err(Error::UnfinishedReplacement(path.to_owned()).into());
         }
         let is_there = |part: &&str| path.join(part).exists();
         if !is_there(&UNFINISHED_RESTORE) && FILLED.iter().any(is_there) {
             return Err(Error::Exists(path.to_owned()).into());
         }
-        let making = (Making::Restored, AcceptorState::default().trim(state.slot));
-        make(path, identity, options, making, || {
+        let kind = (StoreKind::Restored, AcceptorState::default().trim(state.slot));
+        make(path, identity, options, kind, || {
             members::write(path, members)?;
             restored::write(path, state)?;
             fill().inspect_err(|_| {
@@ -198,7 +198,7 @@ fn make<E: From<Error>>(
     path: &Path,
     identity: &Identity,
     options: Options,
-    (making, records): (Making, Vec<Record>),
+    (kind, records): (StoreKind, Vec<Record>),
     fill: impl FnOnce() -> Result<(), E>,
 ) -> Result<(SledLog, Lock), E> {
     let io = |error| Error::io(path, error);
@@ -212,7 +212,7 @@ fn make<E: From<Error>>(
     } else if PARTS.iter().any(|part| path.join(part).exists()) {
         return Err(Error::Exists(path.to_owned()).into());
     }
-    let unfinished = path.join(making.marker());
+    let unfinished = path.join(kind.marker());
     File::create(&unfinished).map_err(io)?;
     sync::folder(path).map_err(io)?;
     ballast::hold(&path.join("ballast"), options.ballast_bytes).map_err(io)?;
@@ -220,17 +220,17 @@ fn make<E: From<Error>>(
     HighWater::create(&water)?;
     let log = SledLog::open(&path.join("log"))?;
     if !records.is_empty() {
-        let mut ledger = Ledger::fresh(identity.fingerprint());
-        let writing = ledger.write(&records);
-        log.append(writing.first, &writing.values)?;
-        HighWater::open(&water)?.raise(ledger.mark(), &water)?;
+        let mut encoder = LogEncoder::fresh(identity.fingerprint());
+        let commit = encoder.write(&records);
+        log.append(commit.first, &commit.values)?;
+        HighWater::open(&water)?.raise(encoder.mark(), &water)?;
     }
     fill()?;
     identity.write(&path.join("identity"))?;
     // Removing the marker comes last, since that completes the store. Opening syncs the folder
     // again.
-    if making != Making::First {
-        remove_if_there(&path.join(Making::First.marker())).map_err(io)?;
+    if kind != StoreKind::First {
+        remove_if_there(&path.join(StoreKind::First.marker())).map_err(io)?;
     }
     fs::remove_file(&unfinished).map_err(io)?;
     sync::folder(path).map_err(io)?;
@@ -260,13 +260,13 @@ fn remove_if_there(part: &Path) -> io::Result<()> {
 }
 
 fn is_unfinished(path: &Path) -> bool {
-    let markers = [Making::First.marker(), Making::Replacement.marker(), UNFINISHED_RESTORE];
+    let markers = [StoreKind::First.marker(), StoreKind::Replacement.marker(), UNFINISHED_RESTORE];
     markers.iter().any(|marker| path.join(marker).exists())
 }
 
 /// Reads the identity of a store, and refuses an unfinished store.
 pub(super) fn read_identity(path: &Path) -> Result<Identity, Error> {
-    if path.join(Making::Replacement.marker()).exists() {
+    if path.join(StoreKind::Replacement.marker()).exists() {
         return Err(Error::UnfinishedReplacement(path.to_owned()));
     }
     if is_unfinished(path) {

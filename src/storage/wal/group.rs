@@ -77,7 +77,7 @@ pub(super) fn signpost(number: u64, fingerprint: u32, fill: Fill) -> Vec<u8> {
 }
 
 /// Returns the fill that follows this value, if the value is a signpost.
-pub(super) fn fill_behind(value: &[u8], number: u64, fingerprint: u32) -> Option<Fill> {
+pub(super) fn fill_of_signpost(value: &[u8], number: u64, fingerprint: u32) -> Option<Fill> {
     // Most values have the oldest version, and need no second check.
     let value = Some(value).filter(|value| value.first() == Some(&VERSION))?;
     let part = examine(value, number, fingerprint).ok().filter(|part| part.places == 0)?;

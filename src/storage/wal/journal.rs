@@ -24,9 +24,9 @@ use super::checkpointer::Checkpointer;
 use super::device::{Device, Sled};
 use super::error::Error;
 use super::group;
-use super::log_codec::Writing;
+use super::log_codec::EncodedCommit;
 use super::sled_log::SEGMENT_BYTES;
-use super::tail::{self, Fill, Room, Tail};
+use super::tail::{self, Fill, Preallocation, Tail};
 
 const LOG_TARGET: &str = "indelible::wal::journal";
 
@@ -38,7 +38,7 @@ pub(super) struct Step {
     /// The values that a trim removes.
     pub(super) trimmed: Range<u64>,
     /// The next area of the tail, if it must be prepared.
-    pub(super) room: Option<Room>,
+    pub(super) preallocation: Option<Preallocation>,
 }
 
 impl Step {
@@ -100,7 +100,8 @@ pub(super) fn read<V: AsRef<[u8]> + for<'v> From<&'v [u8]>>(
         ignored: Vec::new(),
     };
     let signpost = found.values.iter().enumerate().find_map(|(at, (number, value))| {
-        group::fill_behind(value.as_ref(), *number, fingerprint).map(|fill| (at, *number, fill))
+        group::fill_of_signpost(value.as_ref(), *number, fingerprint)
+            .map(|fill| (at, *number, fill))
     });
     let Some((at, first, fill)) = signpost else { return Ok(found) };
     found.ignored = found.values.drain(at..).skip(1).map(|(number, _)| number).collect();
@@ -137,7 +138,7 @@ impl<V> Found<V> {
         let signpost = fills.front().copied();
         let removed = torn.chain(ignored).rev().map(|number| (number, None));
         let trimmed = left.start..signpost.map_or(left.end, |(number, _)| number.min(left.end));
-        sled.begin(Step { values: removed.collect(), trimmed, room: None })?;
+        sled.begin(Step { values: removed.collect(), trimmed, preallocation: None })?;
         sled.wait()?;
         let mut journal = Journal {
             tail: Tail::open(device.as_ref(), last)?,
@@ -158,16 +159,16 @@ impl<V> Found<V> {
 
 impl Journal {
     /// Writes a commit and waits until it is on disk. Any error is final.
-    pub(super) fn append(&mut self, writing: Writing) -> Result<(), Error> {
+    pub(super) fn append(&mut self, commit: EncodedCommit) -> Result<(), Error> {
         if self.commits_to_sled {
-            self.append_to_sled(writing)?;
+            self.append_to_sled(commit)?;
         } else {
-            self.append_to_tail(writing)?;
+            self.append_to_tail(commit)?;
         }
         self.check()
     }
 
-    /// Returns the error of the mover, if it has failed. Never waits. Any error is final.
+    /// Returns the error of the checkpointer, if it has failed. Never waits. Any error is final.
     pub(super) fn check(&mut self) -> Result<(), Error> {
         self.sled.check()
     }
@@ -178,16 +179,16 @@ impl Journal {
         if is_on { self.leave_tail() } else { Ok(()) }
     }
 
-    fn append_to_sled(&mut self, writing: Writing) -> Result<(), Error> {
-        self.trimmed.end = writing.trimmed.end;
-        let values = (writing.first..).zip(writing.values.into_iter().map(Some)).collect();
+    fn append_to_sled(&mut self, commit: EncodedCommit) -> Result<(), Error> {
+        self.trimmed.end = commit.trimmed.end;
+        let values = (commit.first..).zip(commit.values.into_iter().map(Some)).collect();
         let step = Step { values, ..self.next_step(None) };
         self.sled.begin(step)?;
         self.sled.wait()
     }
 
-    fn append_to_tail(&mut self, writing: Writing) -> Result<(), Error> {
-        let Writing { first, values, trimmed } = writing;
+    fn append_to_tail(&mut self, commit: EncodedCommit) -> Result<(), Error> {
+        let EncodedCommit { first, values, trimmed } = commit;
         if self.fills.is_empty() {
             self.turn(first)?;
             // The signpost must be on disk before the tail holds anything.
@@ -229,9 +230,9 @@ impl Journal {
     fn free_next_area(&mut self) -> Result<(), Error> {
         let Some((_, newest)) = self.fills.back().copied() else { return Ok(()) };
         while self.fills.pop_front_if(|(_, older)| newest.is_followed_into(*older)).is_some() {}
-        let room = self.tail.next_room();
+        let preallocation = self.tail.next_preallocation();
         let step = self.next_step(self.fills.front().copied());
-        self.sled.begin(Step { room, ..step })
+        self.sled.begin(Step { preallocation, ..step })
     }
 
     /// Moves all values to sled.
@@ -258,7 +259,7 @@ impl Journal {
                 (number, Some(group::signpost(number, self.fingerprint, fill)))
             }));
         }
-        Step { values: values.into_iter().rev().collect(), trimmed, room: None }
+        Step { values: values.into_iter().rev().collect(), trimmed, preallocation: None }
     }
 }
 
@@ -326,7 +327,7 @@ mod tests {
             self.written.extend((first..).zip(values.clone()));
             let trimmed = self.first..trimmed.max(self.first);
             self.first = trimmed.end;
-            self.journal.append(Writing { first, values, trimmed }).expect("written");
+            self.journal.append(EncodedCommit { first, values, trimmed }).expect("written");
         }
 
         /// Copies the log as a kill would leave it.

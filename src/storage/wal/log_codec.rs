@@ -5,7 +5,7 @@
 //! - The numbers of the values have no gap.
 //! - A commit is complete, or it is the last one, was never acknowledged, and is cut.
 //! - A log that ends below its high-water mark, or has lost a promise, is damaged.
-//! - A log with damage in the middle is mended if possible (`mending`).
+//! - A log with damage in the middle is repaired if possible (`repair`).
 //! - Below the start that a trim has recorded, values may be missing.
 //!
 //! Deliberately absent: any guess. Anything else counts as damage, and the node does not vote.
@@ -38,9 +38,9 @@ impl Mark {
     }
 }
 
-/// The state that is needed to continue a log.
+/// The encoder of commits, with the state that is needed to continue a log.
 #[derive(Clone, Debug)]
-pub(crate) struct Ledger {
+pub(crate) struct LogEncoder {
     fingerprint: u32,
     /// The number of the first value that the log still holds.
     first: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Ledger {
 
 /// The changes that one commit makes to the log.
 #[derive(Clone, Debug)]
-pub(crate) struct Writing {
+pub(crate) struct EncodedCommit {
     pub(crate) first: u64,
     /// The new values, to be written in order.
     pub(crate) values: Vec<Vec<u8>>,
@@ -63,12 +63,13 @@ pub(crate) struct Writing {
     pub(crate) trimmed: Range<u64>,
 }
 
+/// A log that was decoded and checked.
 #[derive(Clone, Debug)]
-pub(crate) struct Reading {
+pub(crate) struct DecodedLog {
     /// The records, each with the number of the value at which its commit begins.
     pub(crate) records: Vec<(u64, Record)>,
-    /// The state from which the log continues.
-    pub(crate) ledger: Ledger,
+    /// The encoder that continues the log.
+    pub(crate) encoder: LogEncoder,
     /// The values of a commit that was never acknowledged, which must be removed.
     pub(crate) torn: Range<u64>,
     /// The values that an interrupted trim should have removed.
@@ -105,18 +106,18 @@ pub(crate) enum Fault {
     Newer(u8),
 }
 
-impl Ledger {
-    pub(crate) fn fresh(fingerprint: u32) -> Ledger {
+impl LogEncoder {
+    pub(crate) fn fresh(fingerprint: u32) -> LogEncoder {
         let (mark, before, commits) = (Mark::default(), Before::default(), VecDeque::new());
-        Ledger { fingerprint, first: 0, mark, before, commits }
+        LogEncoder { fingerprint, first: 0, mark, before, commits }
     }
 
-    /// The mark of the log once all values returned by [`write`](Ledger::write) are on disk.
+    /// The mark of the log once all values returned by [`write`](LogEncoder::write) are on disk.
     pub(crate) fn mark(&self) -> Mark {
         self.mark
     }
 
-    pub(crate) fn write(&mut self, records: &[Record]) -> Writing {
+    pub(crate) fn write(&mut self, records: &[Record]) -> EncodedCommit {
         let (first, held) = (self.mark.next, self.first);
         self.commits.push_back((first, Before::default().then(records).end()));
         let records = self.trim(records);
@@ -125,7 +126,7 @@ impl Ledger {
         self.mark.next += values.len() as u64;
         let promised = records.iter().filter_map(Record::promised).max();
         self.mark.promised = self.mark.promised.max(promised);
-        Writing { first, values, trimmed: held..self.first }
+        EncodedCommit { first, values, trimmed: held..self.first }
     }
 
     /// Drops the oldest commits that mention only trimmed slots, and stores the new start of the
@@ -159,7 +160,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     values: &[(u64, V)],
     fingerprint: u32,
     written: Mark,
-) -> Result<Reading, Fault> {
+) -> Result<DecodedLog, Fault> {
     let lowest = values.first().map_or(0, |(number, _)| *number);
     let rest = group::behind_broken_head(values, fingerprint);
     let whole_from = rest.first().map_or(lowest, |(number, _)| *number);
@@ -179,7 +180,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     gaps.retain(|gap| gap.values.end > first);
     gaps.iter_mut().for_each(|gap| gap.at = gap.at.saturating_sub(gone));
     let before = groups.last().map_or_else(Before::default, Group::after);
-    repair::mend(&mut groups, &gaps, written)?;
+    repair::fill_gaps(&mut groups, &gaps, written)?;
     let commits = groups.iter().map(|group| (group.number, group.end())).collect();
     let numbered = |Group { number, records, .. }: Group| {
         records.into_iter().map(move |record| (number, record))
@@ -189,9 +190,9 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     if promised < written.promised {
         return Err(Fault::Damaged("it has lost a promise that left this node".to_owned()));
     }
-    let ledger = Ledger { fingerprint, first, mark: Mark { next, promised }, before, commits };
+    let encoder = LogEncoder { fingerprint, first, mark: Mark { next, promised }, before, commits };
     let lost = gaps.into_iter().map(|gap| gap.values).collect();
-    Ok(Reading { records, ledger, torn, left: lowest..first, lost })
+    Ok(DecodedLog { records, encoder, torn, left: lowest..first, lost })
 }
 
 struct Scan {

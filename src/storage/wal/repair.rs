@@ -102,7 +102,7 @@ impl Before {
 /// # Errors
 ///
 /// Fails if the lost values may include something that the log cannot do without.
-pub(super) fn mend(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) -> Result<(), Fault> {
+pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) -> Result<(), Fault> {
     let mut end = Slot(0);
     for gap in gaps.iter().rev() {
         let after = groups.get(gap.at).expect("whole groups lie behind a gap").before;

@@ -1,5 +1,5 @@
-//! A deterministic simulation of the log: the real journal, tail, mover and ledger on a simulated
-//! [`machine`] that crashes and fails. One seed gives one store with several lives.
+//! A deterministic simulation of the log: the real journal, tail, checkpointer and codec on a
+//! simulated [`machine`] that crashes and fails. One seed gives one store with several lives.
 //!
 //! The simulation checks that:
 //!
@@ -19,7 +19,7 @@ use serde::Serialize;
 use super::device::BLOCK_BYTES;
 use super::error::Error;
 use super::journal::{self, Journal};
-use super::log_codec::{self, Ledger, Mark, Reading, Writing};
+use super::log_codec::{self, DecodedLog, EncodedCommit, LogEncoder, Mark};
 use crate::paxos::{
     AcceptorState, Ballot, ClientId, Command, Incarnation, NodeId, Record, Request, RequestNumber,
     Run, Slot,
@@ -105,7 +105,7 @@ struct Model {
     /// The number of accepted slots; each commit has one.
     slots: u64,
     /// The commit that is not acknowledged yet, with the mark after it.
-    open: Option<(Writing, Mark)>,
+    open: Option<(EncodedCommit, Mark)>,
 }
 
 /// The reason why a life ends early.
@@ -131,9 +131,9 @@ impl World {
         };
         let faults = if is_last { Faults::default() } else { faults };
         self.machine.state().restart(faults);
-        let ended = self.open().and_then(|(mut journal, ledger)| {
+        let ended = self.open().and_then(|(mut journal, encoder)| {
             // The store does the same after an error.
-            self.work(&mut journal, ledger).inspect_err(|_| journal.abandon())?;
+            self.work(&mut journal, encoder).inspect_err(|_| journal.abandon())?;
             if !is_last && self.rng.bool() {
                 self.machine.state().crash();
             }
@@ -156,29 +156,29 @@ impl World {
     }
 
     /// Opens the log as the store does, and compares its content with the model.
-    fn open(&mut self) -> Result<(Journal, Ledger), End> {
+    fn open(&mut self) -> Result<(Journal, LogEncoder), End> {
         let values = self.machine.state().sled.clone().into_iter().collect();
         let found = journal::read(Box::new(self.machine.clone()), values, FINGERPRINT)?;
-        let reading = log_codec::read(&found.values, FINGERPRINT, self.model.mark);
-        let Reading { ledger, torn, left, lost, .. } = reading
+        let decoded = log_codec::read(&found.values, FINGERPRINT, self.model.mark);
+        let DecodedLog { encoder, torn, left, lost, .. } = decoded
             .map_err(|fault| End::Violated(format!("acknowledged data is lost: {fault:?}")))?;
         if !lost.is_empty() {
             return Err(End::Violated(format!("acknowledged values are lost: {lost:?}")));
         }
-        self.model.compare(&found.values, ledger.mark()).map_err(End::Violated)?;
-        Ok((found.open(Box::new(self.machine.clone()), torn, left)?, ledger))
+        self.model.compare(&found.values, encoder.mark()).map_err(End::Violated)?;
+        Ok((found.open(Box::new(self.machine.clone()), torn, left)?, encoder))
     }
 
-    fn work(&mut self, journal: &mut Journal, mut ledger: Ledger) -> Result<(), End> {
+    fn work(&mut self, journal: &mut Journal, mut encoder: LogEncoder) -> Result<(), End> {
         if self.rng.u8(..4) == 0 {
             self.machine.state().note(format_args!("commits to sled from now on"));
             journal.commit_to_sled(true)?;
         }
         for _ in 0..self.rng.usize(..80) {
-            let writing = ledger.write(&self.records());
-            let (first, count) = (writing.first, writing.values.len());
-            self.model.open = Some((writing.clone(), ledger.mark()));
-            journal.append(writing)?;
+            let commit = encoder.write(&self.records());
+            let (first, count) = (commit.first, commit.values.len());
+            self.model.open = Some((commit.clone(), encoder.mark()));
+            journal.append(commit)?;
             self.check_failure("a commit is acknowledged")?;
             self.model.acknowledge();
             let mut state = self.machine.state();
@@ -229,7 +229,9 @@ impl World {
 impl Model {
     /// Requires the open commit from now on.
     fn acknowledge(&mut self) {
-        let Some((Writing { first, values, trimmed }, mark)) = self.open.take() else { return };
+        let Some((EncodedCommit { first, values, trimmed }, mark)) = self.open.take() else {
+            return;
+        };
         self.values.extend((first..).zip(values));
         self.values = self.values.split_off(&trimmed.end);
         (self.mark, self.slots) = (mark, self.slots + 1);
@@ -255,8 +257,8 @@ impl Model {
 mod tests {
     use super::*;
 
-    /// Fails if a record shares a block with an earlier one, if committer and mover share an open
-    /// file, or if a commit ignores an error of the mover.
+    /// Fails if a record shares a block with an earlier one, if committer and checkpointer share an
+    /// open file, or if a commit ignores an error of the checkpointer.
     #[test]
     fn no_acknowledged_commit_is_lost() {
         let mut total = Counts::default();

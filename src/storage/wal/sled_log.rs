@@ -73,7 +73,7 @@ pub fn fatal_line(record: &log::Record<'_>) -> Option<String> {
     }
     let open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
     let text = record.args().to_string();
-    open.as_deref().map(|folder| told(folder, &text))
+    open.as_deref().map(|folder| explain(folder, &text))
 }
 
 /// Extracts the error of the operating system from a message of sled.
@@ -83,7 +83,7 @@ fn system_error(text: &str) -> Option<io::Error> {
 }
 
 /// Explains a message of sled. An error of the operating system has the same text as elsewhere.
-fn told(folder: &Path, text: &str) -> String {
+fn explain(folder: &Path, text: &str) -> String {
     match system_error(text) {
         Some(error) => verdict::line(folder, &error),
         None => format!(
@@ -110,15 +110,15 @@ impl SledLog {
         let registration = hook::register(&path, file).map_err(io)?;
         let conf = folder.join("conf");
         let is_new = !conf.exists();
-        let db = open_patiently(folder)?;
+        let db = open_with_retry(folder)?;
         if is_new {
             sync::file(&conf).map_err(|error| Error::io(&conf, error))?;
         }
         let log = SledLog { folder: folder.to_owned(), db, registration };
         *OPEN.lock().unwrap_or_else(PoisonError::into_inner) = Some(folder.to_owned());
         // The first write walks a tree that may be damaged, so it may panic.
-        quietly(|| log.prove()).unwrap_or_else(|said| {
-            Err(gave_up(folder, "sled panicked at the first write", &said))
+        quietly(|| log.check_hook()).unwrap_or_else(|said| {
+            Err(open_error(folder, "sled panicked at the first write", &said))
         })?;
         sync::folder(folder).map_err(io)?;
         Ok(log)
@@ -158,8 +158,9 @@ impl SledLog {
             });
             pairs.collect()
         };
-        quietly(read)
-            .unwrap_or_else(|said| Err(gave_up(&self.folder, "sled panicked at its values", &said)))
+        quietly(read).unwrap_or_else(|said| {
+            Err(open_error(&self.folder, "sled panicked at its values", &said))
+        })
     }
 
     /// Writes the padding, and has sled flush it with all earlier changes.
@@ -184,7 +185,7 @@ impl SledLog {
 
     /// Checks that a flush reaches our sync hook. If a flush does not reach the hook, no write is
     /// known to be durable.
-    fn prove(&self) -> Result<(), Error> {
+    fn check_hook(&self) -> Result<(), Error> {
         let before = self.registration.syncs();
         self.pad_and_flush()?;
         if self.registration.syncs() > before {
@@ -215,21 +216,21 @@ fn from_sled(folder: &Path, error: sled::Error) -> Error {
         | sled::Error::Unsupported(_)
         | sled::Error::ReportableBug(_) => {
             let said = error.to_string();
-            gave_up(folder, &said, &said)
+            open_error(folder, &said, &said)
         }
     }
 }
 
 /// The error for a log that sled cannot read: damage, unless sled's message shows another cause.
-fn gave_up(folder: &Path, what: &str, said: &str) -> Error {
-    match trouble(said) {
+fn open_error(folder: &Path, what: &str, said: &str) -> Error {
+    match external_cause(said) {
         Some(error) => Error::io(folder, error),
         None => Error::damaged(folder, what),
     }
 }
 
 /// Returns the cause of a failure if the log is not to blame.
-fn trouble(said: &str) -> Option<io::Error> {
+fn external_cause(said: &str) -> Option<io::Error> {
     let sound = "this says nothing about the store, which may be sound";
     if said.contains("failed to allocate") {
         let why = format!("too little memory to read the log: {sound}; start again with more");
@@ -243,7 +244,7 @@ fn trouble(said: &str) -> Option<io::Error> {
 }
 
 /// Opens sled, and retries while a dropped instance still holds the lock.
-fn open_patiently(folder: &Path) -> Result<sled::Db, Error> {
+fn open_with_retry(folder: &Path) -> Result<sled::Db, Error> {
     let config = sled::Config::new()
         .path(folder)
         .segment_size(SEGMENT_BYTES)
@@ -253,7 +254,7 @@ fn open_patiently(folder: &Path) -> Result<sled::Db, Error> {
     loop {
         let opened = quietly(|| config.open());
         match opened
-            .map_err(|said| gave_up(folder, "sled panicked while it opened the log", &said))?
+            .map_err(|said| open_error(folder, "sled panicked while it opened the log", &said))?
         {
             Ok(db) => return Ok(db),
             Err(error) if is_lock(&error) && Instant::now() < until => {
@@ -382,12 +383,12 @@ mod tests {
             ("IO thread unexpectedly panicked. please report", "look at it alone"),
         ];
         for (said, cause) in causes {
-            let error = gave_up(folder, "sled panicked", said);
+            let error = open_error(folder, "sled panicked", said);
             let line = error.to_string();
             assert!(matches!(error, Error::Io { .. }) && line.contains(cause), "{line}");
             assert!(!line.contains("damaged") && !line.contains("replace"), "{line}");
         }
-        let error = gave_up(folder, "sled panicked", "failed to deserialize data");
+        let error = open_error(folder, "sled panicked", "failed to deserialize data");
         assert!(matches!(error, Error::Damaged { .. }), "{error}");
     }
 
@@ -408,10 +409,10 @@ mod tests {
         let folder = Path::new("/s/log");
         let full = "hit error while writing iobuf with lsn 7: Io(Os { code: 28, kind: StorageFull, \
                     message: \"No space left on device\" })";
-        let said = told(folder, full);
+        let said = explain(folder, full);
         assert!(said.starts_with("/s/log: the disk is full (No space left"), "{said}");
         assert!(said.contains("remove the file `ballast`"), "{said}");
-        let said = told(folder, "something else");
+        let said = explain(folder, "something else");
         assert!(said.starts_with("/s/log: sled: something else; this node stops"), "{said}");
     }
 

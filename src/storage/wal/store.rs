@@ -19,7 +19,7 @@
 //!
 //! Invariants: the numbers of the values have no gap. A group of values is complete, or it is the
 //! last one, was never acknowledged, and is cut. With any other missing or damaged value, the store
-//! refuses to open, unless all lost data is known to be decided (`mending`). **Any error of a write
+//! refuses to open, unless all lost data is known to be decided (`repair`). **Any error of a write
 //! or a sync is final**, in whichever thread. Deleting or moving a store while a node uses it also
 //! counts as a disk error, and is detected within a second.
 
@@ -38,7 +38,7 @@ use super::group;
 use super::high_water::HighWater;
 use super::identity::Identity;
 use super::journal::{self, Journal};
-use super::log_codec::{self, Fault, Ledger, Reading};
+use super::log_codec::{self, DecodedLog, Fault, LogEncoder};
 use super::members;
 use super::restored;
 use super::service;
@@ -90,7 +90,7 @@ pub struct Store {
     path: PathBuf,
     presence: Presence,
     identity: Identity,
-    ledger: Ledger,
+    encoder: LogEncoder,
     log: Journal,
     high_water: HighWater,
     restored: Option<Digest>,
@@ -98,7 +98,7 @@ pub struct Store {
     recovery: Recovery,
     failed: bool,
     /// The first error of the archive and the snapshots of this store.
-    shelf_failure: FirstFailure,
+    archive_failure: FirstFailure,
     _lock: Lock,
 }
 
@@ -156,9 +156,9 @@ impl Store {
         let sled = sled.map_or_else(|| SledLog::open(&path.join("log")), Ok)?;
         let found =
             journal::read(Box::new(Folder::new(path)), sled.values()?, identity.fingerprint())?;
-        let reading = log_codec::read(&found.values, identity.fingerprint(), high_water.written());
-        let reading = reading.map_err(|fault| refusal(path, fault))?;
-        let Reading { records, ledger, torn, left, lost } = reading;
+        let decoded = log_codec::read(&found.values, identity.fingerprint(), high_water.written());
+        let decoded = decoded.map_err(|fault| refusal(path, fault))?;
+        let DecodedLog { records, encoder, torn, left, lost } = decoded;
         let mut recovery = Recovery {
             records: records.len() as u64,
             cut: torn.end - torn.start,
@@ -175,14 +175,14 @@ impl Store {
             path: path.to_owned(),
             presence,
             identity,
-            ledger,
+            encoder,
             log,
             high_water,
             restored,
             records,
             recovery,
             failed: false,
-            shelf_failure: FirstFailure::default(),
+            archive_failure: FirstFailure::default(),
             _lock: lock,
         })
     }
@@ -270,8 +270,8 @@ impl Store {
     }
 
     /// Makes an error of the archive or the snapshots final for the log, too.
-    pub(crate) fn fail_with(&mut self, shelf_failure: FirstFailure) {
-        self.shelf_failure = shelf_failure;
+    pub(crate) fn fail_with(&mut self, archive_failure: FirstFailure) {
+        self.archive_failure = archive_failure;
     }
 
     /// Runs a write. It succeeds only if no thread has failed by its end, and an error is final.
@@ -287,25 +287,25 @@ impl Store {
     fn check_threads(&mut self) -> Result<(), Error> {
         hook::halt_if_failed();
         self.log.check()?;
-        self.shelf_failure.get().map_or(Ok(()), |(path, error)| Err(Error::io(path, error)))
+        self.archive_failure.get().map_or(Ok(()), |(path, error)| Err(Error::io(path, error)))
     }
 
     fn append(&mut self, records: &[Record]) -> Result<(), Error> {
-        self.log.append(self.ledger.write(records))?;
-        if self.high_water.is_due(self.ledger.mark()) {
+        self.log.append(self.encoder.write(records))?;
+        if self.high_water.is_due(self.encoder.mark()) {
             self.raise()?;
         }
         Ok(())
     }
 
     fn raise(&mut self) -> Result<(), Error> {
-        self.high_water.raise(self.ledger.mark(), &self.path.join("high-water"))
+        self.high_water.raise(self.encoder.mark(), &self.path.join("high-water"))
     }
 
     /// The number of the next value.
     #[must_use]
     pub fn next_value(&self) -> u64 {
-        self.ledger.mark().next
+        self.encoder.mark().next
     }
 }
 

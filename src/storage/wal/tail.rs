@@ -20,7 +20,7 @@
 //!
 //! Each record is written after the record before it is on disk. [`read`] therefore collects all
 //! complete records, and the numbers of their values show what is missing: an incomplete last
-//! record was never acknowledged, and any other one is damage (`ledger`).
+//! record was never acknowledged, and any other one is damage (`log_codec`).
 
 use std::io;
 use std::ops::Range;
@@ -57,9 +57,9 @@ pub(super) struct Fill {
 pub(super) struct Tail {
     path: PathBuf,
     file: Arc<dyn TailFile>,
-    /// The mover's own open file. Linux reports a failed write-back once for each open file, so
-    /// with a shared one the mover's sync could consume the error of a commit.
-    movers_file: Arc<dyn TailFile>,
+    /// The checkpointer's own open file. Linux reports a failed write-back once for each open file,
+    /// so with a shared one the checkpointer's sync could consume the error of a commit.
+    checkpointer_file: Arc<dyn TailFile>,
     area_bytes: usize,
     fill: Fill,
     /// The number of bytes used in the area of this fill.
@@ -71,7 +71,7 @@ pub(super) struct Tail {
 
 /// An area that must be written with zeros before its first use.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct Preallocation {
     path: PathBuf,
     file: Arc<dyn TailFile>,
     bytes: Range<usize>,
@@ -109,13 +109,13 @@ impl Tail {
             device.create_tail(FIRST_AREAS * area_bytes).map_err(io)?;
         }
         let file = device.open_tail().map_err(io)?;
-        let movers_file = device.open_tail().map_err(io)?;
+        let checkpointer_file = device.open_tail().map_err(io)?;
         let areas = (length / area_bytes).max(FIRST_AREAS);
         let (fill, used) = last.unwrap_or_else(|| (Fill::before_first(device.random()), 0));
         // The last record may end within a block, which must not be written again.
         let used = used.next_multiple_of(BLOCK_BYTES);
         let (path, record) = (path.to_owned(), Vec::new());
-        Ok(Tail { path, file, movers_file, area_bytes, fill, used, areas, record })
+        Ok(Tail { path, file, checkpointer_file, area_bytes, fill, used, areas, record })
     }
 
     /// Begins the next fill.
@@ -126,12 +126,16 @@ impl Tail {
     }
 
     /// Returns the area of the next fill if it was never used.
-    pub(super) fn next_room(&mut self) -> Option<Room> {
+    pub(super) fn next_preallocation(&mut self) -> Option<Preallocation> {
         let area = Fill { count: self.fill.count + 1, ..self.fill }.area();
         (area == self.areas).then(|| {
             self.areas += 1;
             let bytes = area * self.area_bytes..self.areas * self.area_bytes;
-            Room { path: self.path.clone(), file: Arc::clone(&self.movers_file), bytes }
+            Preallocation {
+                path: self.path.clone(),
+                file: Arc::clone(&self.checkpointer_file),
+                bytes,
+            }
         })
     }
 
@@ -171,9 +175,9 @@ impl Fill {
     }
 }
 
-impl Room {
+impl Preallocation {
     /// Writes the area with zeros.
-    pub(super) fn make(&self) -> Result<(), Error> {
+    pub(super) fn run(&self) -> Result<(), Error> {
         let written = write_zeros(self.file.as_ref(), self.bytes.clone());
         written.and_then(|()| self.file.sync()).map_err(|error| Error::io(&self.path, error))
     }
@@ -259,7 +263,7 @@ mod tests {
         let mut last = first;
         for number in 3..3 + AREAS as u64 {
             assert_eq!(last.is_followed_into(first), number == 2 + AREAS as u64);
-            tail.next_room().map_or(Ok(()), |room| room.make()).expect("written");
+            tail.next_preallocation().map_or(Ok(()), |it| it.run()).expect("written");
             last = tail.turn();
             assert!(tail.append(number, &[vec![4; 10]]).expect("written"));
         }

@@ -62,17 +62,17 @@ pub fn restore(
     Store::format_restored(store, &identity, options, (&Members(members), beginning), || {
         Store::record_service(store, &identity.cluster, &service)?;
         DiskArchive::format(store)?;
-        let mut shelf = DiskArchive::open(store, identity.fingerprint())?;
+        let mut archive = DiskArchive::open(store, identity.fingerprint())?;
         let mut reader = Reader::open(backup)?;
         let mut pages = 0_u64;
         while let Some(page) = reader.page()? {
-            shelf.append(&page)?;
+            archive.append(&page)?;
             pages += 1;
             if pages.is_multiple_of(PAGES_TO_SYNC) {
-                shelf.sync()?;
+                archive.sync()?;
             }
         }
-        Ok::<(), Error>(shelf.store(begin, snapshot.archive, &state)?)
+        Ok::<(), Error>(archive.store(begin, snapshot.archive, &state)?)
     })?;
     Ok(begin)
 }

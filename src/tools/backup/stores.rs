@@ -124,7 +124,7 @@ impl From<wal::Error> for StoresError {
 /// The reason why one snapshot gives no backup.
 enum Failed {
     /// The snapshot or its archive cannot be used.
-    Shelf(Arc<ArchiveError>),
+    Archive(Arc<ArchiveError>),
     /// No other snapshot would help.
     Final(StoresError),
 }
@@ -230,10 +230,10 @@ impl Stores {
             match self.write(files, machine(), target) {
                 Ok(recovered) => return Ok(recovered),
                 Err(Failed::Final(error)) => return Err(error),
-                Err(Failed::Shelf(error)) if error.is_unreadable() => {
+                Err(Failed::Archive(error)) if error.is_unreadable() => {
                     return Err(StoresError::Unreadable { store, error });
                 }
-                Err(Failed::Shelf(error)) => warn(&error),
+                Err(Failed::Archive(error)) => warn(&error),
             }
         }
     }
@@ -249,7 +249,7 @@ impl Stores {
         let mut file = Writer::create(target)?;
         let mut executor = match node::replay::<M, ()>(&AcceptorState::default(), files, machine) {
             Ok(executor) => executor,
-            Err(node::Error::Shelf(error)) => return Err(Failed::Shelf(error)),
+            Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
             Err(error) => unreachable!("an empty log needs no snapshot: {error:?}"),
         };
         let mut members = self.logs.members_at(executor.applied());
@@ -306,9 +306,9 @@ fn snapshots_in(
     store: &Path,
     fingerprint: u32,
 ) -> Result<impl Iterator<Item = RecoveredFiles>, ArchiveError> {
-    let shelf = ReadOnlyArchive::open(store, fingerprint)?;
-    Ok(shelf.kept()?.into_iter().map(move |snapshot| RecoveredFiles {
-        shelf: Box::new(shelf.clone()),
+    let archive = ReadOnlyArchive::open(store, fingerprint)?;
+    Ok(archive.kept()?.into_iter().map(move |snapshot| RecoveredFiles {
+        shelf: Box::new(archive.clone()),
         snapshots: vec![snapshot],
         pace: Pace::NEVER,
     }))
@@ -316,14 +316,14 @@ fn snapshots_in(
 
 /// Adds all entries of an archive to a backup, and checks them against its extent.
 fn copy(archive: &mut Archive, file: &mut Writer) -> Result<(), Failed> {
-    archive.flush().map_err(Failed::Shelf)?;
+    archive.flush().map_err(Failed::Archive)?;
     let mut copied = Extent::default();
     while copied != archive.extent() {
         let page = archive.page(copied.end, PAGE_BYTES);
-        archive.check().map_err(Failed::Shelf)?;
+        archive.check().map_err(Failed::Archive)?;
         if page.is_empty() {
             let error = io::Error::other("its entries do not match the snapshot");
-            return Err(Failed::Shelf(Arc::new(ArchiveError::io(Path::new("archive"), error))));
+            return Err(Failed::Archive(Arc::new(ArchiveError::io(Path::new("archive"), error))));
         }
         copied = copied.and_all(&page);
         file.add(&page)?;

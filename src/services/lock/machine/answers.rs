@@ -61,11 +61,11 @@ impl Locks {
         let (held, goes_on) =
             page(rows.map(|(name, token)| (name.clone(), token)), |(name, _)| name.len());
         let next = held.last().filter(|_| goes_on).map(|(name, _)| name.clone());
-        let waits = self.waiting.entry(session).map(|Entry { wish, line, since }| Wait {
-            names: wish.names.clone(),
+        let waits = self.waiting.entry(session).map(|Entry { request, line, since }| Wait {
+            names: request.names.clone(),
             line: *line,
             since: *since,
-            ahead: self.waiting.ahead(&wish.names, *since),
+            ahead: self.waiting.ahead(&request.names, *since),
         });
         Answer::Mine { held, next, waits }
     }

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::table::Table;
-use super::waiting::{Entry, Waiting, Wish};
+use super::waiting::{Entry, LockRequest, Waiting};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::messages::{By, Edge, Line};
 
@@ -52,20 +52,25 @@ impl<'a> Graph<'a> {
     ///
     /// A request can be granted if all its names are free or already its own, and if it overtakes
     /// nobody. The request may overtake sessions that wait for the asker, unless `stays` is set.
-    pub(super) fn hindrance(&self, wish: &Wish, before: Slot, stays: bool) -> Option<(Bytes, By)> {
-        for name in &wish.names {
-            let hold = self.table.hold(name).filter(|hold| hold.session != wish.session);
+    pub(super) fn blocker(
+        &self,
+        request: &LockRequest,
+        before: Slot,
+        stays: bool,
+    ) -> Option<(Bytes, By)> {
+        for name in &request.names {
+            let hold = self.table.hold(name).filter(|hold| hold.session != request.session);
             if let Some(hold) = hold {
                 return Some((name.clone(), By::Held(hold.clone())));
             }
         }
-        for name in &wish.names {
+        for name in &request.names {
             let mut earlier = self.waiting.wanting(Line::Queued, name, Slot(0)..before);
             // The first session is enough, because those behind it wait for it.
-            let first = earlier.find(|(_, session)| *session != wish.session);
+            let first = earlier.find(|(_, session)| *session != request.session);
             if let Some((_, session)) = first
                 && let Some(entry) = self.waiting.entry(session)
-                && (stays || !self.reaches(session, wish.session))
+                && (stays || !self.reaches(session, request.session))
             {
                 return Some((name.clone(), By::Reserved(entry.waiter())));
             }
@@ -99,7 +104,7 @@ impl<'a> Graph<'a> {
     /// stays cheap.
     fn edges(&self, session: ClientId) -> impl Iterator<Item = ClientId> {
         self.waiting.entry(session).into_iter().flat_map(move |entry| {
-            entry.wish.names.iter().flat_map(move |name| {
+            entry.request.names.iter().flat_map(move |name| {
                 let hard = self.table.hold(name).map(|hold| hold.session);
                 let mut earlier = self.waiting.wanting(Line::Queued, name, Slot(0)..entry.since);
                 let soft = earlier.next_back().map(|(_, session)| session);
@@ -110,9 +115,9 @@ impl<'a> Graph<'a> {
 
     /// The shortest cycle of hard edges that this request would close. Of equally short cycles,
     /// prefers the one through the first names of the request.
-    pub(super) fn cycle(&self, wish: &'a Wish) -> Option<Vec<Edge>> {
-        let mut came: BTreeMap<ClientId, (&Wish, &Bytes)> = BTreeMap::new();
-        let mut to_do = VecDeque::from([wish]);
+    pub(super) fn cycle(&self, request: &'a LockRequest) -> Option<Vec<Edge>> {
+        let mut came: BTreeMap<ClientId, (&LockRequest, &Bytes)> = BTreeMap::new();
+        let mut to_do = VecDeque::from([request]);
         while let Some(waits) = to_do.pop_front() {
             for name in &waits.names {
                 let Some(hold) = self.table.hold(name) else { continue };
@@ -120,14 +125,14 @@ impl<'a> Graph<'a> {
                 if holder == waiter {
                     continue;
                 }
-                if holder == wish.session {
+                if holder == request.session {
                     return Some(self.path(&came, waits, name));
                 }
                 if let Some(entry) = self.waiting.entry(holder)
                     && !came.contains_key(&holder)
                 {
                     came.insert(holder, (waits, name));
-                    to_do.push_back(&entry.wish);
+                    to_do.push_back(&entry.request);
                 }
             }
         }
@@ -137,8 +142,8 @@ impl<'a> Graph<'a> {
     /// The path of a search, as edges, up to the given edge.
     fn path<'b>(
         &self,
-        came: &BTreeMap<ClientId, (&'b Wish, &'b Bytes)>,
-        waits: &'b Wish,
+        came: &BTreeMap<ClientId, (&'b LockRequest, &'b Bytes)>,
+        waits: &'b LockRequest,
         name: &'b Bytes,
     ) -> Vec<Edge> {
         let before = std::iter::successors(Some((waits, name)), |(waits, _)| {
@@ -193,24 +198,24 @@ impl<'a> Graph<'a> {
             return InOrder::new();
         }
         let next: BTreeSet<ClientId> = match line {
-            Line::Queued => self.knot(session),
+            Line::Queued => self.component(session),
             Line::Trying => self.reach(session).collect(),
         };
         in_order(next.into_iter().filter_map(|other| self.waiting.entry(other)), line).collect()
     }
 
     /// Returns a session and all sessions on a cycle with it, over edges of any kind.
-    fn knot(&self, session: ClientId) -> BTreeSet<ClientId> {
+    fn component(&self, session: ClientId) -> BTreeSet<ClientId> {
         let mut back: BTreeMap<ClientId, Vec<ClientId>> = BTreeMap::new();
         for from in self.reach(session) {
             self.edges(from).for_each(|to| back.entry(to).or_default().push(from));
         }
-        let (mut knot, mut to_do) = (BTreeSet::from([session]), vec![session]);
+        let (mut component, mut to_do) = (BTreeSet::from([session]), vec![session]);
         while let Some(to) = to_do.pop() {
             let from = back.get(&to).into_iter().flatten();
-            to_do.extend(from.filter(|from| knot.insert(**from)));
+            to_do.extend(from.filter(|from| component.insert(**from)));
         }
-        knot
+        component
     }
 }
 
@@ -219,5 +224,5 @@ fn in_order<'a>(
     line: Line,
 ) -> impl Iterator<Item = (Slot, ClientId)> {
     let in_line = entries.filter(move |entry| entry.line == line);
-    in_line.map(|entry| (entry.since, entry.wish.session))
+    in_line.map(|entry| (entry.since, entry.request.session))
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use self::graph::{Graph, InOrder, LAST};
 use self::table::Table;
-use self::waiting::{Entry, Waiting, Wish};
+use self::waiting::{Entry, LockRequest, Waiting};
 use super::messages::{
     Answer, Ask, Broken, Edge, Hold, Line, Mode, Question, Refusal, Said, ServiceMessage, Told,
 };
@@ -64,7 +64,7 @@ impl StateMachine for Locks {
             }
             Some(Ask::Cancel) => self.cancel(context),
             Some(Ask::Break { name, token, reason, label }) => {
-                self.break_off(context, name, token, reason, label)
+                self.break_lock(context, name, token, reason, label)
             }
             None => Said::Unreadable,
         };
@@ -75,9 +75,9 @@ impl StateMachine for Locks {
     fn end(&mut self, context: &mut Context<'_>) {
         let mut touched = self.table.free_all(context.session);
         if let Some(entry) = self.waiting.remove(context.session) {
-            touched.extend(given_up(entry));
+            touched.extend(unblocked_names(entry));
         }
-        self.go_on(context, &touched);
+        self.grant_waiters(context, &touched);
     }
 
     /// Answers a [`Question`] with an [`Answer`].
@@ -118,49 +118,54 @@ impl Locks {
             return Said::Refused(refusal);
         }
         let (session, ttl_ms) = (context.session, context.ttl_ms);
-        let wish = Wish { session, names: each_once(names), label, ttl_ms };
+        let request = LockRequest { session, names: deduplicate(names), label, ttl_ms };
         match mode {
-            Mode::Now => self.take(context, &wish),
-            Mode::Retry => self.take_or_wait(context, wish, Line::Trying),
-            Mode::Queue => self.take_or_wait(context, wish, Line::Queued),
+            Mode::Now => self.take(context, &request),
+            Mode::Retry => self.take_or_wait(context, request, Line::Trying),
+            Mode::Queue => self.take_or_wait(context, request, Line::Queued),
         }
     }
 
     /// Grants a request at once or not at all. A waiting request of the same session keeps waiting,
     /// unless it is a retrying request whose locks the session now holds.
-    fn take(&mut self, context: &mut Context<'_>, wish: &Wish) -> Said {
-        let waits = self.waiting.line(wish.session);
+    fn take(&mut self, context: &mut Context<'_>, request: &LockRequest) -> Said {
+        let waits = self.waiting.line(request.session);
         let stays = waits == Some(Line::Queued);
-        if let Some((name, by)) = self.graph().hindrance(wish, LAST, stays) {
+        if let Some((name, by)) = self.graph().blocker(request, LAST, stays) {
             return Said::Busy { name, by };
         }
-        let tokens = self.grant(context, wish);
-        if let Some(entry) = self.waiting.entry(wish.session) {
-            let is_own = |name: &Bytes| self.is_own(wish.session, name);
-            if entry.line == Line::Trying && entry.wish.names.iter().all(is_own) {
-                self.waiting.remove(wish.session);
+        let tokens = self.grant(context, request);
+        if let Some(entry) = self.waiting.entry(request.session) {
+            let is_own = |name: &Bytes| self.is_own(request.session, name);
+            if entry.line == Line::Trying && entry.request.names.iter().all(is_own) {
+                self.waiting.remove(request.session);
             } else if tokens.iter().any(|(_, token)| *token == context.at) {
-                self.give_way(context, wish.session);
+                self.grant_overtakers(context, request.session);
             }
         }
         Said::Granted { tokens }
     }
 
-    fn take_or_wait(&mut self, context: &mut Context<'_>, wish: Wish, line: Line) -> Said {
-        let session = wish.session;
+    fn take_or_wait(
+        &mut self,
+        context: &mut Context<'_>,
+        request: LockRequest,
+        line: Line,
+    ) -> Said {
+        let session = request.session;
         if self.waiting.line(session) == Some(Line::Queued) {
             return Said::Pending;
         }
         self.waiting.remove(session);
-        let Some((name, by)) = self.graph().hindrance(&wish, LAST, false) else {
-            return Said::Granted { tokens: self.grant(context, &wish) };
+        let Some((name, by)) = self.graph().blocker(&request, LAST, false) else {
+            return Said::Granted { tokens: self.grant(context, &request) };
         };
-        if let Some(cycle) = self.graph().cycle(&wish) {
+        if let Some(cycle) = self.graph().cycle(&request) {
             return deadlock(cycle);
         }
-        let names = wish.names.clone();
-        self.waiting.insert(Entry { wish, line, since: context.at });
-        self.give_way(context, session);
+        let names = request.names.clone();
+        self.waiting.insert(Entry { request, line, since: context.at });
+        self.grant_overtakers(context, session);
         match line {
             Line::Trying => Said::Busy { name, by },
             Line::Queued => Said::Queued { ahead: self.waiting.ahead(&names, context.at) },
@@ -177,7 +182,7 @@ impl Locks {
         match self.table.hold(name) {
             Some(hold) if hold.session == of && token.is_none_or(|token| token == hold.token) => {
                 self.table.free(name);
-                self.go_on(context, &BTreeSet::from([name.clone()]));
+                self.grant_waiters(context, &BTreeSet::from([name.clone()]));
                 Said::Unlocked
             }
             holder => Said::NotOwner { holder: holder.cloned() },
@@ -187,14 +192,14 @@ impl Locks {
     fn cancel(&mut self, context: &mut Context<'_>) -> Said {
         match self.waiting.remove(context.session) {
             Some(entry) => {
-                self.go_on(context, &given_up(entry).into_iter().collect());
+                self.grant_waiters(context, &unblocked_names(entry).into_iter().collect());
                 Said::Cancelled
             }
             None => Said::Idle,
         }
     }
 
-    fn break_off(
+    fn break_lock(
         &mut self,
         context: &mut Context<'_>,
         name: Bytes,
@@ -220,66 +225,66 @@ impl Locks {
         let (by_session, time_ms) = (context.session, context.time_ms);
         let record = Broken { name, holder, by, by_session, reason, time_ms };
         context.archive.append(context.at, record.encode());
-        self.go_on(context, &touched);
+        self.grant_waiters(context, &touched);
         Said::Broken
     }
 
     /// Gives a session all locks of its request. Locks that it already holds keep their tokens.
-    fn grant(&mut self, context: &Context<'_>, wish: &Wish) -> Vec<(Bytes, Slot)> {
+    fn grant(&mut self, context: &Context<'_>, request: &LockRequest) -> Vec<(Bytes, Slot)> {
         let give = |name: &Bytes| {
             if let Some(hold) = self.table.hold(name) {
-                assert_eq!(hold.session, wish.session, "only what is free is granted");
+                assert_eq!(hold.session, request.session, "only what is free is granted");
                 return (name.clone(), hold.token);
             }
-            let (label, token, since_ms) = (wish.label.clone(), context.at, context.time_ms);
-            let (session, ttl_ms) = (wish.session, wish.ttl_ms);
+            let (label, token, since_ms) = (request.label.clone(), context.at, context.time_ms);
+            let (session, ttl_ms) = (request.session, request.ttl_ms);
             self.table.give(name.clone(), Hold { session, label, token, since_ms, ttl_ms });
             (name.clone(), token)
         };
-        wish.names.iter().map(give).collect()
+        request.names.iter().map(give).collect()
     }
 
     /// Grants queued requests after these names were freed, or a session stopped waiting for them.
-    fn go_on(&mut self, context: &mut Context<'_>, touched: &BTreeSet<Bytes>) {
+    fn grant_waiters(&mut self, context: &mut Context<'_>, touched: &BTreeSet<Bytes>) {
         let queued = self.graph().next_for(Line::Queued, touched);
-        self.grant_in_turn(context, &queued);
+        self.grant_in_order(context, &queued);
         let trying = self.graph().next_for(Line::Trying, touched);
-        self.tell_in_turn(context, &trying);
+        self.notify_in_order(context, &trying);
     }
 
     /// Grants requests that may overtake after this session got new edges.
-    fn give_way(&mut self, context: &mut Context<'_>, session: ClientId) {
+    fn grant_overtakers(&mut self, context: &mut Context<'_>, session: ClientId) {
         let queued = self.graph().next_after(session, Line::Queued);
-        self.grant_in_turn(context, &queued);
+        self.grant_in_order(context, &queued);
         let trying = self.graph().next_after(session, Line::Trying);
-        self.tell_in_turn(context, &trying);
+        self.notify_in_order(context, &trying);
     }
 
     /// Grants these queued requests in order, as far as possible.
     ///
     /// One pass is enough: a grant takes names and removes all edges of its session, so it never
     /// makes another request grantable.
-    fn grant_in_turn(&mut self, context: &mut Context<'_>, queued: &InOrder) {
+    fn grant_in_order(&mut self, context: &mut Context<'_>, queued: &InOrder) {
         for (slot, session) in queued {
             let Some(entry) = self.waiting.entry(*session) else { continue };
-            if self.graph().hindrance(&entry.wish, *slot, false).is_some() {
+            if self.graph().blocker(&entry.request, *slot, false).is_some() {
                 continue;
             }
             if let Some(entry) = self.waiting.remove(*session) {
-                let tokens = self.grant(context, &entry.wish);
+                let tokens = self.grant(context, &entry.request);
                 context.tell(*session, codec::encode(&Told::Granted { tokens }));
             }
         }
     }
 
     /// Notifies the retrying sessions whose locks are free now.
-    fn tell_in_turn(&self, context: &mut Context<'_>, trying: &InOrder) {
+    fn notify_in_order(&self, context: &mut Context<'_>, trying: &InOrder) {
         let entries = trying.values().filter_map(|session| self.waiting.entry(*session));
         let free =
-            entries.filter(|entry| self.graph().hindrance(&entry.wish, LAST, false).is_none());
-        for Entry { wish, .. } in free.take(TOLD_MAX) {
-            let told = Told::Free { names: wish.names.clone() };
-            context.tell(wish.session, codec::encode(&told));
+            entries.filter(|entry| self.graph().blocker(&entry.request, LAST, false).is_none());
+        for Entry { request, .. } in free.take(TOLD_MAX) {
+            let told = Told::Free { names: request.names.clone() };
+            context.tell(request.session, codec::encode(&told));
         }
     }
 
@@ -306,15 +311,15 @@ fn refusal(names: &[Bytes], label: &[u8]) -> Option<Refusal> {
 
 /// The names that become available to other sessions when this request is withdrawn. A retrying
 /// request blocks nobody.
-fn given_up(entry: Entry) -> Vec<Bytes> {
+fn unblocked_names(entry: Entry) -> Vec<Bytes> {
     match entry.line {
-        Line::Queued => entry.wish.names,
+        Line::Queued => entry.request.names,
         Line::Trying => Vec::new(),
     }
 }
 
 /// Removes repeated names and keeps the order.
-fn each_once(names: Vec<Bytes>) -> Vec<Bytes> {
+fn deduplicate(names: Vec<Bytes>) -> Vec<Bytes> {
     let mut seen = BTreeSet::new();
     names.into_iter().filter(|name| seen.insert(name.clone())).collect()
 }

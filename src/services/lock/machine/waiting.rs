@@ -13,7 +13,7 @@ use crate::paxos::{ClientId, Slot};
 use crate::services::lock::messages::{Line, Waiter};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Wish {
+pub(super) struct LockRequest {
     pub(super) session: ClientId,
     /// The names of the wanted locks, in the order asked, without repeats.
     pub(super) names: Vec<Bytes>,
@@ -23,7 +23,7 @@ pub(super) struct Wish {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
-    pub(super) wish: Wish,
+    pub(super) request: LockRequest,
     pub(super) line: Line,
     /// The slot of the request. No two entries have the same slot, since a slot has one command.
     pub(super) since: Slot,
@@ -41,12 +41,12 @@ type ByName = BTreeMap<Bytes, BTreeMap<Slot, ClientId>>;
 
 impl Entry {
     pub(super) fn waiter(&self) -> Waiter {
-        let Wish { session, label, .. } = &self.wish;
+        let LockRequest { session, label, .. } = &self.request;
         Waiter { session: *session, label: label.clone(), line: self.line, since: self.since }
     }
 
     pub(super) fn wants(&self, name: &[u8]) -> bool {
-        self.wish.names.iter().any(|own| own == name)
+        self.request.names.iter().any(|own| own == name)
     }
 }
 
@@ -72,10 +72,10 @@ impl Waiting {
 
     /// Adds a waiting request and removes the session's former one.
     pub(super) fn insert(&mut self, entry: Entry) {
-        let session = entry.wish.session;
+        let session = entry.request.session;
         self.remove(session);
         let by_name = self.by_name_mut(entry.line);
-        for name in &entry.wish.names {
+        for name in &entry.request.names {
             by_name.entry(name.clone()).or_default().insert(entry.since, session);
         }
         self.entries.insert(session, entry);
@@ -84,7 +84,7 @@ impl Waiting {
     pub(super) fn remove(&mut self, session: ClientId) -> Option<Entry> {
         let entry = self.entries.remove(&session)?;
         let by_name = self.by_name_mut(entry.line);
-        for name in &entry.wish.names {
+        for name in &entry.request.names {
             if let Some(sessions) = by_name.get_mut(name) {
                 sessions.remove(&entry.since);
                 if sessions.is_empty() {

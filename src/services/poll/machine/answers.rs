@@ -25,7 +25,7 @@ impl Polls {
                 Answer::Open(open.filter(asks).map(|poll| poll.row(name.as_ref())).collect())
             }
             Question::Joined => Answer::Joined(self.joined.clone()),
-            Question::Office => Answer::Office(self.office.clone()),
+            Question::Office => Answer::Office(self.roles.clone()),
         }
     }
 

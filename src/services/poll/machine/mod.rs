@@ -29,7 +29,7 @@ pub struct Polls {
     /// All polls that are not in the archive: consecutive ids up to `last`.
     polls: BTreeMap<PollId, Poll>,
     last: PollId,
-    office: Office,
+    roles: Office,
 }
 
 impl StateMachine for Polls {
@@ -59,14 +59,14 @@ impl StateMachine for Polls {
             Some(Ask::Vote { poll, yes }) => self.vote(context, poll, yes),
             Some(Ask::Close { poll }) => self.close_by_hand(context, poll),
             Some(Ask::Confirm { name, up_to }) => self.confirm(context.session, &name, up_to),
-            Some(Ask::Preside { server, view }) => self.preside(context, server, view),
+            Some(Ask::Preside { server, view }) => self.set_primary(context, server, view),
             Some(Ask::Attend { server, view }) => {
-                let is_news = self.office.attend(server, view, context.at);
-                self.announce(context, is_news)
+                let has_changed = self.roles.add_backup(server, view, context.at);
+                self.announce(context, has_changed)
             }
             Some(Ask::Dismiss { id, view }) => {
-                let is_news = self.office.dismiss(id, view);
-                self.announce(context, is_news)
+                let has_changed = self.roles.remove_backup(id, view);
+                self.announce(context, has_changed)
             }
             None => Said::Unreadable,
         };
@@ -104,7 +104,7 @@ impl StateMachine for Polls {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        codec::encode(&(&self.joined, &self.polls, self.last, &self.office))
+        codec::encode(&(&self.joined, &self.polls, self.last, &self.roles))
     }
 
     fn restore(&mut self, snapshot: &[u8]) {
@@ -113,10 +113,10 @@ impl StateMachine for Polls {
 
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         type Held = (BTreeMap<Bytes, Member>, BTreeMap<PollId, Poll>, PollId, Office);
-        let (joined, polls, last, office): Held =
+        let (joined, polls, last, roles): Held =
             codec::decode(snapshot).map_err(|error| error.to_string())?;
         let names = joined.iter().map(|(name, member)| (member.session, name.clone())).collect();
-        *self = Polls { joined, names, polls, last, office };
+        *self = Polls { joined, names, polls, last, roles };
         Ok(())
     }
 }
@@ -171,7 +171,7 @@ impl Polls {
         let poll = Poll { id, question, opened_ms, closes_ms, answers, closed: None };
         let told = poll.asked_of_all();
         self.polls.insert(id, poll);
-        self.tell_all(context, &told);
+        self.notify_all(context, &told);
         if asked == 0 {
             self.close(context, id, Why::Answered);
         }
@@ -216,25 +216,25 @@ impl Polls {
     }
 
     /// Records a new primary, and repeats all notices that the former primary may not have sent.
-    fn preside(&mut self, context: &mut Context<'_>, server: Server, view: u64) -> Said {
-        let is_news = self.office.preside(server, view);
-        let said = self.announce(context, is_news);
-        for poll in self.polls.values().filter(|_| is_news) {
-            self.tell_again(context, poll);
+    fn set_primary(&mut self, context: &mut Context<'_>, server: Server, view: u64) -> Said {
+        let has_changed = self.roles.set_primary(server, view);
+        let said = self.announce(context, has_changed);
+        for poll in self.polls.values().filter(|_| has_changed) {
+            self.notify_again(context, poll);
         }
         said
     }
 
-    fn announce(&self, context: &mut Context<'_>, is_news: bool) -> Said {
-        if is_news {
-            self.tell_all(context, &Told::Office(self.office.clone()));
+    fn announce(&self, context: &mut Context<'_>, has_changed: bool) -> Said {
+        if has_changed {
+            self.notify_all(context, &Told::Office(self.roles.clone()));
         }
-        Said::Office(self.office.clone())
+        Said::Office(self.roles.clone())
     }
 
     /// Repeats the notice of a poll. An open poll is announced to the names it asks; the result of
     /// a closed poll goes to all members that have not confirmed it.
-    fn tell_again(&self, context: &mut Context<'_>, poll: &Poll) {
+    fn notify_again(&self, context: &mut Context<'_>, poll: &Poll) {
         let told = poll.tally().map_or_else(|| poll.asked_of_all(), Told::Result).encode();
         for (name, member) in &self.joined {
             let concerns = match poll.closed {
@@ -260,7 +260,7 @@ impl Polls {
         let Some(poll) = self.polls.get_mut(&id) else { return };
         poll.closed = Some(Closed { at_ms: context.time_ms, why });
         if let Some(tally) = poll.tally() {
-            self.tell_all(context, &Told::Result(tally));
+            self.notify_all(context, &Told::Result(tally));
         }
     }
 
@@ -286,7 +286,7 @@ impl Polls {
         self.polls.keys().next().map_or(self.last, |first| PollId(first.0 - 1))
     }
 
-    fn tell_all(&self, context: &mut Context<'_>, told: &Told) {
+    fn notify_all(&self, context: &mut Context<'_>, told: &Told) {
         let told = told.encode();
         self.joined.values().for_each(|member| context.tell(member.session, told.to_vec()));
     }

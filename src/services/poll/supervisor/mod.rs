@@ -75,7 +75,7 @@ pub async fn run(cluster: &Cluster, options: Options) {
     let mut supervisor = Supervisor::new(cluster, options);
     loop {
         beat.tick().await;
-        if let Err(error) = supervisor.look().await {
+        if let Err(error) = supervisor.tick().await {
             // The supervisor tries again at the next heartbeat.
             tracing::debug!(target: LOG_TARGET, "the supervisor of polls: {error}");
         }
@@ -95,22 +95,22 @@ struct Supervisor {
     leads_since: Option<Instant>,
     /// The slot below which the node must have applied everything before it becomes a backup.
     goal: Option<Slot>,
-    told: Told,
+    logged: Logged,
 }
 
 /// The problems that the operator already knows from the log.
 #[derive(Debug, Default)]
-struct Told {
+struct Logged {
     suspended: bool,
-    unheard: Vec<NodeId>,
+    suspected: Vec<NodeId>,
 }
 
 impl Supervisor {
     fn new(cluster: &Cluster, options: Options) -> Supervisor {
         let polls = PollClient::open(cluster, terms(cluster));
-        let (own, leads_since, goal, told) = (None, None, None, Told::default());
+        let (own, leads_since, goal, logged) = (None, None, None, Logged::default());
         let (cluster, configuration) = (cluster.clone(), 0);
-        Supervisor { cluster, configuration, options, polls, own, leads_since, goal, told }
+        Supervisor { cluster, configuration, options, polls, own, leads_since, goal, logged }
     }
 
     /// Returns the time without messages after which a member counts as failed.
@@ -118,22 +118,22 @@ impl Supervisor {
         heartbeat(&self.cluster) * MISSED
     }
 
-    async fn look(&mut self) -> Result<(), Error> {
+    async fn tick(&mut self) -> Result<(), Error> {
         self.options.revival.reap();
         if self.polls.is_over() {
             self.polls = PollClient::open(&self.cluster, terms(&self.cluster));
         }
         let Some(status) = self.own_status().await else { return Ok(()) };
         self.learn_members(&status).await;
-        self.tell_standing(&status);
+        self.log_quorum(&status);
         let leads = status.role == Role::Leader;
         let since = self.leads_since.unwrap_or_else(Instant::now);
         self.leads_since = leads.then_some(since);
         if leads {
             self.goal = None;
-            self.preside(&status, since).await
+            self.act_as_primary(&status, since).await
         } else if status.role == Role::Follower && status.votes && status.leader.is_some() {
-            self.attend(&status).await
+            self.act_as_backup(&status).await
         } else {
             Ok(())
         }
@@ -166,23 +166,23 @@ impl Supervisor {
 
     /// Records the supervisor's node as primary, and removes failed backups and former members from
     /// the log's record.
-    async fn preside(&mut self, status: &NodeStatus, since: Instant) -> Result<(), Error> {
+    async fn act_as_primary(&mut self, status: &NodeStatus, since: Instant) -> Result<(), Error> {
         let (id, address) = (self.options.node.0, self.options.address.clone());
         let server = Server { id, address: Bytes::from(address) };
-        let mut office = self.polls.office().await?;
-        if office.primary.as_ref() != Some(&server) {
-            office = self.say(Ask::Preside { server, view: office.view }).await?;
+        let mut roles = self.polls.office().await?;
+        if roles.primary.as_ref() != Some(&server) {
+            roles = self.submit(Ask::Preside { server, view: roles.view }).await?;
         }
-        let unheard = self.unheard(status, since.elapsed());
-        let recorded = office.backups.keys().copied().map(NodeId);
+        let suspected = self.suspected(status, since.elapsed());
+        let recorded = roles.backups.keys().copied().map(NodeId);
         let former: Vec<NodeId> = recorded.filter(|node| self.has_left(*node)).collect();
-        for node in unheard.iter().chain(&former) {
-            if office.backups.contains_key(&node.0) {
-                office = self.say(Ask::Dismiss { id: node.0, view: office.view }).await?;
+        for node in suspected.iter().chain(&former) {
+            if roles.backups.contains_key(&node.0) {
+                roles = self.submit(Ask::Dismiss { id: node.0, view: roles.view }).await?;
             }
         }
-        self.tell_unheard(status, &unheard);
-        self.options.revival.tend(&self.cluster, self.options.node, &unheard).await;
+        self.log_failures(status, &suspected);
+        self.options.revival.restart_failed(&self.cluster, self.options.node, &suspected).await;
         Ok(())
     }
 
@@ -193,7 +193,7 @@ impl Supervisor {
 
     /// Returns the members that have been silent for so long that they count as failed. Only
     /// silence since the node began to lead counts.
-    fn unheard(&self, status: &NodeStatus, led: Duration) -> Vec<NodeId> {
+    fn suspected(&self, status: &NodeStatus, led: Duration) -> Vec<NodeId> {
         let silences = status.silences.iter();
         let failed = silences.filter(|(_, ms)| Duration::from_millis(*ms).min(led) > self.limit());
         failed.map(|(node, _)| *node).collect()
@@ -201,12 +201,12 @@ impl Supervisor {
 
     /// Records the supervisor's node as backup. First the node must have applied everything that
     /// the primary had decided at the first attempt, and the primary must receive the node's
-    /// messages. Otherwise a node that only receives would be dismissed and join again for ever.
-    async fn attend(&mut self, status: &NodeStatus) -> Result<(), Error> {
-        let office = self.polls.office().await?;
+    /// messages. Otherwise a node that only receives would be removed and join again for ever.
+    async fn act_as_backup(&mut self, status: &NodeStatus) -> Result<(), Error> {
+        let roles = self.polls.office().await?;
         let (id, address) = (self.options.node.0, Bytes::from(self.options.address.clone()));
-        let has_joined = office.backups.get(&id).is_some_and(|it| it.address == address);
-        let Some(primary) = office.primary.as_ref().filter(|it| it.id != id && !has_joined) else {
+        let has_joined = roles.backups.get(&id).is_some_and(|it| it.address == address);
+        let Some(primary) = roles.primary.as_ref().filter(|it| it.id != id && !has_joined) else {
             self.goal = None;
             return Ok(());
         };
@@ -217,7 +217,7 @@ impl Supervisor {
         };
         let is_heard = of_primary.silences.iter().any(hears);
         if is_heard && status.applied >= goal && !status.catching_up {
-            self.say(Ask::Attend { server: Server { id, address }, view: office.view }).await?;
+            self.submit(Ask::Attend { server: Server { id, address }, view: roles.view }).await?;
         }
         Ok(())
     }
@@ -228,21 +228,21 @@ impl Supervisor {
         probe.status().await.ok()
     }
 
-    async fn say(&self, ask: Ask) -> Result<Office, Error> {
+    async fn submit(&self, ask: Ask) -> Result<Office, Error> {
         match self.polls.ask(&ask).await? {
-            Said::Office(office) => {
-                tracing::info!(target: LOG_TARGET, "{office}");
-                Ok(office)
+            Said::Office(roles) => {
+                tracing::info!(target: LOG_TARGET, "{roles}");
+                Ok(roles)
             }
             _ => Err(Error::Foreign),
         }
     }
 
     /// Logs a warning when the supervisor's node is cut off, and when it is connected again.
-    fn tell_standing(&mut self, status: &NodeStatus) {
+    fn log_quorum(&mut self, status: &NodeStatus) {
         let silence = status.leaderless.map(Duration::from_millis);
         let suspended = silence.filter(|silence| *silence > self.limit());
-        match (suspended, self.told.suspended) {
+        match (suspended, self.logged.suspended) {
             (Some(silence), false) => {
                 let since = clock(silence);
                 tracing::warn!(
@@ -250,14 +250,14 @@ impl Supervisor {
                     "suspended: no quorum since {since}. This member reaches no primary, and too \
                      few members to become one. It answers no client until it reaches a majority"
                 );
-                self.told.suspended = true;
+                self.logged.suspended = true;
             }
             (None, true) if status.leaderless.is_none() => {
                 tracing::warn!(
                     target: LOG_TARGET,
                     "no longer suspended: this member reaches a quorum again"
                 );
-                self.told.suspended = false;
+                self.logged.suspended = false;
             }
             (Some(_) | None, _) => (),
         }
@@ -265,13 +265,13 @@ impl Supervisor {
 
     /// Logs a warning when a member fails, and when it returns. For a new primary no member has
     /// missed heartbeats yet, but that does not prove that a failed member has returned.
-    fn tell_unheard(&mut self, status: &NodeStatus, unheard: &[NodeId]) {
+    fn log_failures(&mut self, status: &NodeStatus, suspected: &[NodeId]) {
         let kind = |node: &NodeId| match self.cluster.witnesses().contains(node) {
             true => "witness",
             false => "backup",
         };
-        let is_told = |node: &&NodeId| self.told.unheard.contains(node);
-        let news: Vec<NodeId> = unheard.iter().filter(|node| !is_told(node)).copied().collect();
+        let is_logged = |node: &&NodeId| self.logged.suspected.contains(node);
+        let news: Vec<NodeId> = suspected.iter().filter(|node| !is_logged(node)).copied().collect();
         for node in &news {
             let (id, kind) = (node.0, kind(node));
             tracing::warn!(
@@ -280,15 +280,15 @@ impl Supervisor {
                  without it, and stops if another member fails"
             );
         }
-        let silent = self.unheard(status, Duration::MAX);
-        let back = self.told.unheard.extract_if(.., |node| !silent.contains(node));
+        let silent = self.suspected(status, Duration::MAX);
+        let back = self.logged.suspected.extract_if(.., |node| !silent.contains(node));
         for node in back {
             tracing::warn!(
                 target: LOG_TARGET,
                 "the {}, node {}, answers again", kind(&node), node.0
             );
         }
-        self.told.unheard.extend(news);
+        self.logged.suspected.extend(news);
     }
 }
 

@@ -84,27 +84,32 @@ impl Revival {
     }
 
     /// Restarts those of the failed members for which all conditions hold.
-    pub(super) async fn tend(&mut self, cluster: &Cluster, me: NodeId, failed: &[NodeId]) {
+    pub(super) async fn restart_failed(
+        &mut self,
+        cluster: &Cluster,
+        me: NodeId,
+        failed: &[NodeId],
+    ) {
         self.missed.retain(|node, _| failed.contains(node));
         self.told.retain(|node, _| failed.contains(node));
         for node in failed {
             let Some(launch) = self.launches.get(node).cloned() else { continue };
             let since = *self.missed.entry(*node).or_insert_with(Instant::now);
-            if since.elapsed() < self.delay.max(patience(cluster)) {
+            if since.elapsed() < self.delay.max(failure_timeout(cluster)) {
                 continue;
             }
             let running = self.children.get(node).map(|child| {
                 format!("process {}, which this member has started, still runs", child.id())
             });
-            let hindrance = match running {
+            let obstacle = match running {
                 Some(running) => Some(running),
                 None if launch.store.join(STOPPED).exists() => {
                     Some("somebody has stopped it. To bring it back, start it yourself".to_owned())
                 }
-                None => hindrance(cluster, me, *node, failed, &launch.store).await,
+                None => obstacle(cluster, me, *node, failed, &launch.store).await,
             };
-            let done = match hindrance {
-                Some(hindrance) => format!("is not restarted: {hindrance}"),
+            let done = match obstacle {
+                Some(obstacle) => format!("is not restarted: {obstacle}"),
                 None => match launch.start() {
                     Ok(child) => {
                         let id = child.id();
@@ -149,12 +154,12 @@ pub fn note_start(store: &Path) -> io::Result<()> {
 
 /// Returns the time within which the other members receive a message from any live member that has
 /// lost its primary.
-fn patience(cluster: &Cluster) -> Duration {
+fn failure_timeout(cluster: &Cluster) -> Duration {
     cluster.election * 2
 }
 
 /// Returns the reason why a member must not be restarted, if there is one.
-async fn hindrance(
+async fn obstacle(
     cluster: &Cluster,
     me: NodeId,
     node: NodeId,
@@ -172,7 +177,7 @@ async fn hindrance(
         let Ok(status) = probe.status().await else { continue };
         let silence = status.silences.iter().find(|(of, _)| *of == node);
         let Some((_, silence)) = silence else { continue };
-        if Duration::from_millis(*silence) < patience(cluster) {
+        if Duration::from_millis(*silence) < failure_timeout(cluster) {
             return Some(format!(
                 "node {} reaches it, so only the link from here is cut",
                 other.id.0

@@ -5,8 +5,9 @@
 //! lost, written in some sectors, or replaced by garbage. As in Linux, a failed sync marks the
 //! blocks as clean, and each open file reports the error once.
 //!
-//! The model of sled keeps the first changes of an interrupted step. The mover's thread runs a
-//! whole step between any two operations of the committer, and reports the outcome some time later.
+//! The model of sled keeps the first changes of an interrupted step. The checkpointer runs a whole
+//! step between any two operations of the committer, and reports the outcome some time later.
+//! Traces call it `mover`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +30,7 @@ const SECTOR_BYTES: usize = 512;
 pub(super) struct Faults {
     pub(super) crash: f64,
     pub(super) error: f64,
-    /// The same for a write-back in the mover's sync. Those are few, and need a higher rate.
+    /// The same for a write-back in the checkpointer's sync. Those are few, and need a higher rate.
     pub(super) movers_error: f64,
     /// Whether the disk is too full for a move of all values to sled.
     pub(super) is_full: bool,
@@ -64,7 +65,7 @@ pub(super) struct State {
     pub(super) trace: Option<Vec<String>>,
 }
 
-/// The state of the mover's thread.
+/// The state of the checkpointer.
 #[derive(Debug, Default)]
 enum Thread {
     #[default]
@@ -101,7 +102,7 @@ impl Machine {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives the mover's thread a chance to run its step, and a chance to report the outcome.
+    /// Gives the checkpointer a chance to run its step, and a chance to report the outcome.
     pub(super) fn schedule(&self) {
         for _ in 0..2 {
             if self.state().rng.u8(..3) == 0 {
@@ -110,7 +111,7 @@ impl Machine {
         }
     }
 
-    /// Moves the mover's thread to its next state.
+    /// Moves the checkpointer to its next state.
     fn advance(&self) {
         let thread = mem::replace(&mut self.state().thread, Thread::Running);
         let next = match thread {
@@ -200,21 +201,21 @@ impl State {
     }
 
     pub(super) fn note(&mut self, event: fmt::Arguments<'_>) {
-        let thread = if self.is_mover() { "mover" } else { "" };
+        let thread = if self.is_checkpointer() { "mover" } else { "" };
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{thread:5} {event}"));
         }
     }
 
-    /// Whether the running thread is that of the mover.
-    fn is_mover(&self) -> bool {
+    /// Whether the running thread is the checkpointer.
+    fn is_checkpointer(&self) -> bool {
         matches!(self.thread, Thread::Running)
     }
 
     /// Returns the error for the running thread.
     fn fail(&mut self) -> io::Error {
         self.has_failed = true;
-        self.is_failure_reported |= !self.is_mover();
+        self.is_failure_reported |= !self.is_checkpointer();
         Errno::IO.into()
     }
 
@@ -350,7 +351,7 @@ impl TailFile for OpenFile {
     fn sync(&self) -> io::Result<()> {
         let error = {
             let state = self.machine.state();
-            if state.is_mover() { state.faults.movers_error } else { state.faults.error }
+            if state.is_checkpointer() { state.faults.movers_error } else { state.faults.error }
         };
         let synced = self.machine.operate_at(error, format_args!("syncs"), State::sync);
         let mut state = self.machine.state();
@@ -378,7 +379,7 @@ impl Sled for Machine {
     }
 }
 
-/// The handle of the mover's thread.
+/// The handle of the checkpointer.
 #[derive(Debug)]
 struct Scheduled(Machine);
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::time_ms;
 use crate::paxos::{ClientId, Slot};
-use crate::services::lock::machine::waiting::{Entry, Wish};
+use crate::services::lock::machine::waiting::{Entry, LockRequest};
 use crate::services::lock::{Ask, By, Hold, Line, Mode, Said, Told};
 
 /// The state of the model: the held locks and the waiting requests.
@@ -46,7 +46,7 @@ impl Model {
                     }
                 });
                 let (label, ttl_ms) = (label.clone(), session.0 as u64);
-                self.lock(at, Wish { session, names: each, label, ttl_ms }, *mode, &mut told)
+                self.lock(at, LockRequest { session, names: each, label, ttl_ms }, *mode, &mut told)
             }
             Ask::Unlock { name, token, session: of } => {
                 let of = of.unwrap_or(session);
@@ -85,21 +85,23 @@ impl Model {
     fn lock(
         &mut self,
         at: Slot,
-        wish: Wish,
+        request: LockRequest,
         mode: Mode,
         told: &mut Vec<(ClientId, Told)>,
     ) -> Result<Said, usize> {
-        let session = wish.session;
+        let session = request.session;
         let line = match mode {
             Mode::Now => {
                 let stays = self.entry(session).is_some_and(|entry| entry.line == Line::Queued);
-                return Ok(match self.decide(at, &wish, Slot(u64::MAX), stays) {
+                return Ok(match self.decide(at, &request, Slot(u64::MAX), stays) {
                     Verdict::Hindered(name, by) => Said::Busy { name, by },
                     Verdict::Granted(tokens) => {
                         let own = |name: &Bytes| {
                             self.hold(name).is_some_and(|hold| hold.session == session)
                         };
-                        if self.entry(session).is_some_and(|entry| entry.wish.names.iter().all(own))
+                        if self
+                            .entry(session)
+                            .is_some_and(|entry| entry.request.names.iter().all(own))
                         {
                             self.forget(session);
                         }
@@ -114,11 +116,11 @@ impl Model {
             return Ok(Said::Pending);
         }
         self.forget(session);
-        let (name, by) = match self.decide(at, &wish, Slot(u64::MAX), false) {
+        let (name, by) = match self.decide(at, &request, Slot(u64::MAX), false) {
             Verdict::Granted(tokens) => return Ok(Said::Granted { tokens }),
             Verdict::Hindered(name, by) => (name, by),
         };
-        self.entries.push(Entry { wish, line, since: at });
+        self.entries.push(Entry { request, line, since: at });
         if let Some(edges) = self.shortest_cycle(session) {
             self.entries.pop();
             return Err(edges);
@@ -134,20 +136,20 @@ impl Model {
     fn ahead_now(&self, said: Result<Said, usize>, at: Slot) -> Result<Said, usize> {
         let Ok(Said::Queued { .. }) = said else { return said };
         let own = self.entries.iter().find(|entry| entry.since == at).expect("it waits");
-        let ahead = self.earlier(&own.wish, at).len() as u64;
+        let ahead = self.earlier(&own.request, at).len() as u64;
         Ok(Said::Queued { ahead })
     }
 
-    /// Grants the request if `hindrance` finds no obstacle.
-    fn decide(&mut self, at: Slot, wish: &Wish, before: Slot, stays: bool) -> Verdict {
-        if let Some((name, by)) = self.hindrance(wish, before, stays) {
+    /// Grants the request if `blocker` finds no obstacle.
+    fn decide(&mut self, at: Slot, request: &LockRequest, before: Slot, stays: bool) -> Verdict {
+        if let Some((name, by)) = self.blocker(request, before, stays) {
             return Verdict::Hindered(name, by);
         }
         let mut tokens = Vec::new();
-        for name in &wish.names {
+        for name in &request.names {
             if self.hold(name).is_none() {
-                let (label, ttl_ms) = (wish.label.clone(), wish.ttl_ms);
-                let (session, since_ms) = (wish.session, time_ms(at));
+                let (label, ttl_ms) = (request.label.clone(), request.ttl_ms);
+                let (session, since_ms) = (request.session, time_ms(at));
                 let hold = Hold { session, label, token: at, since_ms, ttl_ms };
                 self.holds.push((name.clone(), hold));
             }
@@ -158,18 +160,23 @@ impl Model {
 
     /// Returns the obstacle to a request: a lock that another session holds, or an earlier queued
     /// request whose session does not wait for the asker.
-    pub(super) fn hindrance(&self, wish: &Wish, before: Slot, stays: bool) -> Option<(Bytes, By)> {
-        let held = wish.names.iter().find_map(|name| {
-            let hold = self.hold(name).filter(|hold| hold.session != wish.session);
+    pub(super) fn blocker(
+        &self,
+        request: &LockRequest,
+        before: Slot,
+        stays: bool,
+    ) -> Option<(Bytes, By)> {
+        let held = request.names.iter().find_map(|name| {
+            let hold = self.hold(name).filter(|hold| hold.session != request.session);
             hold.map(|hold| (name.clone(), By::Held(hold.clone())))
         });
         held.or_else(|| {
-            let all = wish.names.iter().flat_map(|name| {
-                let earlier = self.earlier(wish, before).into_iter();
+            let all = request.names.iter().flat_map(|name| {
+                let earlier = self.earlier(request, before).into_iter();
                 earlier.filter(|entry| entry.wants(name)).map(move |entry| (name, entry))
             });
             let mut blocking = all.filter(|(_, entry)| {
-                stays || !self.reached(entry.wish.session, false).contains(&wish.session)
+                stays || !self.reached(entry.request.session, false).contains(&request.session)
             });
             blocking.next().map(|(name, entry)| (name.clone(), By::Reserved(entry.waiter())))
         })
@@ -182,9 +189,11 @@ impl Model {
                 if entry.line == Line::Trying {
                     continue;
                 }
-                if let Verdict::Granted(tokens) = self.decide(at, &entry.wish, entry.since, false) {
-                    self.forget(entry.wish.session);
-                    told.push((entry.wish.session, Told::Granted { tokens }));
+                if let Verdict::Granted(tokens) =
+                    self.decide(at, &entry.request, entry.since, false)
+                {
+                    self.forget(entry.request.session);
+                    told.push((entry.request.session, Told::Granted { tokens }));
                     continue 'again;
                 }
             }
@@ -207,7 +216,7 @@ impl Model {
 
     fn forget(&mut self, session: ClientId) -> bool {
         let before = self.entries.len();
-        self.entries.retain(|entry| entry.wish.session != session);
+        self.entries.retain(|entry| entry.request.session != session);
         self.entries.len() < before
     }
 
@@ -216,27 +225,27 @@ impl Model {
     }
 
     pub(super) fn entry(&self, session: ClientId) -> Option<&Entry> {
-        self.entries.iter().find(|entry| entry.wish.session == session)
+        self.entries.iter().find(|entry| entry.request.session == session)
     }
 
     /// The queued requests of other sessions before this slot that want one of the same names.
-    pub(super) fn earlier(&self, wish: &Wish, before: Slot) -> Vec<&Entry> {
+    pub(super) fn earlier(&self, request: &LockRequest, before: Slot) -> Vec<&Entry> {
         let entries = self.entries.iter().filter(|entry| {
             entry.line == Line::Queued
                 && entry.since < before
-                && entry.wish.session != wish.session
-                && wish.names.iter().any(|name| entry.wants(name))
+                && entry.request.session != request.session
+                && request.names.iter().any(|name| entry.wants(name))
         });
         entries.collect()
     }
 
     pub(super) fn edges(&self, entry: &Entry, hard_only: bool) -> BTreeSet<ClientId> {
-        let holders = entry.wish.names.iter().filter_map(|name| self.hold(name));
+        let holders = entry.request.names.iter().filter_map(|name| self.hold(name));
         let mut edges: BTreeSet<_> = holders.map(|hold| hold.session).collect();
-        edges.remove(&entry.wish.session);
+        edges.remove(&entry.request.session);
         if !hard_only {
-            let earlier = self.earlier(&entry.wish, entry.since).into_iter();
-            edges.extend(earlier.map(|entry| entry.wish.session));
+            let earlier = self.earlier(&entry.request, entry.since).into_iter();
+            edges.extend(earlier.map(|entry| entry.request.session));
         }
         edges
     }

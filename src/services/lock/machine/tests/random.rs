@@ -124,7 +124,7 @@ impl Pair {
         assert_eq!(others, due.told);
         let whom: BTreeSet<ClientId> = told.iter().filter(is_free).map(|told| told.0).collect();
         for entry in self.model.entries.iter().filter(|entry| entry.line == Line::Trying) {
-            let session = entry.wish.session;
+            let session = entry.request.session;
             let is_new = self.room.next == entry.since.next();
             let was_free = before.entry(session).is_some_and(|entry| is_free_for(before, entry));
             let is_free = is_free_for(&self.model, entry);
@@ -133,7 +133,7 @@ impl Pair {
         for (session, told) in told {
             if let Told::Free { names } = told {
                 let entry = self.model.entry(*session).expect("it tries");
-                assert_eq!((names, entry.line), (&entry.wish.names, Line::Trying));
+                assert_eq!((names, entry.line), (&entry.request.names, Line::Trying));
                 assert!(is_free_for(&self.model, entry), "all is free for {session}");
             }
         }
@@ -155,7 +155,7 @@ impl Pair {
 }
 
 fn is_free_for(model: &Model, entry: &Entry) -> bool {
-    model.hindrance(&entry.wish, Slot(u64::MAX), false).is_none()
+    model.blocker(&entry.request, Slot(u64::MAX), false).is_none()
 }
 
 /// Checks that the service and the model hold the same locks, that the indexes match the table, and
@@ -178,9 +178,9 @@ fn check_nobody_is_stuck(model: &Model) {
     let kept_back_by: BTreeMap<ClientId, BTreeSet<ClientId>> = queued
         .map(|entry| {
             let mut by = model.edges(entry, true);
-            let earlier = model.earlier(&entry.wish, entry.since).into_iter();
-            let earlier = earlier.map(|other| other.wish.session);
-            let own = entry.wish.session;
+            let earlier = model.earlier(&entry.request, entry.since).into_iter();
+            let earlier = earlier.map(|other| other.request.session);
+            let own = entry.request.session;
             by.extend(earlier.filter(|other| !model.reached(*other, false).contains(&own)));
             assert!(!by.is_empty(), "{own} waits for nothing");
             (own, by)
