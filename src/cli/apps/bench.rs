@@ -92,7 +92,7 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
         nodes,
         data: args.data.clone(),
         keep: false,
-        program: std::env::current_exe().map_err(|error| Failure::system(&error))?,
+        program: super::program()?,
         allow_faults: false,
         log: "warn".to_owned(),
     };

@@ -1,12 +1,14 @@
-//! `indelible demo`: its flags. This module may not import the demonstrations, so `main` connects
-//! the two.
+//! `indelible demo`: runs a demonstration.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::cli::common::exit::Failure;
+use super::program;
+use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, views};
+use crate::cli::common::exit::{Failure, Status};
 
 /// Watch servers fail and recover on this machine.
 #[derive(clap::Args, Clone, Debug)]
@@ -158,10 +160,39 @@ pub struct ViewsArgs {
     pub seed: Option<u64>,
 }
 
-/// A function that runs a demonstration with its flags and the path of this program.
-pub type Demo<'d> = &'d dyn Fn(DemoArgs, PathBuf) -> Result<(), Failure>;
+pub(crate) fn run(args: DemoArgs) -> Result<(), Failure> {
+    let (runtime, program) = (crate::cli::runtime()?, program()?);
+    let tasks = tokio::task::LocalSet::new();
+    runtime.block_on(tasks.run_until(play(args.play, program))).map_err(|error| match error {
+        demo::Error::Rig(error) => Failure::from(error),
+        demo::Error::System(error) => Failure::system(&error),
+        demo::Error::Refuted(_) => Failure::new(Status::Internal, error),
+        demo::Error::Listen(..) => Failure::new(Status::Unavailable, error),
+        demo::Error::NoStep(_) => Failure::new(Status::Usage, error),
+    })
+}
 
-pub(crate) fn run(args: DemoArgs, demo: Demo<'_>) -> Result<(), Failure> {
-    let program = std::env::current_exe().map_err(|error| Failure::system(&error))?;
-    demo(args, program)
+async fn play(play: Play, program: PathBuf) -> Result<(), demo::Error> {
+    let options = |PlaceArgs { data, keep }, program| demo::Options { data, keep, program };
+    let out = &mut io::stdout();
+    match play {
+        Play::Kill(KillArgs { place: PlaceArgs { data, keep }, seed, kills }) => {
+            let seed = seed.unwrap_or_else(random_seed);
+            kill::play(&kill::Options { data, keep, program, seed, kills }, out).await
+        }
+        Play::Live(args) => live::play(&options(args.place, program), args.listen, out).await,
+        Play::Lock(args) => locks::play(&options(args.place, program), out).await,
+        Play::LostDisk(args) => lost_disk::play(&options(args.place, program), out).await,
+        Play::Poll(args) => polls::play(&options(args.place, program), out).await,
+        Play::Views(ViewsArgs { place: PlaceArgs { data, keep }, f, step, seed }) => {
+            let (steps, seed) = (views::steps(&step)?, seed.unwrap_or_else(random_seed));
+            let options = views::Options { data, keep, program, f, seed };
+            views::play(&options, &steps, &mut views::Loopback, out).await
+        }
+    }
+}
+
+/// Returns a seed that is short enough to type again.
+fn random_seed() -> u64 {
+    fastrand::u64(..1_000_000)
 }

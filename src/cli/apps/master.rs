@@ -1,9 +1,11 @@
-//! `indelible master`: its flags. This module may not import the master, so `main` connects the
-//! two.
+//! `indelible master`: drives a test cluster by commands on standard input.
 
+use std::io;
 use std::path::PathBuf;
 
-use crate::cli::common::exit::Failure;
+use super::program;
+use crate::apps::master;
+use crate::cli::common::exit::{Failure, Status};
 
 /// Drive a test cluster on this machine by commands on standard input.
 ///
@@ -35,11 +37,18 @@ pub struct MasterArgs {
     pub keep: bool,
 }
 
-/// A function that runs the master with its flags, the path of this program, and the log level of
-/// the child processes. It must run on the main thread.
-pub type Master<'m> = &'m dyn Fn(MasterArgs, PathBuf, String) -> Result<(), Failure>;
-
-pub(crate) fn run(args: MasterArgs, log: String, master: Master<'_>) -> Result<(), Failure> {
-    let program = std::env::current_exe().map_err(|error| Failure::system(&error))?;
-    master(args, program, log)
+/// Runs the master, which needs the main thread. `log` is the log filter of its child processes.
+pub(crate) fn run(args: MasterArgs, log: String) -> Result<(), Failure> {
+    let options = master::Options { data: args.data, keep: args.keep, program: program()?, log };
+    let done = crate::cli::runtime()?.block_on(master::run(&options));
+    done.map_err(|error| match error {
+        master::Error::Rig(error) => Failure::from(error),
+        master::Error::System(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Failure::new(Status::Usage, error)
+        }
+        master::Error::System(error) => Failure::system(&error),
+        master::Error::Client(_) | master::Error::Output(_) => {
+            Failure::new(Status::Internal, error)
+        }
+    })
 }
