@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use indelible::paxos::Slot;
-use indelible::rsm::{Shelf, SnapshotStore};
-use indelible::shelf::DiskShelf;
+use indelible::rsm::{ArchiveStore, SnapshotStore};
+use indelible::storage::archive::DiskArchive;
 use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 
 /// The total number of entries, and the number in one block. Each store syncs after a block.
@@ -46,9 +46,9 @@ trait Store {
     fn page(&self, from: Slot) -> usize;
 }
 
-impl Store for DiskShelf {
+impl Store for DiskArchive {
     fn append(&mut self, entries: &[(Slot, Bytes)]) {
-        Shelf::append(self, entries).expect("appended");
+        ArchiveStore::append(self, entries).expect("appended");
     }
 
     fn sync(&mut self) {
@@ -57,7 +57,7 @@ impl Store for DiskShelf {
     }
 
     fn page(&self, from: Slot) -> usize {
-        Shelf::page(self, from, PAGE_BYTES).expect("read").len()
+        ArchiveStore::page(self, from, PAGE_BYTES).expect("read").len()
     }
 }
 
@@ -176,9 +176,9 @@ impl Candidate {
 fn candidates(folder: &Path) -> [Candidate; 3] {
     let segments = |path: &Path| -> Box<dyn Store> {
         if !path.join("archive").exists() {
-            DiskShelf::format(path).expect("formatted");
+            DiskArchive::format(path).expect("formatted");
         }
-        Box::new(DiskShelf::open(path, 7).expect("opens"))
+        Box::new(DiskArchive::open(path, 7).expect("opens"))
     };
     let sled = |path: &Path| -> Box<dyn Store> {
         let config = sled::Config::new().path(path).flush_every_ms(None);

@@ -13,19 +13,20 @@
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
-use std::error::Error;
+mod support;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::{Duration, Instant, SystemTime};
+use std::path::Path;
+use std::time::{Duration, Instant};
 
-use indelible::local::{Options, Rig};
 use indelible::paxos::{NodeId, Slot};
+use indelible::tools::local::Rig;
+use support::{Outcome, TIMEOUT};
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_indelible");
+/// The allocator of the program, so that the clients cost what those of `chat --batch` do.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The default numbers of messages.
 const SIZES: [u64; 3] = [10_000, 100_000, 1_000_000];
@@ -33,20 +34,17 @@ const SIZES: [u64; 3] = [10_000, 100_000, 1_000_000];
 /// The minimum number of messages. The last tenth of fewer would be too short.
 const SIZE_MIN: u64 = 10_000;
 
-const CLIENTS: u32 = 64;
+const CLIENTS: usize = 64;
 
 const RESTARTS: usize = 5;
 
 /// The number of messages before each restart.
 const BETWEEN_RESTARTS: u64 = 1700;
 
-const MESSAGE_BYTES: u32 = 100;
+const MESSAGE_BYTES: usize = 100;
 
 /// The number of messages after which one node is stopped.
-const HEARD: u64 = 1000;
-
-/// The time limit of every step except the load.
-const PATIENCE: Duration = Duration::from_secs(600);
+const BEFORE_STOP: u64 = 1000;
 
 struct Costs {
     memory_bytes: u64,
@@ -58,7 +56,8 @@ struct Costs {
 
 fn main() -> Outcome<()> {
     let sizes = sizes()?;
-    tell_where(&sizes)?;
+    let words: Vec<String> = sizes.iter().map(u64::to_string).collect();
+    println!("{}\nmake bench-growth SIZES=\"{}\"", support::conditions()?, words.join(" "));
     println!(
         "| messages | memory of a node | disk a message | acknowledged/s | restart | catch-up/s |"
     );
@@ -78,51 +77,25 @@ fn main() -> Outcome<()> {
     Ok(())
 }
 
-/// Returns the numbers on the command line, without the flag that cargo adds.
+/// Returns the numbers of messages to measure.
 fn sizes() -> Outcome<Vec<u64>> {
-    let words = std::env::args().skip(1).filter(|word| word != "--bench");
-    let given: Vec<u64> = words
-        .map(|word| word.parse().map_err(|_| format!("{word} is no number")))
-        .collect::<Result<_, _>>()?;
+    let given = support::numbers()?;
     if let Some(small) = given.iter().find(|size| **size < SIZE_MIN) {
         return Err(format!("{small} messages are too few: {SIZE_MIN} at least").into());
     }
     Ok(if given.is_empty() { SIZES.to_vec() } else { given })
 }
 
-/// Prints the machine, the date and the command, for later readers of the table.
-fn tell_where(sizes: &[u64]) -> Outcome<()> {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let (kernel, load) = (read("/proc/sys/kernel/osrelease"), read("/proc/loadavg"));
-    let cores = std::thread::available_parallelism()?;
-    let date = humantime::format_rfc3339_seconds(SystemTime::now());
-    let sizes: Vec<String> = sizes.iter().map(u64::to_string).collect();
-    let (kernel, load) = (kernel.trim(), load.split(' ').next().unwrap_or("?"));
-    println!("{date}, {cores} cores, Linux {kernel}, load {load} before");
-    println!("make bench-growth SIZES=\"{}\"", sizes.join(" "));
-    Ok(())
-}
-
 async fn measure(size: u64) -> Outcome<Costs> {
-    let folder = folder()?;
-    let mut rig = Rig::format(Options {
-        nodes: 3,
-        data: folder.path().to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "warn".to_owned(),
-    })?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
-    say(&rig, HEARD)?;
+    let mut rig = support::start(3, &[]).await?;
+    send(&rig, BEFORE_STOP).await?;
     let late = follower(&mut rig).await?;
     rig.kill(late);
-    let missed = size - size / 10 - HEARD;
-    say(&rig, missed)?;
+    let missed = size - size / 10 - BEFORE_STOP;
+    send(&rig, missed).await?;
     let catch_up = missed as f64 / comes_back(&mut rig, late).await?.as_secs_f64();
-    let rate = say(&rig, size / 10)?;
-    rig.ready(PATIENCE).await?;
+    let rate = send(&rig, size / 10).await?;
+    rig.ready(TIMEOUT).await?;
     let nodes = [NodeId(0), NodeId(1), NodeId(2)];
     let memory = nodes.iter().map(|node| resident_bytes(&rig, *node)).collect::<Result<_, _>>()?;
     let disk = nodes.iter().map(|node| disk_bytes(&rig.store(*node))).collect::<Result<_, _>>()?;
@@ -142,8 +115,8 @@ async fn measure(size: u64) -> Outcome<Costs> {
 async fn restart(rig: &mut Rig) -> Outcome<Duration> {
     let mut took = Vec::new();
     for _ in 0..RESTARTS {
-        say(rig, BETWEEN_RESTARTS)?;
-        rig.ready(PATIENCE).await?;
+        send(rig, BETWEEN_RESTARTS).await?;
+        rig.ready(TIMEOUT).await?;
         let killed = follower(rig).await?;
         rig.kill(killed);
         took.push(comes_back(rig, killed).await?);
@@ -152,23 +125,9 @@ async fn restart(rig: &mut Rig) -> Outcome<Duration> {
     Ok(took[took.len() / 2])
 }
 
-fn folder() -> Outcome<tempfile::TempDir> {
-    let target = || PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    let parent = std::env::var_os("INDELIBLE_BENCH_DIR").map_or_else(target, PathBuf::from);
-    Ok(tempfile::Builder::new().prefix("bench-growth-").tempdir_in(parent)?)
-}
-
 /// Sends this number of messages, and returns the number of acknowledgements per second.
-fn say(rig: &Rig, count: u64) -> Outcome<f64> {
-    let mut chat = Command::new(PROGRAM);
-    chat.args(["chat", "--json", &format!("--batch={count}"), &format!("--clients={CLIENTS}")]);
-    chat.arg(format!("--size={MESSAGE_BYTES}"));
-    let output = chat.arg("--cluster-file").arg(rig.cluster_file()).output()?;
-    if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).into());
-    }
-    let told: serde_json::Value = serde_json::from_slice(&output.stdout)?;
-    told["rate"].as_f64().ok_or_else(|| "the batch tells no rate".into())
+async fn send(rig: &Rig, count: u64) -> Outcome<f64> {
+    support::send(rig, CLIENTS, MESSAGE_BYTES, count).await
 }
 
 async fn follower(rig: &mut Rig) -> Outcome<NodeId> {
@@ -184,7 +143,7 @@ async fn comes_back(rig: &mut Rig, node: NodeId) -> Outcome<Duration> {
     let started = Instant::now();
     rig.start(node)?;
     while rig.status(node).await.is_none_or(|status| status.applied < end) {
-        if !rig.is_alive(node) || started.elapsed() > PATIENCE {
+        if !rig.is_alive(node) || started.elapsed() > TIMEOUT {
             return Err(format!("node {node} does not come back:\n{}", rig.log(node)).into());
         }
         tokio::time::sleep(Duration::from_millis(2)).await;

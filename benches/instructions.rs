@@ -21,7 +21,7 @@ use indelible::paxos::{
     Ballot, ClientId, Command as Slotted, Envelope, Incarnation, NodeId, Record, Request,
     RequestNumber, Run, Slot, Wal,
 };
-use indelible::wal::{Identity, Options, Store};
+use indelible::storage::wal::{Identity, Options, Store};
 use indelible::wire::frame;
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions.txt");

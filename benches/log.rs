@@ -19,7 +19,7 @@ use indelible::paxos::{
     AcceptorState, Ballot, ClientId, Command, Incarnation, NodeId, Record, Request, RequestNumber,
     Run, Slot, Wal,
 };
-use indelible::wal::{Identity, Options, Store};
+use indelible::storage::wal::{Identity, Options, Store};
 
 /// The numbers of records in one commit.
 const BATCHES: [u64; 4] = [1, 16, 64, 256];

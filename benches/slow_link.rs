@@ -10,32 +10,30 @@
 //!
 //! The rows `backup` fetch the same messages from a single node, with `backup::fetch`.
 //!
-//! `cargo bench --bench slow_link -- MEGABYTES` selects another size.
+//! `cargo bench --bench slow_link -- MEGABYTES` selects another size, and `INDELIBLE_BENCH_DIR` the
+//! folder.
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
+mod support;
 #[path = "../tests/system/transfers/throttle.rs"]
 mod throttle;
 
-use std::error::Error;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use indelible::backup;
 use indelible::client::{Client, Probe};
-use indelible::local::ports::Ports;
-use indelible::local::{Options, Rig};
 use indelible::paxos::NodeId;
 use indelible::services::chat::Message;
+use indelible::tools::backup;
+use indelible::tools::local::Rig;
+use indelible::tools::local::ports::Ports;
+use support::{Outcome, TIMEOUT};
 use throttle::Throttle;
-
-type Outcome<T> = Result<T, Box<dyn Error>>;
 
 const SLOW: NodeId = NodeId(2);
 const MESSAGE_BYTES: u64 = 20_000;
-const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The flags with which the others trim what the follower has missed.
 const SHORT_LOG: [&str; 2] = ["--snapshot-slots=50", "--margin-slots=0"];
@@ -50,8 +48,7 @@ struct Case {
 }
 
 fn main() -> Outcome<()> {
-    let megabytes = std::env::args().skip(1).find(|word| word != "--bench");
-    let megabytes: u64 = megabytes.map_or(Ok(8), |word| word.parse())?;
+    let megabytes = support::numbers()?.first().copied().unwrap_or(8);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     println!(
         "| kB/s | round trip | from | writes | MB | MB carried | seconds | of the link's time |"
@@ -74,33 +71,16 @@ fn main() -> Outcome<()> {
     Ok(())
 }
 
-fn format(nodes: u16, folder: &Path) -> Outcome<Rig> {
-    Ok(Rig::format(Options {
-        nodes,
-        data: folder.to_owned(),
-        keep: false,
-        program: env!("CARGO_BIN_EXE_indelible").into(),
-        allow_faults: false,
-        log: "warn".to_owned(),
-    })?)
-}
-
 async fn back_up(bytes_per_second: u64, round_trip_ms: u64, messages: u64) -> Outcome<()> {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let mut rig = format(1, folder.path())?;
-    rig.start_all()?;
-    rig.ready(TIMEOUT).await?;
-    let client = Client::connect(rig.cluster());
-    for _ in 0..messages {
-        write(&client).await?;
-    }
+    let rig = support::start(1, &[]).await?;
+    support::send(&rig, 1, MESSAGE_BYTES as usize, messages).await?;
     let mut cluster = rig.cluster().clone();
     let node: SocketAddr = cluster.nodes[0].address.parse()?;
     let delay = Duration::from_millis(round_trip_ms / 2);
     let link = Throttle::start(0, node.port(), bytes_per_second, delay)?;
     cluster.nodes[0].address = link.address().to_string();
     let began = Instant::now();
-    backup::fetch(&cluster, &folder.path().join("backup")).await?;
+    backup::fetch(&cluster, &rig.folder().join("backup")).await?;
     let (seconds, bytes) = (began.elapsed().as_secs_f64(), (messages * MESSAGE_BYTES) as f64);
     println!(
         "| {} | {round_trip_ms} ms | backup | 0% | {:.1} | {:.1} | {seconds:.1} | {:.2} |",
@@ -113,16 +93,9 @@ async fn back_up(bytes_per_second: u64, round_trip_ms: u64, messages: u64) -> Ou
 }
 
 async fn measure(case: &Case, missed: u64) -> Outcome<()> {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let mut rig = format(3, folder.path())?;
-    rig.set_flags(if case.is_snapshot { &SHORT_LOG } else { &[] });
-    rig.start_all()?;
-    rig.ready(TIMEOUT).await?;
+    let mut rig = support::start(3, if case.is_snapshot { &SHORT_LOG } else { &[] }).await?;
     rig.kill(SLOW);
-    let client = Client::connect(rig.cluster());
-    for _ in 0..missed {
-        write(&client).await?;
-    }
+    support::send(&rig, 1, MESSAGE_BYTES as usize, missed).await?;
     let listed: SocketAddr = rig.cluster().nodes[usize::from(SLOW.0)].address.parse()?;
     let ports = Ports::reserve(1)?;
     let delay = Duration::from_millis(case.round_trip_ms);
@@ -131,6 +104,7 @@ async fn measure(case: &Case, missed: u64) -> Outcome<()> {
     rig.set_flags_of(SLOW, &[&format!("--listen={direct}")]);
     rig.start(SLOW)?;
 
+    let client = Client::connect(rig.cluster());
     let (began, mut written) = (Instant::now(), 0);
     let messages_per_second = case.bytes_per_second as f64 / MESSAGE_BYTES as f64;
     // Each message takes one slot. With writes, the last two may be on their way.

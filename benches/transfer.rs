@@ -14,23 +14,18 @@
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
-use std::error::Error;
+mod support;
+
 use std::fs;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use indelible::client::Client;
-use indelible::local::{Options, Rig};
-use indelible::paxos::{ClientId, NodeId};
-use indelible::services::chat::Message;
+use indelible::paxos::NodeId;
+use indelible::tools::local::Rig;
 use indelible::wire::client::NodeStatus;
-
-type Outcome<T> = Result<T, Box<dyn Error>>;
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_indelible");
+use support::{Outcome, TIMEOUT};
 
 /// The default numbers: messages that the follower misses, and rounds.
 const MISSED: u64 = 1_000_000;
@@ -46,8 +41,6 @@ const MESSAGE_BYTES: usize = 100;
 
 /// The length of the windows *before* and *after*.
 const WINDOW: Duration = Duration::from_secs(10);
-
-const PATIENCE: Duration = Duration::from_secs(600);
 
 /// The number of clock ticks per second in which the kernel counts processor time.
 const CLOCK_TICKS: f64 = 100.0;
@@ -67,7 +60,7 @@ struct Window {
 }
 
 /// The counters at one moment.
-struct Look {
+struct Sample {
     at: Instant,
     acknowledged: u64,
     ticks: [f64; PARTIES],
@@ -81,14 +74,14 @@ struct Round {
     entries: u64,
 }
 
-struct Scene {
+struct Bench {
     rig: Rig,
     acknowledged: Arc<AtomicU64>,
 }
 
 fn main() -> Outcome<()> {
     let (missed, rounds) = numbers()?;
-    tell_where(missed, rounds)?;
+    println!("{}\nmake bench-transfer MISSED={missed} ROUNDS={rounds}", support::conditions()?);
     println!("| round | | seconds | acknowledged/s | leader | other | receiver | clients |");
     println!("|---:|---|---:|---:|---:|---:|---:|---:|");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -98,22 +91,19 @@ fn main() -> Outcome<()> {
         ratios.sort_by(f64::total_cmp);
         (ratios[ratios.len() / 2], ratios[0], ratios[ratios.len() - 1])
     };
-    let told =
+    let text =
         |(median, least, most): (f64, f64, f64)| format!("{median:.2} ({least:.2}-{most:.2})");
-    println!("while / before (two nodes up): {}", told(ratios(|it| it.before.rate)));
-    println!("while / after (three nodes up): {}", told(ratios(|it| it.after.rate)));
+    println!("while / before (two nodes up): {}", text(ratios(|it| it.before.rate)));
+    println!("while / after (three nodes up): {}", text(ratios(|it| it.after.rate)));
     let entries: u64 = rounds.iter().map(|it| it.entries).sum();
     let seconds: f64 = rounds.iter().map(|it| it.during.seconds).sum();
     println!("{:.0} entries a second came", entries as f64 / seconds);
     Ok(())
 }
 
-/// Returns the numbers on the command line, without the flag that cargo adds.
+/// Returns the numbers of missed messages and of rounds.
 fn numbers() -> Outcome<(u64, u64)> {
-    let words = std::env::args().skip(1).filter(|word| word != "--bench");
-    let given: Vec<u64> = words
-        .map(|word| word.parse().map_err(|_| format!("{word} is no number")))
-        .collect::<Result<_, _>>()?;
+    let given = support::numbers()?;
     let missed = given.first().copied().unwrap_or(MISSED);
     let rounds = given.get(1).copied().unwrap_or(ROUNDS);
     if missed < MISSED_MIN || rounds == 0 {
@@ -122,67 +112,25 @@ fn numbers() -> Outcome<(u64, u64)> {
     Ok((missed, rounds))
 }
 
-/// Prints the machine, the date and the command, for later readers of the table.
-fn tell_where(missed: u64, rounds: u64) -> Outcome<()> {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let (kernel, load) = (read("/proc/sys/kernel/osrelease"), read("/proc/loadavg"));
-    let cores = std::thread::available_parallelism()?;
-    let date = humantime::format_rfc3339_seconds(SystemTime::now());
-    let (kernel, load) = (kernel.trim(), load.split(' ').next().unwrap_or("?"));
-    println!("{date}, {cores} cores, Linux {kernel}, load {load} before");
-    println!("make bench-transfer MISSED={missed} ROUNDS={rounds}");
-    Ok(())
-}
-
 async fn measure(missed: u64, rounds: u64) -> Outcome<Vec<Round>> {
-    let folder = folder()?;
-    let mut rig = Rig::format(Options {
-        nodes: 3,
-        data: folder.path().to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "warn".to_owned(),
-    })?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    let rig = support::start(3, &[]).await?;
     let acknowledged = Arc::new(AtomicU64::new(0));
-    let talk = |_| {
-        let client = Client::open(rig.cluster(), ClientId(uuid::Uuid::new_v4().as_u128()));
-        tokio::spawn(talk(client, Arc::clone(&acknowledged)))
-    };
-    let talkers: Vec<_> = (0..CLIENTS).map(talk).collect();
-    let mut scene = Scene { rig, acknowledged };
+    let (cluster, counter) = (rig.cluster().clone(), Arc::clone(&acknowledged));
+    let count = move || _ = counter.fetch_add(1, Ordering::Relaxed);
+    let load = support::load(CLIENTS, MESSAGE_BYTES, u64::MAX);
+    let clients = tokio::spawn(load.run(move || Client::connect(&cluster), count));
+    let mut bench = Bench { rig, acknowledged };
     let mut done = Vec::new();
     for number in 1..=rounds {
-        let round = scene.round(missed).await?;
-        round.tell(number);
+        let round = bench.round(missed).await?;
+        round.print(number);
         done.push(round);
     }
-    talkers.iter().for_each(tokio::task::JoinHandle::abort);
+    clients.abort();
     Ok(done)
 }
 
-fn folder() -> Outcome<tempfile::TempDir> {
-    let target = || PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    let parent = std::env::var_os("INDELIBLE_BENCH_DIR").map_or_else(target, PathBuf::from);
-    Ok(tempfile::Builder::new().prefix("bench-transfer-").tempdir_in(parent)?)
-}
-
-/// Sends one message after another, until the task is aborted.
-async fn talk(client: Client, acknowledged: Arc<AtomicU64>) {
-    let text = Bytes::from(vec![b'x'; MESSAGE_BYTES]);
-    loop {
-        let message = Message { sender: Bytes::from_static(b"bench"), text: text.clone() };
-        let asking = async { client.submit(message.encode()).await?.reply().await };
-        if asking.await.is_err() {
-            return;
-        }
-        acknowledged.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-impl Scene {
+impl Bench {
     async fn round(&mut self, missed: u64) -> Outcome<Round> {
         let leader = self.rig.leader().await.ok_or("nobody leads")?;
         let followers = [0, 1, 2].map(NodeId).into_iter().filter(|node| *node != leader);
@@ -190,37 +138,37 @@ impl Scene {
         let nodes = [leader, other, receiver];
         self.rig.kill(receiver);
         let until = self.acknowledged.load(Ordering::Relaxed) + missed;
-        let mut looks = std::collections::VecDeque::new();
-        self.wait("the load", async |scene: &mut Scene| {
-            looks.push_back(scene.look(nodes)?);
-            while looks.len() > 2 && looks[1].at.elapsed() >= WINDOW {
-                looks.pop_front();
+        let mut samples = std::collections::VecDeque::new();
+        self.wait("the load", async |bench: &mut Bench| {
+            samples.push_back(bench.sample(nodes)?);
+            while samples.len() > 2 && samples[1].at.elapsed() >= WINDOW {
+                samples.pop_front();
             }
-            Ok(scene.acknowledged.load(Ordering::Relaxed) >= until)
+            Ok(bench.acknowledged.load(Ordering::Relaxed) >= until)
         })
         .await?;
-        let before = self.window(&looks[0], nodes)?;
+        let before = self.window(&samples[0], nodes)?;
         self.rig.start(receiver)?;
-        self.wait("a transfer", async |scene: &mut Scene| {
-            let status = scene.status(receiver).await?;
-            Ok(status.is_some_and(|status| status.transfer.is_some()))
+        self.wait("a transfer", async |bench: &mut Bench| {
+            let status = bench.status(receiver).await?;
+            Ok(status.is_doneme_and(|status| status.transfer.is_doneme()))
         })
         .await?;
-        let (first, mut entries) = (self.look(nodes)?, 0);
-        self.wait("its end", async |scene: &mut Scene| {
-            let Some(status) = scene.status(receiver).await? else { return Ok(false) };
+        let (first, mut entries) = (self.sample(nodes)?, 0);
+        self.wait("its end", async |bench: &mut Bench| {
+            let Some(status) = bench.status(receiver).await? else { return Ok(false) };
             entries = status.transfer.map_or(entries, |it| it.done + it.to_come);
             Ok(status.transfer.is_none())
         })
         .await?;
         let during = self.window(&first, nodes)?;
-        self.wait("the rest", async |scene: &mut Scene| {
-            let status = scene.status(receiver).await?;
-            let ahead = scene.status(leader).await?.ok_or("the leader is silent")?;
-            Ok(status.is_some_and(|status| status.applied.0 + 1000 > ahead.applied.0))
+        self.wait("the rest", async |bench: &mut Bench| {
+            let status = bench.status(receiver).await?;
+            let ahead = bench.status(leader).await?.ok_or("the leader is silent")?;
+            Ok(status.is_doneme_and(|status| status.applied.0 + 1000 > ahead.applied.0))
         })
         .await?;
-        let first = self.look(nodes)?;
+        let first = self.sample(nodes)?;
         tokio::time::sleep(WINDOW).await;
         let after = self.window(&first, nodes)?;
         Ok(Round { before, during, after, entries })
@@ -229,12 +177,12 @@ impl Scene {
     async fn wait(
         &mut self,
         what: &str,
-        mut is_so: impl AsyncFnMut(&mut Scene) -> Outcome<bool>,
+        mut is_done: impl AsyncFnMut(&mut Bench) -> Outcome<bool>,
     ) -> Outcome<()> {
-        let until = Instant::now() + PATIENCE;
-        while !is_so(self).await? {
+        let until = Instant::now() + TIMEOUT;
+        while !is_done(self).await? {
             if Instant::now() > until {
-                return Err(format!("{what} takes longer than {PATIENCE:?}").into());
+                return Err(format!("{what} takes longer than {TIMEOUT:?}").into());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -248,7 +196,7 @@ impl Scene {
         Ok(self.rig.status(node).await)
     }
 
-    fn look(&mut self, nodes: [NodeId; 3]) -> Outcome<Look> {
+    fn sample(&mut self, nodes: [NodeId; 3]) -> Outcome<Sample> {
         let mut ticks = [0.0; PARTIES];
         for (at, node) in nodes.into_iter().enumerate() {
             let id = self.rig.process_id(node).ok_or("it never ran")?;
@@ -258,12 +206,12 @@ impl Scene {
         }
         ticks[PARTIES - 1] = processor_ticks("self")?;
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
-        Ok(Look { at: Instant::now(), acknowledged, ticks })
+        Ok(Sample { at: Instant::now(), acknowledged, ticks })
     }
 
     /// Returns the results for the time since the counters in `first`.
-    fn window(&mut self, first: &Look, nodes: [NodeId; 3]) -> Outcome<Window> {
-        let last = self.look(nodes)?;
+    fn window(&mut self, first: &Sample, nodes: [NodeId; 3]) -> Outcome<Window> {
+        let last = self.sample(nodes)?;
         let seconds = last.at.duration_since(first.at).as_secs_f64();
         let processors = std::array::from_fn(|at| {
             (last.ticks[at] - first.ticks[at]).max(0.0) / CLOCK_TICKS / seconds
@@ -283,7 +231,7 @@ fn processor_ticks(process: &str) -> Outcome<f64> {
 }
 
 impl Round {
-    fn tell(&self, number: u64) {
+    fn print(&self, number: u64) {
         let windows = [("before", self.before), ("while", self.during), ("after", self.after)];
         for (name, Window { seconds, rate, processors: [leader, other, receiver, clients] }) in
             windows

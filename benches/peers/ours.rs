@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indelible::client::{Client, new_id};
-use indelible::local::{Options, Rig};
 use indelible::paxos::{ClientId, NodeId, Request, RequestNumber};
 use indelible::services::chat::Message;
+use indelible::tools::local::{Options, Rig};
 use indelible::wire::client::{FromNode, ToNode};
 use indelible::wire::frame;
 use indelible::wire::hello::{self, Greeting, Hello};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::storm::Acknowledgement;
 use super::{Error, program, refuted};
+use crate::tools::load::storm::Acknowledgement;
 
 /// The pause between two checks of logs that still grow.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -19,13 +19,13 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::follower::Follower;
-use super::storm::Storm;
 use super::{Error, Options, proof, stage};
 use crate::apps::replay::recorder::{DOWN, Recorder};
 use crate::apps::web::guard::Guard;
 use crate::apps::web::live::{self, Feed, NodeState, Press, State};
 use crate::apps::web::site;
 use crate::paxos::{NodeId, Slot};
+use crate::tools::load::storm::Storm;
 use crate::tools::local::{self, Rig};
 use crate::wire::client::Order;
 use links::Links;

@@ -13,7 +13,6 @@ pub mod polls;
 mod program;
 pub mod proof;
 mod stage;
-pub mod storm;
 pub mod views;
 
 use std::io;
@@ -21,6 +20,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::tools::local;
+
+#[doc(hidden)]
+pub use crate::compat::demo::*;
 
 /// The options of a play.
 #[derive(Clone, Debug)]

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use super::storm::Acknowledgement;
 use super::{Error, program, refuted, stage};
 use crate::paxos::NodeId;
+use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::Rig;
 
 /// The file in the run's folder that lists the acknowledged messages for the audit.

@@ -7,9 +7,9 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use super::storm::{Acknowledgement, Storm};
 use super::{Error, refuted};
 use crate::paxos::NodeId;
+use crate::tools::load::storm::{Acknowledgement, Storm};
 use crate::tools::local::Rig;
 use crate::wire::drop::Loss;
 

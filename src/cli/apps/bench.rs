@@ -4,17 +4,16 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
-use indicatif::ProgressBar;
 use serde_json::json;
 
+use super::load;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::message_loss::LossArgs;
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::load::{self, Amount, Load, Tally, Work};
 use crate::client::{self, Client, Options};
 use crate::cluster::{Cluster, MEMBERS_MAX, Service};
 use crate::net::tls;
+use crate::tools::load::{Amount, Load, Tally, Work};
 use crate::tools::local::{self, Rig};
 
 /// Measure the rate and latency of a cluster.
@@ -107,16 +106,14 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<Tally, Failure> 
     let amount = Amount::Time { warm_up: measure / 10, measure };
     // Only admins may speak under another name than that of their certificate.
     let name = tls::installed(&cluster.identity()).map_or("bench".to_owned(), |tls| tls.name());
-    let name = Bytes::from(name);
-    let work = if args.locks { Work::Lock } else { Work::Say(args.size) };
-    let load = Load { clients: args.clients, name, work, amount };
+    let work = if args.locks { Work::Lock } else { Work::Chat(args.size) };
     // The lock service then forgets the sessions of these clients.
     let ttl = if args.locks { LEASE } else { Duration::ZERO };
     let options = Options { ttl, loss: args.lossy.loss(), ..Options::default() };
     let open = || Client::open_with(cluster, client::new_id(), options);
-    let tally = load::run(&load, &ProgressBar::hidden(), open).await?;
+    let tally = Load::new(args.clients, name, work, amount).run(open, || ()).await?;
     if tally.acknowledged == 0 {
-        return Err(tally.unanswered("nothing was acknowledged"));
+        return Err(load::timed_out(&tally, "nothing was acknowledged"));
     }
     Ok(tally)
 }
@@ -125,21 +122,19 @@ fn report(args: &BenchArgs, tally: &Tally) -> String {
     let count = tally.acknowledged;
     let rate = count as f64 / args.seconds as f64;
     if args.json && args.locks {
-        let mut object = json!({
+        let object = json!({
             "clients": args.clients, "seconds": args.seconds, "pairs": count, "rate": rate,
         });
-        tally.latency_into(&mut object);
-        return object.to_string();
+        return load::with_latency(object, tally);
     }
     if args.json {
-        let mut object = json!({
+        let object = json!({
             "clients": args.clients, "size": args.size, "seconds": args.seconds,
             "acknowledged": count, "rate": rate,
         });
-        tally.latency_into(&mut object);
-        return object.to_string();
+        return load::with_latency(object, tally);
     }
-    let latency = tally.latency();
+    let latency = load::latency(tally);
     let (clients, size) = (args.clients, args.size);
     if args.locks {
         return format!(

@@ -3,6 +3,7 @@
 pub(super) mod bench;
 pub(crate) mod demo;
 pub(super) mod grade;
+pub(super) mod load;
 pub(crate) mod master;
 pub(super) mod replay;
 pub(super) mod sim;

@@ -5,6 +5,11 @@
 //! takes too long. The load ends after a number of messages, which the clients share, or after a
 //! time. Latency is what a user sees: the time from the call of the client library to the reply,
 //! including lost connections and changes of the leader.
+//!
+//! [`storm`] is a light load for demonstrations and tests. It measures no rate, never gives up, and
+//! records each acknowledgement for a later comparison with the stores.
+
+pub mod storm;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,48 +18,46 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use hdrhistogram::Histogram;
-use indicatif::ProgressBar;
-use serde_json::{Value, json};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 
-use super::common::exit::{Failure, Status};
-use super::common::unanswered;
-use crate::client::{Client, Error, Refused};
+use crate::client::{self, Client, Refused};
 use crate::services::chat::Message;
 use crate::services::lock::{Ask, Mode, Said, ServiceMessage};
 
-/// A load.
+/// The clients of a load, and their requests.
 #[derive(Clone, Debug)]
-pub(super) struct Load {
+pub struct Load {
     /// Number of clients.
-    pub(super) clients: usize,
+    clients: usize,
     /// Name of the sender of their messages.
-    pub(super) name: Bytes,
+    name: Bytes,
     /// Kind of request.
-    pub(super) work: Work,
+    work: Work,
     /// End of the load.
-    pub(super) amount: Amount,
+    amount: Amount,
 }
 
 /// The request that a client repeats.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Work {
+#[non_exhaustive]
+pub enum Work {
     /// Send a chat message with this number of bytes.
-    Say(usize),
+    Chat(usize),
     /// Take a lock of its own and release it. The pair counts as one request.
     Lock,
 }
 
 /// The end of a load.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Amount {
+#[non_exhaustive]
+pub enum Amount {
     /// After this number of messages from all clients together.
     Messages {
         /// Number of messages.
         count: u64,
         /// Time that a reply may take before its client gives up.
-        patience: Duration,
+        timeout: Duration,
     },
     /// After this time.
     Time {
@@ -67,53 +70,77 @@ pub(super) enum Amount {
 
 /// The measurements of one client, or of all together.
 #[derive(Clone, Debug)]
-pub(super) struct Tally {
+#[non_exhaustive]
+pub struct Tally {
     /// Number of messages that were passed to the client library.
-    pub(super) sent: u64,
+    pub sent: u64,
     /// Number of messages with a reply in the measured time.
-    pub(super) acknowledged: u64,
+    pub acknowledged: u64,
     /// Number of messages that were sent more than once.
-    pub(super) retried: u64,
+    pub retried: u64,
     /// Time from the first message to the last reply.
-    pub(super) took: Duration,
+    pub took: Duration,
     /// Reason of a member that refuses a client, if a client got no answer.
-    refusal: Option<Refused>,
+    pub refusal: Option<Refused>,
     latency_us: Histogram<u64>,
+}
+
+/// The reason why a load failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A request of this client can never succeed. [`Client::refusal`] may name the cause.
+    #[error("{1}")]
+    Request(Client, client::Error),
+    /// The task of a client panicked.
+    #[error(transparent)]
+    Panicked(#[from] JoinError),
 }
 
 /// The highest latency that is measured: a minute.
 const LATENCY_MAX_US: u64 = 60_000_000;
 
-/// The quantiles that are printed, with their names.
-const QUANTILES: [(&str, f64); 4] = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999)];
+/// The quantiles that are reported, with their names.
+const QUANTILES: [(&str, f64); 5] =
+    [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
 
-/// Runs a load with clients that `open` creates. `bar` advances by one for each reply.
-///
-/// # Errors
-///
-/// If a message cannot be sent, or a client panicked.
-pub(super) async fn run(
-    load: &Load,
-    bar: &ProgressBar,
-    open: impl Fn() -> Client,
-) -> Result<Tally, Failure> {
-    let drawn = Arc::new(AtomicU64::new(0));
-    let begun = Instant::now();
-    let mut loops = JoinSet::new();
-    for client in 0..load.clients {
-        let name = Bytes::from(client.to_string());
-        let (load, bar, drawn) = (load.clone(), bar.clone(), Arc::clone(&drawn));
-        loops.spawn(Loop { client: open(), name, load, bar, drawn, begun }.run());
+impl Load {
+    /// Returns a load of this number of clients, which all send under `name`.
+    #[must_use]
+    pub fn new(clients: usize, name: impl Into<Bytes>, work: Work, amount: Amount) -> Load {
+        Load { clients, name: name.into(), work, amount }
     }
-    let (mut all, mut clients) = (Tally::new(), Vec::new());
-    while let Some(ended) = loops.join_next().await {
-        let (one, client) = ended.map_err(|error| Failure::new(Status::Internal, error))??;
-        all.add(&one);
-        clients.push(client);
+
+    /// Runs the load with clients that `open` creates, and calls `on_reply` for each reply. The
+    /// clients stop if the future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// If a message cannot be sent, or a client panicked. A timeout is no error: the tally then has
+    /// fewer acknowledgements than messages.
+    pub async fn run(
+        self,
+        open: impl Fn() -> Client,
+        on_reply: impl Fn() + Clone + Send + 'static,
+    ) -> Result<Tally, Error> {
+        let drawn = Arc::new(AtomicU64::new(0));
+        let begun = Instant::now();
+        let mut loops = JoinSet::new();
+        for client in 0..self.clients {
+            let name = Bytes::from(client.to_string());
+            let (load, drawn) = (self.clone(), Arc::clone(&drawn));
+            loops.spawn(Loop { client: open(), name, load, drawn, begun }.run(on_reply.clone()));
+        }
+        let (mut all, mut clients) = (Tally::new(), Vec::new());
+        while let Some(ended) = loops.join_next().await {
+            let (one, client) = ended??;
+            all.add(&one);
+            clients.push(client);
+        }
+        all.took = begun.elapsed();
+        join_all(clients.iter().map(Client::leave)).await;
+        Ok(all)
     }
-    all.took = begun.elapsed();
-    join_all(clients.iter().map(Client::leave)).await;
-    Ok(all)
 }
 
 /// One client.
@@ -122,30 +149,28 @@ struct Loop {
     /// Name of its lock.
     name: Bytes,
     load: Load,
-    bar: ProgressBar,
     /// Number of messages that all clients have begun.
     drawn: Arc<AtomicU64>,
     begun: Instant,
 }
 
 impl Loop {
-    async fn run(self) -> Result<(Tally, Client), Failure> {
+    async fn run(self, on_reply: impl Fn()) -> Result<(Tally, Client), Error> {
         let mut tally = Tally::new();
-        while let Some((number, patience)) = self.draw() {
+        while let Some((number, limit)) = self.draw() {
             let asked = Instant::now();
             tally.sent += 1;
-            let answer = timeout(patience, self.ask(number)).await.unwrap_or(Ok(None));
+            let answer = timeout(limit, self.ask(number)).await.unwrap_or(Ok(None));
             // A client without a reply sends nothing more.
-            let Some(()) = answer.map_err(|error| unanswered::by_error(&self.client, &error))?
+            let Some(()) = answer.map_err(|error| Error::Request(self.client.clone(), error))?
             else {
                 tally.refusal = self.client.refusal();
                 break;
             };
             if self.counts(asked) {
-                tally.acknowledged += 1;
-                tally.latency_us.saturating_record(asked.elapsed().as_micros() as u64);
+                tally.acknowledge(asked.elapsed());
             }
-            self.bar.inc(1);
+            on_reply();
         }
         tally.retried = self.client.standing().borrow().retried;
         Ok((tally, self.client))
@@ -156,7 +181,7 @@ impl Loop {
     fn draw(&self) -> Option<(u64, Duration)> {
         let number = self.drawn.fetch_add(1, Ordering::Relaxed);
         match self.load.amount {
-            Amount::Messages { count, patience } => (number < count).then_some((number, patience)),
+            Amount::Messages { count, timeout } => (number < count).then_some((number, timeout)),
             Amount::Time { warm_up, measure } => {
                 let left = (warm_up + measure).checked_sub(self.begun.elapsed())?;
                 Some((number, left))
@@ -172,22 +197,22 @@ impl Loop {
     }
 
     /// Sends one request and waits for the answer; `None` if the answer is not the expected one.
-    async fn ask(&self, number: u64) -> Result<Option<()>, Error> {
-        let Work::Say(size) = self.load.work else { return self.lock_and_unlock().await };
+    async fn ask(&self, number: u64) -> Result<Option<()>, client::Error> {
+        let Work::Chat(size) = self.load.work else { return self.lock_and_unlock().await };
         self.client.submit(self.message(number, size)).await?.reply().await?;
         Ok(Some(()))
     }
 
-    async fn lock_and_unlock(&self) -> Result<Option<()>, Error> {
+    async fn lock_and_unlock(&self) -> Result<Option<()>, client::Error> {
         let (name, label) = (self.name.clone(), self.load.name.clone());
         let lock = Ask::Lock { names: vec![name.clone()], label, mode: Mode::Now };
-        let Some(Said::Granted { tokens }) = self.said(&lock).await? else { return Ok(None) };
+        let Some(Said::Granted { tokens }) = self.call(&lock).await? else { return Ok(None) };
         let token = tokens.first().map(|(_, token)| *token);
         let unlock = Ask::Unlock { name, token, session: None };
-        Ok((self.said(&unlock).await? == Some(Said::Unlocked)).then_some(()))
+        Ok((self.call(&unlock).await? == Some(Said::Unlocked)).then_some(()))
     }
 
-    async fn said(&self, ask: &Ask) -> Result<Option<Said>, Error> {
+    async fn call(&self, ask: &Ask) -> Result<Option<Said>, client::Error> {
         let reply = self.client.submit(ask.encode()).await?.reply().await?;
         Ok(reply.body.and_then(|body| Said::decode(&body)))
     }
@@ -202,7 +227,7 @@ impl Loop {
 }
 
 impl Tally {
-    fn new() -> Tally {
+    pub(crate) fn new() -> Tally {
         let latency_us = Histogram::new_with_max(LATENCY_MAX_US, 3).expect("sound bounds");
         Tally {
             sent: 0,
@@ -214,6 +239,12 @@ impl Tally {
         }
     }
 
+    /// Counts a reply that took this time.
+    pub(crate) fn acknowledge(&mut self, latency: Duration) {
+        self.acknowledged += 1;
+        self.latency_us.saturating_record(latency.as_micros() as u64);
+    }
+
     fn add(&mut self, other: &Tally) {
         self.sent += other.sent;
         self.acknowledged += other.acknowledged;
@@ -222,29 +253,10 @@ impl Tally {
         self.latency_us.add(&other.latency_us).expect("all have the same bounds");
     }
 
-    /// Returns the failure of a load in which some messages got no answer.
-    pub(super) fn unanswered(&self, what: &str) -> Failure {
-        unanswered::by_client(self.refusal.as_ref(), what)
-    }
-
-    /// Returns the percentiles of the latency as text.
-    pub(super) fn latency(&self) -> String {
-        if self.latency_us.is_empty() {
-            return "no latency was measured".to_owned();
-        }
-        let mut text = "latency in microseconds: ".to_owned();
-        for (name, quantile) in QUANTILES {
-            text += &format!("{name} {}, ", self.latency_us.value_at_quantile(quantile));
-        }
-        text + &format!("max {}", self.latency_us.max())
-    }
-
-    /// Adds the percentiles of the latency to a JSON object.
-    pub(super) fn latency_into(&self, object: &mut Value) {
-        for (name, quantile) in QUANTILES {
-            object[format!("{name}_us")] = json!(self.latency_us.value_at_quantile(quantile));
-        }
-        object["max_us"] = json!(self.latency_us.max());
+    /// Returns the percentiles and the maximum of the latency in microseconds, with their names.
+    #[must_use]
+    pub fn latencies_us(&self) -> [(&'static str, u64); 5] {
+        QUANTILES.map(|(name, quantile)| (name, self.latency_us.value_at_quantile(quantile)))
     }
 }
 
@@ -252,24 +264,16 @@ impl Tally {
 mod tests {
     use super::*;
 
-    /// Fails if a percentile has the wrong label, or if `add` forgets a count.
+    /// Fails if `add` forgets a count, or the latencies of a client.
     #[test]
-    fn tallies_add_up_and_tell_their_percentiles() {
+    fn tallies_add_up() {
         let mut all = Tally::new();
-        assert_eq!(all.latency(), "no latency was measured");
         for part in [1..=500, 501..=1000] {
-            let mut one = Tally { sent: 501, acknowledged: 500, retried: 3, ..Tally::new() };
-            part.for_each(|us| one.latency_us.saturating_record(us));
+            let mut one = Tally { sent: 501, retried: 3, ..Tally::new() };
+            part.for_each(|us| one.acknowledge(Duration::from_micros(us)));
             all.add(&one);
         }
         assert_eq!((all.sent, all.acknowledged, all.retried), (1002, 1000, 6));
-        let told = "latency in microseconds: p50 500, p90 900, p99 990, p99.9 999, max 1000";
-        assert_eq!(all.latency(), told);
-        let mut object = json!({ "clients": 2 });
-        all.latency_into(&mut object);
-        assert_eq!(
-            object.to_string(),
-            r#"{"clients":2,"max_us":1000,"p50_us":500,"p90_us":900,"p99.9_us":999,"p99_us":990}"#
-        );
+        assert_eq!(all.latencies_us().map(|(_, us)| us), [500, 900, 990, 999, 1000]);
     }
 }

@@ -24,7 +24,7 @@ pub struct Acknowledgement {
 }
 
 impl Acknowledgement {
-    /// Returns the line that the ledgers must hold for this message.
+    /// Returns the line that the executed logs must hold for this message.
     #[must_use]
     pub fn line(&self) -> String {
         format!("{} {}: message {}", self.slot, self.client, self.number)
@@ -45,11 +45,11 @@ struct Shared {
     sent: u64,
     last: Option<Instant>,
     /// The latest time at which an acknowledged message was sent.
-    youngest: Option<Instant>,
-    /// The longest time from sending a message to its acknowledgement, since somebody asked for it.
+    last_sent: Option<Instant>,
+    /// The longest time from sending a message to its acknowledgement, since `take_longest`.
     longest: Duration,
     is_over: bool,
-    /// The number of messages in a second, unless the clients send as they like.
+    /// The number of messages per second, if it is limited.
     rate: Option<u32>,
     /// The earliest time of the next message, with such a rate.
     due: Option<Instant>,
@@ -59,7 +59,7 @@ impl Shared {
     fn acknowledge(&mut self, it: Acknowledgement, sent: Instant) {
         self.acknowledged.push(it);
         self.last = Some(Instant::now());
-        self.youngest = self.youngest.max(Some(sent));
+        self.last_sent = self.last_sent.max(Some(sent));
         self.longest = self.longest.max(sent.elapsed());
     }
 }
@@ -68,7 +68,7 @@ impl Shared {
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// The longest pause before a client notices a new rate, or the end.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Storm {
     /// Starts this number of clients. Needs a surrounding `LocalSet`.
@@ -84,7 +84,7 @@ impl Storm {
         let start = |client| {
             let session = Client::open_lossy(cluster, client::new_id(), loss);
             let standing = session.standing();
-            let sending = send_on(client, session, Rc::clone(&shared));
+            let sending = send_loop(client, session, Rc::clone(&shared));
             (tokio::task::spawn_local(sending), standing)
         };
         let (clients, standings) = (0..clients).map(start).unzip();
@@ -135,11 +135,11 @@ impl Storm {
 
     /// Waits until a message sent from now on is acknowledged, and returns the time this took.
     /// Answers to earlier messages do not count: they do not prove that the cluster still works.
-    /// Returns `None` if `patience` ends first.
-    pub async fn next(&self, patience: Duration) -> Option<Duration> {
+    /// Returns `None` if `timeout` ends first.
+    pub async fn next(&self, timeout: Duration) -> Option<Duration> {
         let since = Instant::now();
-        while since.elapsed() < patience {
-            if self.shared.borrow().youngest.is_some_and(|youngest| youngest > since) {
+        while since.elapsed() < timeout {
+            if self.shared.borrow().last_sent.is_some_and(|last_sent| last_sent > since) {
                 return Some(since.elapsed());
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -147,15 +147,15 @@ impl Storm {
         None
     }
 
-    /// Stops sending, waits until all messages are acknowledged or `patience` ends, and returns the
+    /// Stops sending, waits until all messages are acknowledged or `timeout` ends, and returns the
     /// acknowledgements.
     ///
     /// # Errors
     ///
     /// The number of messages that were not acknowledged in time.
-    pub async fn end(self, patience: Duration) -> Result<Vec<Acknowledgement>, u64> {
+    pub async fn end(self, timeout: Duration) -> Result<Vec<Acknowledgement>, u64> {
         self.shared.borrow_mut().is_over = true;
-        let until = tokio::time::Instant::now() + patience;
+        let until = tokio::time::Instant::now() + timeout;
         for mut client in self.clients {
             // A timeout needs no handling here: the count below includes the unanswered message.
             let _ = tokio::time::timeout_at(until, &mut client).await;
@@ -167,7 +167,7 @@ impl Storm {
     }
 }
 
-async fn send_on(client: usize, session: Client, shared: Rc<RefCell<Shared>>) {
+async fn send_loop(client: usize, session: Client, shared: Rc<RefCell<Shared>>) {
     let mut number = 0;
     while !shared.borrow().is_over {
         let sent = Instant::now();
@@ -197,14 +197,14 @@ async fn wait(shared: &RefCell<Shared>) {
 }
 
 impl Shared {
-    /// Returns the time until a client may look again, or `None` if it may send now.
+    /// Returns the time until a client should check again, or `None` if it may send now.
     fn pause(&mut self) -> Option<Duration> {
         let rate = self.rate.filter(|_| !self.is_over)?;
         // After a pause, the clients catch up for a short time only.
-        let due = self.due.max(Instant::now().checked_sub(LOOK))?;
+        let due = self.due.max(Instant::now().checked_sub(POLL_INTERVAL))?;
         match due.checked_duration_since(Instant::now()) {
-            _ if rate == 0 => Some(LOOK),
-            Some(early) if !early.is_zero() => Some(early.min(LOOK)),
+            _ if rate == 0 => Some(POLL_INTERVAL),
+            Some(early) if !early.is_zero() => Some(early.min(POLL_INTERVAL)),
             _ => {
                 self.due = Some(due + Duration::from_secs(1) / rate);
                 None

@@ -1,0 +1,67 @@
+//! The set-up that the benches share: folders, local clusters, load, and the command line.
+
+#![allow(dead_code, reason = "each bench uses a part")]
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use indelible::client::Client;
+use indelible::tools::load::{Amount, Load, Work};
+use indelible::tools::local::{Options, Rig};
+
+pub(crate) type Outcome<T> = Result<T, Box<dyn Error>>;
+
+/// The time limit of each request, and of each step of a bench.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(900);
+
+/// Returns the folder for stores: `INDELIBLE_BENCH_DIR`, or one below `target`.
+pub(crate) fn data() -> PathBuf {
+    std::env::var_os("INDELIBLE_BENCH_DIR").map_or(env!("CARGO_TARGET_TMPDIR").into(), Into::into)
+}
+
+/// Returns the numbers on the command line, without the flag that cargo adds.
+pub(crate) fn numbers() -> Result<Vec<u64>, String> {
+    let words = std::env::args().skip(1).filter(|word| word != "--bench");
+    words.map(|word| word.parse().map_err(|_| format!("{word} is no number"))).collect()
+}
+
+/// Returns the date and the state of the machine, for later readers of a table.
+pub(crate) fn conditions() -> Outcome<String> {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let (kernel, load) = (read("/proc/sys/kernel/osrelease"), read("/proc/loadavg"));
+    let cores = std::thread::available_parallelism()?;
+    let date = humantime::format_rfc3339_seconds(SystemTime::now());
+    let (kernel, load) = (kernel.trim(), load.split(' ').next().unwrap_or("?"));
+    Ok(format!("{date}, {cores} cores, Linux {kernel}, load {load} before"))
+}
+
+/// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
+pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<Rig> {
+    let mut rig = Rig::format(Options {
+        nodes,
+        data: data(),
+        keep: false,
+        program: env!("CARGO_BIN_EXE_indelible").into(),
+        allow_faults: false,
+        log: "warn".to_owned(),
+    })?;
+    rig.set_flags(flags);
+    rig.start_all()?;
+    rig.ready(TIMEOUT).await?;
+    Ok(rig)
+}
+
+/// Returns a load of `count` chat messages of `bytes` bytes, under the default name of `chat`.
+pub(crate) fn load(clients: usize, bytes: usize, count: u64) -> Load {
+    Load::new(clients, "anon", Work::Chat(bytes), Amount::Messages { count, timeout: TIMEOUT })
+}
+
+/// Sends these messages, and returns the number of acknowledgements per second.
+pub(crate) async fn send(rig: &Rig, clients: usize, bytes: usize, count: u64) -> Outcome<f64> {
+    let tally = load(clients, bytes, count).run(|| Client::connect(rig.cluster()), || ()).await?;
+    if tally.acknowledged < count {
+        return Err(format!("{} of {count} messages were acknowledged", tally.acknowledged).into());
+    }
+    Ok(count as f64 / tally.took.as_secs_f64())
+}

@@ -1,0 +1,59 @@
+//! The output of a load, for `bench` and `chat --batch`: its latencies and its failures.
+
+use serde_json::{Value, json};
+
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::unanswered;
+use crate::tools::load::{Error, Tally};
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Request(client, error) => unanswered::by_error(&client, &error),
+            Error::Panicked(error) => Failure::new(Status::Internal, error),
+        }
+    }
+}
+
+/// Returns the failure of a load in which some messages got no reply, which `what` describes.
+pub(crate) fn timed_out(tally: &Tally, what: &str) -> Failure {
+    unanswered::by_client(tally.refusal.as_ref(), what)
+}
+
+/// Returns the percentiles of the latency as text.
+pub(crate) fn latency(tally: &Tally) -> String {
+    if tally.acknowledged == 0 {
+        return "no latency was measured".to_owned();
+    }
+    let figures = tally.latencies_us().map(|(name, us)| format!("{name} {us}"));
+    format!("latency in microseconds: {}", figures.join(", "))
+}
+
+/// Adds the percentiles of the latency to a JSON object, and returns it as text.
+pub(crate) fn with_latency(mut object: Value, tally: &Tally) -> String {
+    for (name, us) in tally.latencies_us() {
+        object[format!("{name}_us")] = json!(us);
+    }
+    object.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Fails if a percentile has the wrong label.
+    #[test]
+    fn percentiles_have_their_labels() {
+        let mut tally = Tally::new();
+        assert_eq!(latency(&tally), "no latency was measured");
+        (1..=1000).for_each(|us| tally.acknowledge(Duration::from_micros(us)));
+        let text = "latency in microseconds: p50 500, p90 900, p99 990, p99.9 999, max 1000";
+        assert_eq!(latency(&tally), text);
+        assert_eq!(
+            with_latency(json!({ "clients": 2 }), &tally),
+            r#"{"clients":2,"max_us":1000,"p50_us":500,"p90_us":900,"p99.9_us":999,"p99_us":990}"#
+        );
+    }
+}
