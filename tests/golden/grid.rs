@@ -1,8 +1,8 @@
-//! The grid of the page, built from moments as `src/web/page/model.js` does it.
+//! The grid of the page, built from moments as `src/apps/web/page/model.js` does it.
 
 use std::collections::BTreeMap;
 
-use indelible::scenes::{Cell, Contents, Moment, What};
+use indelible::apps::replay::{Cell, Contents, Moment, What};
 
 /// The state that the page shows after a run.
 #[derive(Debug, Default)]

@@ -1,9 +1,9 @@
 //! Transcripts of the protocol: each file in `scripts` is a scene that this test runs.
 //!
-//! The book in `src/scenes/book.rs` lists the scenes in their reading order, and `indelible replay`
-//! plays them. Each scene drives a cluster in memory, message by message, through the public API of
-//! the core. After every command the invariants are checked over all nodes. So even a transcript
-//! that was renewed carelessly cannot show two different decisions for a slot.
+//! The book in `src/apps/replay/book.rs` lists the scenes in their reading order, and `indelible
+//! replay` plays them. Each scene drives a cluster in memory, message by message, through the
+//! public API of the core. After every command the invariants are checked over all nodes. So even a
+//! transcript that was renewed carelessly cannot show two different decisions for a slot.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --test golden` renews the transcripts. Compare each changed
 //! line with the rules of the protocol.
@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 
 use goldenscript::generate;
 use grid::Grid;
-use indelible::scenes::book::BOOK;
-use indelible::scenes::{Moment, Script, What};
+use indelible::apps::replay::book::BOOK;
+use indelible::apps::replay::{Moment, Script, What};
 
 #[test]
 fn the_scripts() {
@@ -29,7 +29,7 @@ fn the_scripts() {
     for path in paths {
         println!("{}", path.display());
         let name = path.file_name().and_then(|name| name.to_str()).expect("a name");
-        assert!(known.contains(name), "{name} is missing in src/scenes/book.rs");
+        assert!(known.contains(name), "{name} is missing in src/apps/replay/book.rs");
         goldenscript::run(&mut Script::default(), &path).expect("a script that can be read");
     }
 }
@@ -57,8 +57,9 @@ fn every_step_has_words() {
             What::Note(text) | What::Sentence(text) => !text.is_empty(),
             _ => false,
         };
-        let told: BTreeSet<u64> = moments.iter().filter(has_words).map(|moment| moment.t).collect();
-        let silent = moments.iter().find(|moment| !told.contains(&moment.t));
+        let narrated: BTreeSet<u64> =
+            moments.iter().filter(has_words).map(|moment| moment.t).collect();
+        let silent = moments.iter().find(|moment| !narrated.contains(&moment.t));
         assert_eq!(silent, None, "{}", scene.name);
     }
 }

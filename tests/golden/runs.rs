@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use indelible::apps::replay::from_sim::SimRecorder;
+use indelible::apps::replay::{Cell, Contents};
 use indelible::paxos::NodeId;
-use indelible::scenes::film::Film;
-use indelible::scenes::{Cell, Contents};
-use indelible::sim::{self, Shot, Weather};
+use indelible::sim::{self, Scenario, Shot};
 
 use crate::grid::Grid;
 
-/// Fails if the page shows another disk than the simulator has: if a film that begins later lacks
-/// what was written before, for example, or if a restart keeps the disk of a lost store.
+/// Fails if the page shows another disk than the simulator has: if a recording that begins later
+/// lacks what was written before, for example, or if a restart keeps the disk of a lost store.
 #[test]
 fn the_page_of_a_run_shows_what_the_disks_hold() {
     let even_and_odd = [0, 1].map(|first| thread::spawn(move || compare((first..100).step_by(2))));
@@ -23,25 +23,27 @@ fn the_page_of_a_run_shows_what_the_disks_hold() {
 
 fn compare(seeds: impl Iterator<Item = u64>) {
     for seed in seeds {
-        let mut weather = Weather::draw(seed, None);
-        weather.storm_ticks /= 4;
-        let film = Film::of_run(&weather, seed % 2 * 150);
-        let shown = Arc::new(Mutex::new((film, BTreeMap::new())));
+        let mut scenario = Scenario::draw(seed, None);
+        scenario.storm_ticks /= 4;
+        let recorder = SimRecorder::of_run(&scenario, seed % 2 * 150);
+        let shown = Arc::new(Mutex::new((recorder, BTreeMap::new())));
         let seen = Arc::clone(&shown);
         let see = move |shot: Shot<'_>| {
-            let (film, disks) = &mut *seen.lock().expect("nobody panicked");
-            film.see(&shot);
+            let (recorder, disks) = &mut *seen.lock().expect("nobody panicked");
+            recorder.see(&shot);
             let held = match &shot {
                 Shot::Done(node, Some(_), disk) => Some((*node, disk)),
                 Shot::Note(line, disk) => line.node.map(|node| (node, disk)),
                 _ => None,
             };
-            disks.extend(held.filter(|_| !film.is_over()).map(|(id, it)| (id, Contents::of(it))));
+            disks.extend(
+                held.filter(|_| !recorder.is_over()).map(|(id, it)| (id, Contents::of(it))),
+            );
         };
         let camera = Arc::new(Mutex::new(see));
-        sim::run_filmed(seed, weather, camera).expect("the run keeps all rules");
-        let (film, disks) = &mut *shown.lock().expect("nobody panicked");
-        let grid = Grid::after(&film.finish());
+        sim::run_filmed(seed, scenario, camera).expect("the run keeps all rules");
+        let (recorder, disks) = &mut *shown.lock().expect("nobody panicked");
+        let grid = Grid::after(&recorder.finish());
         for (id, node) in grid.nodes.iter().enumerate().filter(|(_, node)| node.role != "down") {
             let Contents { promised, mark, cells, .. } = &disks[&NodeId(id as u16)];
             let cell = |Cell(slot, ballot, value): &Cell| (slot.0, (ballot.clone(), value.clone()));

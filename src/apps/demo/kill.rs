@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::stage::{CLIENTS, Stage, tell};
+use super::stage::{CLIENTS, Stage, print_command};
 use super::{Error, proof, refuted};
 use crate::paxos::NodeId;
 use crate::tools::local::{self, Rig};
@@ -65,7 +65,7 @@ async fn kill_the_leader(stage: &mut Stage<'_>) -> Result<(), Error> {
     stage.kill(&[leader], "It leads").await?;
     let took = stage.went_on().await?;
     writeln!(stage.out, "  The others elected another and went on after {took:.0?}.")?;
-    stage.tell_leader().await?;
+    stage.print_leader().await?;
     stage.come_back(&[leader]).await
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn prove(stage: Stage<'_>, program: &Path) -> Result<(), Error>
     rig.kill_all(&all);
     writeln!(out, "\nThe proof. All replicas are killed; what do their disks hold?")?;
     let audited = proof::prove(program, &rig, &acknowledged)?;
-    tell(out, &audited.command, &audited.said)?;
+    print_command(out, &audited.command, &audited.said)?;
     let (count, of) = (acknowledged.len(), all.len());
     let majority = of / 2 + 1;
     writeln!(

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::stage::{PATIENCE, replicas, tell};
+use super::stage::{PATIENCE, print_command, replicas};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
@@ -134,7 +134,7 @@ impl<W: Write> Play<'_, W> {
         if said.ok {
             return Err(refuted("an old token passed for the current one"));
         }
-        tell(self.out, &stale, &said.err)?;
+        print_command(self.out, &stale, &said.err)?;
         kill_process(pid, Signal::CONT).map_err(std::io::Error::from)?;
         let status = ended(&mut holder).await?;
         writeln!(
@@ -199,7 +199,7 @@ impl<W: Write> Play<'_, W> {
         if !said.ok {
             return Err(refuted(format!("audit says {}\n{}", said.err, said.out)));
         }
-        tell(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &said.out)
+        print_command(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &said.out)
     }
 
     /// Starts a holder, and waits until it has the lock.
@@ -239,7 +239,7 @@ impl<W: Write> Play<'_, W> {
         object["holder"]["token"].as_u64().ok_or_else(|| refuted("a held lock has a token"))
     }
 
-    fn run(&self, line: &str) -> Result<program::Said, Error> {
+    fn run(&self, line: &str) -> Result<program::Output, Error> {
         let file = self.rig.cluster_file();
         let mut words: Vec<&std::ffi::OsStr> = line.split(' ').map(AsRef::as_ref).collect();
         words.splice(1..1, ["-f".as_ref(), Path::new(&file).as_os_str()]);

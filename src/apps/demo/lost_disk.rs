@@ -85,7 +85,7 @@ async fn carry_the_quorum(stage: &mut Stage<'_>, lost: NodeId) -> Result<(), Err
     stage.kill(&[old], "Two are left, and one of them was replaced").await?;
     let took = stage.went_on().await?;
     writeln!(stage.out, "  They went on after {took:.0?}: the replaced one carries the quorum.")?;
-    stage.tell_leader().await?;
+    stage.print_leader().await?;
     stage.come_back(&[old]).await
 }
 

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::stage::{PATIENCE, replicas, tell};
+use super::stage::{PATIENCE, print_command, replicas};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::Service;
 use crate::paxos::NodeId;
@@ -191,7 +191,7 @@ impl<W: Write> Play<'_, W> {
         if !said.ok {
             return Err(refuted(format!("audit says {}\n{}", said.err, said.out)));
         }
-        tell(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &said.out)
+        print_command(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &said.out)
     }
 
     /// Starts a client whose output goes to a file.
@@ -215,11 +215,11 @@ impl<W: Write> Play<'_, W> {
         if !said.ok {
             return Err(refuted(format!("poll {line}: {}", said.err)));
         }
-        tell(self.out, &format!("poll {line}"), &said.out)?;
+        print_command(self.out, &format!("poll {line}"), &said.out)?;
         Ok(said.out)
     }
 
-    fn run(&self, line: &str) -> Result<program::Said, Error> {
+    fn run(&self, line: &str) -> Result<program::Output, Error> {
         // Only questions are in quotes.
         let parts = line.split('"').enumerate();
         let mut words: Vec<String> = vec!["poll".to_owned()];

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct Output {
     /// Whether the exit status was 0.
     pub(super) ok: bool,
     pub(super) out: String,
@@ -25,7 +25,7 @@ pub(super) fn run<A: AsRef<OsStr>>(
     program: &Path,
     folder: &Path,
     args: impl IntoIterator<Item = A>,
-) -> io::Result<Said> {
+) -> io::Result<Output> {
     let mut command = Command::new(program);
     command.args(args).current_dir(folder);
     for (name, _) in std::env::vars_os() {
@@ -34,7 +34,7 @@ pub(super) fn run<A: AsRef<OsStr>>(
         }
     }
     let output = command.output()?;
-    Ok(Said {
+    Ok(Output {
         ok: output.status.success(),
         out: String::from_utf8(output.stdout).map_err(io::Error::other)?,
         err: String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "),

@@ -1,6 +1,6 @@
 //! The proof: a comparison of the disks with the clients' acknowledgements.
 //!
-//! A separate process, `indelible audit`, reads the ledgers when no server runs any more. This
+//! A separate process, `indelible audit`, reads the stores when no server runs any more. This
 //! module checks what only the clients of a play know: all messages differ, and each client's
 //! messages are in the order in which it sent them.
 

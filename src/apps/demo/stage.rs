@@ -87,7 +87,7 @@ impl<'o> Stage<'o> {
             writeln!(self.out, "  Replica {node} is back: read {read} records in {ms} ms.")?;
         }
         writeln!(self.out, "  {took:.0?} after the start of the first, answers come.")?;
-        self.tell_leader().await
+        self.print_leader().await
     }
 
     /// Restarts a replica on its own store.
@@ -101,12 +101,12 @@ impl<'o> Stage<'o> {
         if file.exists() {
             std::fs::remove_file(file)?;
         }
-        told(&mut self.rig, node, &self.flags);
+        set_flags(&mut self.rig, node, &self.flags);
         Ok(self.rig.replace(node)?)
     }
 
     /// Prints which replica leads, and what it adopted when it became leader.
-    pub(super) async fn tell_leader(&mut self) -> Result<(), Error> {
+    pub(super) async fn print_leader(&mut self) -> Result<(), Error> {
         if let Some(leader) = self.rig.leader().await {
             let log = self.rig.log(leader);
             let adopted = last_value(&log, "adopted=");
@@ -152,21 +152,21 @@ pub(super) fn names(nodes: &[NodeId]) -> String {
 }
 
 fn start(rig: &mut Rig, node: NodeId, flags: &[String]) -> Result<(), Error> {
-    told(rig, node, flags);
+    set_flags(rig, node, flags);
     Ok(rig.start(node)?)
 }
 
 /// Sets the flags for the next replica that is started.
-fn told(rig: &mut Rig, node: NodeId, flags: &[String]) {
+fn set_flags(rig: &mut Rig, node: NodeId, flags: &[String]) {
     let file = format!("--log-file={}", rig.folder().join(executed(node)).display());
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain([file.as_str()]).collect();
     rig.set_flags(&flags);
 }
 
 /// Prints a command and its output.
-pub(super) fn tell(out: &mut dyn Write, command: &str, said: &str) -> Result<(), Error> {
+pub(super) fn print_command(out: &mut dyn Write, command: &str, output: &str) -> Result<(), Error> {
     writeln!(out, "  $ indelible {command}")?;
-    for line in said.lines() {
+    for line in output.lines() {
         writeln!(out, "  {line}")?;
     }
     Ok(())

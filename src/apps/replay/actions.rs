@@ -1,34 +1,34 @@
-//! The deeds of a running node in one step, and the words for them. A trace names no values.
+//! The actions of a running node in one step, and the words for them. A trace names no values.
 
-use super::narration::{self, Clause};
+use super::narration::{self, Phrase};
 use crate::node::trace::{Sent, Written};
 use crate::paxos::{Ballot, NodeId, Slot};
 
 /// An act of a node.
 #[derive(Debug)]
-pub(super) enum Deed {
+pub(super) enum Action {
     /// It sends the same message to these nodes.
-    Sends { message: Told, to: Vec<NodeId> },
+    Sends { message: MessageSummary, to: Vec<NodeId> },
     /// It writes these records.
     Writes(Vec<Written>),
     /// It knows that the slots from the first to the second one are decided.
     Decides { first: Slot, end: Slot, leads: bool },
     /// Anything else.
-    Does(Clause),
+    Does(Phrase),
 }
 
 /// A message, as far as a trace shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct MessageSummary {
     pub(super) kind: String,
     pub(super) ballot: Option<Ballot>,
     /// The first slot of its commands, and the slot after the last one.
     pub(super) slots: Option<(Slot, Slot)>,
 }
 
-impl Told {
+impl MessageSummary {
     /// `own` is the ballot that the sender has promised.
-    pub(super) fn of(sent: &Sent, own: Option<Ballot>) -> Told {
+    pub(super) fn of(sent: &Sent, own: Option<Ballot>) -> MessageSummary {
         let claim = sent.claim.as_ref();
         let voted = claim.and_then(|claim| claim.voted);
         let ballot = match &*sent.kind {
@@ -36,7 +36,7 @@ impl Told {
             _ => claim.and_then(|claim| claim.promised),
         };
         let slots = sent.slots.or(voted.map(|chain| (chain.from, chain.end)));
-        Told { kind: sent.kind.clone().into_owned(), ballot, slots }
+        MessageSummary { kind: sent.kind.clone().into_owned(), ballot, slots }
     }
 
     /// Returns the text beside the arrow.
@@ -53,7 +53,7 @@ impl Told {
         }
     }
 
-    fn clause(&self, to: &[NodeId]) -> Clause {
+    fn phrase(&self, to: &[NodeId]) -> Phrase {
         let to = narration::nodes(to);
         let ballot = self.ballot.map_or_else(|| "?".to_owned(), |ballot| ballot.to_string());
         let slots =
@@ -82,64 +82,64 @@ impl Told {
             "Handover" => ("ask", format!("{to} to take over")),
             kind => ("send", format!("{to} the message {kind}")),
         };
-        Clause(verb, rest)
+        Phrase(verb, rest)
     }
 }
 
 /// Adds an act to those of the same node in the same step. Equal messages become one.
-pub(super) fn add(deeds: &mut Vec<Deed>, deed: Deed) {
-    match deed {
+pub(super) fn add(actions: &mut Vec<Action>, action: Action) {
+    match action {
         // A decision is the reason for what the node does next.
-        Deed::Decides { end: next, .. } => {
-            let known = deeds.iter_mut().find_map(|known| match known {
-                Deed::Decides { end, .. } => Some(end),
+        Action::Decides { end: next, .. } => {
+            let known = actions.iter_mut().find_map(|known| match known {
+                Action::Decides { end, .. } => Some(end),
                 _ => None,
             });
             if let Some(end) = known {
                 *end = next;
                 return;
             }
-            let sends = deeds.iter().position(|known| matches!(known, Deed::Sends { .. }));
-            deeds.insert(sends.unwrap_or(deeds.len()), deed);
+            let sends = actions.iter().position(|known| matches!(known, Action::Sends { .. }));
+            actions.insert(sends.unwrap_or(actions.len()), action);
         }
-        Deed::Sends { message, to: more } => {
-            let same = deeds.iter_mut().find_map(|known| match known {
-                Deed::Sends { message: it, to } if *it == message => Some(to),
+        Action::Sends { message, to: more } => {
+            let same = actions.iter_mut().find_map(|known| match known {
+                Action::Sends { message: it, to } if *it == message => Some(to),
                 _ => None,
             });
             match same {
                 Some(to) => to.extend(more),
-                None => deeds.push(Deed::Sends { message, to: more }),
+                None => actions.push(Action::Sends { message, to: more }),
             }
         }
-        deed => deeds.push(deed),
+        action => actions.push(action),
     }
 }
 
-/// Returns the clauses for the acts of a node.
-pub(super) fn clauses(deeds: &[Deed]) -> Vec<Clause> {
-    let one = |deed: &Deed| match deed {
-        Deed::Sends { message, to } => message.clause(to),
-        Deed::Writes(records) => Clause("write", written(records)),
-        Deed::Decides { first, end, leads } => {
+/// Returns the phrases for the acts of a node.
+pub(super) fn phrases(actions: &[Action]) -> Vec<Phrase> {
+    let one = |action: &Action| match action {
+        Action::Sends { message, to } => message.phrase(to),
+        Action::Writes(records) => Phrase("write", written(records)),
+        Action::Decides { first, end, leads } => {
             let are = if end.since(*first) > 1 { "are" } else { "is" };
             let decided = format!("{} {are} decided", range(*first, *end));
             match leads {
-                true => Clause("count", format!("the votes of a majority: {decided}")),
-                false => Clause("learn", format!("that {decided}")),
+                true => Phrase("count", format!("the votes of a majority: {decided}")),
+                false => Phrase("learn", format!("that {decided}")),
             }
         }
-        Deed::Does(clause) => clause.clone(),
+        Action::Does(phrase) => phrase.clone(),
     };
-    deeds.iter().map(one).collect()
+    actions.iter().map(one).collect()
 }
 
-/// Returns clauses for a change of roles. `promised` is the highest ballot that the node knows.
+/// Returns phrases for a change of roles. `promised` is the highest ballot that the node knows.
 pub(super) fn change(
     node: NodeId,
     (before, after): (&str, &str),
     promised: Option<Ballot>,
-) -> Vec<Clause> {
+) -> Vec<Phrase> {
     let ballot = promised.map_or_else(|| "?".to_owned(), |ballot| ballot.to_string());
     let why = match promised {
         Some(other) if other.node != node => {
@@ -148,7 +148,7 @@ pub(super) fn change(
         _ => "down, because it has lost touch with a majority".to_owned(),
     };
     match (before, after) {
-        ("leads", "follows" | "canvasses") => vec![Clause("step", why)],
+        ("leads", "follows" | "canvasses") => vec![Phrase("step", why)],
         _ => narration::role(before, after, &ballot),
     }
 }

@@ -1,6 +1,6 @@
-//! The film of a run: puts on a tape what the simulator shows.
+//! Records a run of the simulator on a timeline.
 //!
-//! The simulator has a clock, and most of its events are routine. So the film leaves out heartbeats
+//! The simulator has a clock, and most of its events are routine. So the page leaves out heartbeats
 //! and idle time, and what happens at almost the same time at several nodes is one step. An effect
 //! never shares the step of its cause.
 
@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use super::moment::{Moment, What};
-use super::narration::{self, Clause};
-use super::timeline::{AtNode, Letter, Timeline};
+use super::narration::{self, Phrase};
+use super::timeline::{AtNode, Packet, Timeline};
 use crate::node::Event;
 use crate::paxos::{
     AcceptorState, ClientId, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Record,
@@ -17,7 +17,7 @@ use crate::paxos::{
 };
 use crate::sim::{Line, Scenario, Shot};
 
-/// The film ends after this number of steps.
+/// The recording ends after this number of steps.
 pub const STEPS: u64 = 300;
 
 /// The maximum time between the events of a step, in milliseconds.
@@ -25,50 +25,50 @@ pub const STEP_MS: u64 = 20;
 
 /// Records the shots of a run.
 #[derive(Debug)]
-pub struct Film {
-    tape: Timeline,
+pub struct SimRecorder {
+    timeline: Timeline,
     /// The number of steps to leave out at the beginning.
     skips: u64,
-    /// The first and the last step of the film, as soon as they are known.
+    /// The first and the last step of the recording, as soon as they are known.
     first: Option<u64>,
     end: Option<u64>,
     turn: Option<Turn>,
     /// The messages that are under way.
-    flying: Vec<Letter>,
+    flying: Vec<Packet>,
     /// The nodes that have acted in the present step, its time, and its first message.
     acted: BTreeSet<NodeId>,
     began_ms: u64,
-    first_letter: u64,
+    first_packet: u64,
     /// The time of each step.
     times: BTreeMap<u64, u64>,
     /// The requests that each node is known to have.
     requests: BTreeSet<(NodeId, ClientId, RequestNumber)>,
 }
 
-/// A turn of a node: the events that it handles, and its acts.
+/// A turn of a node: the events that it handles, and their effects.
 #[derive(Debug)]
 struct Turn {
     at_ms: u64,
     node: NodeId,
     inputs: Vec<Input>,
-    deeds: Vec<Deed>,
+    effects: Vec<Effect>,
 }
 
 #[derive(Debug)]
-enum Deed {
+enum Effect {
     Records(Record),
     Syncs,
     Sends(Envelope),
 }
 
-impl Film {
-    /// Begins a film of a new cluster. It leaves out this number of steps.
+impl SimRecorder {
+    /// Begins a recording of a new cluster. It leaves out this number of steps.
     #[must_use]
-    pub fn new(members: u16, skips: u64) -> Film {
-        let mut tape = Timeline::default();
-        tape.cluster(members);
-        Film {
-            tape,
+    pub fn new(members: u16, skips: u64) -> SimRecorder {
+        let mut timeline = Timeline::default();
+        timeline.cluster(members);
+        SimRecorder {
+            timeline,
             skips,
             first: (skips == 0).then_some(0),
             end: None,
@@ -76,18 +76,19 @@ impl Film {
             flying: Vec::new(),
             acted: BTreeSet::new(),
             began_ms: 0,
-            first_letter: 0,
+            first_packet: 0,
             times: BTreeMap::new(),
             requests: BTreeSet::new(),
         }
     }
 
-    /// Begins a film of a run in this weather. Machines that join later are down at first.
+    /// Begins a recording of a run in this scenario. Machines that join later are down at first.
     #[must_use]
-    pub fn of_run(weather: &Scenario, skips: u64) -> Film {
-        let mut film = Film::new(weather.machines(), skips);
-        (weather.members..weather.machines()).for_each(|node| film.tape.absent(NodeId(node)));
-        film
+    pub fn of_run(scenario: &Scenario, skips: u64) -> SimRecorder {
+        let mut recorder = SimRecorder::new(scenario.machines(), skips);
+        (scenario.members..scenario.machines())
+            .for_each(|node| recorder.timeline.absent(NodeId(node)));
+        recorder
     }
 
     /// Records a shot.
@@ -97,24 +98,24 @@ impl Film {
             Shot::Turn(at_ms, node, events) => {
                 let inputs = events.iter().filter_map(input).collect();
                 let (at_ms, node) = (*at_ms, *node);
-                self.turn = Some(Turn { at_ms, node, inputs, deeds: Vec::new() });
+                self.turn = Some(Turn { at_ms, node, inputs, effects: Vec::new() });
             }
             Shot::Observed(observed) => {
                 if let Some(turn) = &mut self.turn {
-                    turn.deeds.extend(deed(turn.node, *observed));
+                    turn.effects.extend(effect(turn.node, *observed));
                 }
             }
             Shot::Done(_, replica, disk) => self.play(*replica, disk),
             Shot::Lost(envelope) => {
-                if let Some(letter) = self.take(envelope) {
-                    self.tape.stay();
-                    self.tape.lose(&letter);
+                if let Some(packet) = self.take(envelope) {
+                    self.timeline.stay();
+                    self.timeline.lose(&packet);
                 }
             }
         }
     }
 
-    /// Whether the film has all its steps. The run may go on.
+    /// Whether the recording has all its steps. The run may go on.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.end.is_some()
@@ -123,17 +124,17 @@ impl Film {
     /// Returns the number of steps of the whole run up to now.
     #[must_use]
     pub fn steps(&self) -> u64 {
-        self.tape.last()
+        self.timeline.last()
     }
 
-    /// Ends the film, perhaps in the middle of a turn, and returns its moments.
+    /// Ends the recording, perhaps in the middle of a turn, and returns its moments.
     pub fn finish(&mut self) -> Vec<Moment> {
         if let Some(node) = self.turn.as_ref().map(|turn| turn.node) {
             self.play(None, &AcceptorState::default());
-            self.tape.write(node);
+            self.timeline.write(node);
         }
         let end = self.end.unwrap_or(u64::MAX);
-        let mut moments = self.tape.finish();
+        let mut moments = self.timeline.finish();
         moments.retain(|moment| moment.t <= end);
         for Moment { t, what, .. } in &mut moments {
             if let (What::Sentence(text), Some(at_ms)) = (what, self.times.get(t)) {
@@ -145,40 +146,40 @@ impl Film {
 
     /// Begins a turn of a node. It shares the present step if the node has done nothing there, and
     /// if the step has not sent what the node gets.
-    fn begin(&mut self, at_ms: u64, node: NodeId, letters: &[Letter]) {
-        let is_cause = |(id, _): &Letter| *id >= self.first_letter;
+    fn begin(&mut self, at_ms: u64, node: NodeId, packets: &[Packet]) {
+        let is_cause = |(id, _): &Packet| *id >= self.first_packet;
         let is_late = at_ms > self.began_ms + STEP_MS;
         let is_new = self.times.is_empty() || self.acted.contains(&node);
-        if is_new || is_late || letters.iter().any(is_cause) {
+        if is_new || is_late || packets.iter().any(is_cause) {
             self.cut();
-            self.tape.begin_wave();
+            self.timeline.begin_wave();
             self.acted.clear();
-            (self.began_ms, self.first_letter) = (at_ms, self.tape.next_letter());
-            self.times.insert(self.tape.last() + 1, at_ms);
+            (self.began_ms, self.first_packet) = (at_ms, self.timeline.next_packet());
+            self.times.insert(self.timeline.last() + 1, at_ms);
         } else {
-            self.tape.begin_turn();
+            self.timeline.begin_turn();
         }
         self.acted.insert(node);
     }
 
-    /// Begins or ends the film between two steps, if it is time.
+    /// Begins or ends the recording between two steps, if it is time.
     fn cut(&mut self) {
-        let last = self.tape.last();
+        let last = self.timeline.last();
         match self.first {
             None if last >= self.skips => {
-                self.tape.begin_here();
+                self.timeline.begin_here();
                 self.flying.clear();
-                self.first = Some(self.tape.last());
+                self.first = Some(self.timeline.last());
             }
             Some(first) if self.end.is_none() && last >= first + STEPS => self.end = Some(last),
             _ => {}
         }
     }
 
-    /// Replays a turn on the tape, unless it is routine.
+    /// Replays a turn on the timeline, unless it is routine.
     fn play(&mut self, replica: Option<&Replica>, disk: &AcceptorState) {
-        let Some(Turn { at_ms, node, mut inputs, deeds }) = self.turn.take() else { return };
-        let (role, decided) = self.tape.known(node);
+        let Some(Turn { at_ms, node, mut inputs, effects }) = self.turn.take() else { return };
+        let (role, decided) = self.timeline.known(node);
         let leads = replica.is_some_and(Replica::is_leading);
         let received = narration::received(&inputs);
         inputs.retain(|input| match input {
@@ -189,99 +190,99 @@ impl Film {
             _ => true,
         });
         let is_message = |input: &Input| matches!(input, Input::Message(_));
-        let is_told = |deed: &Deed| match deed {
-            Deed::Records(record) => narration::writes(std::slice::from_ref(record)).is_some(),
-            Deed::Syncs => false,
-            Deed::Sends(_) => true,
+        let is_shown = |effect: &Effect| match effect {
+            Effect::Records(record) => narration::writes(std::slice::from_ref(record)).is_some(),
+            Effect::Syncs => false,
+            Effect::Sends(_) => true,
         };
         let is_changed = replica.is_some_and(|replica| {
             super::show::role(replica) != role || replica.decided() != decided
         });
-        if !is_changed && !inputs.iter().any(is_message) && !deeds.iter().any(is_told) {
-            self.tape.stay();
+        if !is_changed && !inputs.iter().any(is_message) && !effects.iter().any(is_shown) {
+            self.timeline.stay();
             self.acted.insert(node);
-            self.replay(node, deeds);
+            self.replay(node, effects);
             return;
         }
         let messages = inputs.iter().filter_map(|input| match input {
             Input::Message(envelope) => Some(envelope),
             _ => None,
         });
-        let letters: Vec<Letter> = messages.filter_map(|envelope| self.take(envelope)).collect();
-        if !is_changed && deeds.is_empty() {
-            // Who only gets messages need not begin a step.
+        let packets: Vec<Packet> = messages.filter_map(|envelope| self.take(envelope)).collect();
+        if !is_changed && effects.is_empty() {
+            // A node that only gets messages need not begin a step.
             self.acted.remove(&node);
         }
-        self.begin(at_ms, node, &letters);
-        letters.iter().for_each(|letter| self.tape.arrive(letter));
-        self.tape.inputs(node, &inputs);
+        self.begin(at_ms, node, &packets);
+        packets.iter().for_each(|packet| self.timeline.arrive(packet));
+        self.timeline.inputs(node, &inputs);
         if let Some(replica) = replica {
-            self.tape.role(node, replica);
+            self.timeline.role(node, replica);
         }
-        self.replay(node, deeds);
+        self.replay(node, effects);
         if let Some(replica) = replica {
             let votes = disk.votes(decided).take_while(|(slot, _)| *slot < replica.decided());
             let notices = votes.map(|(slot, vote)| Notice::Decided(slot, vote.command.clone()));
             let notices: Vec<Notice> = notices.collect();
-            self.tape.notices(node, replica, &notices, narration::has_vote(&inputs));
+            self.timeline.notices(node, replica, &notices, narration::has_vote(&inputs));
         }
         let received = narration::received(&inputs).or(received);
-        self.tape.end_turn(node, received.or(Some(Clause("wait", String::new()))));
+        self.timeline.end_turn(node, received.or(Some(Phrase("wait", String::new()))));
     }
 
-    fn replay(&mut self, node: NodeId, deeds: Vec<Deed>) {
+    fn replay(&mut self, node: NodeId, effects: Vec<Effect>) {
         let mut messages = Vec::new();
-        for deed in deeds {
-            let observed = match &deed {
-                Deed::Records(record) => Observed::Recorded(record),
-                Deed::Syncs => Observed::Synced,
-                Deed::Sends(envelope) => {
+        for effect in effects {
+            let observed = match &effect {
+                Effect::Records(record) => Observed::Recorded(record),
+                Effect::Syncs => Observed::Synced,
+                Effect::Sends(envelope) => {
                     messages.push(envelope.clone());
                     continue;
                 }
             };
             self.send(node, mem::take(&mut messages));
-            AtNode(&mut self.tape, node).hear(observed);
+            AtNode(&mut self.timeline, node).hear(observed);
         }
         self.send(node, messages);
     }
 
     fn send(&mut self, node: NodeId, messages: Vec<Envelope>) {
-        self.flying.extend(self.tape.send(node, messages));
+        self.flying.extend(self.timeline.send(node, messages));
     }
 
     /// Takes a message that arrives or gets lost. A late copy of a message has no arrow.
-    fn take(&mut self, envelope: &Envelope) -> Option<Letter> {
+    fn take(&mut self, envelope: &Envelope) -> Option<Packet> {
         let at = self.flying.iter().position(|(_, flying)| flying == envelope)?;
         Some(self.flying.remove(at))
     }
 
     fn note(&mut self, line: &Line, disk: &AcceptorState) {
         let Some(node) = line.node else { return };
-        let is_down = self.tape.known(node).0 == "down";
+        let is_down = self.timeline.known(node).0 == "down";
         match line.what {
             // All nodes start at the beginning. The first step shows this.
-            "starts" if self.tape.last() == 0 => self.tape.start(node, disk),
+            "starts" if self.timeline.last() == 0 => self.timeline.start(node, disk),
             "starts" => {
                 self.begin(line.at, node, &[]);
-                self.tape.start(node, disk);
+                self.timeline.start(node, disk);
             }
             "ends" | "ends for good" | "has left" if !is_down => {
                 self.begin(line.at, node, &[]);
-                self.tape.crash(node);
-                self.tape.rest(node, disk);
+                self.timeline.crash(node);
+                self.timeline.rest(node, disk);
                 if let Some(sentence) = end(line) {
-                    self.tape.happens(sentence.to_owned());
+                    self.timeline.happens(sentence.to_owned());
                 }
             }
             "loses its store" => {
                 self.begin(line.at, node, &[]);
-                self.tape.lose_disk(node);
+                self.timeline.lose_disk(node);
             }
             _ => {
                 if let Some(sentence) = fault(node, line) {
                     self.begin(line.at, node, &[]);
-                    self.tape.happens(sentence);
+                    self.timeline.happens(sentence);
                 }
             }
         }
@@ -332,13 +333,13 @@ fn input(event: &Event) -> Option<Input> {
     })
 }
 
-/// Returns what the page shows of a node's act, except for routine messages.
-fn deed(node: NodeId, observed: Observed<'_>) -> Option<Deed> {
+/// Returns what the page shows of an effect, except for routine messages.
+fn effect(node: NodeId, observed: Observed<'_>) -> Option<Effect> {
     match observed {
-        Observed::Recorded(record) => Some(Deed::Records(record.clone())),
-        Observed::Synced => Some(Deed::Syncs),
+        Observed::Recorded(record) => Some(Effect::Records(record.clone())),
+        Observed::Synced => Some(Effect::Syncs),
         Observed::Sent(envelope) if envelope.to != node && !is_routine(&envelope.message) => {
-            Some(Deed::Sends(envelope.clone()))
+            Some(Effect::Sends(envelope.clone()))
         }
         _ => None,
     }

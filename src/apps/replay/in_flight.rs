@@ -16,18 +16,18 @@ use crate::paxos::{NodeId, Slot};
 const FLIGHT_US: (u64, u64) = (20, 200);
 
 /// The time after which a proposal is lost if its receiver runs and does not vote.
-const PATIENCE_US: u64 = 1_000_000;
+const VOTE_TIMEOUT_US: u64 = 1_000_000;
 
 /// The messages on their way.
 #[derive(Debug, Default)]
-pub(super) struct Letters {
-    flying: Vec<Letter>,
+pub(super) struct InFlight {
+    packets: Vec<Packet>,
     sent: u64,
 }
 
 /// A message on its way.
 #[derive(Debug)]
-pub(super) struct Letter {
+pub(super) struct Packet {
     pub(super) id: u64,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
@@ -48,7 +48,7 @@ pub(super) enum Seen {
     Never,
 }
 
-impl Letters {
+impl InFlight {
     /// Returns the number of the next message.
     pub(super) fn number(&mut self) -> u64 {
         self.sent += 1;
@@ -56,40 +56,40 @@ impl Letters {
     }
 
     /// Adds a message that may arrive.
-    pub(super) fn send(&mut self, letter: Letter) {
-        self.flying.push(letter);
+    pub(super) fn send(&mut self, packet: Packet) {
+        self.packets.push(packet);
     }
 
     /// The node has these slots from a proposal.
     pub(super) fn prove(&mut self, node: NodeId, first: Slot, end: Slot) {
-        let is_proved = |letter: &Letter| {
-            letter.to == node && letter.proposed.is_some_and(|it| first <= it.0 && it.1 <= end)
+        let is_proved = |packet: &Packet| {
+            packet.to == node && packet.proposed.is_some_and(|it| first <= it.0 && it.1 <= end)
         };
-        for letter in self.flying.iter_mut().filter(|letter| is_proved(letter)) {
-            letter.proposed = None;
+        for packet in self.packets.iter_mut().filter(|packet| is_proved(packet)) {
+            packet.proposed = None;
         }
     }
 
     /// The node lacks an earlier proposal than the one that it has just got from this leader.
     pub(super) fn prove_newest(&mut self, node: NodeId, leader: NodeId, us: u64) {
-        let is_it = |letter: &&mut Letter| {
-            (letter.from, letter.to) == (leader, node)
-                && letter.proposed.is_some()
-                && letter.may_be_there(us)
+        let is_it = |packet: &&mut Packet| {
+            (packet.from, packet.to) == (leader, node)
+                && packet.proposed.is_some()
+                && packet.may_be_there(us)
         };
-        if let Some(letter) = self.flying.iter_mut().rfind(is_it) {
-            letter.proposed = None;
+        if let Some(packet) = self.packets.iter_mut().rfind(is_it) {
+            packet.proposed = None;
         }
     }
 
     /// Removes the proposals that this one repeats, if the receiver has not got them. Returns the
     /// numbers of these messages.
-    pub(super) fn repeat(&mut self, again: &Letter, seen: Seen) -> Vec<u64> {
+    pub(super) fn repeat(&mut self, again: &Packet, seen: Seen) -> Vec<u64> {
         let Some((first, end)) = again.proposed else { return Vec::new() };
-        self.remove(|letter| {
-            let is_repeated = letter.proposed.is_some_and(|it| first <= it.0 && it.0 < end);
-            let is_same = (letter.from, letter.to) == (again.from, again.to);
-            let has_acted = matches!(seen, Seen::At(us) if letter.us + FLIGHT_US.1 <= us);
+        self.remove(|packet| {
+            let is_repeated = packet.proposed.is_some_and(|it| first <= it.0 && it.0 < end);
+            let is_same = (packet.from, packet.to) == (again.from, again.to);
+            let has_acted = matches!(seen, Seen::At(us) if packet.us + FLIGHT_US.1 <= us);
             is_same && is_repeated && has_acted
         })
     }
@@ -97,36 +97,36 @@ impl Letters {
     /// Removes the proposals for these slots, because the node has learned from a peer what is
     /// decided there. Returns their numbers.
     pub(super) fn overtake(&mut self, node: NodeId, first: Slot, end: Slot, us: u64) -> Vec<u64> {
-        self.remove(|letter| {
-            let is_there = letter.proposed.is_some_and(|it| first <= it.0 && it.1 <= end);
-            letter.to == node && is_there && letter.us + FLIGHT_US.1 <= us
+        self.remove(|packet| {
+            let is_there = packet.proposed.is_some_and(|it| first <= it.0 && it.1 <= end);
+            packet.to == node && is_there && packet.us + FLIGHT_US.1 <= us
         })
     }
 
     /// Whether a message from this step has arrived when the node acts.
     pub(super) fn has_cause(&self, node: NodeId, t: u64, us: u64) -> bool {
-        self.flying.iter().any(|it| it.t == t && it.to == node && it.is_there(us))
+        self.packets.iter().any(|it| it.t == t && it.to == node && it.is_there(us))
     }
 
     /// Removes the messages from earlier steps that have arrived when the node acts in this step.
     /// Returns their numbers.
     pub(super) fn reach(&mut self, node: NodeId, t: u64, us: u64) -> Vec<u64> {
-        self.remove(|letter| letter.t < t && letter.to == node && letter.is_there(us))
+        self.remove(|packet| packet.t < t && packet.to == node && packet.is_there(us))
     }
 
     /// Removes the messages whose arrival or loss is known at this time. Returns the receiver and
-    /// the fate of each.
+    /// the outcome for each.
     pub(super) fn settle(&mut self, us: u64, seen: impl Fn(NodeId) -> Seen) -> Vec<(NodeId, What)> {
         let mut settled = Vec::new();
-        self.flying.retain(|letter| {
-            let is_proposal = letter.proposed.is_some();
-            let what = match seen(letter.to) {
-                Seen::At(us) if is_proposal && letter.us + PATIENCE_US <= us => What::Lost,
-                Seen::At(us) if !is_proposal && letter.us + FLIGHT_US.0 <= us => What::Got,
-                Seen::Never if letter.us + FLIGHT_US.1 <= us => What::Got,
+        self.packets.retain(|packet| {
+            let is_proposal = packet.proposed.is_some();
+            let what = match seen(packet.to) {
+                Seen::At(us) if is_proposal && packet.us + VOTE_TIMEOUT_US <= us => What::Lost,
+                Seen::At(us) if !is_proposal && packet.us + FLIGHT_US.0 <= us => What::Got,
+                Seen::Never if packet.us + FLIGHT_US.1 <= us => What::Got,
                 _ => return true,
             };
-            settled.push((letter.to, what(letter.id)));
+            settled.push((packet.to, what(packet.id)));
             false
         });
         settled
@@ -134,19 +134,19 @@ impl Letters {
 
     /// Removes the messages to a node that has ended. Returns their numbers.
     pub(super) fn lose(&mut self, node: NodeId) -> Vec<u64> {
-        self.remove(|letter| letter.to == node)
+        self.remove(|packet| packet.to == node)
     }
 
     pub(super) fn clear(&mut self) {
-        self.flying.clear();
+        self.packets.clear();
     }
 
-    fn remove(&mut self, is_it: impl Fn(&Letter) -> bool) -> Vec<u64> {
-        self.flying.extract_if(.., |letter| is_it(letter)).map(|letter| letter.id).collect()
+    fn remove(&mut self, is_it: impl Fn(&Packet) -> bool) -> Vec<u64> {
+        self.packets.extract_if(.., |packet| is_it(packet)).map(|packet| packet.id).collect()
     }
 }
 
-impl Letter {
+impl Packet {
     /// Whether the message has arrived if its receiver acts at this time.
     fn is_there(&self, us: u64) -> bool {
         self.proposed.is_none() && self.may_be_there(us)

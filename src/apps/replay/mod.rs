@@ -1,25 +1,24 @@
-//! Scenes: scripts that drive a cluster by hand, message by message, and the book that they make.
+//! The replay of the protocol: turns what nodes do into [`Moment`]s, which a web page plays.
 //!
-//! A scene is a text file in `tests/golden/scripts`. It has commands for a cluster in memory, what
-//! the nodes did, and comments that explain it. `tests/golden` runs all scenes and compares what
-//! the nodes do. `indelible replay` runs them too, and makes a web page that plays them.
+//! There are three sources: scenes, runs of the simulator, and the traces of real nodes. A scene is
+//! a text file in `tests/golden/scripts`. It has commands for a cluster in memory, what the nodes
+//! did, and comments that explain it. `tests/golden` runs all scenes and compares the transcripts.
 //!
-//! | file | what it does |
-//! |---|---|
-//! | [`book`] | lists the scenes in the order in which to read them |
-//! | `script` | runs the commands of a scene |
-//! | `rig` | is the cluster: replicas, disks and messages |
-//! | [`run`] | plays a run of the simulator instead of a script |
-//! | [`film`] | records such a run on a tape |
-//! | `show` | prints events for `tests/golden`, in fixed columns |
-//! | `tape` | records events as [`Moment`]s for the page |
-//! | `words` | makes the sentences that the page shows |
-//! | [`own`] | plays a script of one's own |
-//! | [`traces`] | plays what real nodes did, from their traces |
-//! | [`recorder`] | makes steps of the events in traces |
-//! | [`recording`] | keeps the newest steps of a long run |
-//! | `steps`, `letters` | are the steps that may still change, and the messages on their way |
-//! | `traced_disk`, `deeds` | are what a trace shows of a disk, and the words for it |
+//! | source | file | job |
+//! |---|---|---|
+//! | scenes | [`book`] | lists the scenes in reading order |
+//! | | [`from_script`] | plays a user's own script |
+//! | | `script`, `rig` | run the commands on a cluster in memory |
+//! | | `show` | prints the transcript, in fixed columns |
+//! | simulator | [`run`], [`from_sim`] | run a seed, and record it |
+//! | both | `timeline` | groups the events into steps |
+//! | traces | [`traces`] | merges the trace files |
+//! | | [`recorder`], `steps` | group the events into steps, by their times |
+//! | | `in_flight`, `traced_disk` | infer the arrival of messages, and the content of disks |
+//! | | [`recording`] | keeps the newest steps of a long run |
+//! | all | `actions` | describes messages and records, with the values that the source has |
+//! | | `narration` | makes the sentences |
+//! | | `moment` | defines the format that the page reads |
 
 mod actions;
 pub mod book;

@@ -1,5 +1,5 @@
 //! Moments: what happens in a run, one fact each. The page reads them as JSON, one a line, and
-//! `src/web/page/model.js` builds from them what each disk holds.
+//! `src/apps/web/page/model.js` builds from them what each disk holds.
 
 use std::collections::BTreeSet;
 use std::mem;

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 
 use super::moment::Cell;
 use super::show;
-use super::timeline::Letter;
+use super::timeline::Packet;
 use crate::paxos::{Envelope, Input, Message, NodeId, Notice, PValue, Record, Rejection, Slot};
 
-/// A clause about a node: a verb in its plural form, and the rest of the sentence.
+/// A phrase about a node: a verb in its plural form, and the rest of the sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Clause(pub(super) &'static str, pub(super) String);
+pub(super) struct Phrase(pub(super) &'static str, pub(super) String);
 
-/// Returns a sentence for each clause. Only the first one names the nodes.
-pub(super) fn sentences(who: &[NodeId], clauses: &[Clause]) -> String {
+/// Returns a sentence for each phrase. Only the first one names the nodes.
+pub(super) fn sentences(who: &[NodeId], phrases: &[Phrase]) -> String {
     let mut subject = capital(&nodes(who));
     let mut out = Vec::new();
-    for Clause(verb, rest) in clauses {
+    for Phrase(verb, rest) in phrases {
         let verb = if who.len() == 1 { singular(verb) } else { (*verb).to_owned() };
         let end = if rest.ends_with('?') { "" } else { "." };
         let space = if rest.is_empty() { "" } else { " " };
@@ -26,15 +26,15 @@ pub(super) fn sentences(who: &[NodeId], clauses: &[Clause]) -> String {
 }
 
 /// Returns the sentences for the acts of some nodes. Nodes that do the same share a sentence.
-pub(super) fn all(deeds: impl IntoIterator<Item = (NodeId, Vec<Clause>)>) -> Vec<String> {
-    let mut groups: Vec<(Vec<NodeId>, Vec<Clause>)> = Vec::new();
-    for (node, clauses) in deeds {
-        match groups.iter_mut().find(|(_, known)| *known == clauses) {
+pub(super) fn all(by_node: impl IntoIterator<Item = (NodeId, Vec<Phrase>)>) -> Vec<String> {
+    let mut groups: Vec<(Vec<NodeId>, Vec<Phrase>)> = Vec::new();
+    for (node, phrases) in by_node {
+        match groups.iter_mut().find(|(_, known)| *known == phrases) {
             Some((nodes, _)) => nodes.push(node),
-            None => groups.push((vec![node], clauses)),
+            None => groups.push((vec![node], phrases)),
         }
     }
-    groups.iter().map(|(nodes, clauses)| sentences(nodes, clauses)).collect()
+    groups.iter().map(|(nodes, phrases)| sentences(nodes, phrases)).collect()
 }
 
 fn singular(verb: &str) -> String {
@@ -113,44 +113,44 @@ pub(super) fn votes(votes: Vec<(Cell, Vec<NodeId>)>) -> Vec<String> {
     groups.iter().map(one).collect()
 }
 
-/// Returns clauses for what reaches a node, except for messages.
-pub(super) fn inputs(inputs: &[Input]) -> Vec<Clause> {
+/// Returns phrases for what reaches a node, except for messages.
+pub(super) fn inputs(inputs: &[Input]) -> Vec<Phrase> {
     let mut requests = Vec::new();
-    let mut clauses = Vec::new();
+    let mut phrases = Vec::new();
     for input in inputs {
-        clauses.push(match input {
+        phrases.push(match input {
             Input::Propose { request, .. } => {
                 requests.push(show::name(request));
                 continue;
             }
-            Input::Read(_) => Clause("get", "a read from a client".to_owned()),
-            Input::Reset(peer) => Clause("lose", format!("the connection to {}", nodes(&[*peer]))),
+            Input::Read(_) => Phrase("get", "a read from a client".to_owned()),
+            Input::Reset(peer) => Phrase("lose", format!("the connection to {}", nodes(&[*peer]))),
             Input::Tick { elapsed: 0 } => continue,
-            Input::Tick { elapsed: 1 } => Clause("wait", "1 tick".to_owned()),
-            Input::Tick { elapsed } => Clause("wait", format!("{elapsed} ticks")),
-            Input::Skip(1) => Clause("leave", "a slot empty, as it was ordered to".to_owned()),
+            Input::Tick { elapsed: 1 } => Phrase("wait", "1 tick".to_owned()),
+            Input::Tick { elapsed } => Phrase("wait", format!("{elapsed} ticks")),
+            Input::Skip(1) => Phrase("leave", "a slot empty, as it was ordered to".to_owned()),
             Input::Skip(count) => {
-                Clause("leave", format!("{count} slots empty, as it was ordered to"))
+                Phrase("leave", format!("{count} slots empty, as it was ordered to"))
             }
-            Input::Heal => Clause("begin", "to fill the empty slots".to_owned()),
+            Input::Heal => Phrase("begin", "to fill the empty slots".to_owned()),
             Input::Handover(heir) => {
-                Clause("get", format!("the order to hand over to {}", nodes(&[*heir])))
+                Phrase("get", format!("the order to hand over to {}", nodes(&[*heir])))
             }
             Input::Change(members) => {
-                Clause("get", format!("the order to change the members to {members}"))
+                Phrase("get", format!("the order to change the members to {members}"))
             }
-            Input::Trim(below) => Clause("trim", format!("the log below slot {below}")),
+            Input::Trim(below) => Phrase("trim", format!("the log below slot {below}")),
             Input::Install(below) => {
-                Clause("install", format!("a snapshot of everything below slot {below}"))
+                Phrase("install", format!("a snapshot of everything below slot {below}"))
             }
             _ => continue,
         });
     }
     if !requests.is_empty() {
         let from = if requests.len() == 1 { "a client" } else { "clients" };
-        clauses.insert(0, Clause("get", format!("{} from {from}", list(&requests))));
+        phrases.insert(0, Phrase("get", format!("{} from {from}", list(&requests))));
     }
-    clauses
+    phrases
 }
 
 /// Whether a vote is among the inputs.
@@ -162,8 +162,8 @@ pub(super) fn has_vote(inputs: &[Input]) -> bool {
     inputs.iter().any(is_vote)
 }
 
-/// Returns a clause for the messages that reach a node: `get Echo from nodes 1 and 2`.
-pub(super) fn received(inputs: &[Input]) -> Option<Clause> {
+/// Returns a phrase for the messages that reach a node: `get Echo from nodes 1 and 2`.
+pub(super) fn received(inputs: &[Input]) -> Option<Phrase> {
     let mut kinds: Vec<(&str, Vec<NodeId>)> = Vec::new();
     for input in inputs {
         let Input::Message(Envelope { from, message, .. }) = input else { continue };
@@ -174,31 +174,31 @@ pub(super) fn received(inputs: &[Input]) -> Option<Clause> {
     }
     let one = |(kind, from): &(&str, Vec<NodeId>)| format!("{kind} from {}", nodes(from));
     let all: Vec<String> = kinds.iter().map(one).collect();
-    (!all.is_empty()).then(|| Clause("get", list(&all)))
+    (!all.is_empty()).then(|| Phrase("get", list(&all)))
 }
 
-/// Returns clauses for a change of roles.
-pub(super) fn role(before: &str, after: &str, ballot: &str) -> Vec<Clause> {
+/// Returns phrases for a change of roles.
+pub(super) fn role(before: &str, after: &str, ballot: &str) -> Vec<Phrase> {
     match (before, after) {
         (_, "leads") => vec![
-            Clause("have", "promises of a majority".to_owned()),
-            Clause("lead", format!("in ballot {ballot} now")),
+            Phrase("have", "promises of a majority".to_owned()),
+            Phrase("lead", format!("in ballot {ballot} now")),
         ],
-        (_, "campaigns") => vec![Clause("start", format!("a campaign for ballot {ballot}"))],
-        ("leads", _) => vec![Clause("step", "down".to_owned())],
-        ("campaigns", _) => vec![Clause("give", "up the campaign".to_owned())],
+        (_, "campaigns") => vec![Phrase("start", format!("a campaign for ballot {ballot}"))],
+        ("leads", _) => vec![Phrase("step", "down".to_owned())],
+        ("campaigns", _) => vec![Phrase("give", "up the campaign".to_owned())],
         _ => Vec::new(),
     }
 }
 
-/// Returns clauses for the messages that a node sends. Receivers of the same message are listed
+/// Returns phrases for the messages that a node sends. Receivers of the same message are listed
 /// together. Of several votes for one leader only the last counts, as it covers the others.
-pub(super) fn sent(messages: &[Envelope]) -> Vec<Clause> {
+pub(super) fn sent(messages: &[Envelope]) -> Vec<Phrase> {
     let mut groups: Vec<(&Message, Vec<NodeId>)> = Vec::new();
     for Envelope { message, to, .. } in messages {
         let is_vote = |message: &Message| matches!(message, Message::Accepted(_));
         let same = groups.iter_mut().find(|(known, _)| {
-            is_vote(known) && is_vote(message) || clauses(known, "") == clauses(message, "")
+            is_vote(known) && is_vote(message) || phrases(known, "") == phrases(message, "")
         });
         match same {
             Some((known, receivers)) => {
@@ -208,10 +208,10 @@ pub(super) fn sent(messages: &[Envelope]) -> Vec<Clause> {
             None => groups.push((message, vec![*to])),
         }
     }
-    groups.into_iter().flat_map(|(message, to)| clauses(message, &nodes(&to))).collect()
+    groups.into_iter().flat_map(|(message, to)| phrases(message, &nodes(&to))).collect()
 }
 
-fn clauses(message: &Message, to: &str) -> Vec<Clause> {
+fn phrases(message: &Message, to: &str) -> Vec<Phrase> {
     let (verb, rest) = match message {
         Message::Canvass(_) => ("ask", format!("{to}: would you follow me?")),
         Message::CanvassAnswer(m) => {
@@ -221,10 +221,10 @@ fn clauses(message: &Message, to: &str) -> Vec<Clause> {
         Message::Promise(m) => {
             let promise = format!("{to} to accept nothing below ballot {}", m.ballot);
             let report = match &*m.accepted {
-                [] => Clause("have", "no vote to report".to_owned()),
-                votes => Clause("report", reported(votes)),
+                [] => Phrase("have", "no vote to report".to_owned()),
+                votes => Phrase("report", reported(votes)),
             };
-            return vec![Clause("promise", promise), report];
+            return vec![Phrase("promise", promise), report];
         }
         Message::Preempted(m) => {
             ("refuse", format!("ballot {}, because ballot {} is promised", m.refused, m.promised))
@@ -248,8 +248,8 @@ fn clauses(message: &Message, to: &str) -> Vec<Clause> {
         Message::Heartbeat(_) => ("send", format!("{to} a heartbeat")),
         Message::Echo(_) => ("answer", format!("the heartbeat of {to}")),
         Message::Resend(_) => {
-            let repeat = Clause("ask", format!("{to} to repeat it"));
-            return vec![Clause("lack", "an earlier command".to_owned()), repeat];
+            let repeat = Phrase("ask", format!("{to} to repeat it"));
+            return vec![Phrase("lack", "an earlier command".to_owned()), repeat];
         }
         Message::CatchUpAsk(m) => {
             ("ask", format!("{to} for the decided commands from slot {} on", m.from))
@@ -268,7 +268,7 @@ fn clauses(message: &Message, to: &str) -> Vec<Clause> {
         Message::Removed(_) => ("inform", format!("{to} that it is no member any more")),
         other => ("send", format!("{to} the message {}", other.kind())),
     };
-    vec![Clause(verb, rest)]
+    vec![Phrase(verb, rest)]
 }
 
 fn reported(votes: &[PValue]) -> String {
@@ -292,8 +292,8 @@ pub(super) fn label(message: &Message) -> String {
     }
 }
 
-/// Returns a clause for the records that a node writes, if one of them matters to a reader.
-pub(super) fn writes(records: &[Record]) -> Option<Clause> {
+/// Returns a phrase for the records that a node writes, if one of them matters to a reader.
+pub(super) fn writes(records: &[Record]) -> Option<Phrase> {
     let mut votes = Vec::new();
     let mut others = Vec::new();
     for record in records {
@@ -314,11 +314,11 @@ pub(super) fn writes(records: &[Record]) -> Option<Clause> {
         let votes = placed(&votes);
         others.push(format!("a vote for {votes}"));
     }
-    (!others.is_empty()).then(|| Clause("write", list(&others)))
+    (!others.is_empty()).then(|| Phrase("write", list(&others)))
 }
 
-/// Returns a clause for newly decided slots. `is_counted` is true if the node has just got votes.
-pub(super) fn decisions(notices: &[Notice], is_counted: bool) -> Option<Clause> {
+/// Returns a phrase for newly decided slots. `is_counted` is true if the node has just got votes.
+pub(super) fn decisions(notices: &[Notice], is_counted: bool) -> Option<Phrase> {
     let decided = notices.iter().filter_map(|notice| match notice {
         Notice::Decided(slot, _) => Some(*slot),
         _ => None,
@@ -326,44 +326,44 @@ pub(super) fn decisions(notices: &[Notice], is_counted: bool) -> Option<Clause> 
     let decided: Vec<Slot> = decided.collect();
     let are = if decided.len() == 1 { "is" } else { "are" };
     let decision = || format!("{} {are} decided", slots(&decided));
-    let clause = || match is_counted {
-        true => Clause("count", format!("the votes of a majority: {}", decision())),
-        false => Clause("learn", format!("that {}", decision())),
+    let phrase = || match is_counted {
+        true => Phrase("count", format!("the votes of a majority: {}", decision())),
+        false => Phrase("learn", format!("that {}", decision())),
     };
-    (!decided.is_empty()).then(clause)
+    (!decided.is_empty()).then(phrase)
 }
 
-/// Returns clauses for everything else that the core reports to its node.
-pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Clause> {
-    let mut clauses = Vec::new();
+/// Returns phrases for everything else that the core reports to its node.
+pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
+    let mut phrases = Vec::new();
     for notice in notices {
-        clauses.push(match notice {
+        phrases.push(match notice {
             Notice::Rejected(client, number, why) => {
                 let request = format!("{}{number}", show::letter(*client));
-                Clause("refuse", format!("{request}{}", because(node, why)))
+                Phrase("refuse", format!("{request}{}", because(node, why)))
             }
             Notice::ReadReady(_, index) => {
-                Clause("answer", format!("the read, which sees everything below slot {index}"))
+                Phrase("answer", format!("the read, which sees everything below slot {index}"))
             }
             Notice::ReadRejected(_, why) => {
-                Clause("refuse", format!("the read{}", because(node, why)))
+                Phrase("refuse", format!("the read{}", because(node, why)))
             }
             Notice::Stranded(peer) => {
-                Clause("need", format!("a snapshot: {} has trimmed the slots", nodes(&[*peer])))
+                Phrase("need", format!("a snapshot: {} has trimmed the slots", nodes(&[*peer])))
             }
             Notice::Differs(it) => {
                 let others: Vec<NodeId> = it.others.iter().map(|(node, _)| *node).collect();
-                Clause("find", format!("another state at {}", nodes(&others)))
+                Phrase("find", format!("another state at {}", nodes(&others)))
             }
             Notice::Members(at, members) => {
-                Clause("know", format!("that {members} are the members from slot {at} on"))
+                Phrase("know", format!("that {members} are the members from slot {at} on"))
             }
-            Notice::Removed(_) => Clause("stop", "because it is no member any more".to_owned()),
-            Notice::Stop(_) => Clause("have", "to stop: a majority has another state".to_owned()),
+            Notice::Removed(_) => Phrase("stop", "because it is no member any more".to_owned()),
+            Notice::Stop(_) => Phrase("have", "to stop: a majority has another state".to_owned()),
             _ => continue,
         });
     }
-    clauses
+    phrases
 }
 
 fn because(node: NodeId, why: &Rejection) -> String {
@@ -377,9 +377,9 @@ fn because(node: NodeId, why: &Rejection) -> String {
 }
 
 /// Returns a sentence for messages that the network loses or delays.
-pub(super) fn network(verb: &str, letters: &[Letter]) -> String {
+pub(super) fn network(verb: &str, packets: &[Packet]) -> String {
     let mut groups: Vec<(&str, NodeId, Vec<NodeId>)> = Vec::new();
-    for (_, Envelope { from, to, message }) in letters {
+    for (_, Envelope { from, to, message }) in packets {
         let kind = message.kind();
         match groups.iter_mut().find(|(known, sender, _)| *known == kind && sender == from) {
             Some((_, _, receivers)) => receivers.push(*to),

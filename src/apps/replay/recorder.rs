@@ -10,12 +10,12 @@
 #[cfg(test)]
 mod tests;
 
-use super::actions::{self, Deed, Told};
-use super::in_flight::{Letter, Letters, Seen};
+use super::actions::{self, Action, MessageSummary};
+use super::in_flight::{InFlight, Packet, Seen};
 use super::moment::{Moment, Sent, State, What};
-use super::narration::{self, Clause};
+use super::narration::{self, Phrase};
 use super::steps::{STEP_US, Steps};
-use super::traced_disk::{TracedDisk, is_told};
+use super::traced_disk::{TracedDisk, is_narrated};
 use crate::node::trace::{Line, Started, Written};
 use crate::paxos::{NodeId, Slot};
 use crate::tools::audit::trace;
@@ -33,7 +33,7 @@ pub const DOWN: &str = "down";
 #[derive(Debug)]
 pub struct Recorder {
     nodes: Vec<Node>,
-    letters: Letters,
+    in_flight: InFlight,
     steps: Steps,
 }
 
@@ -83,7 +83,7 @@ impl Recorder {
             seen: Seen::Never,
         };
         let nodes = roles.iter().map(node).collect();
-        Recorder { nodes, letters: Letters::default(), steps: Steps::default() }
+        Recorder { nodes, in_flight: InFlight::default(), steps: Steps::default() }
     }
 
     /// Records a line of a node's trace, with its time in microseconds.
@@ -102,7 +102,7 @@ impl Recorder {
             Line::Executed(first, end) => self.decide(us, node, *first, *end),
             Line::Installed(below) => {
                 let text = format!("a snapshot of everything below slot {below}");
-                let t = self.act(us, node, Deed::Does(Clause("install", text)));
+                let t = self.act(us, node, Action::Does(Phrase("install", text)));
                 self.know(t, node, *below);
             }
             Line::Sent(_) | Line::Applied(_) | Line::At(_) => {}
@@ -129,8 +129,8 @@ impl Recorder {
                 self.push(t, node, What::Synced {});
             }
             self.push(t, node, What::Killed {});
-            for letter in self.letters.lose(node) {
-                self.push(t, node, What::Lost(letter));
+            for packet in self.in_flight.lose(node) {
+                self.push(t, node, What::Lost(packet));
             }
             let known = self.node(node);
             (known.role, known.is_paused, known.turn, known.report) = (DOWN, false, None, None);
@@ -166,8 +166,8 @@ impl Recorder {
 
     fn start(&mut self, us: u64, node: NodeId, started: &Started) {
         self.end(us, &[node], format!("{} ends.", narration::capital(&narration::nodes(&[node]))));
-        let does = Clause("start", "with what is on disk".to_owned());
-        let t = self.act(us, node, Deed::Does(does));
+        let does = Phrase("start", "with what is on disk".to_owned());
+        let t = self.act(us, node, Action::Does(does));
         let known = self.node(node);
         known.disk.restart(started);
         (known.role, known.decided) = ("follows", started.mark);
@@ -179,19 +179,19 @@ impl Recorder {
     fn record(&mut self, us: u64, node: NodeId, written: &Written) {
         let mut lost = Vec::new();
         match written {
-            Written::Accepted { first, end, .. } => self.letters.prove(node, *first, *end),
+            Written::Accepted { first, end, .. } => self.in_flight.prove(node, *first, *end),
             Written::Learned { first, end } => {
-                lost = self.letters.overtake(node, *first, *end, us);
+                lost = self.in_flight.overtake(node, *first, *end, us);
             }
             _ => {}
         }
-        if is_told(written) {
+        if is_narrated(written) {
             // A record after a sync belongs to a new turn.
             let known = self.node(node);
             known.turn = known.turn.filter(|turn| !turn.is_synced);
             let t = self.begin_turn(us, node);
-            for letter in lost {
-                self.push(t, node, What::Lost(letter));
+            for packet in lost {
+                self.push(t, node, What::Lost(packet));
             }
         }
         self.node(node).disk.record(written);
@@ -207,23 +207,23 @@ impl Recorder {
         self.node(node).turn = Some(Turn { t, last_us: us, is_synced: true });
         self.node(node).disk.sync();
         self.push(t, node, What::Synced {});
-        self.steps.act(t, node, Deed::Does(Clause("have", "it on disk".to_owned())));
+        self.steps.act(t, node, Action::Does(Phrase("have", "it on disk".to_owned())));
     }
 
     fn send(&mut self, us: u64, node: NodeId, sent: &trace::Sent, is_lost: bool) {
         let voted = sent.claim.as_ref().and_then(|claim| claim.voted);
         if let Some(voted) = voted {
-            self.letters.prove(node, voted.from, voted.end);
+            self.in_flight.prove(node, voted.from, voted.end);
         }
         self.change_role(us, node, sent);
         if is_routine(&sent.kind) {
             return;
         }
-        let message = Told::of(sent, self.node(node).disk.promised());
-        let (id, to, label) = (self.letters.number(), sent.to, message.label());
+        let message = MessageSummary::of(sent, self.node(node).disk.promised());
+        let (id, to, label) = (self.in_flight.number(), sent.to, message.label());
         let ballot = message.ballot.map(|ballot| ballot.to_string());
         let proposed = message.slots.filter(|_| sent.kind == "Accept");
-        let t = self.act(us, node, Deed::Sends { message, to: vec![to] });
+        let t = self.act(us, node, Action::Sends { message, to: vec![to] });
         self.push(t, node, What::Sent(Sent { id, to, label, ballot }));
         match &*sent.kind {
             "Accept" => self.node(node).report = None,
@@ -232,20 +232,20 @@ impl Recorder {
                 // The same report goes to all others, perhaps in several steps.
                 *report = report.filter(|it| !it.is_named).or(Some(Report { t, is_named: false }));
             }
-            "Resend" => self.letters.prove_newest(node, to, us),
+            "Resend" => self.in_flight.prove_newest(node, to, us),
             _ => {}
         }
         let Some(receiver) = self.nodes.get(usize::from(to.0)) else { return };
         let (seen, is_down) = (receiver.seen, receiver.role == DOWN);
         let proposed = proposed.filter(|_| matches!(seen, Seen::At(_)));
-        let letter = Letter { id, from: node, to, t, us, proposed };
-        for lost in self.letters.repeat(&letter, seen) {
+        let packet = Packet { id, from: node, to, t, us, proposed };
+        for lost in self.in_flight.repeat(&packet, seen) {
             self.push(t, to, What::Lost(lost));
         }
         if is_lost || is_down || self.node(node).cut.contains(&to) {
             self.push(t, to, What::Lost(id));
         } else {
-            self.letters.send(letter);
+            self.in_flight.send(packet);
         }
     }
 
@@ -264,8 +264,8 @@ impl Recorder {
         }
         let t = self.begin_turn(us, node);
         let promised = self.node(node).disk.promised();
-        for clause in actions::change(node, (before, role), promised) {
-            self.act(us, node, Deed::Does(clause));
+        for phrase in actions::change(node, (before, role), promised) {
+            self.act(us, node, Action::Does(phrase));
         }
         self.node(node).role = role;
         self.push(t, node, What::Role(role));
@@ -273,16 +273,16 @@ impl Recorder {
 
     fn decide(&mut self, us: u64, node: NodeId, first: Slot, end: Slot) {
         let leads = self.node(node).role == "leads";
-        let deed = Deed::Decides { first, end, leads };
+        let action = Action::Decides { first, end, leads };
         let report = self.node(node).report.as_mut().filter(|_| leads);
         let t = match report {
             Some(report) => {
                 report.is_named = true;
                 let t = report.t;
-                self.steps.act(t, node, deed);
+                self.steps.act(t, node, action);
                 t
             }
-            None => self.act(us, node, deed),
+            None => self.act(us, node, action),
         };
         self.know(t, node, end);
     }
@@ -324,7 +324,7 @@ impl Recorder {
     /// Replaces all steps that were not taken by one step, which shows the state of all nodes.
     pub fn sum_up(&mut self, us: u64, sentence: String) -> Vec<Moment> {
         self.steps.drop_all();
-        self.letters.clear();
+        self.in_flight.clear();
         let t = self.begin_step(us);
         self.steps.push(t, None, What::Brief {});
         self.steps.note(sentence);
@@ -358,10 +358,10 @@ impl Recorder {
         &mut self.nodes[usize::from(node.0)]
     }
 
-    /// Records an act of a node in its present turn or in a new one. Returns the step.
-    fn act(&mut self, us: u64, node: NodeId, deed: Deed) -> u64 {
+    /// Records an action of a node in its present turn or in a new one. Returns the step.
+    fn act(&mut self, us: u64, node: NodeId, action: Action) -> u64 {
         let t = self.begin_turn(us, node);
-        self.steps.act(t, node, deed);
+        self.steps.act(t, node, action);
         t
     }
 
@@ -374,11 +374,11 @@ impl Recorder {
             turn.last_us = us;
             return turn.t;
         }
-        let is_caused = self.letters.has_cause(node, self.steps.last(), us);
+        let is_caused = self.in_flight.has_cause(node, self.steps.last(), us);
         let t = self.join_step(us, node, is_caused);
         self.node(node).turn = Some(Turn { t, last_us: us, is_synced: false });
-        for letter in self.letters.reach(node, t, us) {
-            self.push(t, node, What::Got(letter));
+        for packet in self.in_flight.reach(node, t, us) {
+            self.push(t, node, What::Got(packet));
         }
         t
     }
@@ -402,7 +402,7 @@ impl Recorder {
         let frame = is_frame_due.then(|| self.nodes.iter().map(Node::state).collect());
         let t = self.steps.begin(us, frame);
         let nodes = &self.nodes;
-        for (node, what) in self.letters.settle(us, |node| nodes[usize::from(node.0)].seen) {
+        for (node, what) in self.in_flight.settle(us, |node| nodes[usize::from(node.0)].seen) {
             self.steps.push(t, Some(node), what);
         }
         t
@@ -424,7 +424,7 @@ impl Recorder {
             self.push(t, node, What::Synced {});
         }
         self.push(t, node, What::Wrote(change));
-        self.steps.act(t, node, Deed::Writes(records));
+        self.steps.act(t, node, Action::Writes(records));
     }
 
     fn push(&mut self, t: u64, node: NodeId, what: What) {

@@ -6,10 +6,10 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::rc::Rc;
 
-use super::narration::{self, Clause};
+use super::narration::{self, Phrase};
 use super::script::Filter;
 use super::show;
-use super::timeline::{AtNode, Letter, Timeline};
+use super::timeline::{AtNode, Packet, Timeline};
 use crate::paxos::invariants::{self, Proposed};
 use crate::paxos::{
     AcceptorState, ClientId, Command, Config, Digest, Effects, Envelope, Incarnation, Input,
@@ -42,10 +42,10 @@ impl Wal for Disk {
     type Error = PowerCut;
 
     fn commit(&mut self, records: &[Record]) -> Result<(), PowerCut> {
-        let mut platter = self.0.borrow_mut();
-        let cut = platter.doomed.take();
+        let mut disk = self.0.borrow_mut();
+        let cut = disk.doomed.take();
         let written = cut.map_or(records.len(), |cut| cut.written.min(records.len()));
-        platter.records.extend_from_slice(&records[..written]);
+        disk.records.extend_from_slice(&records[..written]);
         if cut.is_some() { Err(PowerCut) } else { Ok(()) }
     }
 
@@ -83,13 +83,13 @@ pub(super) struct Rig {
     /// nodes reach each other.
     groups: Vec<Vec<NodeId>>,
     /// The record for the web page.
-    pub(super) tape: Timeline,
+    pub(super) timeline: Timeline,
     /// The number of members before any of them changed. The other machines may join.
     founders: usize,
     disks: Vec<Disk>,
     live: Vec<Option<Live>>,
-    flying: Vec<Letter>,
-    shelf: Vec<Letter>,
+    flying: Vec<Packet>,
+    held: Vec<Packet>,
     /// The history for the invariants: proposals, decisions, and the last state of each disk.
     proposed: Proposed,
     decided: BTreeMap<Slot, Command>,
@@ -122,12 +122,12 @@ impl Rig {
     }
 
     pub(super) fn start(&mut self) -> Result<String, Box<dyn Error>> {
-        self.tape.cluster(self.disks.len() as u16);
+        self.timeline.cluster(self.disks.len() as u16);
         for node in self.nodes() {
             if usize::from(node.0) < self.founders {
                 self.restart(node)?;
             } else {
-                self.tape.absent(node);
+                self.timeline.absent(node);
             }
         }
         Ok(String::new())
@@ -148,7 +148,7 @@ impl Rig {
         for (_, vote) in state.votes(Slot(0)).take_while(|(slot, _)| *slot < state.mark()) {
             note_applied(&mut applied, &vote.command);
         }
-        self.tape.start(node, &state);
+        self.timeline.start(node, &state);
         let replica = Replica::recover(config, state);
         self.live[index] = Some(Live { replica, persister: Persister::new(disk), applied });
         Ok(if self.disks[index].length() == 0 { String::new() } else { self.disk(node) })
@@ -180,19 +180,20 @@ impl Rig {
         if self.live[index].is_none() {
             return format!("{node}  is down\n");
         }
-        self.tape.begin_turn();
-        self.tape.inputs(node, &inputs);
+        self.timeline.begin_turn();
+        self.timeline.inputs(node, &inputs);
         let received = narration::received(&inputs);
         let mut inputs = inputs;
         while let Some(live) = self.live[index].as_mut() {
             let is_vote = narration::has_vote(&inputs);
             let mut effects = step_all(&mut live.replica, inputs);
-            self.tape.role(node, &live.replica);
+            self.timeline.role(node, &live.replica);
             let early = live.persister.release_early(&mut effects).into_messages();
             out += &show::sent("early", &early);
-            let early = self.tape.send(node, early);
+            let early = self.timeline.send(node, early);
             let (disk, before) = (self.disks[index].clone(), self.disks[index].length());
-            let outcome = live.persister.persist_heard(effects, &mut AtNode(&mut self.tape, node));
+            let outcome =
+                live.persister.persist_heard(effects, &mut AtNode(&mut self.timeline, node));
             out += &show::records(&disk.0.borrow().records[before..]);
             let Ok(mut released) = outcome else {
                 self.fly(early);
@@ -201,11 +202,11 @@ impl Rig {
             let own = released.take_loopback(node);
             let notices = released.take_notices();
             live.apply(&notices);
-            self.tape.notices(node, &live.replica, &notices, is_vote);
+            self.timeline.notices(node, &live.replica, &notices, is_vote);
             let sealed = released.into_messages();
             out += &show::sent("sent", &sealed);
             out += &show::notices(&notices);
-            let sealed = self.tape.send(node, sealed);
+            let sealed = self.timeline.send(node, sealed);
             self.fly(early);
             self.fly(sealed);
             if own.is_empty() {
@@ -214,7 +215,7 @@ impl Rig {
             out += &show::own(&own);
             inputs = own.into_iter().map(Input::Message).collect();
         }
-        self.tape.end_turn(node, received);
+        self.timeline.end_turn(node, received);
         out
     }
 
@@ -223,26 +224,26 @@ impl Rig {
         if let Some(live) = self.live[usize::from(node.0)].as_mut() {
             live.replica.note_applied(live.replica.decided(), [digest]);
             let reached = format!("slot {} with the state {:x}", digest.slot, digest.hash);
-            self.tape.does(node, vec![Clause("reach", reached)]);
+            self.timeline.does(node, vec![Phrase("reach", reached)]);
         }
     }
 
     /// Sends messages. Messages that cross a partition are lost.
-    fn fly(&mut self, letters: Vec<Letter>) {
-        for letter in letters {
-            let (_, Envelope { from, to, message }) = &letter;
+    fn fly(&mut self, packets: Vec<Packet>) {
+        for packet in packets {
+            let (_, Envelope { from, to, message }) = &packet;
             if let Message::Accept(accept) = message {
                 let fresh = invariants::l1(&mut self.proposed, &accept.run);
                 fresh.expect("one command for a ballot and a slot");
                 let images: Vec<AcceptorState> = self.disks.iter().map(Disk::image).collect();
                 let images: Vec<&AcceptorState> = images.iter().collect();
-                let lawful = invariants::l2(&images, self.quorum(), &accept.run);
-                lawful.expect("a later leader proposes what was decided");
+                let safe = invariants::l2(&images, self.quorum(), &accept.run);
+                safe.expect("a later leader proposes what was decided");
             }
             if self.is_joined(*from, *to) {
-                self.flying.push(letter);
+                self.flying.push(packet);
             } else {
-                self.tape.lose(&letter);
+                self.timeline.lose(&packet);
             }
         }
     }
@@ -261,21 +262,21 @@ impl Rig {
             others.filter(|other| *other != node && !self.is_joined(node, *other)).collect()
         };
         let unreachable = nodes.iter().map(|node| (*node, lacks(*node))).collect();
-        self.tape.cut(unreachable);
+        self.timeline.cut(unreachable);
     }
 
     /// Delivers all selected messages that are under way now, in one turn for each receiver.
     /// Messages that they cause stay under way.
     pub(super) fn deliver(&mut self, filter: &Filter) -> String {
         let wave = self.take(filter);
-        self.tape.begin_wave();
+        self.timeline.begin_wave();
         let mut out = String::new();
         for node in self.nodes() {
-            let mine: Vec<&Letter> = wave.iter().filter(|(_, letter)| letter.to == node).collect();
+            let mine: Vec<&Packet> = wave.iter().filter(|(_, packet)| packet.to == node).collect();
             if !mine.is_empty() {
-                self.tape.begin_turn();
-                mine.iter().for_each(|letter| self.tape.arrive(letter));
-                let inputs = mine.into_iter().map(|(_, letter)| Input::Message(letter.clone()));
+                self.timeline.begin_turn();
+                mine.iter().for_each(|packet| self.timeline.arrive(packet));
+                let inputs = mine.into_iter().map(|(_, packet)| Input::Message(packet.clone()));
                 out += &self.turn(node, inputs.collect());
             }
         }
@@ -297,38 +298,38 @@ impl Rig {
 
     pub(super) fn lose(&mut self, filter: &Filter) -> String {
         let lost = self.take(filter);
-        lost.iter().for_each(|letter| self.tape.lose(letter));
+        lost.iter().for_each(|packet| self.timeline.lose(packet));
         if !lost.is_empty() {
-            self.tape.happens(narration::network("loses", &lost));
+            self.timeline.happens(narration::network("loses", &lost));
         }
         show::listed("lost", &lost)
     }
 
     pub(super) fn hold(&mut self, filter: &Filter) -> String {
-        let held = self.take(filter);
-        let out = show::listed("held", &held);
-        if !held.is_empty() {
-            self.tape.happens(narration::network("delays", &held));
+        let taken = self.take(filter);
+        let out = show::listed("held", &taken);
+        if !taken.is_empty() {
+            self.timeline.happens(narration::network("delays", &taken));
         }
-        self.shelf.extend(held);
+        self.held.extend(taken);
         out
     }
 
     /// Sends the held messages again, behind all others. The messages stay held.
     pub(super) fn replay(&mut self) -> String {
-        if !self.shelf.is_empty() {
-            self.tape.happens(narration::network("delivers only now", &self.shelf));
+        if !self.held.is_empty() {
+            self.timeline.happens(narration::network("delivers only now", &self.held));
         }
-        self.flying.extend(self.shelf.iter().cloned());
-        show::listed("again", &self.shelf)
+        self.flying.extend(self.held.iter().cloned());
+        show::listed("again", &self.held)
     }
 
     pub(super) fn flying(&self) -> String {
         show::listed("flies", &self.flying)
     }
 
-    fn take(&mut self, filter: &Filter) -> Vec<Letter> {
-        let taken = |(_, letter): &mut Letter| filter.takes(letter);
+    fn take(&mut self, filter: &Filter) -> Vec<Packet> {
+        let taken = |(_, packet): &mut Packet| filter.takes(packet);
         self.flying.extract_if(.., taken).collect()
     }
 
@@ -338,7 +339,7 @@ impl Rig {
 
     pub(super) fn crash(&mut self, node: NodeId) -> String {
         self.live[usize::from(node.0)] = None;
-        self.tape.crash(node);
+        self.timeline.crash(node);
         format!("{node}  crashes\n")
     }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::json;
 
-use super::from_sim::{Film, STEP_MS, STEPS};
+use super::from_sim::{STEP_MS, STEPS, SimRecorder};
 use super::moment::{Moment, What};
 use crate::sim::{self, Scenario, Shot};
 
@@ -15,11 +15,11 @@ use crate::sim::{self, Scenario, Shot};
 ///
 /// If a moment cannot be written as JSON, which does not happen.
 pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
-    let weather = Scenario::draw(seed, nodes);
-    let title = format!("Seed {seed}, {} nodes", weather.members);
+    let scenario = Scenario::draw(seed, nodes);
+    let title = format!("Seed {seed}, {} nodes", scenario.members);
     let mut lines = format!("{}\n", json!({ "chapter": "A run of the simulator" }));
     lines += &format!("{}\n", json!({ "scene": format!("seed-{seed}"), "title": title }));
-    for moment in moments(seed, &weather) {
+    for moment in moments(seed, &scenario) {
         lines += &format!("{}\n", serde_json::to_string(&moment)?);
     }
     Ok(lines)
@@ -28,11 +28,11 @@ pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
 /// Returns the first steps of a run. If the run fails, returns its last steps, and the broken rule
 /// as the last note. The caller must keep the message of the panic from stderr.
 #[must_use]
-pub fn moments(seed: u64, weather: &Scenario) -> Vec<Moment> {
-    let (mut moments, steps, failed) = film(seed, weather, 0);
+pub fn moments(seed: u64, scenario: &Scenario) -> Vec<Moment> {
+    let (mut moments, steps, failed) = record(seed, scenario, 0);
     let skipped = steps.saturating_sub(STEPS);
     if failed.is_some() && skipped > 0 {
-        moments = film(seed, weather, skipped).0;
+        moments = record(seed, scenario, skipped).0;
     }
     let (first, last) = (moments.first().map_or(0, |it| it.t), moments.last().map_or(0, |it| it.t));
     let part = match (&failed, skipped) {
@@ -56,16 +56,16 @@ pub fn moments(seed: u64, weather: &Scenario) -> Vec<Moment> {
 
 /// Returns the moments of a run without its first steps, the number of all its steps, and the
 /// reason if it fails.
-fn film(seed: u64, weather: &Scenario, skips: u64) -> (Vec<Moment>, u64, Option<String>) {
-    let film = Arc::new(Mutex::new(Film::of_run(weather, skips)));
-    let seen = Arc::clone(&film);
+fn record(seed: u64, scenario: &Scenario, skips: u64) -> (Vec<Moment>, u64, Option<String>) {
+    let recorder = Arc::new(Mutex::new(SimRecorder::of_run(scenario, skips)));
+    let seen = Arc::clone(&recorder);
     let see = move |shot: Shot<'_>| {
         seen.lock().unwrap_or_else(PoisonError::into_inner).see(&shot);
     };
     let camera = Arc::new(Mutex::new(see));
-    let failed = sim::run_filmed(seed, weather.clone(), camera).err();
-    let mut film = film.lock().unwrap_or_else(PoisonError::into_inner);
-    (film.finish(), film.steps(), failed)
+    let failed = sim::run_filmed(seed, scenario.clone(), camera).err();
+    let mut recorder = recorder.lock().unwrap_or_else(PoisonError::into_inner);
+    (recorder.finish(), recorder.steps(), failed)
 }
 
 #[cfg(test)]
@@ -76,15 +76,15 @@ mod tests {
     /// rule. The disks confirm some writes that they lose.
     #[test]
     fn a_run_that_fails_ends_with_the_broken_rule() {
-        let mut weather = Scenario::calm(3, 64);
-        weather.disk.lies = 0.004;
+        let mut scenario = Scenario::calm(3, 64);
+        scenario.disk.lies = 0.004;
         let text = |moment: Option<&Moment>| match moment.map(|moment| &moment.what) {
             Some(What::Note(text)) => text.clone(),
             other => format!("no note: {other:?}"),
         };
         let mut late = 0;
         for seed in 0..8 {
-            let moments = moments(seed, &weather);
+            let moments = moments(seed, &scenario);
             let (first, last) = (text(moments.first()), text(moments.last()));
             if first.contains("The run fails") {
                 assert!(last.contains("it breaks a rule: "), "seed {seed}: {last}");

@@ -32,10 +32,10 @@ impl Runner for Script {
     fn run(&mut self, command: &Command, context: &Context) -> Outcome {
         while let Some((_, note)) = self.notes.pop_front_if(|(before, _)| *before == self.commands)
         {
-            self.rig.tape.note(note.trim());
+            self.rig.timeline.note(note.trim());
         }
         self.commands += 1;
-        self.rig.tape.begin_command(context.silent);
+        self.rig.timeline.begin_command(context.silent);
         let mut args = command.consume_args();
         let mut words: Vec<&str> = Vec::new();
         let mut keys: Vec<(&str, &str)> = Vec::new();
@@ -66,7 +66,7 @@ impl Script {
     pub(super) fn run_all(&mut self, text: &str) -> io::Result<Vec<Moment>> {
         self.notes = notes(text);
         goldenscript::generate(self, text)?;
-        Ok(self.rig.tape.finish())
+        Ok(self.rig.timeline.finish())
     }
 
     /// Returns the number of commands that have begun.
@@ -129,9 +129,9 @@ impl Script {
         if !(1..=MEMBERS_MAX).contains(&members) {
             return Err(format!("a cluster has 1 to {MEMBERS_MAX} nodes").into());
         }
-        let tape = std::mem::take(&mut self.rig.tape);
+        let timeline = std::mem::take(&mut self.rig.timeline);
         self.rig = Rig::new(members);
-        self.rig.tape = tape;
+        self.rig.timeline = timeline;
         for (key, value) in keys {
             match *key {
                 "window" => self.rig.limits.window_runs = value.parse()?,

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::timeline::Letter;
+use super::timeline::Packet;
 use crate::paxos::{
     AcceptorState, Ballot, Chain, ClientId, Command, Difference, Digest, Envelope, Input, Message,
     NodeId, Notice, PValue, Record, Rejection, Replica, Request, RequestNumber, Run, Slot,
@@ -277,12 +277,12 @@ pub(super) fn notices(notices: &[Notice]) -> String {
 }
 
 /// Formats messages together with what happened to them.
-pub(super) fn listed(what: &str, letters: &[Letter]) -> String {
-    let line = |(_, envelope): &Letter| {
+pub(super) fn listed(what: &str, packets: &[Packet]) -> String {
+    let line = |(_, envelope): &Packet| {
         let (from, to) = (envelope.from, envelope.to);
         format!("    {what:<5} {from} > {to}   {}\n", message(&envelope.message))
     };
-    letters.iter().map(line).collect()
+    packets.iter().map(line).collect()
 }
 
 /// Returns the role of a node in one word.

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::actions::{self, Deed};
+use super::actions::{self, Action};
 use super::moment::{Moment, State, What};
 use super::narration;
 use crate::paxos::{NodeId, Slot};
@@ -32,7 +32,7 @@ struct Step {
     begin_us: u64,
     end_us: u64,
     moments: Vec<Moment>,
-    deeds: Vec<(NodeId, Vec<Deed>)>,
+    actions: Vec<(NodeId, Vec<Action>)>,
     events: Vec<String>,
 }
 
@@ -57,15 +57,15 @@ impl Steps {
         let whats =
             frame.map(What::Frame).into_iter().chain([What::At(us.saturating_sub(begin_us))]);
         let moments = whats.map(|what| Moment { t, n: None, what }).collect();
-        let (deeds, events) = (Vec::new(), Vec::new());
-        self.open.push_back(Step { t, begin_us: us, end_us: us, moments, deeds, events });
+        let (actions, events) = (Vec::new(), Vec::new());
+        self.open.push_back(Step { t, begin_us: us, end_us: us, moments, actions, events });
         t
     }
 
     /// Returns the newest step if this node can act in it at this time.
     pub(super) fn join(&mut self, us: u64, node: NodeId) -> Option<u64> {
         let step = self.open.back_mut()?;
-        let has_acted = step.deeds.iter().any(|(known, _)| *known == node);
+        let has_acted = step.actions.iter().any(|(known, _)| *known == node);
         if has_acted || !step.events.is_empty() || us > step.begin_us + STEP_US {
             return None;
         }
@@ -99,12 +99,12 @@ impl Steps {
         }
     }
 
-    /// Adds an act of a node to a step.
-    pub(super) fn act(&mut self, t: u64, node: NodeId, deed: Deed) {
+    /// Adds an action of a node to a step.
+    pub(super) fn act(&mut self, t: u64, node: NodeId, action: Action) {
         let Some(step) = self.find(t) else { return };
-        match step.deeds.iter_mut().find(|(known, _)| *known == node) {
-            Some((_, known)) => actions::add(known, deed),
-            None => step.deeds.push((node, vec![deed])),
+        match step.actions.iter_mut().find(|(known, _)| *known == node) {
+            Some((_, known)) => actions::add(known, action),
+            None => step.actions.push((node, vec![action])),
         }
     }
 
@@ -138,9 +138,9 @@ impl Steps {
 
 impl Step {
     fn finish(mut self) -> Vec<Moment> {
-        self.deeds.sort_by_key(|(node, _)| *node);
-        let deeds = self.deeds.iter().map(|(node, deeds)| (*node, actions::clauses(deeds)));
-        let texts = narration::all(deeds).into_iter().chain(self.events);
+        self.actions.sort_by_key(|(node, _)| *node);
+        let actions = self.actions.iter().map(|(node, actions)| (*node, actions::phrases(actions)));
+        let texts = narration::all(actions).into_iter().chain(self.events);
         let text = texts.collect::<Vec<_>>().join(" ");
         let mut moments = self.moments;
         moments.push(Moment { t: self.t, n: None, what: What::Sentence(text) });

@@ -1,4 +1,4 @@
-//! The tape of a scene: records what the nodes do as moments, and describes each step.
+//! The timeline of a scene: records what the nodes do as moments, and describes each step.
 //!
 //! Nodes that receive messages of the same wave act in the same step. Where a node waits for its
 //! disk, its next step begins. A command in parentheses is brief: everything that it causes is one
@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use super::moment::{Cell, Contents, Moment, Sent, What};
-use super::narration::{self, Clause};
+use super::narration::{self, Phrase};
 use super::show;
 use crate::paxos::{
     AcceptorState, Envelope, Input, NodeId, Notice, Observed, Observer, Record, Replica, Slot,
 };
 
 /// A message with its number.
-pub(super) type Letter = (u64, Envelope);
+pub(super) type Packet = (u64, Envelope);
 
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     moments: Vec<Moment>,
-    /// The acts of each node, by step.
-    deeds: BTreeMap<u64, Vec<(NodeId, Vec<Clause>)>>,
+    /// The phrases about each node, by step.
+    phrases: BTreeMap<u64, Vec<(NodeId, Vec<Phrase>)>>,
     /// The events between the nodes, by step.
     events: BTreeMap<u64, Vec<String>>,
     nodes: BTreeMap<NodeId, Node>,
@@ -30,7 +30,7 @@ pub(super) struct Timeline {
     cuts: Vec<String>,
     /// The records that a node is writing.
     writing: Vec<Record>,
-    letters: u64,
+    packets: u64,
     /// The first step of the present wave, the step of the node that acts, and the last step.
     wave: u64,
     now: u64,
@@ -38,7 +38,7 @@ pub(super) struct Timeline {
     brief: Option<Brief>,
 }
 
-/// The state of a node, as far as the tape has recorded it.
+/// The state of a node, as far as the timeline has recorded it.
 #[derive(Clone, Debug)]
 struct Node {
     role: &'static str,
@@ -151,9 +151,9 @@ impl Timeline {
         self.end_brief();
         let mut moments = mem::take(&mut self.moments);
         let mut texts: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-        self.deeds.remove(&u64::MAX);
-        for (t, deeds) in mem::take(&mut self.deeds) {
-            texts.insert(t, narration::all(deeds));
+        self.phrases.remove(&u64::MAX);
+        for (t, phrases) in mem::take(&mut self.phrases) {
+            texts.insert(t, narration::all(phrases));
         }
         for (t, events) in mem::take(&mut self.events) {
             texts.entry(t).or_default().extend(events);
@@ -178,25 +178,25 @@ impl Timeline {
     }
 
     /// Adds to the sentences about a node in this step.
-    pub(super) fn does(&mut self, node: NodeId, clauses: Vec<Clause>) {
-        if !clauses.is_empty() {
-            self.deeds_of(node).extend(clauses);
+    pub(super) fn does(&mut self, node: NodeId, phrases: Vec<Phrase>) {
+        if !phrases.is_empty() {
+            self.phrases_of(node).extend(phrases);
         }
     }
 
-    /// Returns the clauses about a node in this step. Those of a brief command are never shown.
-    fn deeds_of(&mut self, node: NodeId) -> &mut Vec<Clause> {
+    /// Returns the phrases about a node in this step. Those of a brief command are never shown.
+    fn phrases_of(&mut self, node: NodeId) -> &mut Vec<Phrase> {
         let t = if self.brief.is_some() { u64::MAX } else { self.now };
         if self.brief.is_none() {
             self.last = self.last.max(self.now);
         }
-        let deeds = self.deeds.entry(t).or_default();
-        let known = deeds.iter().position(|(known, _)| *known == node);
-        let at = known.unwrap_or(deeds.len());
+        let phrases = self.phrases.entry(t).or_default();
+        let known = phrases.iter().position(|(known, _)| *known == node);
+        let at = known.unwrap_or(phrases.len());
         if known.is_none() {
-            deeds.push((node, Vec::new()));
+            phrases.push((node, Vec::new()));
         }
-        &mut deeds[at].1
+        &mut phrases[at].1
     }
 
     /// Adds a sentence about something that no node does.
@@ -244,8 +244,8 @@ impl Timeline {
     }
 
     /// Returns the number of the next message.
-    pub(super) fn next_letter(&self) -> u64 {
-        self.letters
+    pub(super) fn next_packet(&self) -> u64 {
+        self.packets
     }
 
     /// Goes on in the last step.
@@ -273,13 +273,13 @@ impl Timeline {
         }
         self.push(Some(node), What::Started(Contents::default()));
         self.push(Some(node), What::Killed {});
-        self.does(node, vec![Clause("lose", "its disk, and gets an empty one".to_owned())]);
+        self.does(node, vec![Phrase("lose", "its disk, and gets an empty one".to_owned())]);
     }
 
     /// Forgets all steps up to now, and begins with a step that shows what the nodes hold.
     pub(super) fn begin_here(&mut self) {
         self.moments.clear();
-        self.deeds.clear();
+        self.phrases.clear();
         self.events.clear();
         self.begin_wave();
         self.push(None, What::Cluster(self.nodes.len() as u16));
@@ -325,7 +325,7 @@ impl Timeline {
         let started = Node { role: "follows", decided: disk.mark(), disk: disk.clone() };
         if self.nodes.insert(node, started).is_some() {
             self.push(Some(node), What::Started(Contents::of(disk)));
-            self.does(node, vec![Clause("start", "again and reads its disk".to_owned())]);
+            self.does(node, vec![Phrase("start", "again and reads its disk".to_owned())]);
         }
     }
 
@@ -339,11 +339,11 @@ impl Timeline {
             known.role = "down";
         }
         self.push(Some(node), What::Killed {});
-        self.does(node, vec![Clause("crash", String::new())]);
+        self.does(node, vec![Phrase("crash", String::new())]);
     }
 
     /// A message reaches a node, unless the node is down.
-    pub(super) fn arrive(&mut self, (id, envelope): &Letter) {
+    pub(super) fn arrive(&mut self, (id, envelope): &Packet) {
         let node = envelope.to;
         let is_up = self.nodes.get(&node).is_some_and(|known| known.role != "down");
         self.push(Some(node), if is_up { What::Got(*id) } else { What::Lost(*id) });
@@ -366,18 +366,18 @@ impl Timeline {
     }
 
     /// A node sends messages. Returns them with their numbers.
-    pub(super) fn send(&mut self, node: NodeId, messages: Vec<Envelope>) -> Vec<Letter> {
+    pub(super) fn send(&mut self, node: NodeId, messages: Vec<Envelope>) -> Vec<Packet> {
         self.does(node, narration::sent(&messages));
-        let letters: Vec<Letter> = (self.letters..).zip(messages).collect();
-        self.letters += letters.len() as u64;
-        for (id, envelope) in &letters {
+        let packets: Vec<Packet> = (self.packets..).zip(messages).collect();
+        self.packets += packets.len() as u64;
+        for (id, envelope) in &packets {
             self.push(Some(node), What::Sent(Sent::of(*id, envelope)));
         }
-        letters
+        packets
     }
 
     /// The network loses a message.
-    pub(super) fn lose(&mut self, (id, envelope): &Letter) {
+    pub(super) fn lose(&mut self, (id, envelope): &Packet) {
         self.push(Some(envelope.to), What::Lost(*id));
     }
 
@@ -399,13 +399,13 @@ impl Timeline {
     /// The node writes the records of its commit. Returns whether they matter to a reader.
     pub(super) fn write(&mut self, node: NodeId) -> bool {
         let records = mem::take(&mut self.writing);
-        let clause = narration::writes(&records);
+        let phrase = narration::writes(&records);
         let Some(known) = self.nodes.get_mut(&node) else { return false };
         let Some(change) = Contents::change(&mut known.disk, records) else { return false };
         self.push(Some(node), What::Wrote(change));
-        let is_told = clause.is_some();
-        self.does(node, clause.into_iter().collect());
-        is_told
+        let is_shown = phrase.is_some();
+        self.does(node, phrase.into_iter().collect());
+        is_shown
     }
 
     /// The disk confirms a commit. If the commit matters to a reader, the wait is a step.
@@ -413,7 +413,7 @@ impl Timeline {
         let moments = self.moments.len();
         if self.write(node) {
             self.pass();
-            self.does(node, vec![Clause("have", "it on disk".to_owned())]);
+            self.does(node, vec![Phrase("have", "it on disk".to_owned())]);
         }
         if self.moments.len() > moments {
             self.push(Some(node), What::Synced {});
@@ -435,8 +435,8 @@ impl Timeline {
                 self.decided.insert(*slot, show::command(command));
             }
         }
-        if let Some(clause) = narration::decisions(notices, is_counted) {
-            self.deeds_of(node).insert(0, clause);
+        if let Some(phrase) = narration::decisions(notices, is_counted) {
+            self.phrases_of(node).insert(0, phrase);
         }
         let decided = replica.decided();
         if let Some(known) = self.nodes.get_mut(&node).filter(|known| known.decided != decided) {
@@ -448,9 +448,9 @@ impl Timeline {
     }
 
     /// Ends the turn of a node. `received` describes its messages, in case they changed nothing.
-    pub(super) fn end_turn(&mut self, node: NodeId, received: Option<Clause>) {
-        let deeds = self.deeds.get(&self.wave).into_iter().flatten();
-        if !deeds.into_iter().any(|(known, _)| *known == node) {
+    pub(super) fn end_turn(&mut self, node: NodeId, received: Option<Phrase>) {
+        let phrases = self.phrases.get(&self.wave).into_iter().flatten();
+        if !phrases.into_iter().any(|(known, _)| *known == node) {
             self.now = self.wave;
             self.does(node, received.into_iter().collect());
         }

@@ -36,7 +36,7 @@ struct Marks {
 }
 
 /// Whether a record matters to a reader: a promise, a vote, or a decided value.
-pub(super) fn is_told(written: &Written) -> bool {
+pub(super) fn is_narrated(written: &Written) -> bool {
     matches!(
         written,
         Written::Promised(_)
@@ -55,7 +55,7 @@ impl TracedDisk {
 
     /// Whether the page must know of what is being written.
     pub(super) fn has_news(&self) -> bool {
-        !self.is_shown && self.waiting.iter().any(is_told)
+        !self.is_shown && self.waiting.iter().any(is_narrated)
     }
 
     /// Returns what is being written, once for each commit, and only if it matters to a reader.

@@ -195,7 +195,7 @@ pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::Unbou
         let first = json!({ "state": state, "all": shown.recording.lines() });
         (first.to_string(), feed.news.subscribe())
     };
-    if !say(&mut socket, &first).await {
+    if !send_text(&mut socket, &first).await {
         return;
     }
     loop {
@@ -203,7 +203,7 @@ pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::Unbou
             () = ending.cancelled() => return,
             news = news.recv() => {
                 let Ok(news) = news else { return };
-                if !say(&mut socket, &news).await {
+                if !send_text(&mut socket, &news).await {
                     return;
                 }
             }
@@ -221,7 +221,7 @@ pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::Unbou
     }
 }
 
-async fn say(socket: &mut WebSocket, text: &str) -> bool {
+async fn send_text(socket: &mut WebSocket, text: &str) -> bool {
     socket.send(Message::Text(text.into())).await.is_ok()
 }
 

@@ -1,7 +1,7 @@
 //! Web pages. [`page()`] plays runs of the protocol, in one file that asks nobody for anything.
 //!
-//! The parts of the page lie in `src/web/page`. The scripts share one scope, and `page` joins them.
-//! The security policy of the page allows these scripts and this style only, by their hashes.
+//! The parts of the page lie in `src/apps/web/page`. The scripts share one scope, and `page` joins
+//! them. The security policy of the page allows these scripts and this style only, by their hashes.
 //!
 //! [`room`] is the chat room, and [`live`] shows running nodes. [`site`] serves pages that talk to
 //! a cluster, and [`guard`] keeps foreign pages away from them.

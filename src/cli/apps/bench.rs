@@ -1,4 +1,4 @@
-//! `indelible bench`: measures the rate and latency of a cluster.
+//! `indelible bench`: measures the throughput and latency of a cluster.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -16,12 +16,12 @@ use crate::net::tls;
 use crate::tools::load::{Amount, Load, Tally, Work};
 use crate::tools::local::{self, Rig};
 
-/// Measure the rate and latency of a cluster.
+/// Measure the throughput and latency of a cluster.
 ///
-/// Each client sends its next message when the reply to the last one is in. `bench` prints the rate
-/// of acknowledged messages and the percentiles of their latency. The messages stay in the log of
-/// the room. With --locks each client locks and unlocks a lock of its own, and `bench` counts these
-/// pairs.
+/// The load is a closed loop: each client sends its next message when it has the reply to the last
+/// one. `bench` prints the rate of acknowledged messages and the percentiles of their latency. The
+/// messages stay in the log of the room. With --locks each client locks and unlocks a lock of its
+/// own, and `bench` counts these pairs.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -58,7 +58,7 @@ pub(crate) struct BenchArgs {
 /// Time that the cluster of --local may take to be ready.
 const READY: Duration = Duration::from_secs(10);
 
-/// The time to live of a session that locks.
+/// The lease of a session that locks.
 const LEASE: Duration = Duration::from_secs(30);
 
 impl BenchArgs {

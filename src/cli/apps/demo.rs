@@ -26,20 +26,20 @@ pub enum Play {
     Kill(KillArgs),
     #[command(about = "Watch five servers in a browser, and break them")]
     Live(LiveArgs),
-    #[command(about = "Kill and stop holders of locks, and try a deadlock")]
+    #[command(about = "Kill and pause lock holders, and try a deadlock")]
     Lock(LockPlayArgs),
     #[command(about = "Delete the store of the leader, and bring the server back")]
     LostDisk(LostDiskArgs),
     #[command(about = "Kill the primary and a client while a poll is open")]
     Poll(PollPlayArgs),
-    #[command(about = "Go through the changes of the primary step by step")]
+    #[command(about = "Go through view changes step by step")]
     Views(ViewsArgs),
 }
 
 /// Flags for the folder of a demonstration.
 #[derive(clap::Args, Clone, Debug)]
 pub struct PlaceArgs {
-    /// Folder for the folder of the run. If it cannot be written, a temporary folder is used
+    /// Parent of the run's folder. If it cannot be written, a temporary folder is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     pub data: PathBuf,
     /// Keep the folder of the run, with stores and logs
@@ -65,11 +65,11 @@ pub struct KillArgs {
     pub kills: u32,
 }
 
-/// Kill and stop holders of locks, and try a deadlock.
+/// Kill and pause lock holders, and try a deadlock.
 ///
 /// Ten sessions count under one lock while the leader is killed. A holder is killed, and its lock
-/// becomes free when its session ends. A holder is stopped for longer than its session lives, and
-/// its token is refused afterwards. Three sessions wait for each other, and the last request is
+/// becomes free when its lease expires. A holder is paused for longer than its lease, and its
+/// fencing token is refused afterwards. Three sessions wait for each other, and the last request is
 /// refused with the cycle. At the end the demonstration checks the stores. Exit status 70 if a
 /// check fails.
 #[derive(clap::Args, Clone, Debug)]
@@ -82,9 +82,9 @@ pub struct LockPlayArgs {
 /// Watch five servers in a browser, and break them.
 ///
 /// The page shows what each disk holds, which messages travel, and what happens, in words. Its
-/// buttons kill servers, cut their links and wipe their disks. You can step back in time while they
-/// run on. "Check the disks" kills all servers, and checks that each acknowledged message is on a
-/// majority of the disks.
+/// buttons kill servers, wipe their disks and partition the network. You can step back in time
+/// while they run on. "Check the disks" kills all servers, and checks that each acknowledged
+/// message is on a majority of the disks.
 ///
 /// With --listen 0.0.0.0:7090, others can watch from their machines. Only a browser on this machine
 /// has the buttons.
@@ -103,8 +103,8 @@ pub struct LiveArgs {
 ///
 /// The leader of three servers loses its store while messages flow. `replace` brings it back at
 /// another port. It votes once it knows what the others have promised and accepted, and the cluster
-/// then survives the death of another server. A store that is restored from an old copy is refused.
-/// At the end the demonstration checks the stores. Exit status 70 if a check fails.
+/// then survives the failure of another server. A store that is restored from an old copy is
+/// refused. At the end the demonstration checks the stores. Exit status 70 if a check fails.
 #[derive(clap::Args, Clone, Debug)]
 pub struct LostDiskArgs {
     /// Flags for its folder
@@ -125,7 +125,7 @@ pub struct PollPlayArgs {
     pub place: PlaceArgs,
 }
 
-/// Go through the changes of the primary step by step.
+/// Go through view changes, in which a new primary takes over, step by step.
 ///
 /// Each step runs a new chat room of 2f+1 servers on this machine, with clients that send messages.
 /// At its end the step checks the views, the executed logs and the stores against the messages that

@@ -64,7 +64,7 @@ struct Case {
 
 struct Outcome {
     answer: Vec<u8>,
-    complaints: Vec<u8>,
+    stderr: Vec<u8>,
     took: Duration,
     in_time: bool,
 }
@@ -170,7 +170,7 @@ fn run_all(args: &GradeArgs, command: &str, cases: &[Case]) -> io::Result<usize>
 /// Returns whether a case has passed, and its report.
 fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
     let judgement = judge(&outcome.answer, &case.expected);
-    let is_quiet = outcome.complaints.is_empty();
+    let is_quiet = outcome.stderr.is_empty();
     let passed = outcome.in_time && is_quiet && judgement != Judgement::Wrong;
     let word = match (passed, judgement) {
         (true, Judgement::Equal) => "pass",
@@ -183,9 +183,9 @@ fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
             .push_str("\n      the time is over, and a process still has its standard output open");
     }
     if !is_quiet {
-        let complaints = String::from_utf8_lossy(&outcome.complaints);
+        let stderr = String::from_utf8_lossy(&outcome.stderr);
         // Writing to a string cannot fail.
-        let _ = write!(report, "\n      standard error: {}", complaints.trim_end());
+        let _ = write!(report, "\n      standard error: {}", stderr.trim_end());
     }
     if judgement == Judgement::Wrong {
         report.push_str(&diff(&case.expected, &outcome.answer));
@@ -194,14 +194,14 @@ fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
 }
 
 fn run_case(root: &Path, command: &str, case: &Case, limit: Duration) -> io::Result<Outcome> {
-    let mut complaints = tempfile::tempfile()?;
+    let mut stderr = tempfile::tempfile()?;
     let began = Instant::now();
     let mut shell = Command::new("sh")
         .args(["-c", command])
         .current_dir(root)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(complaints.try_clone()?)
+        .stderr(stderr.try_clone()?)
         .spawn()?;
     let (stdin, stdout) = (shell.stdin.take(), shell.stdout.take());
     let input = case.input.clone();
@@ -218,8 +218,8 @@ fn run_case(root: &Path, command: &str, case: &Case, limit: Duration) -> io::Res
     shell.wait()?;
     // The writer ends when the reader of its pipe has ended.
     drop(writer.join());
-    let complaints = read_back(&mut complaints)?;
-    Ok(Outcome { answer, complaints, took, in_time })
+    let stderr = read_back(&mut stderr)?;
+    Ok(Outcome { answer, stderr, took, in_time })
 }
 
 /// Reads a pipe until its last writer closes it, or the time is over. Returns the bytes, and

@@ -29,7 +29,7 @@ Commands:
 Example:
   printf 'start 3 1\\nsendMessage 0 hello\\nallClear\\nprintChatLog 0\\n' | indelible master")]
 pub struct MasterArgs {
-    /// Folder for the folder of the run. If it cannot be written, a temporary folder is used
+    /// Parent of the run's folder. If it cannot be written, a temporary folder is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     pub data: PathBuf,
     /// Keep the folder of the run, with stores and logs

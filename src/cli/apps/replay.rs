@@ -12,11 +12,11 @@ use crate::cli::common::exit::{Failure, Status};
 ///
 /// The page is a book of short scenes: what a majority is for, what happens when a leader crashes,
 /// why a vote waits for the disk. It shows what each disk holds, which messages travel, and what
-/// happens, in words. The real protocol has played these scenes.
+/// happens, in words. The scenes run the real protocol code.
 ///
 /// With --seed, the page plays a run of the simulator instead: the same run as `indelible sim` with
-/// this seed. It shows the first 300 steps. If the run breaks a rule, it shows the last 300 steps,
-/// and then the rule. Heartbeats and idle time are left out.
+/// this seed. It shows the first 300 steps. If the run violates an invariant, it shows the last 300
+/// steps, and then the invariant. Heartbeats and idle time are left out.
 ///
 /// With --trace, the page plays what real members did. `indelible node --trace FILE` writes such
 /// files. Give one for each member. The page shows the end of the run.

@@ -17,15 +17,15 @@ use crate::sim::{self, Findings, Scenario, Total, explore};
 use crate::storage::wal;
 use crate::tools::audit;
 
-/// Run the protocol in a simulator.
+/// Test the protocol by deterministic simulation.
 ///
-/// The simulator runs a whole cluster in one thread, with the real protocol and services. It loses
-/// and delays messages, cuts links, crashes nodes, cuts the power, damages disks and sets clocks
-/// back. The same seed gives the same run on every machine.
+/// The simulator runs a whole cluster in one thread, with the real protocol and services. It drops
+/// and delays messages, partitions the network, crashes nodes, cuts the power, corrupts disks and
+/// sets clocks back. The same seed gives the same run on every machine.
 ///
 /// Without --count, `sim` shows one run, a line for each event: time, node, event, ballot, slot,
-/// and how far the disk of the node is. With --count it runs that many seeds and reports the first
-/// that fails. With --explore it searches every possible order of events in a small cluster.
+/// and the progress of the node's disk. With --count it runs that many seeds and reports the first
+/// that fails. --explore is model checking: it tries every order of events in a small cluster.
 ///
 /// With --wal it runs the write-ahead log of one node instead, on a simulated disk that loses and
 /// tears unsynced blocks, and fails writes and syncs.
@@ -48,7 +48,7 @@ pub(crate) struct SimArgs {
     /// Number of threads for --count. By default one for each core
     #[arg(long, env = "INDELIBLE_SIM_JOBS")]
     jobs: Option<NonZeroUsize>,
-    /// Write the steps of each node to a file in this folder, for `indelible audit --trace`:
+    /// Write the trace of each node to a file in this folder, for `indelible audit --trace`:
     /// `N.trace`, or `N-2.trace` for the second store of node N
     #[arg(long, env = "INDELIBLE_SIM_TRACE", value_name = "FOLDER")]
     #[arg(conflicts_with_all = ["count", "explore"])]
@@ -69,13 +69,13 @@ pub(crate) struct SimArgs {
 /// The clusters that `--explore` can search.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum SmallWorld {
-    /// Two campaigns, a request, a crash.
+    /// Two elections, a request, a crash.
     Small,
-    /// Two campaigns, two requests, a crash.
+    /// Two elections, two requests, a crash.
     Full,
-    /// Three campaigns, two requests, no crash.
+    /// Three elections, two requests, no crash.
     Duel,
-    /// One campaign, a request, and one of three members leaves. Takes seconds.
+    /// One election, a request, and the removal of one of three members. Takes seconds.
     Leaving,
 }
 
@@ -103,16 +103,16 @@ fn explore(args: &SimArgs, small: SmallWorld) -> Result<(), Failure> {
         SmallWorld::Leaving => explore::World::LEAVING,
     };
     let began = Instant::now();
-    let tell = |counts: &explore::Counts| show(&format!("{} states", counts.states));
+    let on_progress = |counts: &explore::Counts| show(&format!("{} states", counts.states));
     let counts = match small {
-        SmallWorld::Leaving => explore::run_leaving(&world, tell),
+        SmallWorld::Leaving => explore::run_leaving(&world, on_progress),
         SmallWorld::Small | SmallWorld::Full | SmallWorld::Duel => {
-            explore::run_telling(&world, tell)
+            explore::run_telling(&world, on_progress)
         }
     };
     let counts = counts.map_err(|found| Failure::new(Status::Internal, found.to_string()))?;
     let seconds = began.elapsed().as_secs_f64();
-    let said = if args.json {
+    let line = if args.json {
         serde_json::json!({
             "states": counts.states,
             "transitions": counts.transitions,
@@ -122,25 +122,25 @@ fn explore(args: &SimArgs, small: SmallWorld) -> Result<(), Failure> {
         })
         .to_string()
     } else {
-        format!("{world:?}\nevery law holds in {counts}; {seconds:.0} s")
+        format!("{world:?}\nevery invariant holds in {counts}; {seconds:.0} s")
     };
-    writeln!(std::io::stdout(), "{said}").map_err(|error| Failure::system(&error))
+    writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))
 }
 
-/// Shows one run while it happens. A broken rule is a panic, which prints the reason.
+/// Shows one run while it happens. A violated invariant is a panic, which prints the reason.
 fn one(args: &SimArgs) -> Result<(), Failure> {
-    let weather = Scenario::draw(args.seed, args.nodes);
+    let scenario = Scenario::draw(args.seed, args.nodes);
     let mut out = std::io::stdout().lock();
-    let told = writeln!(out, "seed {}: {weather:?}\n{}", args.seed, sim::HEADING);
+    let written = writeln!(out, "seed {}: {scenario:?}\n{}", args.seed, sim::HEADING);
     drop(out);
-    told.map_err(|error| Failure::system(&error))?;
+    written.map_err(|error| Failure::system(&error))?;
     let sink = Box::new(|line: &sim::Line| {
         // Without a reader, the run continues to its verdict.
         let _ = writeln!(std::io::stdout(), "{line}");
     });
     let tracer = args.trace.as_deref().map(|folder| tracer(folder)).transpose()?;
-    let ears = sim::Sinks { sink: Some(sink), tracer };
-    let run = std::panic::AssertUnwindSafe(|| sim::run_told(args.seed, weather, ears));
+    let sinks = sim::Sinks { sink: Some(sink), tracer };
+    let run = std::panic::AssertUnwindSafe(|| sim::run_told(args.seed, scenario, sinks));
     let report = std::panic::catch_unwind(run);
     let report = report.map_err(|_| {
         Failure::new(Status::Internal, format!("seed {} fails: the lines above say why", args.seed))
@@ -184,8 +184,8 @@ fn many(args: &SimArgs, count: u64) -> Result<(), Failure> {
     let findings = Findings { total, failed };
     drop(std::panic::take_hook());
     let seconds = began.elapsed().as_secs_f64();
-    let said = if args.json { as_json(&findings, seconds) } else { summary(&findings, seconds) };
-    writeln!(std::io::stdout(), "{said}").map_err(|error| Failure::system(&error))?;
+    let line = if args.json { as_json(&findings, seconds) } else { summary(&findings, seconds) };
+    writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))?;
     match findings.failed {
         None => Ok(()),
         Some((seed, why)) => Err(failure(seed, args.nodes, &why)),
@@ -223,7 +223,7 @@ fn many_logs(args: &SimArgs, count: u64) -> Result<(), Failure> {
     });
     let total = total.into_inner().unwrap_or_else(PoisonError::into_inner);
     let seconds = began.elapsed().as_secs_f64();
-    let said = if args.json {
+    let line = if args.json {
         let mut json = serde_json::json!(total);
         json["seconds"] = seconds.into();
         json["failed"] = failed_as_json(failed.as_ref());
@@ -237,7 +237,7 @@ fn many_logs(args: &SimArgs, count: u64) -> Result<(), Failure> {
              writes and syncs"
         )
     };
-    writeln!(std::io::stdout(), "{said}").map_err(|error| Failure::system(&error))?;
+    writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))?;
     let Some((seed, why)) = failed else { return Ok(()) };
     let line =
         format!("seed {seed} fails: {why}. See the run: `indelible sim --wal --seed {seed}`");

@@ -20,11 +20,11 @@ use crate::server::transport::listener;
 /// The page shows the log of the room, and sends new messages. If files of a poll cluster and a
 /// lock cluster are given, too, people can open polls and vote, and see which locks are held.
 ///
-/// The page survives the death of any node. Run `web` on several machines, and name the others with
-/// --others: then the page also survives the death of the one that it came from.
+/// The page survives the failure of any node. If you run `web` on several machines, and name the
+/// others with --others, the page also fails over between them.
 ///
-/// There is no password, and no encryption: put a proxy for both before an open network. Ctrl-C
-/// ends the command.
+/// The page has no authentication and no TLS: on an open network, put a reverse proxy in front.
+/// Ctrl-C ends the command.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -47,7 +47,7 @@ pub(crate) struct WebArgs {
     #[arg(long, env = "INDELIBLE_WEB_HOST", value_name = "NAME", value_delimiter = ',')]
     host: Vec<String>,
     /// Folder with the certificate that `indelible certs client` makes: one for all clusters, or
-    /// one for each file, in the same order. The page speaks under the names of all visitors, so
+    /// one for each file, in the same order. The page sends under the names of all visitors, so
     /// the name in its certificate must be in `admins` of the cluster file
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", value_delimiter = ',')]
     certs: Vec<PathBuf>,
@@ -58,7 +58,7 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
     raise_file_limit();
     crate::cli::runtime()?.block_on(async {
         let interrupted = interrupted()?;
-        let listener = listener::listen(&args.listen).map_err(|error| unheard(&error))?;
+        let listener = listener::listen(&args.listen).map_err(|error| listen_failure(&error))?;
         let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
         crate::cli::write_line(&opened(address))?;
         let ending = CancellationToken::new();
@@ -128,7 +128,7 @@ fn authority(text: &str) -> Result<Authority, String> {
     parsed.ok_or_else(|| "expected HOST:PORT, as in 10.0.0.2:7080".to_owned())
 }
 
-fn unheard(error: &listener::Error) -> Failure {
+fn listen_failure(error: &listener::Error) -> Failure {
     match error {
         listener::Error::Taken(address) => {
             let line = format!("{address} is in use: choose another address with --listen");

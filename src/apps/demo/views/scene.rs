@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::succession::{self, View};
 use super::{Ground, Options};
-use crate::apps::demo::stage::{self, PATIENCE, Stage, names, tell};
+use crate::apps::demo::stage::{self, PATIENCE, Stage, names, print_command};
 use crate::apps::demo::{Error, executed, program, proof, refuted};
 use crate::cluster::ELECTION_DEFAULT;
 use crate::paxos::NodeId;
@@ -150,13 +150,13 @@ impl<'a> Scene<'a> {
         Ok(next)
     }
 
-    pub(super) fn tell_status(&mut self) -> Result<(), Error> {
+    pub(super) fn print_status(&mut self) -> Result<(), Error> {
         let folder = self.stage.rig.folder();
         let said = program::run(self.program, folder, ["status", "-f", "cluster.toml"])?;
         if !said.ok {
             return Err(refuted(format!("status says {}", said.err)));
         }
-        tell(self.stage.out, "status -f cluster.toml", &said.out)
+        print_command(self.stage.out, "status -f cluster.toml", &said.out)
     }
 
     /// Returns the whole lines of a replica's executed log at this moment.
@@ -192,13 +192,13 @@ impl Ending<'_> {
         let (logs_of_all, logs_of_alive) = (logs(&all), logs(&alive));
         executed::settle(self.program, &folder, &logs_of_alive, count, PATIENCE).await?;
         let said = executed::verify(self.program, &folder, &logs_of_all)?;
-        tell(self.out, &format!("verify {}", logs_of_all.join(" ")), &said)?;
+        print_command(self.out, &format!("verify {}", logs_of_all.join(" ")), &said)?;
         let longest = logs_of_alive.first().ok_or_else(|| refuted("nobody lives"))?;
         let log = fs::read_to_string(folder.join(longest))?;
         executed::check(&log, &self.acknowledged).map_err(Error::Refuted)?;
         self.rig.kill_all(&alive);
         let audited = proof::prove(self.program, &self.rig, &self.acknowledged)?;
-        tell(self.out, &audited.command, audited.said.lines().last().unwrap_or_default())?;
+        print_command(self.out, &audited.command, audited.said.lines().last().unwrap_or_default())?;
         let (n, quorum, whose) = (all.len(), self.rig.cluster().quorum(), names(&alive));
         writeln!(self.out, "Checked: {claim}.")?;
         writeln!(

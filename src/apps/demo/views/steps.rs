@@ -46,7 +46,7 @@ async fn normal(cast: &mut Cast<'_>) -> Result<(), Error> {
     if view != FIRST {
         return Err(refuted(format!("nobody died, but all are in {view:?}")));
     }
-    scene.tell_status()?;
+    scene.print_status()?;
     scene.end().await?.prove("all are in view 0, and replica 0 leads").await
 }
 
@@ -58,7 +58,7 @@ async fn primaries_die(cast: &mut Cast<'_>, deaths: u16) -> Result<(), Error> {
         view = scene.succeed(view, &[view.primary]).await?;
     }
     scene.flow(MESSAGES).await?;
-    scene.tell_status()?;
+    scene.print_status()?;
     scene.end().await?.prove(&claim(view)).await
 }
 
@@ -71,7 +71,7 @@ async fn at_once(cast: &mut Cast<'_>) -> Result<(), Error> {
     scene.flow(MESSAGES).await?;
     let view = scene.succeed(view, &victims).await?;
     scene.flow(MESSAGES).await?;
-    scene.tell_status()?;
+    scene.print_status()?;
     scene.end().await?.prove(&claim(view)).await
 }
 
@@ -79,11 +79,11 @@ async fn skipped_slot(cast: &mut Cast<'_>) -> Result<(), Error> {
     let flags = vec![format!("--skip-slot={SKIPPED}")];
     let mut scene = cast.enter(Setting { flags, ..Setting::steady() }).await?;
     watch_hole(&mut scene).await?;
-    scene.tell_status()?;
+    scene.print_status()?;
     let view = scene.view().await?;
     let view = scene.succeed(view, &[view.primary]).await?;
     scene.flow(MESSAGES).await?;
-    scene.tell_status()?;
+    scene.print_status()?;
     let ending = scene.end().await?;
     let has = |slot| ending.acknowledged.iter().any(|it| it.slot == slot);
     if has(SKIPPED) || !BEHIND.into_iter().all(has) {
@@ -153,7 +153,7 @@ async fn recovery(cast: &mut Cast<'_>) -> Result<(), Error> {
         }
     }
     scene.flow(MESSAGES).await?;
-    scene.tell_status()?;
+    scene.print_status()?;
     scene.end().await?.prove("all came back, and continued their executed logs").await
 }
 

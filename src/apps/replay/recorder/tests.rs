@@ -5,13 +5,13 @@ use super::*;
 const BALLOT: &str = r#"{"round":0,"node":0,"incarnation":7}"#;
 
 /// A recorder of three nodes that all run.
-struct Room(Recorder);
+struct Fixture(Recorder);
 
-impl Room {
-    fn new() -> Room {
-        let mut room = Room(Recorder::new(&[DOWN; 3]));
-        (0..3).for_each(|node| room.hear(0, node, &started("null")));
-        room
+impl Fixture {
+    fn new() -> Fixture {
+        let mut nodes = Fixture(Recorder::new(&[DOWN; 3]));
+        (0..3).for_each(|node| nodes.hear(0, node, &started("null")));
+        nodes
     }
 
     fn hear(&mut self, us: u64, node: u16, line: &str) {
@@ -41,7 +41,7 @@ fn step(moments: &[Moment], node: u16, is: impl Fn(&What) -> bool) -> Option<u64
 }
 
 /// Returns the step whose sentence has this text.
-fn told(moments: &[Moment], text: &str) -> Option<u64> {
+fn step_with(moments: &[Moment], text: &str) -> Option<u64> {
     let is_it = |it: &&Moment| matches!(&it.what, What::Sentence(all) if all.contains(text));
     moments.iter().find(is_it).map(|moment| moment.t)
 }
@@ -52,13 +52,13 @@ fn told(moments: &[Moment], text: &str) -> Option<u64> {
 fn a_vote_is_on_disk_only_after_its_sync() {
     let chain = format!(r#"{{"ballot":{BALLOT},"from":0,"end":1}}"#);
     for (chain, is_lost) in [("null", true), (&*chain, false)] {
-        let mut room = Room::new();
-        room.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
-        room.hear(10_010, 0, &vote(0, 0));
-        room.hear(10_100, 1, &vote(0, 0));
-        room.hear(11_000, 0, r#"{"synced":1}"#);
-        room.0.kill(20_000, &[NodeId(1)], "You kill");
-        let moments = room.0.take(u64::MAX);
+        let mut nodes = Fixture::new();
+        nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
+        nodes.hear(10_010, 0, &vote(0, 0));
+        nodes.hear(10_100, 1, &vote(0, 0));
+        nodes.hear(11_000, 0, r#"{"synced":1}"#);
+        nodes.0.kill(20_000, &[NodeId(1)], "You kill");
+        let moments = nodes.0.take(u64::MAX);
         let sent = step(&moments, 0, |it| matches!(it, What::Sent(_)));
         let wrote = |node| step(&moments, node, |it| matches!(it, What::Wrote(_)));
         let synced = |node| step(&moments, node, |it| matches!(it, What::Synced {}));
@@ -66,9 +66,9 @@ fn a_vote_is_on_disk_only_after_its_sync() {
         assert_eq!(step(&moments, 1, |it| matches!(it, What::Got(_))), wrote(1));
         assert!(wrote(1) > sent && synced(1).is_none(), "{moments:?}");
 
-        room.hear(30_000, 1, &started(chain));
+        nodes.hear(30_000, 1, &started(chain));
         let held = |it: &What| matches!(it, What::Started(disk) if disk.cells.is_empty());
-        assert_eq!(step(&room.0.take(u64::MAX), 1, held).is_some(), is_lost, "{chain}");
+        assert_eq!(step(&nodes.0.take(u64::MAX), 1, held).is_some(), is_lost, "{chain}");
     }
 }
 
@@ -76,18 +76,18 @@ fn a_vote_is_on_disk_only_after_its_sync() {
 #[test]
 fn votes_are_counted_before_the_report() {
     for line in [r#"{"decided":0}"#, r#"{"executed":[0,1]}"#] {
-        let mut room = Room::new();
-        room.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
-        room.hear(10_010, 0, &vote(0, 0));
-        room.sends(12_000, 0, 1, r#""Decide""#);
+        let mut nodes = Fixture::new();
+        nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
+        nodes.hear(10_010, 0, &vote(0, 0));
+        nodes.sends(12_000, 0, 1, r#""Decide""#);
         // The disk is slow, and the page asks for news.
-        assert_eq!(step(&room.0.take(40_000), 0, |it| matches!(it, What::Decided(_))), None);
-        room.hear(50_000, 0, r#"{"synced":1}"#);
-        room.hear(50_010, 0, line);
-        let moments = room.0.take(u64::MAX);
+        assert_eq!(step(&nodes.0.take(40_000), 0, |it| matches!(it, What::Decided(_))), None);
+        nodes.hear(50_000, 0, r#"{"synced":1}"#);
+        nodes.hear(50_010, 0, line);
+        let moments = nodes.0.take(u64::MAX);
         let text = "slot 0 is decided. It informs node 1 of what is decided.";
         let decided = step(&moments, 0, |it| matches!(it, What::Decided(_)));
-        assert!(decided.is_some() && told(&moments, text) == decided, "{moments:?}");
+        assert!(decided.is_some() && step_with(&moments, text) == decided, "{moments:?}");
     }
 }
 
@@ -96,16 +96,16 @@ fn votes_are_counted_before_the_report() {
 #[test]
 fn a_proposal_is_lost_if_the_leader_repeats_it_to_a_node_that_acts() {
     for is_lost in [true, false] {
-        let mut room = Room::new();
+        let mut nodes = Fixture::new();
         let accept = r#""Accept","slots":[0,1]"#;
-        room.sends(10_000, 0, 1, accept);
+        nodes.sends(10_000, 0, 1, accept);
         if is_lost {
-            room.sends(15_000, 1, 0, r#""Echo""#);
+            nodes.sends(15_000, 1, 0, r#""Echo""#);
         }
-        room.sends(20_000, 0, 1, accept);
-        room.hear(20_100, 1, &vote(0, 0));
-        room.0.note(30_000, "The end.".to_owned());
-        let moments = room.0.take(u64::MAX);
+        nodes.sends(20_000, 0, 1, accept);
+        nodes.hear(20_100, 1, &vote(0, 0));
+        nodes.0.note(30_000, "The end.".to_owned());
+        let moments = nodes.0.take(u64::MAX);
         let lost = step(&moments, 1, |it| *it == What::Lost(0));
         assert_eq!(
             (lost.is_some(), step(&moments, 1, |it| *it == What::Got(0)).is_none()),
@@ -118,13 +118,13 @@ fn a_proposal_is_lost_if_the_leader_repeats_it_to_a_node_that_acts() {
 /// Fails if a vote or a decision that its sender has lost on purpose seems to arrive.
 #[test]
 fn a_message_that_its_sender_loses_does_not_arrive() {
-    let mut room = Room::new();
+    let mut nodes = Fixture::new();
     for (id, kind) in ["Accepted", "Decide"].iter().enumerate() {
         let us = 10_000 * (id as u64 + 1);
-        room.hear(us, 1, &format!(r#"{{"lost":{{"to":0,"kind":"{kind}"}}}}"#));
-        room.sends(us + 5_000, 0, 1, r#""Resend""#);
+        nodes.hear(us, 1, &format!(r#"{{"lost":{{"to":0,"kind":"{kind}"}}}}"#));
+        nodes.sends(us + 5_000, 0, 1, r#""Resend""#);
     }
-    let moments = room.0.take(u64::MAX);
+    let moments = nodes.0.take(u64::MAX);
     for id in [0, 2] {
         assert!(step(&moments, 0, |it| *it == What::Lost(id)).is_some(), "{moments:?}");
         assert_eq!(step(&moments, 0, |it| *it == What::Got(id)), None);
@@ -134,10 +134,10 @@ fn a_message_that_its_sender_loses_does_not_arrive() {
 /// Fails if a node seems to have got a proposal whose slots it had to learn from a peer.
 #[test]
 fn a_proposal_is_lost_if_its_receiver_learns_the_decision_without_a_vote() {
-    let mut room = Room::new();
-    room.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
-    room.hear(15_000, 1, r#"{"recorded":[0,{"learned":{"first":0,"end":1}}]}"#);
-    let moments = room.0.take(u64::MAX);
+    let mut nodes = Fixture::new();
+    nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
+    nodes.hear(15_000, 1, r#"{"recorded":[0,{"learned":{"first":0,"end":1}}]}"#);
+    let moments = nodes.0.take(u64::MAX);
     assert!(step(&moments, 1, |it| *it == What::Lost(0)).is_some(), "{moments:?}");
 }
 
@@ -145,14 +145,14 @@ fn a_proposal_is_lost_if_its_receiver_learns_the_decision_without_a_vote() {
 /// was writing a vote.
 #[test]
 fn a_vote_in_progress_hides_no_decided_mark() {
-    let mut room = Room::new();
+    let mut nodes = Fixture::new();
     for line in [&*vote(0, 0), r#"{"synced":1}"#, r#"{"recorded":[1,{"decided":1}]}"#] {
-        room.hear(10_000, 1, line);
+        nodes.hear(10_000, 1, line);
     }
-    room.hear(10_000, 1, r#"{"synced":2}"#);
-    room.hear(20_000, 1, &vote(2, 1));
-    room.0.kill(20_100, &[NodeId(1)], "You kill");
-    let moments = room.0.take(u64::MAX);
+    nodes.hear(10_000, 1, r#"{"synced":2}"#);
+    nodes.hear(20_000, 1, &vote(2, 1));
+    nodes.0.kill(20_100, &[NodeId(1)], "You kill");
+    let moments = nodes.0.take(u64::MAX);
     let marks = moments.iter().filter_map(|moment| match &moment.what {
         What::Wrote(change) => Some(Some(change.mark.0)),
         What::Synced {} => Some(None),
@@ -165,11 +165,11 @@ fn a_vote_in_progress_hides_no_decided_mark() {
 /// Fails if a message reaches a node that was dead already, but whose end is noticed later.
 #[test]
 fn nothing_reaches_a_dead_node() {
-    let mut room = Room::new();
-    room.sends(10_000, 0, 1, r#""Decide""#);
-    room.0.note(20_000, "Something else happens.".to_owned());
-    room.0.end(30_000, &[NodeId(1)], "Somebody killed node 1.".to_owned());
-    let moments = room.0.take(u64::MAX);
+    let mut nodes = Fixture::new();
+    nodes.sends(10_000, 0, 1, r#""Decide""#);
+    nodes.0.note(20_000, "Something else happens.".to_owned());
+    nodes.0.end(30_000, &[NodeId(1)], "Somebody killed node 1.".to_owned());
+    let moments = nodes.0.take(u64::MAX);
     assert_eq!(step(&moments, 1, |it| matches!(it, What::Got(_))), None);
     assert!(step(&moments, 1, |it| matches!(it, What::Lost(_))).is_some(), "{moments:?}");
 }
@@ -177,19 +177,19 @@ fn nothing_reaches_a_dead_node() {
 /// Fails if a leader steps down without a reason.
 #[test]
 fn a_leader_that_steps_down_says_why() {
-    let mut room = Room::new();
-    room.sends(10_000, 0, 1, r#""Heartbeat""#);
-    room.hear(20_000, 0, r#"{"recorded":[0,{"promised":{"round":3,"node":2,"incarnation":1}}]}"#);
-    room.sends(21_000, 0, 2, r#""Promise""#);
-    room.sends(30_000, 1, 0, r#""Heartbeat""#);
-    room.sends(40_000, 1, 0, r#""Canvass""#);
-    let moments = room.0.take(u64::MAX);
+    let mut nodes = Fixture::new();
+    nodes.sends(10_000, 0, 1, r#""Heartbeat""#);
+    nodes.hear(20_000, 0, r#"{"recorded":[0,{"promised":{"round":3,"node":2,"incarnation":1}}]}"#);
+    nodes.sends(21_000, 0, 2, r#""Promise""#);
+    nodes.sends(30_000, 1, 0, r#""Heartbeat""#);
+    nodes.sends(40_000, 1, 0, r#""Canvass""#);
+    let moments = nodes.0.take(u64::MAX);
     let texts = [
         "Node 0 steps down, because node 2 has the higher ballot 3.2.",
         "Node 1 steps down, because it has lost touch with a majority.",
     ];
     for text in texts {
-        assert!(told(&moments, text).is_some(), "{text}: {moments:?}");
+        assert!(step_with(&moments, text).is_some(), "{text}: {moments:?}");
     }
 }
 
@@ -197,9 +197,9 @@ fn a_leader_that_steps_down_says_why() {
 #[test]
 fn an_empty_answer_names_no_slot() {
     for (end, text) in [(0, "node 1 without any decided slot"), (1, "what is decided: slot 0")] {
-        let mut room = Room::new();
-        room.sends(10_000, 0, 1, &format!(r#""CatchUp","slots":[0,{end}]"#));
-        let moments = room.0.take(u64::MAX);
-        assert!(told(&moments, text).is_some(), "{moments:?}");
+        let mut nodes = Fixture::new();
+        nodes.sends(10_000, 0, 1, &format!(r#""CatchUp","slots":[0,{end}]"#));
+        let moments = nodes.0.take(u64::MAX);
+        assert!(step_with(&moments, text).is_some(), "{moments:?}");
     }
 }

@@ -1,6 +1,6 @@
 // From moments to what the page shows. Nothing here touches the page.
 //
-// `src/scenes/moment.rs` explains the moments. Everything that happens at the same time is a step.
+// `src/apps/replay/moment.rs` explains the moments. Everything that happens at the same time is a step.
 
 /** Reads JSON lines. Returns the scenes, each with its steps. */
 function readScenes(lines) {

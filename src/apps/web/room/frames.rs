@@ -1,6 +1,6 @@
 //! The messages between a page and its gateway: JSON, one message a text frame.
 //!
-//! `src/web/page/session.js` has the rules by which a page loses no line and doubles none.
+//! `src/apps/web/page/session.js` has the rules by which a page loses no line and doubles none.
 
 use axum::extract::ws::Utf8Bytes;
 use serde::{Deserialize, Serialize};

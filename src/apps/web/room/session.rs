@@ -1,4 +1,4 @@
-//! The session of a page with the room. It connects to the nodes with the first line.
+//! The session of a page with the room. It connects when the user sends the first message.
 
 use bytes::Bytes;
 

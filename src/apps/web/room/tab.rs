@@ -96,7 +96,7 @@ pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab) {
         () = answer(&hub, answers, &out) => false,
         () = check_log(&hub, &hello, &out) => false,
         () = look_back(&hub.asker, asked, &lines) => false,
-        () = tell_news(&hub, named, &out) => false,
+        () = send_updates(&hub, named, &out) => false,
         () = voting => false,
         () = tab.ending.cancelled() => false,
     };
@@ -300,7 +300,7 @@ async fn look_back(asker: &Asker, mut asked: mpsc::Receiver<u64>, out: &mpsc::Se
 }
 
 /// Reports each change of the nodes, polls, people and locks. Sends a sign of life now and then.
-async fn tell_news(hub: &Hub, mut name: watch::Receiver<String>, out: &mpsc::Sender<Utf8Bytes>) {
+async fn send_updates(hub: &Hub, mut name: watch::Receiver<String>, out: &mpsc::Sender<Utf8Bytes>) {
     let (mut state, mut polls) = (hub.nodes.state.clone(), hub.polls.clone());
     let (mut people, mut locks) = (hub.people.clone(), hub.locks.clone());
     state.mark_changed();
