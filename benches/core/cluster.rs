@@ -1,13 +1,13 @@
 //! Three replicas in memory, for benches: without disk, socket or clock.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::hint::black_box;
 
 use bytes::Bytes;
+use indelible::paxos::doubles::NullWal;
 use indelible::paxos::{
-    AcceptorState, ClientId, Config, Envelope, Incarnation, Input, NodeId, Persister, Record,
-    Replica, Request, RequestNumber, Slot, Timing, Wal,
+    AcceptorState, ClientId, Config, Envelope, Incarnation, Input, NodeId, Persister, Replica,
+    Request, RequestNumber, Slot, Timing,
 };
 
 const MEMBERS: u16 = 3;
@@ -17,26 +17,9 @@ const BODY_BYTES: usize = 256;
 /// More ticks than an election takes.
 const TICKS_MAX: u64 = 1000;
 
-/// A log that discards all records, because other benches measure the disk.
-#[derive(Debug)]
-struct Nowhere;
-
-impl Wal for Nowhere {
-    type Error = Infallible;
-
-    fn commit(&mut self, records: &[Record]) -> Result<(), Infallible> {
-        black_box(records);
-        Ok(())
-    }
-
-    fn load(&mut self) -> Result<AcceptorState, Infallible> {
-        Ok(AcceptorState::default())
-    }
-}
-
 /// Three replicas and the messages between them.
 pub(crate) struct Cluster {
-    nodes: Vec<(Replica, Persister<Nowhere>)>,
+    nodes: Vec<(Replica, Persister<NullWal>)>,
     flying: VecDeque<Envelope>,
     /// The number of inputs that the replicas have processed.
     pub(crate) steps: u64,
@@ -50,7 +33,7 @@ impl Cluster {
             let timing = Timing::from_election(1000);
             let config = Config::new(NodeId(id), Incarnation(1), MEMBERS, timing);
             let replica = Replica::recover(config, AcceptorState::default());
-            (replica, Persister::new(Nowhere))
+            (replica, Persister::new(NullWal))
         };
         let nodes = (0..MEMBERS).map(node).collect();
         let mut cluster = Cluster { nodes, flying: VecDeque::new(), steps: 0, next: 0 };

@@ -6,26 +6,11 @@
 
 use fastrand::Rng;
 
+use super::doubles::NullWal;
 use super::*;
 
 const MEMBERS: u16 = 3;
 const ME: NodeId = NodeId(0);
-
-/// A log that stores nothing.
-#[derive(Debug)]
-pub(super) struct Nowhere;
-
-impl Wal for Nowhere {
-    type Error = std::convert::Infallible;
-
-    fn commit(&mut self, _records: &[Record]) -> Result<(), Self::Error> {
-        Ok(())
-    }
-
-    fn load(&mut self) -> Result<AcceptorState, Self::Error> {
-        Ok(AcceptorState::default())
-    }
-}
 
 /// Generates random messages with numbers that are either close to the replica's own or far beyond.
 struct Mouth {
@@ -270,7 +255,7 @@ fn talk(seed: u64) -> bool {
     // Every third store replaces a lost store; every fourth has never voted.
     let found = Record::Standing { pledges: seed % 4, votes: !seed.is_multiple_of(3) };
     let mut replica = Replica::recover(config, AcceptorState::replay([found]));
-    let mut persister = Persister::new(Nowhere);
+    let mut persister = Persister::new(NullWal);
     let rng = Rng::with_seed(seed);
     let mut mouth = Mouth { rng, ballots: Vec::new(), slots: Vec::new(), owed: Vec::new() };
     let mut led = false;

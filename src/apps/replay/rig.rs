@@ -1,15 +1,14 @@
 //! A cluster in memory that does nothing by itself: messages and time advance only on command.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt::Write as _;
-use std::rc::Rc;
 
 use super::narration::{self, Phrase};
 use super::script::Filter;
 use super::show;
 use super::timeline::{AtNode, Packet, Timeline};
+use crate::paxos::doubles::SharedWal;
 use crate::paxos::invariants::{self, Proposed};
 use crate::paxos::{
     AcceptorState, ClientId, Command, Config, Digest, Effects, Envelope, Incarnation, Input,
@@ -17,58 +16,11 @@ use crate::paxos::{
     Timing, Wal,
 };
 
-/// A power cut during the next commit, after this number of its records was written.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Cut {
-    pub(super) written: usize,
-}
-
-/// The error of a commit during which the power was cut.
-#[derive(Debug, thiserror::Error)]
-#[error("power cut")]
-pub(super) struct PowerCut;
-
-/// The content of a node's disk. Clones share the same disk.
-#[derive(Clone, Debug, Default)]
-struct Disk(Rc<RefCell<DiskState>>);
-
-#[derive(Debug, Default)]
-struct DiskState {
-    records: Vec<Record>,
-    doomed: Option<Cut>,
-}
-
-impl Wal for Disk {
-    type Error = PowerCut;
-
-    fn commit(&mut self, records: &[Record]) -> Result<(), PowerCut> {
-        let mut disk = self.0.borrow_mut();
-        let cut = disk.doomed.take();
-        let written = cut.map_or(records.len(), |cut| cut.written.min(records.len()));
-        disk.records.extend_from_slice(&records[..written]);
-        if cut.is_some() { Err(PowerCut) } else { Ok(()) }
-    }
-
-    fn load(&mut self) -> Result<AcceptorState, PowerCut> {
-        Ok(self.image())
-    }
-}
-
-impl Disk {
-    fn image(&self) -> AcceptorState {
-        AcceptorState::replay(self.0.borrow().records.iter().cloned())
-    }
-
-    fn length(&self) -> usize {
-        self.0.borrow().records.len()
-    }
-}
-
 /// A running node: the core, its persister, and the last applied request of each client.
 #[derive(Debug)]
 struct Live {
     replica: Replica,
-    persister: Persister<Disk>,
+    persister: Persister<SharedWal>,
     applied: BTreeMap<ClientId, RequestNumber>,
 }
 
@@ -86,7 +38,7 @@ pub(super) struct Rig {
     pub(super) timeline: Timeline,
     /// The number of members before any of them changed. The other machines may join.
     founders: usize,
-    disks: Vec<Disk>,
+    disks: Vec<SharedWal>,
     live: Vec<Option<Live>>,
     flying: Vec<Packet>,
     held: Vec<Packet>,
@@ -109,10 +61,10 @@ impl Rig {
 
     fn with_machines(mut self, machines: usize) -> Rig {
         for node in self.disks.len()..machines {
-            let disk = Disk::default();
+            let disk = SharedWal::default();
             if node >= self.founders {
                 let unfit = Record::Standing { pledges: 0, votes: false };
-                disk.0.borrow_mut().records.push(unfit);
+                disk.records.borrow_mut().push(unfit);
             }
             self.images.push(disk.image());
             self.disks.push(disk);
@@ -144,6 +96,7 @@ impl Rig {
         config.recalls = self.recalls;
         let mut disk = self.disks[index].clone();
         let state = disk.load()?;
+        let is_new = disk.records.borrow().is_empty();
         let mut applied = BTreeMap::new();
         for (_, vote) in state.votes(Slot(0)).take_while(|(slot, _)| *slot < state.mark()) {
             note_applied(&mut applied, &vote.command);
@@ -151,7 +104,7 @@ impl Rig {
         self.timeline.start(node, &state);
         let replica = Replica::recover(config, state);
         self.live[index] = Some(Live { replica, persister: Persister::new(disk), applied });
-        Ok(if self.disks[index].length() == 0 { String::new() } else { self.disk(node) })
+        Ok(if is_new { String::new() } else { self.disk(node) })
     }
 
     pub(super) fn nodes(&self) -> Vec<NodeId> {
@@ -191,10 +144,11 @@ impl Rig {
             let early = live.persister.release_early(&mut effects).into_messages();
             out += &show::sent("early", &early);
             let early = self.timeline.send(node, early);
-            let (disk, before) = (self.disks[index].clone(), self.disks[index].length());
+            let disk = self.disks[index].clone();
+            let before = disk.records.borrow().len();
             let outcome =
                 live.persister.persist_heard(effects, &mut AtNode(&mut self.timeline, node));
-            out += &show::records(&disk.0.borrow().records[before..]);
+            out += &show::records(&disk.records.borrow()[before..]);
             let Ok(mut released) = outcome else {
                 self.fly(early);
                 return out + &self.crash(node);
@@ -235,7 +189,7 @@ impl Rig {
             if let Message::Accept(accept) = message {
                 let fresh = invariants::l1(&mut self.proposed, &accept.run);
                 fresh.expect("one command for a ballot and a slot");
-                let images: Vec<AcceptorState> = self.disks.iter().map(Disk::image).collect();
+                let images: Vec<AcceptorState> = self.disks.iter().map(SharedWal::image).collect();
                 let images: Vec<&AcceptorState> = images.iter().collect();
                 let safe = invariants::l2(&images, self.quorum(), &accept.run);
                 safe.expect("a later leader proposes what was decided");
@@ -333,8 +287,9 @@ impl Rig {
         self.flying.extract_if(.., taken).collect()
     }
 
-    pub(super) fn doom(&mut self, node: NodeId, cut: Cut) {
-        self.disks[usize::from(node.0)].0.borrow_mut().doomed = Some(cut);
+    /// Cuts the power in the next commit of a node, after this number of its records.
+    pub(super) fn cut_power(&mut self, node: NodeId, written: usize) {
+        self.disks[usize::from(node.0)].power_cut.set(Some(written));
     }
 
     pub(super) fn crash(&mut self, node: NodeId) -> String {
@@ -364,7 +319,7 @@ impl Rig {
 
     /// Checks all invariants over the disks and the running nodes.
     pub(super) fn check(&mut self) -> Result<(), invariants::Broken> {
-        let images: Vec<AcceptorState> = self.disks.iter().map(Disk::image).collect();
+        let images: Vec<AcceptorState> = self.disks.iter().map(SharedWal::image).collect();
         for (before, after) in self.images.iter().zip(&images) {
             invariants::a1(before.promised(), after.promised())?;
             invariants::a2(after, Slot(0))?;

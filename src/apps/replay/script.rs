@@ -7,7 +7,7 @@ use std::io;
 use goldenscript::{Command, Context, Runner};
 
 use super::moment::Moment;
-use super::rig::{Cut, Rig};
+use super::rig::Rig;
 use super::show;
 use crate::paxos::{Change, Digest, Envelope, Incarnation, Input, NodeId, ReadId, Seat, Slot};
 
@@ -229,7 +229,7 @@ impl Script {
         match keys {
             [] => Ok(self.rig.crash(node)),
             [("commit", written)] => {
-                self.rig.doom(node, Cut { written: written.parse()? });
+                self.rig.cut_power(node, written.parse()?);
                 Ok(String::new())
             }
             other => Err(format!("how can it crash so: {other:?}").into()),

@@ -289,7 +289,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::arbitrary::Nowhere;
+    use crate::paxos::doubles::NullWal;
     use crate::paxos::durable::AcceptorState;
     use crate::paxos::{CatchUpAsk, Config, Envelope, Incarnation, Input, Persister, Seat, Timing};
 
@@ -301,7 +301,7 @@ mod tests {
         let mut replica = Replica::recover(config, AcceptorState::replay(records));
         let effects = replica.step(Input::Message(Envelope { from, to, message }));
         let effects = effects.then(replica.step(Input::Tick { elapsed: 1 }));
-        let sent = Persister::new(Nowhere).persist(effects).expect("cannot fail").into_messages();
+        let sent = Persister::new(NullWal).persist(effects).expect("cannot fail").into_messages();
         sent.into_iter().filter(|it| it.to == from).map(|it| it.message).collect()
     }
 

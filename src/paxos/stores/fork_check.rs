@@ -84,7 +84,7 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
-    use crate::paxos::arbitrary::Nowhere;
+    use crate::paxos::doubles::NullWal;
     use crate::paxos::testing::command;
     use crate::paxos::{
         AcceptorState, Ballot, Change, Config, Envelope, Heartbeat, Incarnation, Input, Members,
@@ -128,7 +128,7 @@ mod tests {
         let state = AcceptorState::replay([learned(0, 0..5), learned(5, requests), standing]);
         let old = Replica::recover(config(OLD), state);
         let decided = old.decided();
-        let mut nodes = [old, current()].map(|replica| (replica, Persister::new(Nowhere)));
+        let mut nodes = [old, current()].map(|replica| (replica, Persister::new(NullWal)));
         let mut step = |node: NodeId, input| {
             let (replica, persister) = &mut nodes[usize::from(node == NEW)];
             let sent = persister.persist(replica.step(input)).expect("cannot fail").into_messages();

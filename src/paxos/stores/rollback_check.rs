@@ -265,14 +265,14 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::arbitrary::Nowhere;
+    use crate::paxos::doubles::NullWal;
     use crate::paxos::{AcceptorState, Config, Envelope, Input, Persister, Timing};
 
     const STORE: Incarnation = Incarnation(1);
     const HELD: u64 = 7;
 
     /// Five members that have voted before, and have just started.
-    struct Five(Vec<(Replica, Persister<Nowhere>)>);
+    struct Five(Vec<(Replica, Persister<NullWal>)>);
 
     impl Five {
         fn start() -> Five {
@@ -280,7 +280,7 @@ mod tests {
                 let config = Config::new(NodeId(node), STORE, 5, Timing::from_election(400));
                 let state =
                     AcceptorState::replay([Record::Standing { pledges: HELD, votes: true }]);
-                (Replica::recover(config, state), Persister::new(Nowhere))
+                (Replica::recover(config, state), Persister::new(NullWal))
             };
             Five((0..5).map(start).collect())
         }
