@@ -32,6 +32,31 @@ pub(crate) mod audit_trace {
     pub use crate::node::trace::{Line, Sent, Started, Teller, Written};
 }
 
+#[cfg(feature = "cli")]
+pub(crate) mod cli {
+    use std::path::PathBuf;
+    use std::process::ExitCode;
+
+    pub use crate::cli::apps::demo::{DemoArgs, KillArgs, LiveArgs, LockPlayArgs, LostDiskArgs};
+    pub use crate::cli::apps::demo::{PlaceArgs, Play, PollPlayArgs, ViewsArgs};
+    pub use crate::cli::apps::master::MasterArgs;
+    use crate::cli::apps::program;
+    use crate::cli::{Failure, run_with};
+
+    pub type Demo<'d> = &'d dyn Fn(DemoArgs, PathBuf) -> Result<(), Failure>;
+    pub type Master<'m> = &'m dyn Fn(MasterArgs, PathBuf, String) -> Result<(), Failure>;
+
+    #[must_use]
+    pub fn main(master: Master<'_>, demo: Demo<'_>) -> ExitCode {
+        run_with(&|args, log| master(args, program()?, log), &|args| demo(args, program()?))
+    }
+}
+
+#[cfg(feature = "cli")]
+pub(crate) mod demo {
+    pub use crate::tools::load::storm;
+}
+
 pub(crate) mod incoming {
     pub use crate::server::transport::incoming::PeerConnection as Ear;
 }
@@ -78,7 +103,11 @@ pub(crate) mod poll_client {
 
 #[cfg(feature = "cli")]
 pub(crate) mod replay {
-    pub use crate::apps::replay::{from_script as own, from_sim as film};
+    pub use crate::apps::replay::from_script as own;
+
+    pub mod film {
+        pub use crate::apps::replay::from_sim::{STEP_MS, STEPS, SimRecorder as Film};
+    }
 }
 
 pub(crate) mod rsm {

@@ -3,11 +3,10 @@
 mod admin;
 #[cfg(test)]
 mod advice;
-mod apps;
+pub(crate) mod apps;
 mod chat;
 mod check;
 mod common;
-mod load;
 mod lock;
 mod manual;
 mod node;
@@ -21,12 +20,10 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 
 use common::{environment, exit, levels, logging};
 
-pub use apps::demo::{
-    Demo, DemoArgs, KillArgs, LiveArgs, LockPlayArgs, LostDiskArgs, PlaceArgs, Play,
-};
-pub use apps::demo::{PollPlayArgs, ViewsArgs};
-pub use apps::master::{Master, MasterArgs};
 pub use common::exit::{Failure, Status};
+
+#[doc(hidden)]
+pub use crate::compat::cli::*;
 
 /// Persistent Multi-Paxos nodes with a chat room, locks and polls on top.
 ///
@@ -127,10 +124,17 @@ enum Command {
     Tied(lock::TiedArgs),
 }
 
-/// Runs the program: parses the command line, runs the command, and returns its exit status. This
-/// module may not import the master and the demonstrations, so `main` passes them in.
+/// Runs the program: parses the command line, runs the command, and returns its exit status.
 #[must_use]
-pub fn main(master: Master<'_>, demo: Demo<'_>) -> ExitCode {
+pub fn run() -> ExitCode {
+    run_with(&apps::master::run, &apps::demo::run)
+}
+
+type RunMaster<'f> = &'f dyn Fn(apps::master::MasterArgs, String) -> Result<(), Failure>;
+type RunDemo<'f> = &'f dyn Fn(apps::demo::DemoArgs) -> Result<(), Failure>;
+
+/// Like [`run`], with the caller's `master` and `demo`, as the released `cli::main` takes them.
+pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
     let matches = match parse(&line) {
         Ok(matches) => matches,
@@ -140,7 +144,7 @@ pub fn main(master: Master<'_>, demo: Demo<'_>) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return exit::usage(&error, &[]),
     };
-    let status = match run(cli, master, demo) {
+    let status = match dispatch(cli, master, demo) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     };
@@ -164,7 +168,7 @@ fn parse(line: &[OsString]) -> Result<ArgMatches, environment::Unparsed> {
     })
 }
 
-fn run(cli: Cli, master: Master<'_>, demo: Demo<'_>) -> Result<(), Failure> {
+fn dispatch(cli: Cli, master: RunMaster<'_>, demo: RunDemo<'_>) -> Result<(), Failure> {
     // The standard error of a master stays empty: its children log to files.
     if !matches!(cli.command, Command::Master(_)) {
         logging::init(&cli.log, cli.log_format)?;
@@ -196,8 +200,8 @@ fn run(cli: Cli, master: Master<'_>, demo: Demo<'_>) -> Result<(), Failure> {
         Command::Inspect(args) => check::inspect::run(&args),
         Command::Audit(args) => check::audit::run(&args),
         Command::Verify(args) => check::verify::run(&args),
-        Command::Master(args) => apps::master::run(args, cli.log, master),
-        Command::Demo(args) => apps::demo::run(args, demo),
+        Command::Master(args) => master(args, cli.log),
+        Command::Demo(args) => demo(args),
         Command::Sim(args) => apps::sim::run(&args),
         Command::Replay(args) => apps::replay::run(&args),
         Command::Grade(args) => apps::grade::run(&args),

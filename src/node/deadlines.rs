@@ -52,20 +52,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-    use std::convert::Infallible;
-    use std::rc::Rc;
-
     use bytes::Bytes;
 
     use super::super::{Event, RecoveredFiles};
     use super::*;
-    use crate::paxos::{
-        AcceptorState, ClientId, Config, Incarnation, Network, NodeId, Record, Released, Request,
-        RequestNumber, Timing,
-    };
+    use crate::paxos::doubles::SharedWal;
+    use crate::paxos::{ClientId, Config, Incarnation, NodeId, Request, RequestNumber, Timing};
     use crate::rsm::{Archive, Context};
-    use crate::storage::wal::MemoryWal;
 
     /// A state machine with one deadline, which its last command sets. A wake-up clears the
     /// deadline unless the machine is stubborn.
@@ -102,32 +95,10 @@ mod tests {
         fn restore(&mut self, _snapshot: &[u8]) {}
     }
 
-    /// A disk that outlives its node.
-    #[derive(Clone, Default)]
-    struct Disk(Rc<RefCell<MemoryWal>>);
-
-    impl Wal for Disk {
-        type Error = Infallible;
-
-        fn commit(&mut self, records: &[Record]) -> Result<(), Infallible> {
-            self.0.borrow_mut().commit(records)
-        }
-
-        fn load(&mut self) -> Result<AcceptorState, Infallible> {
-            self.0.borrow_mut().load()
-        }
-    }
-
-    struct Nobody;
-
-    impl Network for Nobody {
-        fn send(&mut self, _released: Released) {}
-    }
-
-    type Alone = Node<Disk, Alarm>;
+    type Alone = Node<SharedWal, Alarm>;
 
     /// Opens the only node of a cluster, and waits until it leads.
-    fn leading(disk: &Disk, is_stubborn: bool) -> Alone {
+    fn leading(disk: &SharedWal, is_stubborn: bool) -> Alone {
         let timing = Timing::from_election(100);
         let config = Config::new(NodeId(0), Incarnation(1), 1, timing);
         let machine = Alarm { is_stubborn, ..Alarm::default() };
@@ -143,7 +114,7 @@ mod tests {
     }
 
     fn handle(node: &mut Alone, events: impl IntoIterator<Item = Event>) {
-        node.handle(events, &mut Nobody).expect("memory takes all");
+        node.handle(events, &mut Vec::new()).expect("memory takes all");
     }
 
     /// Sends a command that a client sent at `time_ms`, and that sets the deadline to `due`.
@@ -172,7 +143,7 @@ mod tests {
     #[test]
     fn a_deadline_is_told_once_when_the_clock_has_passed_it() {
         for is_stubborn in [false, true] {
-            let mut node = leading(&Disk::default(), is_stubborn);
+            let mut node = leading(&SharedWal::default(), is_stubborn);
             set(&mut node, 1, 10, 1000);
             assert_eq!(clock(&mut node, &[900, 999]), [0; 0]);
             assert_eq!(clock(&mut node, &[1001, 1002, 5]), [1001]);
@@ -184,7 +155,7 @@ mod tests {
     /// Fails if a wake-up carries the time of the clock when log time is already later.
     #[test]
     fn time_in_the_log_does_not_go_back() {
-        let mut node = leading(&Disk::default(), false);
+        let mut node = leading(&SharedWal::default(), false);
         set(&mut node, 1, 5000, 1000);
         assert_eq!(clock(&mut node, &[1001]), [5000]);
     }
@@ -193,7 +164,7 @@ mod tests {
     /// pending deadline.
     #[test]
     fn a_new_leader_finds_what_is_due() {
-        let disk = Disk::default();
+        let disk = SharedWal::default();
         let mut node = leading(&disk, true);
         set(&mut node, 1, 10, 1000);
         assert_eq!(clock(&mut node, &[1001]), [1001]);

@@ -121,17 +121,11 @@ mod tests {
     use super::*;
     use crate::paxos::{
         CanvassAnswer, CatchUpAsk, Change, Command, Config, Echo, Envelope, Incarnation, Message,
-        Network, Promise, Record, Rejoin, Released, Request, Seal, Seat, Slot, Timing,
+        Promise, Record, Rejoin, Request, Seal, Seat, Slot, Timing,
     };
     use crate::rsm::machine::Stateless;
     use crate::storage::wal::MemoryWal;
     use crate::wire::protocol::{NEWEST, OLDEST};
-
-    struct Nobody;
-
-    impl Network for Nobody {
-        fn send(&mut self, _released: Released) {}
-    }
 
     type Leader = Node<MemoryWal, Stateless>;
 
@@ -186,7 +180,7 @@ mod tests {
     }
 
     fn handle(node: &mut Leader, event: Event) {
-        node.handle([event], &mut Nobody).expect("memory takes all");
+        node.handle([event], &mut Vec::new()).expect("memory takes all");
     }
 
     /// Lets a member connect with this protocol, and echo the first heartbeat.
@@ -252,26 +246,17 @@ mod tests {
     /// fails if a member that still cannot enter gets one: it would ask again at once, and so on.
     #[test]
     fn who_enters_late_is_asked_for_its_promise() {
-        #[derive(Default)]
-        struct Sent(Vec<&'static str>);
-
-        impl Network for Sent {
-            fn send(&mut self, released: Released) {
-                self.0.extend(released.messages().iter().map(|envelope| envelope.message.kind()));
-            }
-        }
-
         let mut node = leading();
         let mut members = node.replica().config().present();
         members.number += 1;
         handle(&mut node, Event::Members(DECIDED, members));
         assert!(node.replica().is_campaigning());
         let mut answers = |known| {
-            let (from, to, mut sent) = (NodeId(0), NodeId(2), Sent::default());
+            let (from, to, mut sent) = (NodeId(0), NodeId(2), Vec::new());
             let message = CatchUpAsk { from: Slot(known) }.into();
             let asked = Event::Message(Envelope { from, to, message });
             node.handle([asked], &mut sent).expect("memory takes all");
-            sent.0
+            sent.iter().map(|it: &Envelope| it.message.kind()).collect::<Vec<_>>()
         };
         assert_eq!(answers(DECIDED.0 - 1), ["CatchUp", "Prepare"]);
         assert_eq!(answers(0), ["CatchUp"], "one answer has not all slots");

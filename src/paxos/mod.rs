@@ -168,6 +168,9 @@ pub mod ballot;
 pub mod claims;
 pub mod command;
 pub mod config;
+#[cfg(any(test, feature = "cli"))]
+#[doc(hidden)]
+pub mod doubles;
 pub mod durable;
 mod election;
 pub mod invariants;

@@ -2,4 +2,7 @@
 
 pub mod audit;
 pub mod backup;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod load;
 pub mod local;

@@ -48,7 +48,8 @@ fn the_page_shows_what_the_nodes_hold() {
     }
 }
 
-/// Fails if a reader comes to a step without any words.
+/// Fails if a reader comes to a step without any words, or if a message that is not routine gets
+/// the sentence for unknown kinds.
 #[test]
 fn every_step_has_words() {
     for scene in BOOK.iter().flat_map(|chapter| chapter.scenes) {
@@ -61,5 +62,12 @@ fn every_step_has_words() {
             moments.iter().filter(has_words).map(|moment| moment.t).collect();
         let silent = moments.iter().find(|moment| !narrated.contains(&moment.t));
         assert_eq!(silent, None, "{}", scene.name);
+        for moment in &moments {
+            let What::Sentence(text) = &moment.what else { continue };
+            for rest in text.split(" the message ").skip(1) {
+                let routine = ["ForkCheck", "Pledged", "Recall", "Recollection"];
+                assert!(routine.iter().any(|kind| rest.starts_with(kind)), "{text}");
+            }
+        }
     }
 }

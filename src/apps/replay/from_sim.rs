@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
+use super::actions::is_routine;
 use super::moment::{Moment, What};
 use super::narration::{self, Phrase};
 use super::timeline::{AtNode, Packet, Timeline};
 use crate::node::Event;
 use crate::paxos::{
-    AcceptorState, ClientId, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Record,
-    Replica, RequestNumber,
+    AcceptorState, ClientId, Envelope, Input, NodeId, Notice, Observed, Observer, Record, Replica,
+    RequestNumber,
 };
 use crate::sim::{Line, Scenario, Shot};
 
@@ -183,7 +184,7 @@ impl SimRecorder {
         let leads = replica.is_some_and(Replica::is_leading);
         let received = narration::received(&inputs);
         inputs.retain(|input| match input {
-            Input::Message(envelope) => !is_routine(&envelope.message),
+            Input::Message(envelope) => !is_routine(envelope.message.kind()),
             Input::Propose { request, .. } => {
                 leads && self.requests.insert((node, request.client, request.number))
             }
@@ -338,24 +339,9 @@ fn effect(node: NodeId, observed: Observed<'_>) -> Option<Effect> {
     match observed {
         Observed::Recorded(record) => Some(Effect::Records(record.clone())),
         Observed::Synced => Some(Effect::Syncs),
-        Observed::Sent(envelope) if envelope.to != node && !is_routine(&envelope.message) => {
+        Observed::Sent(envelope) if envelope.to != node && !is_routine(envelope.message.kind()) => {
             Some(Effect::Sends(envelope.clone()))
         }
         _ => None,
     }
-}
-
-/// Whether nodes exchange this message all the time.
-fn is_routine(message: &Message) -> bool {
-    matches!(
-        message,
-        Message::Heartbeat(_)
-            | Message::Echo(_)
-            | Message::Pledged(_)
-            | Message::Recall(_)
-            | Message::Recollection(_)
-            | Message::Holds(_)
-            | Message::HoldsAmong(_)
-            | Message::ForkCheck(_)
-    )
 }

@@ -16,7 +16,7 @@
 //! | | [`recorder`], `steps` | group the events into steps, by their times |
 //! | | `in_flight`, `traced_disk` | infer the arrival of messages, and the content of disks |
 //! | | [`recording`] | keeps the newest steps of a long run |
-//! | all | `actions` | describes messages and records, with the values that the source has |
+//! | all | `actions` | describes a message with the values that the source has |
 //! | | `narration` | makes the sentences |
 //! | | `moment` | defines the format that the page reads |
 

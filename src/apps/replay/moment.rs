@@ -6,9 +6,10 @@ use std::mem;
 
 use serde::Serialize;
 
+use super::actions::MessageSummary;
 use super::{narration, show};
 use crate::paxos::durable::Vote;
-use crate::paxos::{AcceptorState, Ballot, Envelope, Message, NodeId, Record, Slot};
+use crate::paxos::{AcceptorState, Ballot, NodeId, Record, Slot};
 
 /// A fact about a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -109,22 +110,9 @@ pub struct Contents {
 pub struct Cell(pub Slot, pub Option<String>, pub String);
 
 impl Sent {
-    pub(super) fn of(id: u64, envelope: &Envelope) -> Sent {
-        let ballot = match &envelope.message {
-            Message::Prepare(m) => Some(m.ballot),
-            Message::Promise(m) => Some(m.ballot),
-            Message::Preempted(m) => Some(m.promised),
-            Message::Accept(m) => Some(m.run.ballot),
-            Message::Accepted(m) => Some(m.ballot),
-            Message::Resend(m) => Some(m.ballot),
-            Message::Decide(m) => Some(m.ballot),
-            Message::Heartbeat(m) => Some(m.ballot),
-            Message::Echo(m) => Some(m.ballot),
-            _ => None,
-        };
-        let (label, ballot) =
-            (narration::label(&envelope.message), ballot.map(|it| it.to_string()));
-        Sent { id, to: envelope.to, label, ballot }
+    pub(super) fn of(id: u64, to: NodeId, message: &MessageSummary) -> Sent {
+        let ballot = message.ballot.map(|ballot| ballot.to_string());
+        Sent { id, to, label: narration::label(message), ballot }
     }
 }
 

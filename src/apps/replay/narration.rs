@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use super::actions::{Action, MessageSummary};
 use super::moment::Cell;
 use super::show;
 use super::timeline::Packet;
-use crate::paxos::{Envelope, Input, Message, NodeId, Notice, PValue, Record, Rejection, Slot};
+use crate::node::trace::Written;
+use crate::paxos::{
+    Ballot, Command, Envelope, Input, Message, NodeId, Notice, PValue, Record, Rejection, Slot,
+};
 
 /// A phrase about a node: a verb in its plural form, and the rest of the sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +29,7 @@ pub(super) fn sentences(who: &[NodeId], phrases: &[Phrase]) -> String {
     out.join(" ")
 }
 
-/// Returns the sentences for the acts of some nodes. Nodes that do the same share a sentence.
+/// Returns the sentences for the actions of some nodes. Nodes that do the same share a sentence.
 pub(super) fn all(by_node: impl IntoIterator<Item = (NodeId, Vec<Phrase>)>) -> Vec<String> {
     let mut groups: Vec<(Vec<NodeId>, Vec<Phrase>)> = Vec::new();
     for (node, phrases) in by_node {
@@ -75,6 +79,29 @@ fn slots(slots: &[Slot]) -> String {
         }
         _ => format!("slots {}", list(&slots.iter().map(Slot::to_string).collect::<Vec<_>>())),
     }
+}
+
+/// Returns `slot 5`, `slots 5 and 6` or `slots 5 to 9`. `end` is the slot after the last one.
+fn range(first: Slot, end: Slot) -> String {
+    let last = end.0.saturating_sub(1);
+    match end.since(first) {
+        0 | 1 => format!("slot {first}"),
+        2 => format!("slots {first} and {last}"),
+        _ => format!("slots {first} to {last}"),
+    }
+}
+
+/// Returns the cells of consecutive slots.
+fn cells(first: Slot, commands: &[Command]) -> Vec<Cell> {
+    (first.0..).zip(commands).map(|(at, it)| Cell(Slot(at), None, show::command(it))).collect()
+}
+
+fn names(commands: &[Command]) -> Vec<String> {
+    commands.iter().map(show::command).collect()
+}
+
+fn ballot(ballot: Option<Ballot>) -> String {
+    ballot.map_or_else(|| "?".to_owned(), |ballot| ballot.to_string())
 }
 
 /// Returns values with their slots: `a1 and b1 in slots 0 and 1`.
@@ -177,8 +204,9 @@ pub(super) fn received(inputs: &[Input]) -> Option<Phrase> {
     (!all.is_empty()).then(|| Phrase("get", list(&all)))
 }
 
-/// Returns phrases for a change of roles.
-pub(super) fn role(before: &str, after: &str, ballot: &str) -> Vec<Phrase> {
+/// Returns phrases for a change of roles. `promised` is the highest ballot that the node knows.
+pub(super) fn role(before: &str, after: &str, promised: Option<Ballot>) -> Vec<Phrase> {
+    let ballot = ballot(promised);
     match (before, after) {
         (_, "leads") => vec![
             Phrase("have", "promises of a majority".to_owned()),
@@ -191,14 +219,37 @@ pub(super) fn role(before: &str, after: &str, ballot: &str) -> Vec<Phrase> {
     }
 }
 
+/// Returns a phrase for a leader that steps down, with the reason. It is for traces, which do not
+/// show the input that caused this.
+pub(super) fn steps_down(node: NodeId, promised: Option<Ballot>) -> Phrase {
+    let why = match promised.filter(|ballot| ballot.node != node) {
+        Some(other) => format!("node {} has the higher ballot {other}", other.node.0),
+        None => "it has lost touch with a majority".to_owned(),
+    };
+    Phrase("step", format!("down, because {why}"))
+}
+
+/// Returns the phrases for an action.
+pub(super) fn action(action: &Action) -> Vec<Phrase> {
+    match action {
+        Action::Sends { message, to } => sends(message, &nodes(to)),
+        Action::Writes(records) => vec![written(records)],
+        Action::Decides { first, end, leads } => {
+            vec![decision(&range(*first, *end), end.since(*first) > 1, *leads)]
+        }
+        Action::Does(phrase) => vec![phrase.clone()],
+    }
+}
+
 /// Returns phrases for the messages that a node sends. Receivers of the same message are listed
 /// together. Of several votes for one leader only the last counts, as it covers the others.
 pub(super) fn sent(messages: &[Envelope]) -> Vec<Phrase> {
-    let mut groups: Vec<(&Message, Vec<NodeId>)> = Vec::new();
-    for Envelope { message, to, .. } in messages {
-        let is_vote = |message: &Message| matches!(message, Message::Accepted(_));
+    let mut groups: Vec<(MessageSummary, Vec<NodeId>)> = Vec::new();
+    for envelope in messages {
+        let (message, to) = (MessageSummary::of(envelope), &envelope.to);
+        let is_vote = matches!(envelope.message, Message::Accepted(_));
         let same = groups.iter_mut().find(|(known, _)| {
-            is_vote(known) && is_vote(message) || phrases(known, "") == phrases(message, "")
+            is_vote && known.kind == message.kind || sends(known, "") == sends(&message, "")
         });
         match same {
             Some((known, receivers)) => {
@@ -208,67 +259,80 @@ pub(super) fn sent(messages: &[Envelope]) -> Vec<Phrase> {
             None => groups.push((message, vec![*to])),
         }
     }
-    groups.into_iter().flat_map(|(message, to)| phrases(message, &nodes(&to))).collect()
+    groups.iter().flat_map(|(message, to)| sends(message, &nodes(to))).collect()
 }
 
-fn phrases(message: &Message, to: &str) -> Vec<Phrase> {
-    let (verb, rest) = match message {
-        Message::Canvass(_) => ("ask", format!("{to}: would you follow me?")),
-        Message::CanvassAnswer(m) => {
-            ("answer", format!("{to}: {}", if m.yes { "yes" } else { "no" }))
+/// The table of sentences for messages. A sentence leaves out the values that are not known.
+fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
+    let (ballot, commands) = (ballot(message.ballot), message.commands.as_deref());
+    let (first, end) = message.slots.unwrap_or_default();
+    let slots = message.slots.map_or("nothing".to_owned(), |_| range(first, end));
+    let is_empty = message.slots.is_some() && first == end;
+    let (verb, rest) = match (&*message.kind, message.bound) {
+        ("Canvass", _) => ("ask", format!("{to}: would you follow me?")),
+        ("CanvassAnswer", _) => {
+            ("answer", answer(message).map_or(to.to_owned(), |answer| format!("{to}: {answer}")))
         }
-        Message::Prepare(m) => ("ask", format!("{to} to promise ballot {}", m.ballot)),
-        Message::Promise(m) => {
-            let promise = format!("{to} to accept nothing below ballot {}", m.ballot);
-            let report = match &*m.accepted {
-                [] => Phrase("have", "no vote to report".to_owned()),
-                votes => Phrase("report", reported(votes)),
+        ("Prepare", _) => ("ask", format!("{to} to promise ballot {ballot}")),
+        ("Promise", _) => {
+            let promise =
+                Phrase("promise", format!("{to} to accept nothing below ballot {ballot}"));
+            return match message.votes.as_deref() {
+                None => vec![promise],
+                Some([]) => vec![promise, Phrase("have", "no vote to report".to_owned())],
+                Some(votes) => vec![promise, Phrase("report", reported(votes))],
             };
-            return vec![Phrase("promise", promise), report];
         }
-        Message::Preempted(m) => {
-            ("refuse", format!("ballot {}, because ballot {} is promised", m.refused, m.promised))
+        ("Preempted", _) => {
+            let refused = message.refused.map(|refused| format!("ballot {refused}"));
+            let refused = refused.unwrap_or_else(|| format!("the ballot of {to}"));
+            ("refuse", format!("{refused}, because ballot {ballot} is promised"))
         }
-        Message::Accept(m) => {
-            let cells = m.run.iter().map(|(slot, it)| Cell(slot, None, show::command(it)));
-            let cells: Vec<Cell> = cells.collect();
-            ("ask", format!("{to} to accept {}, ballot {}", placed(&cells), m.run.ballot))
+        ("Accept", _) => {
+            let values = commands.map_or(slots, |commands| placed(&cells(first, commands)));
+            ("ask", format!("{to} to accept {values}, ballot {ballot}"))
         }
-        Message::Accepted(m) if m.up_to.since(m.from) == 1 => {
-            ("vote", format!("for {} in ballot {}", slots(&[m.from]), m.ballot))
+        ("Accepted", _) if end.since(first) == 1 => {
+            ("vote", format!("for slot {first} in ballot {ballot}"))
         }
-        Message::Accepted(m) => {
-            let last = Slot(m.up_to.0.saturating_sub(1));
-            ("vote", format!("for everything up to slot {last} in ballot {}", m.ballot))
+        ("Accepted", _) => {
+            let last = end.0.saturating_sub(1);
+            ("vote", format!("for everything up to slot {last} in ballot {ballot}"))
         }
-        Message::Decide(m) => {
-            let below = m.watermark;
+        ("Decide", Some(below)) => {
             ("inform", format!("{to} that everything proposed below slot {below} is decided"))
         }
-        Message::Heartbeat(_) => ("send", format!("{to} a heartbeat")),
-        Message::Echo(_) => ("answer", format!("the heartbeat of {to}")),
-        Message::Resend(_) => {
+        ("Decide", None) => ("inform", format!("{to} of what is decided")),
+        ("Heartbeat", _) => ("send", format!("{to} a heartbeat")),
+        ("Echo", _) => ("answer", format!("the heartbeat of {to}")),
+        ("Resend", _) => {
             let repeat = Phrase("ask", format!("{to} to repeat it"));
             return vec![Phrase("lack", "an earlier command".to_owned()), repeat];
         }
-        Message::CatchUpAsk(m) => {
-            ("ask", format!("{to} for the decided commands from slot {} on", m.from))
+        ("CatchUpAsk", Some(from)) => {
+            ("ask", format!("{to} for the decided commands from slot {from} on"))
         }
-        Message::CatchUp(m) if m.commands.is_empty() => {
-            ("inform", format!("{to} that the slots below {} are trimmed", m.trimmed))
+        ("CatchUpAsk", None) => ("ask", format!("{to} for what is decided")),
+        ("CatchUp", Some(below)) if is_empty => {
+            ("inform", format!("{to} that the slots below {below} are trimmed"))
         }
-        Message::CatchUp(m) => {
-            let commands: Vec<String> = m.commands.iter().map(show::command).collect();
-            ("send", format!("{to} what is decided: {}", list(&commands)))
+        ("CatchUp", None) if is_empty => ("answer", format!("{to} without any decided slot")),
+        ("CatchUp", _) => {
+            let values = commands.map_or(slots, |commands| list(&names(commands)));
+            ("send", format!("{to} what is decided: {values}"))
         }
-        Message::Rejoin(_) => ("ask", format!("{to} to admit the new disk")),
-        Message::Testimony(_) => ("report", format!("to {to} every promise and vote")),
-        Message::Transfer(_) => ("send", format!("{to} a message about a snapshot")),
-        Message::Handover(_) => ("ask", format!("{to} to take over")),
-        Message::Removed(_) => ("inform", format!("{to} that it is no member any more")),
-        other => ("send", format!("{to} the message {}", other.kind())),
+        ("Rejoin", _) => ("ask", format!("{to} to admit the new disk")),
+        ("Testimony", _) => ("report", format!("to {to} every promise and vote")),
+        ("Transfer", _) => ("send", format!("{to} a message about a snapshot")),
+        ("Handover", _) => ("ask", format!("{to} to take over")),
+        ("Removed", _) => ("inform", format!("{to} that it is no member any more")),
+        (kind, _) => ("send", format!("{to} the message {kind}")),
     };
     vec![Phrase(verb, rest)]
+}
+
+fn answer(message: &MessageSummary) -> Option<&'static str> {
+    message.yes.map(|yes| if yes { "yes" } else { "no" })
 }
 
 fn reported(votes: &[PValue]) -> String {
@@ -279,42 +343,58 @@ fn reported(votes: &[PValue]) -> String {
 }
 
 /// Returns the text beside the arrow of a message.
-pub(super) fn label(message: &Message) -> String {
-    match message {
-        Message::Prepare(m) => format!("Prepare {}", m.ballot),
-        Message::Accept(m) => {
-            let commands: Vec<String> = m.run.commands.iter().map(show::command).collect();
-            format!("Accept {}", commands.join(" "))
-        }
-        Message::CanvassAnswer(m) => if m.yes { "yes" } else { "no" }.to_owned(),
-        Message::Canvass(_) => "Canvass?".to_owned(),
-        other => other.kind().to_owned(),
+pub(super) fn label(message: &MessageSummary) -> String {
+    match (&*message.kind, message.ballot, message.slots) {
+        ("Prepare", Some(ballot), _) => format!("Prepare {ballot}"),
+        ("Accept", _, Some((first, end))) => match &message.commands {
+            Some(commands) => format!("Accept {}", names(commands).join(" ")),
+            None if end.since(first) > 1 => format!("Accept {first}\u{2013}{}", end.0 - 1),
+            None => format!("Accept {first}"),
+        },
+        ("Canvass", ..) => "Canvass?".to_owned(),
+        ("CanvassAnswer", ..) => answer(message).unwrap_or("answer").to_owned(),
+        (kind, ..) => kind.to_owned(),
     }
 }
 
 /// Returns a phrase for the records that a node writes, if one of them matters to a reader.
 pub(super) fn writes(records: &[Record]) -> Option<Phrase> {
-    let mut votes = Vec::new();
-    let mut others = Vec::new();
+    let (mut all, mut votes) = (Vec::new(), Vec::new());
     for record in records {
         match record {
-            Record::Promised(ballot) => others.push(format!("the promise of ballot {ballot}")),
-            Record::Accepted(run) => {
-                let cells = run.iter().map(|(slot, it)| Cell(slot, None, show::command(it)));
-                votes.extend(cells);
-            }
+            Record::Promised(ballot) => all.push(format!("the promise of ballot {ballot}")),
+            Record::Accepted(run) => votes.extend(cells(run.first, &run.commands)),
             Record::Learned { commands, .. } => {
-                let commands: Vec<String> = commands.iter().map(show::command).collect();
-                others.push(format!("{}, as decided", list(&commands)));
+                all.push(format!("{}, as decided", list(&names(commands))));
             }
             _ => {}
         }
     }
     if !votes.is_empty() {
-        let votes = placed(&votes);
-        others.push(format!("a vote for {votes}"));
+        all.push(format!("a vote for {}", placed(&votes)));
     }
-    (!others.is_empty()).then(|| Phrase("write", list(&others)))
+    (!all.is_empty()).then(|| Phrase("write", list(&all)))
+}
+
+/// Like [`writes`], for the records in a trace, which name slots in place of commands.
+fn written(records: &[Written]) -> Phrase {
+    let mut all = Vec::new();
+    let mut votes: Option<(Slot, Slot)> = None;
+    for record in records {
+        match record {
+            Written::Promised(ballot) => all.push(format!("the promise of ballot {ballot}")),
+            Written::Accepted { first, end, .. } => {
+                votes = Some((votes.map_or(*first, |(first, _)| first), *end));
+            }
+            Written::Learned { first, end } => {
+                all.push(format!("{}, as decided", range(*first, *end)));
+            }
+            Written::Imported { .. } => all.push("what the others have reported".to_owned()),
+            _ => {}
+        }
+    }
+    all.extend(votes.map(|(first, end)| format!("a vote for {}", range(first, end))));
+    Phrase("write", list(&all))
 }
 
 /// Returns a phrase for newly decided slots. `is_counted` is true if the node has just got votes.
@@ -324,13 +404,15 @@ pub(super) fn decisions(notices: &[Notice], is_counted: bool) -> Option<Phrase> 
         _ => None,
     });
     let decided: Vec<Slot> = decided.collect();
-    let are = if decided.len() == 1 { "is" } else { "are" };
-    let decision = || format!("{} {are} decided", slots(&decided));
-    let phrase = || match is_counted {
-        true => Phrase("count", format!("the votes of a majority: {}", decision())),
-        false => Phrase("learn", format!("that {}", decision())),
-    };
-    (!decided.is_empty()).then(phrase)
+    (!decided.is_empty()).then(|| decision(&slots(&decided), decided.len() > 1, is_counted))
+}
+
+fn decision(slots: &str, is_plural: bool, is_counted: bool) -> Phrase {
+    let decided = format!("{slots} {} decided", if is_plural { "are" } else { "is" });
+    match is_counted {
+        true => Phrase("count", format!("the votes of a majority: {decided}")),
+        false => Phrase("learn", format!("that {decided}")),
+    }
 }
 
 /// Returns phrases for everything else that the core reports to its node.

@@ -10,15 +10,14 @@
 #[cfg(test)]
 mod tests;
 
-use super::actions::{self, Action, MessageSummary};
+use super::actions::{Action, MessageSummary, is_routine};
 use super::in_flight::{InFlight, Packet, Seen};
 use super::moment::{Moment, Sent, State, What};
 use super::narration::{self, Phrase};
 use super::steps::{STEP_US, Steps};
 use super::traced_disk::{TracedDisk, is_narrated};
-use crate::node::trace::{Line, Started, Written};
+use crate::node::trace::{self, Line, Started, Written};
 use crate::paxos::{NodeId, Slot};
-use crate::tools::audit::trace;
 
 /// The longest pause within a turn of a node. The answer to a message takes longer.
 const TURN_US: u64 = 200;
@@ -219,12 +218,12 @@ impl Recorder {
         if is_routine(&sent.kind) {
             return;
         }
-        let message = MessageSummary::of(sent, self.node(node).disk.promised());
-        let (id, to, label) = (self.in_flight.number(), sent.to, message.label());
-        let ballot = message.ballot.map(|ballot| ballot.to_string());
-        let proposed = message.slots.filter(|_| sent.kind == "Accept");
+        let message = MessageSummary::from_trace(sent, self.node(node).disk.promised());
+        let (id, to) = (self.in_flight.number(), sent.to);
+        let arrow = Sent::of(id, to, &message);
+        let proposed = sent.slots.filter(|_| sent.kind == "Accept");
         let t = self.act(us, node, Action::Sends { message, to: vec![to] });
-        self.push(t, node, What::Sent(Sent { id, to, label, ballot }));
+        self.push(t, node, What::Sent(arrow));
         match &*sent.kind {
             "Accept" => self.node(node).report = None,
             "Decide" => {
@@ -264,7 +263,11 @@ impl Recorder {
         }
         let t = self.begin_turn(us, node);
         let promised = self.node(node).disk.promised();
-        for phrase in actions::change(node, (before, role), promised) {
+        let phrases = match (before, role) {
+            ("leads", "follows" | "canvasses") => vec![narration::steps_down(node, promised)],
+            _ => narration::role(before, role, promised),
+        };
+        for phrase in phrases {
             self.act(us, node, Action::Does(phrase));
         }
         self.node(node).role = role;
@@ -446,9 +449,4 @@ impl Node {
             writing: self.disk.writing(),
         }
     }
-}
-
-/// Whether nodes exchange this message all the time.
-fn is_routine(kind: &str) -> bool {
-    matches!(kind, "Heartbeat" | "Echo" | "Pledged" | "Recall" | "Recollection" | "Holds")
 }

@@ -139,7 +139,8 @@ impl Steps {
 impl Step {
     fn finish(mut self) -> Vec<Moment> {
         self.actions.sort_by_key(|(node, _)| *node);
-        let actions = self.actions.iter().map(|(node, actions)| (*node, actions::phrases(actions)));
+        let phrases = |actions: &[Action]| actions.iter().flat_map(narration::action).collect();
+        let actions = self.actions.iter().map(|(node, actions)| (*node, phrases(actions)));
         let texts = narration::all(actions).into_iter().chain(self.events);
         let text = texts.collect::<Vec<_>>().join(" ");
         let mut moments = self.moments;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
+use super::actions::MessageSummary;
 use super::moment::{Cell, Contents, Moment, Sent, What};
 use super::narration::{self, Phrase};
 use super::show;
@@ -362,7 +363,7 @@ impl Timeline {
         };
         let before = mem::replace(&mut known.role, role);
         self.push(Some(node), What::Role(role));
-        self.does(node, narration::role(before, role, &show::ballot(replica.state().promised())));
+        self.does(node, narration::role(before, role, replica.state().promised()));
     }
 
     /// A node sends messages. Returns them with their numbers.
@@ -371,7 +372,8 @@ impl Timeline {
         let packets: Vec<Packet> = (self.packets..).zip(messages).collect();
         self.packets += packets.len() as u64;
         for (id, envelope) in &packets {
-            self.push(Some(node), What::Sent(Sent::of(*id, envelope)));
+            let sent = Sent::of(*id, envelope.to, &MessageSummary::of(envelope));
+            self.push(Some(node), What::Sent(sent));
         }
         packets
     }

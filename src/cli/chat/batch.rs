@@ -4,14 +4,14 @@ use std::fmt;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use serde_json::json;
 
 use super::ChatArgs;
+use crate::cli::apps::load;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::load::{self, Amount, Load, Tally, Work};
 use crate::cluster::Cluster;
+use crate::tools::load::{Amount, Load, Tally, Work};
 
 /// Flags of a batch.
 #[derive(clap::Args)]
@@ -46,11 +46,11 @@ pub(super) async fn run(args: &ChatArgs, count: u64, cluster: &Cluster) -> Resul
     if clients == 0 || count == 0 {
         return Err(Failure::new(Status::Usage, "--batch and --clients must be at least 1"));
     }
-    let amount = Amount::Messages { count, patience: *args.wait };
-    let (name, work) = (Bytes::from(args.name.clone()), Work::Say(size));
-    let load = Load { clients, name, work, amount };
+    let amount = Amount::Messages { count, timeout: *args.wait };
+    let load = Load::new(clients, args.name.clone(), Work::Chat(size), amount);
     let bar = bar(count);
-    let tally = load::run(&load, &bar, || args.client(cluster)).await;
+    let progress = bar.clone();
+    let tally = load.run(|| args.client(cluster), move || progress.inc(1)).await;
     bar.finish_and_clear();
     let tally = tally?;
     let mut told = report(&args.batch, &tally);
@@ -59,7 +59,7 @@ pub(super) async fn run(args: &ChatArgs, count: u64, cluster: &Cluster) -> Resul
     if tally.acknowledged < count {
         let open = count - tally.acknowledged;
         let what = format!("{open} of {count} messages were not acknowledged in time");
-        return Err(tally.unanswered(&what));
+        return Err(load::timed_out(&tally, &what));
     }
     Ok(())
 }
@@ -87,14 +87,13 @@ fn report(args: &BatchArgs, tally: &Tally) -> String {
     let seconds = tally.took.as_secs_f64();
     let rate = acknowledged as f64 / seconds.max(f64::MIN_POSITIVE);
     if args.json {
-        let mut object = json!({
+        let object = json!({
             "clients": args.clients, "size": args.size, "sent": sent,
             "acknowledged": acknowledged, "retried": retried, "seconds": seconds, "rate": rate,
         });
-        tally.latency_into(&mut object);
-        return object.to_string();
+        return load::with_latency(object, tally);
     }
-    let (clients, size, latency) = (args.clients, args.size, tally.latency());
+    let (clients, size, latency) = (args.clients, args.size, load::latency(tally));
     format!(
         "{sent} sent, {acknowledged} acknowledged, {retried} retried in {seconds:.3} s by \
          {clients} clients of {size} bytes: {rate:.0}/s; {latency}"

@@ -203,3 +203,25 @@ fn an_empty_answer_names_no_slot() {
         assert!(step_with(&moments, text).is_some(), "{moments:?}");
     }
 }
+
+/// Fails if a sentence invents a value that a trace lacks, or if a kind is misspelled in the table
+/// of sentences.
+#[test]
+fn a_sentence_has_only_the_values_of_the_trace() {
+    let cases = [
+        ("CanvassAnswer", "answers node 1."),
+        ("Promise", "promises node 1 to accept nothing below ballot ?"),
+        ("Preempted", "refuses the ballot of node 1, because ballot ? is promised."),
+        ("CatchUpAsk", "asks node 1 for what is decided."),
+        ("Rejoin", "asks node 1 to admit the new disk."),
+        ("Testimony", "reports to node 1 every promise and vote."),
+        ("Transfer", "sends node 1 a message about a snapshot."),
+        ("Future", "sends node 1 the message Future."),
+    ];
+    for (kind, text) in cases {
+        let mut nodes = Fixture::new();
+        nodes.sends(10_000, 0, 1, &format!("{kind:?}"));
+        let last = nodes.0.take(u64::MAX).pop().map(|moment| moment.what);
+        assert_eq!(last, Some(What::Sentence(format!("Node 0 {text}"))));
+    }
+}
