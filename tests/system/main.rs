@@ -11,6 +11,7 @@
 #![allow(clippy::print_stderr, reason = "a test runner talks on stderr")]
 
 mod advice;
+mod archive;
 mod audits;
 mod backups;
 mod bad_input;
@@ -47,6 +48,7 @@ mod node_disk;
 mod one_machine;
 mod packaging;
 mod pages;
+mod poll_supervisor;
 mod polls;
 mod power;
 mod process_faults;
@@ -61,12 +63,10 @@ mod run;
 mod scale;
 mod scripts;
 mod services;
-mod shelves;
 mod shutdown_ioctl;
 mod skip_slot;
 mod slow_clients;
 mod small;
-mod stewards;
 mod store;
 mod strace;
 mod strace_node;
@@ -192,10 +192,10 @@ fn trials() -> Vec<Trial> {
         rounds::tests(),
         scripts::trials(),
         services::tests(),
-        shelves::trials(),
+        archive::trials(),
         skip_slot::trials(),
         slow_clients::trials(),
-        stewards::trials(),
+        poll_supervisor::trials(),
         store::trials(),
         strace_node::trials(),
         traces::tests(),
