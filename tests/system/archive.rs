@@ -10,31 +10,26 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use indelible::local::Rig;
-use indelible::local::process::{Output, Process};
 use indelible::paxos::{NodeId, Slot};
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::{self, PATIENCE, Teller};
-use crate::{ending, run};
+use crate::ending;
+use crate::history::{self, Teller};
+use crate::support::{PATIENCE, Run, TestCluster, exit, test};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        history::trial("shelves::a_damaged_snapshot_is_done_without", damaged_newest),
-        history::trial("shelves::a_node_without_its_past_does_not_start", nothing_whole),
+        test("archive::a_damaged_snapshot_is_done_without", damaged_newest),
+        test("archive::a_node_without_its_past_does_not_start", nothing_whole),
     ]
 }
 
 /// The node whose files are damaged, in clusters of three.
 const VICTIM: NodeId = NodeId(2);
 
-const IO_ERROR: i32 = 74;
-
 async fn damaged_newest() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut rig, mut teller) = with_trimmed_logs(data.path()).await?;
+    let (mut rig, mut teller) = with_trimmed_logs().await?;
     rig.kill(VICTIM);
     let store = rig.store(VICTIM);
     let kept = history::snapshots(&store);
@@ -52,8 +47,7 @@ async fn damaged_newest() -> Result<(), Failed> {
 }
 
 async fn nothing_whole() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut rig, mut teller) = with_trimmed_logs(data.path()).await?;
+    let (mut rig, mut teller) = with_trimmed_logs().await?;
     rig.kill(VICTIM);
     let store = rig.store(VICTIM);
     flip_all(&store)?;
@@ -78,8 +72,8 @@ async fn nothing_whole() -> Result<(), Failed> {
 
 /// Starts three nodes, and waits until each has two snapshots and a log that was trimmed at its
 /// beginning. The cluster is idle then.
-async fn with_trimmed_logs(data: &Path) -> Result<(Rig, Teller), Failed> {
-    let mut rig = history::rig(3, data).await?;
+async fn with_trimmed_logs() -> Result<(TestCluster, Teller), Failed> {
+    let mut rig = TestCluster::running(3, &history::PACE).await?;
     let mut teller = Teller::new(&rig);
     for _ in 0..20 {
         teller.say(25, 100).await?;
@@ -90,28 +84,10 @@ async fn with_trimmed_logs(data: &Path) -> Result<(Rig, Teller), Failed> {
 }
 
 /// Checks that the damaged node does not start, and reports this in one line.
-async fn refuses(rig: &Rig, why: &str) -> Result<(), Failed> {
-    let log = rig.folder().join("refusal.log");
-    let mut args = vec!["node".to_owned(), format!("--id={}", VICTIM.0), "--log=error".to_owned()];
-    args.push(format!("--store={}", rig.store(VICTIM).display()));
-    args.push(format!("--cluster-file={}", rig.cluster_file().display()));
-    args.extend(history::PACE.map(str::to_owned));
-    let program = Path::new(history::PROGRAM);
-    let mut process = Process::spawn(program, args, Output::Nowhere, &log)?;
-    let until = Instant::now() + PATIENCE;
-    while process.is_alive() {
-        if Instant::now() > until {
-            return Err("it runs".into());
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    let said = fs::read_to_string(&log)?;
-    fs::remove_file(&log)?;
-    let status = process.ended().and_then(|status| status.code());
-    if status == Some(IO_ERROR) && said.lines().count() == 1 && said.contains(why) {
-        return Ok(());
-    }
-    Err(format!("it ended with {status:?} and said:\n{said}").into())
+async fn refuses(rig: &TestCluster, why: &str) -> Result<(), Failed> {
+    let output = rig.node(VICTIM, "--log=error").args(history::PACE).run_async().await?;
+    assert_eq!(output.err.lines().count(), 1, "{output:?}");
+    output.fails(exit::DISK, why).map(drop)
 }
 
 /// Flips one bit in the middle of a file.

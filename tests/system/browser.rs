@@ -1,9 +1,9 @@
 //! Chromium, driven by fantoccini as a person would use it: with keys and with clicks.
 //!
-//! Browser and driver end with the value, also when a trial fails.
+//! Browser and driver end with the value, also when a test fails.
 
 use std::fmt::Display;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use fantoccini::error::NewSessionError;
 use fantoccini::wd::{Capabilities, WebDriverCompatibleCommand};
 use fantoccini::{Client, ClientBuilder, Locator};
 use hyper_util::client::legacy::connect::HttpConnector;
-use indelible::local::ports::Ports;
+use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -22,29 +22,16 @@ use tokio::time::timeout;
 use url::{ParseError, Url};
 
 use crate::need::BROWSER_FLAGS;
+use crate::support::{Child, PATIENCE, Run};
 
 pub(crate) const TAB: char = '\u{e004}';
 pub(crate) const ENTER: char = '\u{e007}';
 
-/// The time within which a page must show something, and the driver must answer.
-const PATIENCE: Duration = Duration::from_secs(30);
-
 /// A running browser.
 pub(crate) struct Browser {
     client: Client,
-    _driver: Driver,
-}
-
-struct Driver {
-    process: Child,
+    _driver: Child,
     _ports: Ports,
-}
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl Browser {
@@ -54,7 +41,7 @@ impl Browser {
         let address = format!("http://127.0.0.1:{}", ports.port(0));
         let mut driver = Command::new("chromedriver");
         driver.arg(format!("--port={}", ports.port(0))).stdout(Stdio::null()).stderr(Stdio::null());
-        let driver = Driver { process: driver.spawn()?, _ports: ports };
+        let driver = driver.start()?;
         let options = json!({ "args": BROWSER_FLAGS });
         let wanted = Capabilities::from_iter([("goog:chromeOptions".to_owned(), options)]);
         let connecting = async {
@@ -71,7 +58,7 @@ impl Browser {
             }
         };
         let client = wait(connecting)?;
-        Ok(Browser { client, _driver: driver })
+        Ok(Browser { client, _driver: driver, _ports: ports })
     }
 
     /// Opens an address in the present tab, and waits until the page is drawn. Chromium ignores keys
@@ -146,7 +133,7 @@ impl Browser {
     }
 }
 
-/// Waits for an answer of the driver, in a thread of its own: some trials run in a runtime.
+/// Waits for an answer of the driver, in a thread of its own: some tests run in a runtime.
 fn wait<T: Send, E: Display + Send>(
     asking: impl Future<Output = Result<T, E>> + Send,
 ) -> Result<T, Failed> {

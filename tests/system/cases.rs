@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::{run, scale};
+use crate::support::entries;
+use crate::{need, run};
 
 /// A deadline that only a case that hangs reaches.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -14,31 +15,31 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// The minimum number of cases. A smaller number means that the folder was not found.
 const CASES_MIN: usize = 45;
 
-/// Returns one trial for each case, and one that counts the cases.
-pub(crate) fn trials() -> Vec<Trial> {
+/// Returns one test for each case, and one that counts the cases. The quick level runs every
+/// fourth case.
+pub(crate) fn tests() -> Vec<Trial> {
     let cases = cases();
     let count = cases.len();
     let counted = Trial::test("cases::are_there", move || {
         assert!(count >= CASES_MIN, "only {count} cases");
         Ok(())
     });
-    let each = cases.into_iter().map(|path| {
+    let each = cases.into_iter().enumerate().map(|(at, path)| {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Trial::test(format!("cases::{name}"), move || check(&path))
+        need::test(&format!("cases::{name}"), need::variant(at % 4 == 0), move || check(&path))
     });
     std::iter::once(counted).chain(each).collect()
 }
 
 fn cases() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
-    let mut found = run::entries(&folder).unwrap_or_default();
+    let mut found = entries(&folder).unwrap_or_default();
     found.retain(|path| path.extension().is_some_and(|e| e == "test"));
     found.sort();
     found
 }
 
 fn check(path: &Path) -> Result<(), Failed> {
-    let _beside = scale::beside();
     let input = std::fs::read(path)?;
     let wanted = std::fs::read(path.with_extension("sol"))?;
     // The last line of a script may lack its line end, so this test always removes it.

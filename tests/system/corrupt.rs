@@ -7,39 +7,23 @@
 //! The tests fail if hashes are not compared, if a part of the state is not in the hash, if a node
 //! stops without a message, or if a restarted node trusts a wrong snapshot.
 
-use std::time::{Duration, Instant};
-
-use indelible::demo::storm::Storm;
-use indelible::local::{Options, Rig};
+use indelible::apps::demo::storm::Storm;
 use indelible::paxos::NodeId;
+use indelible::tools::local::Options;
 use libtest_mimic::{Failed, Trial};
-use tokio::task::LocalSet;
 
 use crate::ending::{more, prove};
-use crate::history::{PACE, PROGRAM};
-use crate::{run, scale};
+use crate::history::PACE;
+use crate::support::{PATIENCE, TestCluster, options, test};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        trial("one_of_three_ends_and_comes_back", || some(3, &[2])),
-        trial("two_of_five_that_differ_from_each_other_end", || some(5, &[0, 4])),
-        trial("where_all_differ_all_end", all_differ),
-        trial("a_wrong_snapshot_ends_it_again", wrong_snapshot),
+        test("corrupt::one_of_three_ends_and_comes_back", || some(3, &[2])),
+        test("corrupt::two_of_five_that_differ_from_each_other_end", || some(5, &[0, 4])),
+        test("corrupt::where_all_differ_all_end", all_differ),
+        test("corrupt::a_wrong_snapshot_ends_it_again", wrong_snapshot),
     ]
 }
-
-fn trial<F: Future<Output = Result<(), Failed>>>(
-    name: &str,
-    play: impl FnOnce() -> F + Send + 'static,
-) -> Trial {
-    Trial::test(format!("corrupt::{name}"), move || {
-        let _beside = scale::beside();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        LocalSet::new().block_on(&runtime, play())
-    })
-}
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The slot at which the bit flips, about halfway between two checkpoints.
 const AT: u64 = 1_515;
@@ -50,10 +34,9 @@ const SOFTWARE: i32 = 70;
 
 /// A minority of the nodes diverges, each in its own way. The leader may be among them.
 async fn some(nodes: u16, corrupt: &[u16]) -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = format(nodes, &data, &[])?;
+    let mut rig = formatted(nodes)?;
     let corrupt: Vec<NodeId> = corrupt.iter().copied().map(NodeId).collect();
-    let storm = astray(&mut rig, &corrupt, &[]).await?;
+    let storm = start_diverging(&mut rig, &corrupt, &[]).await?;
     for node in &corrupt {
         ends(&mut rig, *node).await?;
     }
@@ -74,10 +57,9 @@ async fn some(nodes: u16, corrupt: &[u16]) -> Result<(), Failed> {
 
 /// Three nodes diverge, each in its own way, so no state has a majority.
 async fn all_differ() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = format(3, &data, &[])?;
+    let mut rig = formatted(3)?;
     let all = [NodeId(0), NodeId(1), NodeId(2)];
-    let storm = astray(&mut rig, &all, &[]).await?;
+    let storm = start_diverging(&mut rig, &all, &[]).await?;
     for node in all {
         ends(&mut rig, node).await?;
     }
@@ -88,9 +70,8 @@ async fn all_differ() -> Result<(), Failed> {
 
 /// A snapshot already contains the wrong state, so the restarted node ends again at once.
 async fn wrong_snapshot() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = format(3, &data, &PACE)?;
-    let storm = astray(&mut rig, &[NodeId(2)], &PACE).await?;
+    let mut rig = formatted(3)?;
+    let storm = start_diverging(&mut rig, &[NodeId(2)], &PACE).await?;
     ends(&mut rig, NodeId(2)).await?;
     rig.start(NodeId(2))?;
     ends(&mut rig, NodeId(2)).await?;
@@ -99,48 +80,31 @@ async fn wrong_snapshot() -> Result<(), Failed> {
     Ok(())
 }
 
-fn format(nodes: u16, data: &tempfile::TempDir, flags: &[&str]) -> Result<Rig, Failed> {
-    let mut rig = Rig::format(Options {
-        nodes,
-        data: data.path().to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: true,
-        log: "info".to_owned(),
-    })?;
-    rig.set_flags(flags);
-    Ok(rig)
+fn formatted(nodes: u16) -> Result<TestCluster, Failed> {
+    TestCluster::new(Options { allow_faults: true, ..options(nodes) }, |cluster| cluster)
 }
 
 /// Starts a cluster under load in which these nodes will diverge.
-async fn astray(rig: &mut Rig, corrupt: &[NodeId], flags: &[&str]) -> Result<Storm, Failed> {
+async fn start_diverging(
+    rig: &mut TestCluster,
+    corrupt: &[NodeId],
+    flags: &[&str],
+) -> Result<Storm, Failed> {
     let flip = format!("--corrupt-at={AT}");
     rig.set_flags(&[flags, &[flip.as_str()]].concat());
     for node in corrupt {
         rig.start(*node)?;
     }
     rig.set_flags(flags);
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     Ok(Storm::start(rig.cluster(), CLIENTS))
 }
 
 /// Waits until the node ends, and checks that it names the slots between which it diverged.
-async fn ends(rig: &mut Rig, node: NodeId) -> Result<(), Failed> {
-    let until = Instant::now() + PATIENCE;
-    let status = loop {
-        if let Some(status) = rig.ended(node) {
-            break status;
-        }
-        if Instant::now() > until {
-            return Err(format!("{node} does not end:\n{}", rig.log(node)).into());
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    };
-    let log = rig.log(node);
-    assert_eq!(status.code(), Some(SOFTWARE), "{node}:\n{log}");
-    let last = log.lines().last().unwrap_or_default();
-    let (from, to) = slots(last).ok_or_else(|| format!("{node} names no slots: {last}"))?;
+async fn ends(rig: &mut TestCluster, node: NodeId) -> Result<(), Failed> {
+    let (status, last) = rig.wait_for_exit(node).await?;
+    assert_eq!(status, SOFTWARE, "{node}:\n{}", rig.log(node));
+    let (from, to) = slots(&last).ok_or_else(|| format!("{node} names no slots: {last}"))?;
     assert!((from..to).contains(&AT), "{node} names slots {from}..{to}, the fault was at {AT}");
     assert!(last.contains("replace the node"), "and what to do: {last}");
     Ok(())

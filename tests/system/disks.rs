@@ -10,22 +10,22 @@
 //! or if `recalls` is off.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Instant;
 
 use fastrand::Rng;
-use indelible::demo::storm::Storm;
-use indelible::local::Rig;
+use indelible::apps::demo::storm::Storm;
 use indelible::paxos::{NodeId, Slot, Wal};
-use indelible::wal::Store;
+use indelible::storage::wal::Store;
+use indelible::tools::local::Rig;
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::{self, PATIENCE};
-use crate::replace::{DISK, REPORT_TIME, ended, heals, votes};
-use crate::{ending, run, scale};
+use crate::history;
+use crate::replace::{REPORT_TIME, heals};
+use crate::support::{PATIENCE, TestCluster, exit, test};
+use crate::{ending, scale};
 
-pub(crate) fn trials() -> Vec<Trial> {
-    vec![Trial::test("disks::lost_disks_lose_nothing", storm)]
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![test("disks::lost_disks_lose_nothing", storm)]
 }
 
 /// The number of replicas. Two of them may be without a disk.
@@ -71,16 +71,12 @@ struct Tally {
 /// The kinds of damage in the order in which they are applied.
 const LOSSES: [Loss; 5] = [Loss::Wiped, Loss::SetBack, Loss::Damaged, Loss::SetBack, Loss::Moved];
 
-fn storm() -> Result<(), Failed> {
-    let _beside = scale::beside();
+async fn storm() -> Result<(), Failed> {
     let (started, mut rng) = (Instant::now(), Rng::with_seed(scale::seed()));
     let (mut done, mut tally, mut proven) = (0, Tally::default(), 0);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     while done < scale::lost_disks() {
         let count = LOSSES_OF_A_CLUSTER.min(scale::lost_disks() - done);
-        let data = run::data()?;
-        let play = play(data.path(), count, &mut tally, &mut rng);
-        proven += runtime.block_on(tokio::task::LocalSet::new().run_until(play))?;
+        proven += play(count, &mut tally, &mut rng).await?;
         done += count;
     }
     let took = started.elapsed();
@@ -90,11 +86,8 @@ fn storm() -> Result<(), Failed> {
 }
 
 /// Runs one cluster with this number of losses, and returns the number of acknowledged messages.
-async fn play(data: &Path, count: u32, tally: &mut Tally, rng: &mut Rng) -> Result<usize, Failed> {
-    let mut rig = history::format(NODES, data)?;
-    rig.set_flags(&PACE);
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+async fn play(count: u32, tally: &mut Tally, rng: &mut Rng) -> Result<usize, Failed> {
+    let mut rig = TestCluster::running(NODES, &PACE).await?;
     let storm = Storm::start(rig.cluster(), 4);
     ending::more(&storm, 20, PATIENCE).await?;
     for number in 0..count {
@@ -113,7 +106,7 @@ async fn play(data: &Path, count: u32, tally: &mut Tally, rng: &mut Rng) -> Resu
 }
 
 /// Returns the status and the last log lines of each node, for errors.
-async fn how_all_are(rig: &mut Rig) -> String {
+async fn how_all_are(rig: &mut TestCluster) -> String {
     let mut how = String::new();
     for node in (0..NODES).map(NodeId) {
         let log = rig.log(node);
@@ -125,16 +118,16 @@ async fn how_all_are(rig: &mut Rig) -> String {
 }
 
 /// Copies a node's store, and waits until the node has made progress beyond the copy.
-async fn keep_copy(rig: &mut Rig, node: NodeId) -> Result<(), Failed> {
+async fn keep_copy(rig: &mut TestCluster, node: NodeId) -> Result<(), Failed> {
     rig.keep_copy(node)?;
     let end = history::end(rig).await;
     rig.start(node)?;
-    votes(rig, node).await?;
+    rig.wait_for_vote(node).await?;
     history::all_show(rig, NODES.into(), |it| it.node != node || it.decided > end).await
 }
 
 /// Returns a slot below which the other members know all votes of these nodes.
-async fn reported(rig: &mut Rig, nodes: &[NodeId]) -> Slot {
+async fn reported(rig: &mut TestCluster, nodes: &[NodeId]) -> Slot {
     let mut reported = Slot(u64::MAX);
     for node in nodes {
         let decided = rig.status(*node).await.map_or(Slot(0), |status| status.decided);
@@ -147,7 +140,11 @@ async fn reported(rig: &mut Rig, nodes: &[NodeId]) -> Slot {
 /// Sets a node's store back to its copy. Returns the node if the other members must refuse the
 /// copy, because it lacks votes for slots below `reported`. A node on a busy machine can commit
 /// many votes at once, and be killed before another member receives any of them.
-async fn set_back(rig: &mut Rig, node: NodeId, reported: Slot) -> Result<Option<NodeId>, Failed> {
+async fn set_back(
+    rig: &mut TestCluster,
+    node: NodeId,
+    reported: Slot,
+) -> Result<Option<NodeId>, Failed> {
     let voted =
         |rig: &Rig| -> Result<u64, Failed> { Ok(Store::open(&rig.store(node))?.load()?.pledges()) };
     rig.kill(node);
@@ -159,7 +156,7 @@ async fn set_back(rig: &mut Rig, node: NodeId, reported: Slot) -> Result<Option<
 
 /// Damages the disks of these nodes, and brings the nodes back.
 async fn lose(
-    rig: &mut Rig,
+    rig: &mut TestCluster,
     storm: &Storm,
     loss: Loss,
     nodes: &[NodeId],
@@ -200,10 +197,10 @@ async fn lose(
     }
     for node in nodes {
         match loss {
-            Loss::Wiped | Loss::Moved => votes(rig, *node).await?,
+            Loss::Wiped | Loss::Moved => rig.wait_for_vote(*node).await?,
             Loss::SetBack if must_refuse.contains(node) => {
-                let (status, line) = ended(rig, *node).await?;
-                assert_eq!(status, DISK, "{line}");
+                let (status, line) = rig.wait_for_exit(*node).await?;
+                assert_eq!(status, exit::DISK, "{line}");
                 assert!(heals(rig, *node).await?, "it is down");
                 tally.forgot += 1;
             }

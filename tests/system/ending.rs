@@ -1,16 +1,15 @@
-//! The end of each trial with a storm. This module checks that every message is acknowledged, that
+//! The end of each test with a storm. This module checks that every message is acknowledged, that
 //! all logs are equal, and that the disks hold all acknowledged messages.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use indelible::demo::proof;
-use indelible::demo::storm::{Acknowledgement, Storm};
-use indelible::local::Rig;
+use indelible::apps::demo::proof;
+use indelible::apps::demo::storm::{Acknowledgement, Storm};
+use indelible::tools::local::Rig;
 use libtest_mimic::Failed;
 
-use crate::history::PROGRAM;
+use crate::support::{PROGRAM, Run, indelible};
 
 /// Waits for this number of further acknowledgements, and returns the time this took.
 pub(crate) async fn more(storm: &Storm, count: usize, limit: Duration) -> Result<Duration, Failed> {
@@ -55,17 +54,14 @@ pub(crate) async fn settle(
 
 /// Checks that all replicas answer and have executed the same log.
 pub(crate) fn verify(cluster_file: &Path) -> Result<(), Failed> {
-    let mut command = Command::new(PROGRAM);
-    let output = command.args(["verify", "--json", "--cluster"]).arg(cluster_file).output()?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let found: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    let output = indelible("verify --json --cluster").arg(cluster_file).run()?;
+    let found = output.json();
     let answered = |log: &serde_json::Value| log["error"].is_null();
     let all = found["logs"].as_array().is_some_and(|logs| logs.iter().all(answered));
-    if output.status.success() && found["verdict"] == "identical" && all {
+    if output.status == 0 && found["verdict"] == "identical" && all {
         return Ok(());
     }
-    let why = String::from_utf8_lossy(&output.stderr);
-    Err(format!("verify: {}\n{text}{why}", output.status).into())
+    Err(format!("{output:?}").into())
 }
 
 /// Kills all nodes, and audits their disks, which must hold all acknowledged messages.

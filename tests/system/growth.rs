@@ -5,19 +5,16 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::process::Command;
-use std::time::Duration;
 
-use indelible::local::{self, Rig};
 use indelible::paxos::{
     self, AcceptorState, Ballot, ClientId, Incarnation, NodeId, Record, Request, RequestNumber,
     Run, Slot, Wal,
 };
-use indelible::wal::{Identity, Options, Store};
+use indelible::storage::wal::{Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::PROGRAM;
-use crate::{run, scale};
+use crate::scale;
+use crate::support::{Run as _, TestCluster, data, test};
 
 const COMMAND_BYTES: usize = 16 << 10;
 
@@ -32,10 +29,10 @@ const LOOKS: u64 = 8;
 
 const MEBIBYTE: u64 = 1 << 20;
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("growth::a_trimmed_log_stays_flat", flat),
-        Trial::test("growth::memory_does_not_grow_with_long_messages", memory),
+        test("growth::memory_does_not_grow_with_long_messages", memory),
     ]
 }
 
@@ -43,28 +40,9 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// `docs/running.md`.
 const MEMORY_MEBIBYTES: u64 = 250;
 
-/// The time within which a node must start.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-fn memory() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
-    let program = PROGRAM;
-    let mut rig = Rig::format(local::Options {
-        nodes: 1,
-        data: data.path().to_owned(),
-        keep: false,
-        program: program.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
-    rig.start_all()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(rig.ready(PATIENCE))?;
-    let cluster = format!("--cluster-file={}", rig.cluster_file().display());
-    let messages = ["chat", "--batch=1600", "--size=190000", "--clients=4", &cluster];
-    let said = Command::new(program).args(messages).output()?;
-    assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
+async fn memory() -> Result<(), Failed> {
+    let rig = TestCluster::running(1, &[]).await?;
+    rig.command("chat --batch=1600 --size=190000 --clients=4").run()?.success()?;
     let node = rig.process_id(NodeId(0)).ok_or("it was started")?;
     let status = fs::read_to_string(format!("/proc/{node}/status"))?;
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no peak")?;
@@ -75,7 +53,7 @@ fn memory() -> Result<(), Failed> {
 }
 
 fn flat() -> Result<(), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     let path = data.path().join("store");
     let identity = Identity::new("growth", NodeId(0), Incarnation(1));
     Store::format(&path, &identity, Options { ballast_bytes: 0 })?;

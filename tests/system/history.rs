@@ -15,7 +15,6 @@ use indelible::tools::local::Rig;
 use indelible::wire::client::NodeStatus;
 use libtest_mimic::{Failed, Trial};
 
-use crate::scale;
 pub(crate) use crate::support::{PATIENCE, PROGRAM};
 use crate::support::{options, until};
 
@@ -38,7 +37,6 @@ pub(crate) fn trial<F: Future<Output = Result<(), Failed>>>(
 
 /// Runs a play beside other trials.
 pub(crate) fn run(play: impl Future<Output = Result<(), Failed>>) -> Result<(), Failed> {
-    let _beside = scale::beside();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(play)
 }

@@ -15,16 +15,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use indelible::demo::storm::Storm;
-use indelible::local::Rig;
+use indelible::apps::demo::storm::Storm;
 use indelible::paxos::{NodeId, Slot};
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::{self, PATIENCE, Teller};
-use crate::{ending, run, scale};
+use crate::history::{self, Teller};
+use crate::support::{PATIENCE, TestCluster, test};
+use crate::{ending, scale};
 
-pub(crate) fn trials() -> Vec<Trial> {
-    vec![Trial::test("ledgers::nothing_is_lost_while_logs_are_kept_short", kills)]
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![test("ledgers::nothing_is_lost_while_logs_are_kept_short", kills)]
 }
 
 /// The target of a kill.
@@ -68,16 +68,12 @@ struct Hits {
     trim: u32,
 }
 
-fn kills() -> Result<(), Failed> {
-    let _beside = scale::beside();
+async fn kills() -> Result<(), Failed> {
     let (started, mut rng) = (Instant::now(), Rng::with_seed(scale::seed()));
     let (mut hits, mut proven) = (Hits::default(), 0);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     while hits.kills < scale::ledger_kills() {
         let until = scale::ledger_kills().min(hits.kills + KILLS_OF_A_CLUSTER);
-        let data = run::data()?;
-        let play = play(data.path(), until, &mut hits, &mut rng);
-        proven += runtime.block_on(tokio::task::LocalSet::new().run_until(play))?;
+        proven += play(until, &mut hits, &mut rng).await?;
     }
     eprintln!("ledgers: {hits:?}, {proven} acknowledged, {:.1?}", started.elapsed());
     let transfers = hits.receiver + hits.source + hits.both;
@@ -89,8 +85,8 @@ fn kills() -> Result<(), Failed> {
 
 /// Runs one cluster until this total number of kills, and returns the number of acknowledged
 /// messages.
-async fn play(data: &Path, until: u32, hits: &mut Hits, rng: &mut Rng) -> Result<usize, Failed> {
-    let rig = history::rig(NODES, data).await?;
+async fn play(until: u32, hits: &mut Hits, rng: &mut Rng) -> Result<usize, Failed> {
+    let rig = TestCluster::running(NODES, &history::PACE).await?;
     let (storm, teller) = (Storm::start(rig.cluster(), 4), Teller::new(&rig));
     let mut play = Play { rig, storm, teller, rng, hits };
     while play.hits.kills < until {
@@ -109,7 +105,7 @@ async fn play(data: &Path, until: u32, hits: &mut Hits, rng: &mut Rng) -> Result
 }
 
 struct Play<'p> {
-    rig: Rig,
+    rig: TestCluster,
     storm: Storm,
     teller: Teller,
     rng: &'p mut Rng,

@@ -5,29 +5,26 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::process::{ChildStdout, Stdio};
 
 use libtest_mimic::{Failed, Trial};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::browser::Browser;
-use crate::history::{PATIENCE, PROGRAM};
-use crate::need::{Need, trial};
-use crate::{run, scale};
+use crate::need::Need;
+use crate::support::{Child, Output, Run, data, exit, indelible, test, test_if, until};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Browser, Need::Program("chromedriver")];
     vec![
-        trial("live::a_person_breaks_nodes_and_checks_their_disks", needs, breaks),
-        Trial::test("live::a_run_is_a_page_and_its_traces_are_too", plays_traces),
+        test_if("live::a_person_breaks_nodes_and_checks_their_disks", needs, breaks),
+        test("live::a_run_is_a_page_and_its_traces_are_too", plays_traces),
     ]
 }
 
-/// A running `demo live`. It ends with this value, also when a trial fails.
+/// A running `demo live`. It ends with this value, and its nodes end with it.
 struct Live {
     process: Child,
     address: String,
@@ -38,10 +35,10 @@ struct Live {
 
 impl Live {
     fn start() -> Result<Live, Failed> {
-        let data = run::data()?;
-        let mut command = Command::new(PROGRAM);
-        command.args(["demo", "live", "--listen", "127.0.0.1:0", "--data"]).arg(data.path());
-        let mut process = command.stdout(Stdio::piped()).spawn()?;
+        let data = data()?;
+        let mut command = indelible("demo live --listen 127.0.0.1:0 --data");
+        command.arg(data.path());
+        let mut process = command.stdout(Stdio::piped()).start()?;
         let out = BufReader::new(process.stdout.take().ok_or("no output")?);
         let mut live = Live { process, address: String::new(), data, out };
         let mut line = String::new();
@@ -72,35 +69,17 @@ impl Live {
     }
 
     /// Ends the demonstration like Ctrl-C. Nothing may stay.
-    fn end(mut self) -> Result<(), Failed> {
-        kill_process(Pid::from_child(&self.process), Signal::INT)?;
-        let start = Instant::now();
-        let status = loop {
-            match self.process.try_wait()? {
-                Some(status) => break status,
-                None if start.elapsed() > PATIENCE => return Err("it does not end".into()),
-                None => sleep(Duration::from_millis(20)),
-            }
-        };
-        assert!(status.success(), "{status}");
+    async fn end(self) -> Result<(), Failed> {
+        self.process.stop(Signal::INT).await?;
         assert_eq!(fs::read_dir(self.data.path())?.count(), 0, "files stay");
         assert!(TcpStream::connect(&self.address).is_err(), "the port stays open");
         Ok(())
     }
 }
 
-impl Drop for Live {
-    fn drop(&mut self) {
-        // Its nodes end with it.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 /// Fails if a button does nothing, if the page shows another disk than the nodes have, if a lost
 /// leader is not replaced, or if the check of the disks finds no proof.
-fn breaks() -> Result<(), Failed> {
-    let _beside = scale::beside();
+async fn breaks() -> Result<(), Failed> {
     let live = Live::start()?;
     let browser = Browser::start()?;
     browser.go(&format!("http://{}/", live.address))?;
@@ -129,8 +108,7 @@ fn breaks() -> Result<(), Failed> {
     let shown = browser.run(include_str!("live.js"))?;
     for node in 0..5 {
         let store = live.folder()?.join(format!("node-{node}"));
-        let output = Command::new(PROGRAM).args(["inspect", "--json"]).arg(store).output()?;
-        same(&shown[node], &serde_json::from_slice(&output.stdout)?)
+        same(&shown[node], &indelible("inspect --json").arg(store).run()?.json())
             .map_err(|why| format!("node {node}: {why}"))?;
     }
     click(&browser, "Start all")?;
@@ -142,7 +120,7 @@ fn breaks() -> Result<(), Failed> {
     click(&browser, "Close")?;
     browser.wait_for(&news("leads. 5 of 5"))?;
     drop(browser);
-    live.end()
+    live.end().await
 }
 
 fn click(browser: &Browser, text: &str) -> Result<(), Failed> {
@@ -178,19 +156,12 @@ fn same(shown: &Value, store: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Fails if a foreign page can open a socket, if a port that is in use gets no clear status, if the traces of real nodes do not play, or if another
-/// file gets no clear answer.
-fn plays_traces() -> Result<(), Failed> {
-    let _beside = scale::beside();
+/// Fails if a foreign page can open a socket, if a port that is in use gets no clear status,
+/// if the traces of real nodes do not play, or if another file gets no clear answer.
+async fn plays_traces() -> Result<(), Failed> {
     let live = Live::start()?;
-    let start = Instant::now();
-    while !shows_decision(&live.get("/run.html", "")?) {
-        assert!(start.elapsed() < PATIENCE, "no slot is decided");
-        sleep(Duration::from_millis(100));
-    }
-    let second = ["demo", "live", "--listen", live.address.as_str()];
-    let output = Command::new(PROGRAM).args(second).output()?;
-    assert_eq!(output.status.code(), Some(69), "{output:?}");
+    until("a slot is decided", async || Ok(shows_decision(&live.get("/run.html", "")?))).await?;
+    indelible("demo live --listen").arg(&live.address).run()?.fails(exit::UNAVAILABLE, "")?;
     let socket = |origin: &str| {
         let headers = format!(
             "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
@@ -200,32 +171,28 @@ fn plays_traces() -> Result<(), Failed> {
     };
     assert!(socket("evil.example")?.contains(" 403 "));
     assert!(socket(&live.address)?.contains(" 101 "));
-    let folder = run::data()?;
-    let copy = |node: u16| -> Result<PathBuf, Failed> {
+    let folder = data()?;
+    let mut traces = Vec::new();
+    for node in 0..5 {
         let path = folder.path().join(format!("{node}.trace"));
         let trace = live.folder()?.join(format!("{node}-{}.trace", node + 1));
         // A majority can decide before the last node has started.
-        while fs::metadata(&trace).map_or(0, |it| it.len()) < 1000 {
-            assert!(start.elapsed() < PATIENCE, "node {node} writes no trace");
-            sleep(Duration::from_millis(100));
-        }
+        let is_written = async || Ok(fs::metadata(&trace).is_ok_and(|it| it.len() >= 1000));
+        until("each node writes a trace", is_written).await?;
         fs::copy(trace, &path)?;
-        Ok(path)
-    };
-    let traces = (0..5).map(copy).collect::<Result<Vec<_>, _>>()?;
-    live.end()?;
+        traces.push(path);
+    }
+    live.end().await?;
 
     let paths: Vec<&Path> = traces.iter().map(PathBuf::as_path).collect();
-    let (status, page, error) = replay(&paths)?;
-    assert_eq!(status, Some(0), "{error}");
+    let page = replay(&paths)?.success()?;
     assert!(page.contains("leads in ballot"), "the traces show no election");
     assert!(shows_decision(&page), "the traces show no decision");
     // A part of the cluster, torn, and saved by an editor.
     let mut text = fs::read_to_string(&traces[1])?.replace('\n', "\r\n");
     text.truncate(text.len() - 9);
     fs::write(&traces[1], text)?;
-    let (status, page, error) = replay(&paths[1..3])?;
-    assert_eq!((status, page.contains("no trace")), (Some(0), true), "{error}");
+    replay(&paths[1..3])?.prints(0, "no trace")?;
     let other = folder.path().join("other");
     let old = fs::read_to_string(&traces[0])?;
     let old: String =
@@ -238,13 +205,10 @@ fn plays_traces() -> Result<(), Failed> {
     ];
     for (text, expected) in cases {
         fs::write(&other, text)?;
-        let (status, page, error) = replay(&[&other])?;
-        assert_eq!((status, page.len()), (Some(74), 0), "{error}");
-        assert!(error.contains(expected), "{error}");
+        assert_eq!(replay(&[&other])?.fails(exit::DISK, expected)?.out, "");
     }
-    let (status, _, error) = replay(&[&traces[2], &traces[2]])?;
-    assert_eq!((status, error.contains("another file")), (Some(74), true), "{error}");
-    assert_eq!(replay(&[&folder.path().join("missing")])?.0, Some(66));
+    replay(&[&traces[2], &traces[2]])?.fails(exit::DISK, "another file")?;
+    replay(&[&folder.path().join("missing")])?.fails(exit::MISSING, "")?;
     Ok(())
 }
 
@@ -254,8 +218,6 @@ fn shows_decision(page: &str) -> bool {
     page.contains("majority: slot")
 }
 
-fn replay(traces: &[&Path]) -> Result<(Option<i32>, String, String), Failed> {
-    let output = Command::new(PROGRAM).args(["replay", "--trace"]).args(traces).output()?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok((output.status.code(), text(&output.stdout), text(&output.stderr)))
+fn replay(traces: &[&Path]) -> Result<Output, Failed> {
+    indelible("replay --trace").args(traces).run()
 }

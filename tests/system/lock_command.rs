@@ -8,57 +8,46 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, ExitCode, Output, Stdio};
+use std::process::{self, Command, ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use indelible::local::Rig;
 use indelible::paxos::NodeId;
+use indelible::tools::local::Rig;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::history::{PATIENCE, PROGRAM, trial};
-use crate::{Role, locks, run};
+use crate::scale;
+use crate::support::{Child, PATIENCE, PROGRAM, Run, exit, indelible, test, until};
+use crate::{Role, locks};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        trial("lock_command::its_status_is_that_of_the_command", statuses),
-        trial("lock_command::who_is_refused_hears_why", refusals),
-        trial("lock_command::a_lost_lease_ends_the_command_in_time", lost_lease),
-        trial("lock_command::signals_reach_the_command_and_death_too", signals),
-        trial("lock_command::a_stopped_holder_is_fenced", fenced),
-        trial("lock_command::a_deadlock_is_spelled_out", deadlock),
-        trial("lock_command::a_lock_is_broken_on_the_record", broken),
-        trial("lock_command::a_script_goes_over_one_session", script),
+        test("lock_command::its_status_is_that_of_the_command", statuses),
+        test("lock_command::who_is_refused_hears_why", refusals),
+        test("lock_command::a_lost_lease_ends_the_command_in_time", lost_lease),
+        test("lock_command::signals_reach_the_command_and_death_too", signals),
+        test("lock_command::a_stopped_holder_is_fenced", fenced),
+        test("lock_command::a_deadlock_is_spelled_out", deadlock),
+        test("lock_command::a_lock_is_broken_on_the_record", broken),
+        test("lock_command::a_script_goes_over_one_session", script),
     ]
 }
 
 /// The role of this binary as a command that runs under a lock.
 pub(crate) const ROLES: &[(&str, Role)] = &[("guarded", guarded_role)];
 
-pub(crate) const BUSY: i32 = 75;
 pub(crate) const LOST: i32 = 76;
-const NOT_OWNER: i32 = 77;
-const UNAVAILABLE: i32 = 69;
-const USAGE: i32 = 64;
-const CONFIG: i32 = 78;
+const NOT_OWNER: i32 = exit::FORBIDDEN;
 
 pub(crate) fn command(cluster: &Path, words: &[&str]) -> Command {
-    let mut command = Command::new(PROGRAM);
     let (name, rest) = words.split_first().expect("a command");
-    command.arg(name).arg("-f").arg(cluster).args(rest);
-    command.stdin(Stdio::null());
+    let mut command = indelible(name);
+    command.arg("-f").arg(cluster).args(rest);
     command
 }
 
-/// Runs the command until it ends. Returns the exit status and both outputs.
-pub(crate) fn said(cluster: &Path, words: &[&str]) -> Result<(i32, String, String), Failed> {
-    let output = command(cluster, words).output()?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    let status = output.status.code().ok_or("it ends by itself")?;
-    Ok((status, text(&output.stdout), text(&output.stderr)))
-}
-
+/// Runs a command, checks its exit status and a part of both outputs, and returns its output.
 pub(crate) fn expect(
     cluster: &Path,
     words: &[&str],
@@ -66,11 +55,14 @@ pub(crate) fn expect(
     out: &str,
     err: &str,
 ) -> Result<String, Failed> {
-    let said = said(cluster, words)?;
-    if said.0 == status && said.1.contains(out) && said.2.contains(err) {
-        return Ok(said.1);
-    }
-    Err(format!("{words:?}: expected {status}, \"{out}\", \"{err}\"; got {said:?}").into())
+    let output = command(cluster, words).run()?.prints(status, out)?.fails(status, err)?;
+    Ok(output.out.trim().to_owned())
+}
+
+/// Waits until `show` names this client as the holder of a lock, or in its queue.
+pub(crate) async fn listed(cluster: &Path, lock: &str, client: &str) -> Result<(), Failed> {
+    let show = async || Ok(command(cluster, &["show", lock]).run()?.out.contains(client));
+    until(&format!("{lock:?} lists {client:?}"), show).await
 }
 
 /// Returns the unreaped children of a process: those that it started, and orphans of its
@@ -99,7 +91,7 @@ impl Holder {
 
     pub(crate) fn spawn(mut command: Command, first: &str) -> Result<Holder, Failed> {
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn()?;
+        let mut child = command.start()?;
         let out = BufReader::new(child.stdout.take().ok_or("a pipe")?);
         let mut holder = Holder { child, out };
         let line = holder.line()?;
@@ -122,26 +114,17 @@ impl Holder {
         Ok((keeper, *children(keeper).first().ok_or("a command runs")?))
     }
 
-    pub(crate) fn end(mut self) -> Result<Output, Failed> {
+    pub(crate) fn end(mut self) -> Result<process::Output, Failed> {
         drop(self.child.stdin.take());
         let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
         self.out.read_to_end(&mut stdout)?;
         self.child.stderr.take().ok_or("a pipe")?.read_to_end(&mut stderr)?;
-        Ok(Output { status: self.child.wait()?, stdout, stderr })
-    }
-}
-
-impl Drop for Holder {
-    fn drop(&mut self) {
-        // The holder may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Ok(process::Output { status: self.child.wait()?, stdout, stderr })
     }
 }
 
 async fn statuses() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     expect(&file, &["lock", "a", "--", "sh", "-c", "exit 7"], 7, "", "")?;
     expect(&file, &["lock", "a", "--", "sh", "-c", "kill -9 $$"], 128 + 9, "", "")?;
@@ -154,43 +137,43 @@ async fn statuses() -> Result<(), Failed> {
         expect(&file, &["lock", "a,b", "--", "sh", "-c", token], 0, "", "")?.parse()?;
     assert!(first < later, "tokens grow: {first}, {later}");
     for wrong in [&["lock"][..], &["lock", "a", "--ttl", "1ms"], &["lock", "a", "-n", "-w", "1s"]] {
-        expect(&file, wrong, USAGE, "", "")?;
+        expect(&file, wrong, exit::USAGE, "", "")?;
     }
-    expect(&file, &["lock", "a,,b", "--", "true"], USAGE, "", "check the commas")?;
-    expect(&file, &["chat"], CONFIG, "", "runs the lock service")?;
-    let other = data.path().join("other.toml");
+    expect(&file, &["lock", "a,,b", "--", "true"], exit::USAGE, "", "check the commas")?;
+    expect(&file, &["chat"], exit::CONFIG, "", "runs the lock service")?;
+    let other = rig.path("other.toml");
     let list = std::fs::read_to_string(&file)?;
     let name = list.lines().find(|line| line.starts_with("cluster")).ok_or("a name")?;
     std::fs::write(&other, list.replace(name, "cluster = \"elsewhere\""))?;
     for words in [&["lock", "a", "--", "true"][..], &["show", "a"]] {
-        expect(&other, words, CONFIG, "", "elsewhere")?;
+        expect(&other, words, exit::CONFIG, "", "elsewhere")?;
     }
     let nodes: Vec<NodeId> = (0..3).map(NodeId).collect();
     rig.kill_all(&nodes);
     let since = Instant::now();
     let words = ["lock", "a", "--connect-timeout", "1s", "--", "true"];
-    expect(&file, &words, UNAVAILABLE, "", "no quorum answered within 1s")?;
+    expect(&file, &words, exit::UNAVAILABLE, "", "no quorum answered within 1s")?;
     assert!(since.elapsed() < PATIENCE / 2, "{:?}", since.elapsed());
     for words in [&["ls"][..], &["show", "a"], &["check", "a", "1"]] {
         let words = [words, &["--connect-timeout", "300ms"]].concat();
-        expect(&file, &words, UNAVAILABLE, "", "no quorum")?;
+        expect(&file, &words, exit::UNAVAILABLE, "", "no quorum")?;
     }
     locks::audit(&mut rig)
 }
 
 async fn refusals() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     expect(&file, &["show", "a"], 1, "\"a\" is free", "")?;
     let holder = Holder::start(&file, &["a", "--label", "ann"])?;
     let busy = "busy: \"a\" is held by ann (session ";
-    expect(&file, &["lock", "-n", "a", "--", "true"], BUSY, "", busy)?;
-    expect(&file, &["lock", "-n", "b,a", "--", "true"], BUSY, "", busy)?;
+    expect(&file, &["lock", "-n", "a", "--", "true"], exit::BUSY, "", busy)?;
+    expect(&file, &["lock", "-n", "b,a", "--", "true"], exit::BUSY, "", busy)?;
     expect(&file, &["lock", "-n", "-E", "3", "a", "--", "true"], 3, "", busy)?;
-    expect(&file, &["lock", "a", "-w", "300ms", "--", "true"], BUSY, "", "timed out: \"a\"")?;
+    expect(&file, &["lock", "a", "-w", "300ms", "--", "true"], exit::BUSY, "", "timed out: \"a\"")?;
     let words = ["lock", "a", "-n", "--json"];
-    let object: serde_json::Value = serde_json::from_str(&expect(&file, &words, BUSY, "", "")?)?;
+    let object: serde_json::Value =
+        serde_json::from_str(&expect(&file, &words, exit::BUSY, "", "")?)?;
     assert_eq!(
         (&object["result"], &object["by"]["held"]["label"]),
         (&"busy".into(), &"ann".into())
@@ -198,9 +181,9 @@ async fn refusals() -> Result<(), Failed> {
     assert!(object["by"]["held"]["left_ms"].as_u64() > Some(0), "{object}");
     let shown = expect(&file, &["show", "a"], 0, "held by ann", "")?;
     assert!(shown.contains("s left"), "{shown}");
-    let listed = expect(&file, &["ls", "--json"], 0, "", "")?;
-    assert_eq!(listed.lines().count(), 1, "{listed}");
-    let object: serde_json::Value = serde_json::from_str(&listed)?;
+    let list = expect(&file, &["ls", "--json"], 0, "", "")?;
+    assert_eq!(list.lines().count(), 1, "{list}");
+    let object: serde_json::Value = serde_json::from_str(&list)?;
     let token = object["holder"]["token"].as_u64().ok_or("a token")?;
     expect(&file, &["check", "a", &token.to_string()], 0, "current", "")?;
     expect(&file, &["check", "a", &(token + 1).to_string()], NOT_OWNER, "", "not owner")?;
@@ -212,7 +195,7 @@ async fn refusals() -> Result<(), Failed> {
     // Without a command the lock stays held until it is unlocked.
     let granted = expect(&file, &["lock", "a", "--ttl", "10m"], 0, "a ", "")?;
     let words: Vec<&str> = granted.split(' ').collect();
-    expect(&file, &["lock", "-n", "a", "--", "true"], BUSY, "", "busy")?;
+    expect(&file, &["lock", "-n", "a", "--", "true"], exit::BUSY, "", "busy")?;
     expect(&file, &["unlock", "a", words[1], "--session", words[2]], 0, "unlocked", "")?;
     expect(&file, &["unlock", "a", words[1], "--session", words[2]], NOT_OWNER, "", "is free")?;
     expect(&file, &["lock", "-n", "a", "--", "true"], 0, "", "")?;
@@ -221,8 +204,7 @@ async fn refusals() -> Result<(), Failed> {
 
 /// Two of three nodes are down. The command must end, or be killed, before the lease is over.
 async fn lost_lease() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     let ttl = Duration::from_secs(10);
     let mut deaf = command(&file, &["lock", "deaf", "--ttl", "10s", "--", "sh", "-c"]);
@@ -247,8 +229,7 @@ async fn lost_lease() -> Result<(), Failed> {
 }
 
 async fn signals() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     let mut trapping = command(&file, &["lock", "a", "--", "sh", "-c"]);
     trapping.arg("trap 'exit 9' TERM; echo holds; while :; do sleep 0.1; done");
@@ -258,16 +239,13 @@ async fn signals() -> Result<(), Failed> {
     let holder = Holder::start(&file, &["a", "--ttl", "2s"])?;
     let (_, under) = holder.keeper_and_command()?;
     kill_process(holder.pid(), Signal::KILL)?;
-    gone(under)?;
+    gone(under).await?;
     // The keeper has released the lock.
     expect(&file, &["lock", "a", "-w", "60s", "--", "true"], 0, "", "")?;
     // A waiting client that is asked to end leaves nothing in the queue.
     let holder = Holder::start(&file, &["a"])?;
-    let mut waiting = command(&file, &["lock", "a", "--label", "eve", "--", "true"]).spawn()?;
-    let until = Instant::now() + PATIENCE;
-    while !said(&file, &["show", "a"])?.1.contains("eve") {
-        assert!(Instant::now() < until, "it waits");
-    }
+    let mut waiting = command(&file, &["lock", "a", "--label", "eve", "--", "true"]).start()?;
+    listed(&file, "a", "eve").await?;
     kill_process(Pid::from_child(&waiting), Signal::TERM)?;
     assert_eq!(waiting.wait()?.code(), Some(128 + 15));
     let shown = expect(&file, &["show", "a"], 0, "", "")?;
@@ -276,21 +254,14 @@ async fn signals() -> Result<(), Failed> {
     locks::audit(&mut rig)
 }
 
-async fn pause() {
-    tokio::time::sleep(Duration::from_millis(10)).await;
+pub(crate) fn runs(pid: Pid) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
+    // A dead process that nobody has waited for has the state Z.
+    stat.is_ok_and(|stat| !stat.contains(") Z "))
 }
 
-pub(crate) fn gone(pid: Pid) -> Result<(), Failed> {
-    let until = Instant::now() + PATIENCE;
-    let path = format!("/proc/{}/stat", pid.as_raw_nonzero());
-    // A dead process that nobody has waited for has the state Z.
-    while std::fs::read_to_string(&path).is_ok_and(|stat| !stat.contains(") Z ")) {
-        if Instant::now() > until {
-            return Err(format!("process {pid:?} runs on").into());
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    Ok(())
+pub(crate) async fn gone(pid: Pid) -> Result<(), Failed> {
+    until(&format!("process {pid:?} ends"), async || Ok(!runs(pid))).await
 }
 
 /// A resource that a lock protects. The resource remembers the highest token it has received, and
@@ -364,8 +335,7 @@ fn guarded_role(words: &[String]) -> ExitCode {
 /// that sleeps. The command resumes first. The command still believes that it holds the lock, and
 /// writes. Only the token protects the resource.
 async fn fenced() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     let guarded = Guarded::open()?;
     let own = std::env::current_exe()?;
@@ -374,30 +344,23 @@ async fn fenced() -> Result<(), Failed> {
         writer.arg(&own).args(["--role", "guarded", &guarded.address]);
         Holder::spawn(writer, "holds")
     };
-    let until = Instant::now() + PATIENCE;
     let tokens = |of: &Mutex<Vec<u64>>| of.lock().expect("no writer panics").clone();
     let first = writer("2s")?;
     let (keeper, under) = first.keeper_and_command()?;
-    while tokens(&guarded.taken).is_empty() {
-        assert!(Instant::now() < until, "the first writes");
-        pause().await;
-    }
+    until("the first writes", async || Ok(!tokens(&guarded.taken).is_empty())).await?;
     // The watching processes are stopped first, and then the writing one.
     kill_process(first.pid(), Signal::STOP)?;
     kill_process(keeper, Signal::STOP)?;
     kill_process(under, Signal::STOP)?;
     let second = writer("60s")?;
-    while tokens(&guarded.taken).windows(2).all(|pair| pair[0] == pair[1]) {
-        assert!(Instant::now() < until, "the second writes");
-        pause().await;
-    }
+    until("the second writes", async || {
+        Ok(tokens(&guarded.taken).windows(2).any(|pair| pair[0] != pair[1]))
+    })
+    .await?;
     let (before, after) = (tokens(&guarded.taken)[0], *tokens(&guarded.taken).last().ok_or("one")?);
     assert!(before < after, "tokens grow");
     kill_process(under, Signal::CONT)?;
-    while tokens(&guarded.refused).is_empty() {
-        assert!(Instant::now() < until, "the late write is refused");
-        pause().await;
-    }
+    until("the late write is refused", async || Ok(!tokens(&guarded.refused).is_empty())).await?;
     assert_eq!(tokens(&guarded.refused), [before], "once, and then it gives up");
     kill_process(keeper, Signal::CONT)?;
     kill_process(first.pid(), Signal::CONT)?;
@@ -410,8 +373,7 @@ async fn fenced() -> Result<(), Failed> {
 
 /// Three clients wait for each other: first in the queue, then by repeated attempts.
 async fn deadlock() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     for how in [&["-w", "60s"][..], &[]] {
         let nested = |own: &str, other: &str| {
@@ -425,7 +387,7 @@ async fn deadlock() -> Result<(), Failed> {
         // These commands have separate sessions. So waiting for each other is no deadlock here, and
         // must not be reported as a deadlock.
         let (one, other) = (nested("x", "y")?, nested("y", "x")?);
-        assert_eq!(one.end()?.status.code(), Some(BUSY));
+        assert_eq!(one.end()?.status.code(), Some(exit::BUSY));
         assert_eq!(other.end()?.status.code(), Some(0), "the first has ended");
     }
     cycle(&rig).await?;
@@ -435,7 +397,7 @@ async fn deadlock() -> Result<(), Failed> {
 /// Tests a cycle within one process, where a session can hold one lock and wait for another.
 async fn cycle(rig: &Rig) -> Result<(), Failed> {
     use bytes::Bytes;
-    use indelible::lock_client::{LockClient, Outcome, Terms, Want};
+    use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
 
     let name = |name: &'static str| vec![Bytes::from_static(name.as_bytes())];
     for queued in [true, false] {
@@ -458,12 +420,8 @@ async fn cycle(rig: &Rig) -> Result<(), Failed> {
                 outcome
             });
         }
-        let shows = |lock, who| async move {
-            said(&rig.cluster_file(), &["show", lock]).map(|it| it.1.contains(who))
-        };
-        while !(shows("b", "a (session").await? && shows("c", "b (session").await?) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        listed(&rig.cluster_file(), "b", "a (session").await?;
+        listed(&rig.cluster_file(), "c", "b (session").await?;
         let refused = third.lock(&name("a"), want).await?;
         let Outcome::Deadlock { cycle, left_out: 0 } = refused else {
             return Err(format!("a deadlock, not {refused:?}").into());
@@ -481,15 +439,14 @@ async fn cycle(rig: &Rig) -> Result<(), Failed> {
 }
 
 async fn broken() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     let mut holder = command(&file, &["lock", "a", "--label", "ann", "--", "sh", "-c"]);
     holder.arg("echo holds $INDELIBLE_LOCK_TOKEN; exec sleep 100");
     let holder = Holder::spawn(holder, "holds")?;
-    let listed: serde_json::Value =
+    let list: serde_json::Value =
         serde_json::from_str(&expect(&file, &["ls", "--json"], 0, "", "")?)?;
-    let token = listed["holder"]["token"].to_string();
+    let token = list["holder"]["token"].to_string();
     let words = ["break", "a", "--token", "9999", "--reason", "typo", "--label", "bob"];
     expect(&file, &words, NOT_OWNER, "", "not held with token 9999")?;
     let words = ["break", "a", "--token", &token, "--reason", "host burned", "--label", "bob"];
@@ -503,10 +460,9 @@ async fn broken() -> Result<(), Failed> {
 }
 
 async fn script() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
-    let orders = data.path().join("orders");
+    let orders = rig.path("orders");
     std::fs::write(&orders, "lock x\nlock y\nlock x\nunlock x\nunlock x\nlock x\n")?;
     for way in ["leader", "random", "hash", "1"] {
         let words = ["lock", "--json", "--route", way, "--script", orders.to_str().ok_or("text")?];
@@ -520,17 +476,18 @@ async fn script() -> Result<(), Failed> {
         assert_eq!(objects[0]["token"], objects[2]["token"], "its own again");
         assert!(objects[5]["token"].as_u64() > objects[0]["token"].as_u64());
     }
+    let count = scale::count(200, 2000);
     std::fs::write(
         &orders,
-        (0..2000).map(|n| format!("lock {n}\nunlock {n}\n")).collect::<String>(),
+        (0..count).map(|n| format!("lock {n}\nunlock {n}\n")).collect::<String>(),
     )?;
     let words = ["lock", "--route", "random", "--script", orders.to_str().ok_or("text")?];
     let printed = expect(&file, &words, 0, "", "")?;
     let granted = printed.lines().filter(|line| line.contains(": granted")).count();
     let unlocked = printed.lines().filter(|line| line.ends_with(": unlocked")).count();
-    assert_eq!((granted, unlocked), (2000, 2000));
+    assert_eq!((granted, unlocked), (count, count));
     std::fs::write(&orders, "lock x\nlok y\n")?;
     let words = ["lock", "--script", orders.to_str().ok_or("text")?];
-    expect(&file, &words, USAGE, "", "line 2: \"lok y\"")?;
+    expect(&file, &words, exit::USAGE, "", "line 2: \"lok y\"")?;
     locks::audit(&mut rig)
 }

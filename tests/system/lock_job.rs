@@ -17,23 +17,21 @@ use libtest_mimic::{Failed, Trial};
 use rexpect::session::{PtySession, spawn_command};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use crate::history::{self, PATIENCE, PROGRAM, trial};
-use crate::lock_command::{BUSY, Holder, LOST, children, command, expect, gone, said};
+use crate::lock_command::{Holder, LOST, children, command, expect, gone, listed, runs};
+use crate::locks;
 use crate::need::{self, Need};
-use crate::{locks, run};
+use crate::support::{PATIENCE, PROGRAM, Run, exit, test, test_if, until};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        trial("lock_job::nothing_outlives_a_lost_lock", lost),
-        trial("lock_job::nothing_outlives_a_killed_lock", killed),
-        trial("lock_job::what_is_left_behind_on_purpose_runs_on", left_behind),
-        trial("lock_job::ignored_signals_stay_ignored", ignored),
-        trial("lock_job::a_terminal_is_the_commands_own", terminal),
-        trial("lock_job::a_replaced_program_runs_its_command", replaced),
-        trial("lock_job::a_wait_for_oneself_is_refused", own_wait),
-        need::trial("lock_job::it_runs_in_a_container", &[Need::Root, Need::Container], || {
-            history::run(contained())
-        }),
+        test("lock_job::nothing_outlives_a_lost_lock", lost),
+        test("lock_job::nothing_outlives_a_killed_lock", killed),
+        test("lock_job::what_is_left_behind_on_purpose_runs_on", left_behind),
+        test("lock_job::ignored_signals_stay_ignored", ignored),
+        test("lock_job::a_terminal_is_the_commands_own", terminal),
+        test("lock_job::a_replaced_program_runs_its_command", replaced),
+        test("lock_job::a_wait_for_oneself_is_refused", own_wait),
+        test_if("lock_job::it_runs_in_a_container", &[Need::Root, Need::Container], contained),
     ]
 }
 
@@ -47,22 +45,15 @@ const JOB: &str = "sh -c 'trap \"\" TERM HUP INT; while :; do sleep 0.1; done' &
     echo the next step";
 
 /// Starts the job under the lock `a`, and returns all its processes.
-fn job(file: &Path, ttl: &str) -> Result<(Holder, Vec<Pid>), Failed> {
+async fn job(file: &Path, ttl: &str) -> Result<(Holder, Vec<Pid>), Failed> {
     let mut lock = command(file, &["lock", "a", "--ttl", ttl, "--", "sh", "-c", JOB]);
     // The job gets its own process group, as from a shell with job control.
     lock.process_group(0);
     let holder = Holder::spawn(lock, "holds")?;
     let keeper = holder.keeper_and_command()?.0;
-    let until = Instant::now() + PATIENCE;
-    loop {
-        let found = descendants(keeper);
-        // The five processes are the script, its step, and the three others.
-        if found.len() >= 5 {
-            return Ok((holder, found));
-        }
-        assert!(Instant::now() < until, "{} processes", found.len());
-        sleep(Duration::from_millis(20));
-    }
+    // The five processes are the script, its step, and the three others.
+    let all = async || Ok(Some(descendants(keeper)).filter(|found| found.len() >= 5));
+    Ok((holder, until("the job has five processes", all).await?))
 }
 
 fn descendants(parent: Pid) -> Vec<Pid> {
@@ -71,24 +62,18 @@ fn descendants(parent: Pid) -> Vec<Pid> {
     [children, below].concat()
 }
 
-fn runs(pid: &Pid) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
-    stat.is_ok_and(|stat| !stat.contains(") Z "))
-}
-
 async fn lost() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     let ttl = Duration::from_secs(6);
-    let (holder, processes) = job(&file, "6s")?;
+    let (holder, processes) = job(&file, "6s").await?;
     let since = Instant::now();
     rig.kill_all(&[NodeId(0), NodeId(1)]);
     let output = holder.end()?;
     assert!(since.elapsed() < ttl, "{:?}", since.elapsed());
     assert_eq!(output.status.code(), Some(LOST));
     assert!(output.stdout.is_empty(), "no further step: {output:?}");
-    let left: Vec<&Pid> = processes.iter().filter(|pid| runs(pid)).collect();
+    let left: Vec<&Pid> = processes.iter().filter(|pid| runs(**pid)).collect();
     assert!(left.is_empty(), "{left:?} of {processes:?} run on");
     rig.start(NodeId(0))?;
     rig.start(NodeId(1))?;
@@ -97,20 +82,19 @@ async fn lost() -> Result<(), Failed> {
 }
 
 async fn killed() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(3, data.path(), &[]).await?;
+    let mut rig = locks::running(3, &[]).await?;
     let file = rig.cluster_file();
     // The victims are the `lock` process in front alone, its whole process group, and the keeper.
-    // The lease is longer than the trial.
+    // The lease is longer than the test.
     for victim in ["front", "job", "keeper"] {
-        let (holder, processes) = job(&file, "1h")?;
+        let (holder, processes) = job(&file, "1h").await?;
         match victim {
             "front" => kill_process(holder.pid(), Signal::KILL)?,
             "job" => kill_process_group(holder.pid(), Signal::KILL)?,
             _ => kill_process(holder.keeper_and_command()?.0, Signal::KILL)?,
         }
         for pid in processes {
-            gone(pid).map_err(|error| format!("{victim}: {error:?}"))?;
+            gone(pid).await.map_err(|error| format!("{victim}: {error:?}"))?;
         }
         let output = holder.end()?;
         if victim == "keeper" {
@@ -126,14 +110,13 @@ async fn killed() -> Result<(), Failed> {
 
 /// A command that ends by itself may leave a service running. A killed command leaves nothing.
 async fn left_behind() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(1, data.path(), &[]).await?;
+    let mut rig = locks::running(1, &[]).await?;
     let file = rig.cluster_file();
     for (end, status) in [("exit 3", 3), ("kill -9 $$", 128 + 9)] {
         let job = format!("sleep 1005 >/dev/null 2>&1 & echo $!; {end}");
         let printed = expect(&file, &["lock", "a", "--", "sh", "-c", &job], status, "", "")?;
         let left = Pid::from_raw(printed.parse()?).ok_or("a process id")?;
-        assert_eq!(runs(&left), status == 3, "after `{end}`");
+        assert_eq!(runs(left), status == 3, "after `{end}`");
         if status == 3 {
             kill_process(left, Signal::KILL)?;
         }
@@ -142,8 +125,7 @@ async fn left_behind() -> Result<(), Failed> {
 }
 
 async fn ignored() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(1, data.path(), &[]).await?;
+    let mut rig = locks::running(1, &[]).await?;
     let file = rig.cluster_file();
     let mut lock = Command::new("sh");
     let line = format!(
@@ -172,8 +154,7 @@ fn shell() -> Result<PtySession, Failed> {
 }
 
 async fn terminal() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(1, data.path(), &[]).await?;
+    let mut rig = locks::running(1, &[]).await?;
     let lock = format!("{PROGRAM} lock -f {} a --ttl 2s", rig.cluster_file().display());
     let mut shell = shell()?;
     // One Ctrl-C causes exactly one SIGINT, even if standard input is a file.
@@ -189,8 +170,7 @@ async fn terminal() -> Result<(), Failed> {
     shell.send_control('z')?;
     shell.exp_string("Stopped")?;
     sleep(Duration::from_secs(3));
-    let busy = said(&rig.cluster_file(), &["lock", "-n", "a", "--", "true"])?;
-    assert_eq!(busy.0, BUSY, "{busy:?}");
+    expect(&rig.cluster_file(), &["lock", "-n", "a", "--", "true"], exit::BUSY, "", "")?;
     shell.send_line("fg")?;
     shell.send_line("a-word")?;
     shell.exp_string("has a-word")?;
@@ -205,20 +185,16 @@ async fn terminal() -> Result<(), Failed> {
 }
 
 async fn replaced() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(1, data.path(), &[]).await?;
+    let mut rig = locks::running(1, &[]).await?;
     let file = rig.cluster_file();
-    let (program, new) = (data.path().join("program"), data.path().join("new"));
+    let (program, new) = (rig.path("program"), rig.path("new"));
     std::fs::copy(PROGRAM, &program)?;
     std::fs::write(&new, "no program")?;
     let holder = Holder::start(&file, &["a"])?;
     let mut waiting = Command::new(&program);
     waiting.args(["lock", "-f"]).arg(&file).args(["a", "--label", "eve", "--", "echo", "it runs"]);
     let waiting = waiting.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-    let until = Instant::now() + PATIENCE;
-    while !said(&file, &["show", "a"])?.1.contains("eve") {
-        assert!(Instant::now() < until, "it waits");
-    }
+    listed(&file, "a", "eve").await?;
     std::fs::rename(&new, &program)?;
     holder.end()?;
     let output = waiting.wait_with_output()?;
@@ -227,16 +203,15 @@ async fn replaced() -> Result<(), Failed> {
 }
 
 async fn own_wait() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(1, data.path(), &[]).await?;
+    let mut rig = locks::running(1, &[]).await?;
     let file = rig.cluster_file();
     let nested = |how: &str| format!("{PROGRAM} lock -f {} {how} -- true", file.display());
     for how in ["b,a", "a -w 60s"] {
         // The refusal must also work if another `lock` runs in between.
         let between = format!("{PROGRAM} lock -f {} c -- {}", file.display(), nested(how));
         let words = ["lock", "a", "--label", "ann", "--", "sh", "-c", &between];
-        expect(&file, &words, BUSY, "", "held by ann")?;
-        expect(&file, &words, BUSY, "", "would wait for itself")?;
+        expect(&file, &words, exit::BUSY, "", "held by ann")?;
+        expect(&file, &words, exit::BUSY, "", "would wait for itself")?;
     }
     expect(&file, &["lock", "a", "--", "sh", "-c", &nested("b")], 0, "", "")?;
     locks::audit(&mut rig)
@@ -244,11 +219,9 @@ async fn own_wait() -> Result<(), Failed> {
 
 /// The first process of a container belongs to a session outside, whose id it cannot see.
 async fn contained() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = locks::rig(1, data.path(), &[]).await?;
+    let mut rig = locks::running(1, &[]).await?;
     let mut lock = need::container(PROGRAM);
     lock.args(["lock", "-f"]).arg(rig.cluster_file()).args(["a", "--", "echo", "it runs"]);
-    let output = lock.stdin(Stdio::null()).output()?;
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "it runs\n", "{output:?}");
+    assert_eq!(lock.stdin(Stdio::null()).run()?.success()?, "it runs\n");
     locks::audit(&mut rig)
 }

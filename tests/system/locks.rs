@@ -9,7 +9,6 @@
 //! quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -17,38 +16,36 @@ use bytes::Bytes;
 use fastrand::Rng;
 use indelible::client::Way;
 use indelible::cluster::Service;
-use indelible::local::{Options, Rig};
-use indelible::lock_client::{Error, LockClient, Outcome, Terms, Want};
 use indelible::paxos::{ClientId, NodeId, Slot};
+use indelible::services::lock::client::{Error, LockClient, Outcome, Terms, Want};
 use indelible::services::lock::{Ask, By, Mode, Said};
+use indelible::tools::local::Rig;
 use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::Barrier;
-use tokio::task::LocalSet;
 
-use crate::history::{PATIENCE, PROGRAM, trial};
+use crate::support::{PATIENCE, Run, TestCluster, indelible, options, test};
 use crate::{run, scale};
 
 mod model;
 
 use model::{Op, Record};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        trial("locks::contention_under_kills_and_loss", contention),
-        trial("locks::one_of_twenty_gets_one_lock_and_each_its_own", twenty),
-        trial("locks::no_name_has_blanks_around_it", blanks),
-        trial("locks::without_a_quorum_nothing_is_granted", quorum),
-        trial("locks::the_demonstration_ends_with_its_proof", demonstration),
-        trial("locks::a_session_outlives_its_leader_and_ends_in_silence", silence),
+        test("locks::contention_under_kills_and_loss", contention),
+        test("locks::one_of_twenty_gets_one_lock_and_each_its_own", twenty),
+        test("locks::no_name_has_blanks_around_it", blanks),
+        test("locks::without_a_quorum_nothing_is_granted", quorum),
+        test("locks::the_demonstration_ends_with_its_proof", demonstration),
+        test("locks::a_session_outlives_its_leader_and_ends_in_silence", silence),
     ]
 }
 
 /// Names may arrive with blanks around them, as clients of 0.1.0 send them. Fails if the state
 /// machine that wraps the service does not forward the service's rules.
 async fn blanks() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(3, data.path(), &[]).await?;
+    let mut rig = running(3, &[]).await?;
     let (name, blank) = (Bytes::from_static(b"a"), Bytes::from_static(b" a"));
     for way in [Way::Leader, Way::Hash] {
         let open = || {
@@ -67,19 +64,10 @@ async fn blanks() -> Result<(), Failed> {
 }
 
 /// Starts a cluster that runs the lock service.
-pub(crate) async fn rig(nodes: u16, data: &Path, flags: &[&str]) -> Result<Rig, Failed> {
-    let options = Options {
-        nodes,
-        data: data.to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    };
-    let mut rig = Rig::format_as(options, |cluster| cluster.with_service(Service::Lock))?;
+pub(crate) async fn running(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
+    let mut rig = TestCluster::new(options(nodes), |cluster| cluster.with_service(Service::Lock))?;
     rig.set_flags(flags);
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     Ok(rig)
 }
 
@@ -95,27 +83,18 @@ fn names(names: &[&str]) -> Vec<Bytes> {
 pub(crate) fn audit(rig: &mut Rig) -> Result<(), Failed> {
     let nodes: Vec<NodeId> = rig.cluster().nodes.iter().map(|member| member.id).collect();
     rig.kill_all(&nodes);
-    let mut command = std::process::Command::new(PROGRAM);
-    command.arg("audit").arg("-f").arg(rig.cluster_file());
-    let output = command.args(nodes.iter().map(|node| rig.store(*node))).output()?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let (out, err) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    Err(format!("audit: {}\n{out}{err}", output.status).into())
+    let stores = nodes.iter().map(|node| rig.store(*node));
+    indelible("audit -f").arg(rig.cluster_file()).args(stores).run()?.success().map(drop)
 }
 
 /// Runs 64 sessions with eight locks and five replicas. Five percent of the messages are lost, and
-/// the leader is killed every two seconds.
+/// the leader is killed again and again.
 async fn contention() -> Result<(), Failed> {
-    let data = run::data()?;
     let seed = scale::seed();
     let drop_seed = format!("--drop-seed={seed}");
-    let mut rig = rig(5, data.path(), &["--drop=0.05", &drop_seed]).await?;
+    let mut rig = running(5, &["--drop=0.05", &drop_seed]).await?;
     let all: Vec<String> = (0..8).map(|lock| format!("lock {lock}")).collect();
     let shared = Rc::new(Shared::default());
-    let local = LocalSet::new();
     let each = scale::lock_operations() / 64;
     let mut sessions = Vec::new();
     for at in 0..64 {
@@ -125,27 +104,22 @@ async fn contention() -> Result<(), Failed> {
         let (shared, all) = (Rc::clone(&shared), all.clone());
         let rng = Rng::with_seed(seed ^ at as u64);
         let ttl = Duration::from_secs(30);
-        sessions.push(local.spawn_local(async move {
+        sessions.push(tokio::task::spawn_local(async move {
             let locker =
                 LockClient::open(&cluster, Terms { loss, way, ttl, ..terms(at.to_string()) });
             Player { locker, shared, all, rng }.play(each).await
         }));
     }
-    local
-        .run_until(async {
-            while !sessions.iter().all(tokio::task::JoinHandle::is_finished) {
-                tokio::time::sleep(Duration::from_secs(2)).await;
-                let Some(leader) = rig.leader().await else { continue };
-                rig.kill(leader);
-                tokio::time::sleep(Duration::from_millis(300)).await;
-                rig.start(leader)?;
-            }
-            for session in sessions {
-                session.await??;
-            }
-            Ok::<(), Failed>(())
-        })
-        .await?;
+    while !sessions.iter().all(tokio::task::JoinHandle::is_finished) {
+        tokio::time::sleep(Duration::from_millis(scale::count(500, 2000))).await;
+        let Some(leader) = rig.leader().await else { continue };
+        rig.kill(leader);
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        rig.start(leader)?;
+    }
+    for session in sessions {
+        session.await??;
+    }
     let records = shared.records.take();
     model::check(&records)?;
     rig.ready(PATIENCE).await?;
@@ -236,9 +210,8 @@ impl Player {
 /// Twenty sessions send their requests at the same moment, each through another replica than its
 /// neighbours.
 async fn twenty() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(5, data.path(), &[]).await?;
-    for round in 0..5 {
+    let mut rig = running(5, &[]).await?;
+    for round in 0..scale::count(2, 5) {
         let one = ask_at_once(&rig, |_| format!("the lock {round}")).await?;
         let granted = one.iter().filter(|outcome| matches!(outcome, Outcome::Granted(_))).count();
         assert_eq!(granted, 1, "of twenty one has it: {one:?}");
@@ -279,8 +252,7 @@ async fn ask_at_once(rig: &Rig, lock: impl Fn(u16) -> String) -> Result<Vec<Outc
 /// Two of five nodes may die. With three dead nodes no lock is granted, and no client gets a grant.
 /// When one node is back, the service continues with the same state.
 async fn quorum() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(5, data.path(), &[]).await?;
+    let mut rig = running(5, &[]).await?;
     let mut holder = LockClient::open(rig.cluster(), terms("holder"));
     let kept = names(&["kept"]);
     let Outcome::Granted(held) = holder.lock(&kept, Want::Now).await? else {
@@ -328,13 +300,12 @@ async fn demonstration() -> Result<(), Failed> {
 /// A session survives changes of leader. A silent session ends after its time to live, and not
 /// before. A session that ends cleanly frees its locks at once.
 async fn silence() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(3, data.path(), &[]).await?;
+    let mut rig = running(3, &[]).await?;
     let ttl = Duration::from_secs(4);
     let mut holder = LockClient::open(rig.cluster(), Terms { ttl, ..terms("holder") });
     let wanted = names(&["it"]);
     let granted = holder.lock(&wanted, Want::Now).await?;
-    for _ in 0..3 {
+    for _ in 0..scale::count(2, 3) {
         let leader = rig.leader().await.ok_or("somebody leads")?;
         rig.kill(leader);
         tokio::time::sleep(ttl / 2).await;

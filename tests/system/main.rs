@@ -1,11 +1,10 @@
 //! Tests with real processes, real disks and real sockets.
 //!
-//! All tests are in one binary, so that only one binary is linked. Each module lists its trials. A
-//! trial whose tools are missing is skipped at run time and reports this (`need`). The module
-//! `scale` sets the amount of work. Four trials run at a time: most of them start a whole cluster,
-//! and then mostly wait.
+//! All tests are in one binary, so that only one binary is linked. Each module lists its tests, and
+//! `support` has their shared parts. A test whose tools are missing is skipped at run time, and the
+//! run ends with the reasons (`need`). The module `scale` sets the amount of work.
 //!
-//! Some trials need a special child process. Such a trial runs this binary again: with the
+//! Some tests need a special child process. Such a test runs this binary again: with the
 //! arguments `--role NAME ARGS..` the binary plays that role instead of running tests.
 
 #![allow(clippy::print_stderr, reason = "a test runner talks on stderr")]
@@ -91,8 +90,23 @@ type Role = fn(&[String]) -> ExitCode;
 const ROLES: &[(&str, Role)] =
     &[("sleep", processes::sleep_role), ("sweep", processes::sweep_role)];
 
-/// The number of parallel trials, unless `--test-threads` sets another.
-const TRIALS_AT_ONCE: usize = 4;
+/// The beginnings of the names of tests that take ten seconds or more.
+const LONG: &[&str] = &[
+    "chat::the_log_so_far",
+    "disks::",
+    "hosts::",
+    "ledgers::",
+    "lock_command::a_lost_lease",
+    "locks::",
+    "loss::",
+    "members::",
+    "pages::",
+    "poll_supervisor::",
+    "polls::",
+    "slow_clients::",
+    "upgrade::",
+    "views::",
+];
 
 const USAGE: u8 = 64;
 
@@ -107,13 +121,40 @@ fn main() -> ExitCode {
         eprintln!("this program ignores signals, as its children will: {error}");
     }
     let mut arguments = Arguments::from_args();
-    arguments.test_threads = arguments.test_threads.or(Some(TRIALS_AT_ONCE));
+    // Most tests start a cluster and then wait, so more run at a time than there are processors.
+    let threads = if arguments.bench { 1 } else { scale::count(10, 4) };
+    arguments.test_threads = arguments.test_threads.or(Some(threads));
     scale::announce();
-    libtest_mimic::run(&arguments, trials()).exit_code()
+    let mut tests = tests();
+    if !arguments.list {
+        tests.sort_by_key(start_order);
+    }
+    let conclusion = libtest_mimic::run(&arguments, tests);
+    if !arguments.list
+        && let Err(error) = report_skipped()
+    {
+        eprintln!("cannot write the file in INDELIBLE_SKIPPED: {error}");
+        return ExitCode::FAILURE;
+    }
+    conclusion.exit_code()
+}
+
+/// Mixes the modules, so that tests that compute run beside tests that wait. Long tests start in
+/// the first half of the run, so that it does not end with one of them alone.
+fn start_order(test: &Trial) -> u32 {
+    let is_long = LONG.iter().any(|long| test.name().starts_with(long));
+    crc32fast::hash(test.name().as_bytes()) / if is_long { 2 } else { 1 }
+}
+
+/// Prints the summary of skipped tests, and saves it in the file that `INDELIBLE_SKIPPED` names.
+fn report_skipped() -> io::Result<()> {
+    let summary = need::skipped();
+    eprint!("{summary}");
+    std::env::var_os("INDELIBLE_SKIPPED").map_or(Ok(()), |path| fs::write(path, summary))
 }
 
 /// Starts this program again if it ignores signals, as programs behind `nohup` or `&` do. Its
-/// children would ignore them too, and trials would wait for ever.
+/// children would ignore them too, and tests would wait for ever.
 fn heed_signals(words: &[String]) -> io::Result<()> {
     /// SIGHUP, SIGINT, SIGQUIT and SIGTERM.
     const SIGNALS: u64 = 1 | 1 << 1 | 1 << 2 | 1 << 14;
@@ -144,34 +185,34 @@ fn play(name: &str, rest: &[String]) -> ExitCode {
     role(rest)
 }
 
-fn trials() -> Vec<Trial> {
+fn tests() -> Vec<Trial> {
     let parts = [
-        need::trials(),
-        processes::trials(),
+        need::tests(),
+        processes::tests(),
         advice::tests(),
         audits::tests(),
         backups::tests(),
         bad_input::tests(),
-        cases::trials(),
+        cases::tests(),
         certificates::tests(),
-        chat::trials(),
-        corrupt::trials(),
-        disks::trials(),
+        chat::tests(),
+        corrupt::tests(),
+        disks::tests(),
         environment::tests(),
-        growth::trials(),
-        hosts::trials(),
+        growth::tests(),
+        hosts::tests(),
         kills::tests(),
         kv::tests(),
-        ledgers::trials(),
+        ledgers::tests(),
         library::tests(),
-        live::trials(),
+        live::tests(),
         local::tests(),
-        lock_command::trials(),
-        lock_job::trials(),
-        locks::trials(),
+        lock_command::tests(),
+        lock_job::tests(),
+        locks::tests(),
         logs::tests(),
-        loss::trials(),
-        master::trials(),
+        loss::tests(),
+        master::tests(),
         membership::trials(),
         members::tests(),
         process_faults::tests(),
@@ -180,29 +221,29 @@ fn trials() -> Vec<Trial> {
         new_members::tests(),
         node_disk::tests(),
         one_machine::tests(),
-        packaging::trials(),
-        pages::trials(),
-        polls::trials(),
-        power::trials(),
-        programs::trials(),
+        packaging::tests(),
+        pages::tests(),
+        polls::tests(),
+        power::tests(),
+        programs::tests(),
         released::tests(),
         replace::tests(),
-        replay::trials(),
+        replay::tests(),
         restarts::tests(),
         rounds::tests(),
-        scripts::trials(),
+        scripts::tests(),
         services::tests(),
-        archive::trials(),
-        skip_slot::trials(),
-        slow_clients::trials(),
-        poll_supervisor::trials(),
-        store::trials(),
-        strace_node::trials(),
+        archive::tests(),
+        skip_slot::tests(),
+        slow_clients::tests(),
+        poll_supervisor::tests(),
+        store::tests(),
+        strace_node::tests(),
         traces::tests(),
-        transfers::trials(),
+        transfers::tests(),
         upgrade::tests(),
-        views::trials(),
-        witness::trials(),
+        views::tests(),
+        witness::tests(),
     ];
     parts.into_iter().flatten().collect()
 }

@@ -8,23 +8,19 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use indelible::local::driven::TEXT_BYTES_MAX;
+use indelible::tools::local::driven::TEXT_BYTES_MAX;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
-use crate::history::PROGRAM;
-use crate::need::{self, Need};
 use crate::processes::{Process, ephemeral_ports, survivors};
 use crate::run::{self, Master};
 use crate::scale;
-
-/// A time limit far above the duration of any step, so only a hanging step reaches it.
-const LONG: Duration = Duration::from_secs(20);
+use crate::support::{PATIENCE, PROGRAM, block_on, data, entries, indelible, until};
 
 type Body = fn() -> Result<(), Failed>;
 
-pub(crate) fn trials() -> Vec<Trial> {
-    let all: [(&str, Body); 16] = [
+pub(crate) fn tests() -> Vec<Trial> {
+    let all: [(&str, Body); 17] = [
         ("a_stopped_server_does_not_stop_the_room", stopped_servers),
         ("a_server_killed_from_outside_comes_back", killed_from_outside),
         ("a_killed_master_leaves_no_process_and_its_folder_goes", killed_master),
@@ -41,14 +37,14 @@ pub(crate) fn trials() -> Vec<Trial> {
         ("a_script_is_obeyed_however_it_was_saved", saved),
         ("a_message_that_is_too_long_is_reported", too_long),
         ("what_is_no_script_is_refused", no_script),
+        ("runs_through_a_shell", shell),
     ];
-    let shell = need::trial("master::runs_through_a_shell", &[Need::Program("sh")], shell);
     let all = all.into_iter().map(|(name, f)| Trial::test(format!("master::{name}"), f));
     let idle = scale::benchmark("master::forty_idle_all_clears", || timed_clears("", 40));
     let dark = scale::benchmark("master::ten_all_clears_without_a_majority", || {
         timed_clears("crashServer 0\ncrashServer 1\nsendMessage 0 second\n", 10)
     });
-    all.chain([shell, idle, dark]).collect()
+    all.chain([idle, dark]).collect()
 }
 
 /// Starts a master with this number of servers and clients, and waits until it has printed a first
@@ -59,7 +55,7 @@ fn started(data: &Path, servers: usize, clients: usize) -> Result<Master, Failed
     master.say("sendMessage 0 first")?;
     master.say("allClear")?;
     master.say("printChatLog 0")?;
-    assert_eq!(master.line(LONG)?, "0 0: first");
+    assert_eq!(master.line(PATIENCE)?, "0 0: first");
     Ok(master)
 }
 
@@ -68,10 +64,10 @@ fn started(data: &Path, servers: usize, clients: usize) -> Result<Master, Failed
 /// so often that no node has time to answer.
 fn large_room() -> Result<(), Failed> {
     const LONGER: Duration = Duration::from_secs(120);
-    let _beside = scale::beside();
-    let data = run::data()?;
-    let script = b"start 51 25\nsendMessage 24 hello\nallClear\nprintChatLog 0\n";
-    let finished = Master::start(data.path())?.finish(script, LONGER)?.cleanly()?;
+    let data = data()?;
+    let servers = scale::count(15, 51);
+    let script = format!("start {servers} 25\nsendMessage 24 hello\nallClear\nprintChatLog 0\n");
+    let finished = Master::start(data.path())?.finish(script.as_bytes(), LONGER)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 24: hello\n");
     Ok(())
 }
@@ -88,8 +84,7 @@ fn servers(master: &Master) -> Result<Vec<Process>, Failed> {
 /// leader is stopped. Messages are decided meanwhile, and at the end all clients know them.
 fn stopped_servers() -> Result<(), Failed> {
     const STOPPED: Duration = Duration::from_secs(2);
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let mut master = started(data.path(), 3, 2)?;
     let servers = servers(&master)?;
     assert_eq!(servers.len(), 3, "three servers among the master's processes");
@@ -110,7 +105,7 @@ fn stopped_servers() -> Result<(), Failed> {
         shows(&mut master, &log)?;
     }
     let wanted: String = log.iter().chain(&log).map(|line| format!("{line}\n")).collect();
-    let finished = master.finish(b"printChatLog 0\nprintChatLog 1\n", LONG)?.cleanly()?;
+    let finished = master.finish(b"printChatLog 0\nprintChatLog 1\n", PATIENCE)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), wanted);
     Ok(())
 }
@@ -121,11 +116,11 @@ fn stopped_servers() -> Result<(), Failed> {
 fn shows(master: &mut Master, log: &[String]) -> Result<(), Failed> {
     const PAUSE: Duration = Duration::from_secs(1);
     let (last, known) = log.split_last().ok_or("nothing was sent")?;
-    let end = Instant::now() + LONG;
+    let end = Instant::now() + PATIENCE;
     while Instant::now() < end {
         master.say("printChatLog 1")?;
         for line in known {
-            assert_eq!(master.line(LONG)?, *line);
+            assert_eq!(master.line(PATIENCE)?, *line);
         }
         if let Ok(line) = master.line(PAUSE) {
             assert_eq!(line, *last);
@@ -138,71 +133,61 @@ fn shows(master: &mut Master, log: &[String]) -> Result<(), Failed> {
 /// The server is killed by a signal, not by a command. The master must notice its death, and
 /// restart it on command.
 fn killed_from_outside() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let master = started(data.path(), 1, 1)?;
     let servers = servers(&master)?;
     servers.iter().for_each(|server| server.signal(Signal::KILL));
-    assert_eq!(survivors(&servers, LONG), []);
+    assert_eq!(survivors(&servers, PATIENCE), []);
     let script = b"restartServer 0\nsendMessage 0 second\nallClear\nprintChatLog 0\n";
-    let finished = master.finish(script, LONG)?.cleanly()?;
+    let finished = master.finish(script, PATIENCE)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: first\n1 0: second\n");
     Ok(())
 }
 
 fn killed_master() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let master = started(data.path(), 3, 2)?;
     let family = master.process()?.descendants();
     assert!(family.len() >= 5, "five processes or more: {family:?}");
-    assert!(!run::entries(data.path())?.is_empty(), "the run keeps its stores in its data folder");
+    assert!(!entries(data.path())?.is_empty(), "the run keeps its stores in its data folder");
     master.process()?.signal(Signal::KILL);
-    assert_eq!(survivors(&family, LONG), [], "orphans of a killed master");
+    assert_eq!(survivors(&family, PATIENCE), [], "orphans of a killed master");
     drop(master);
     let next = started(data.path(), 1, 1)?;
-    next.finish(b"", LONG)?.cleanly()?;
-    assert_eq!(run::entries(data.path())?.len(), 0, "the next run removes what was left");
+    next.finish(b"", PATIENCE)?.cleanly()?;
+    assert_eq!(entries(data.path())?.len(), 0, "the next run removes what was left");
     Ok(())
 }
 
 fn nobody_reads() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let mut master = Master::unread(data.path())?;
     master.say("start 3 1")?;
-    let end = Instant::now() + LONG;
     // The four processes are three servers, and the client that starts after them.
-    let mut family = Vec::new();
-    while family.len() < 4 && Instant::now() < end {
-        std::thread::sleep(Duration::from_millis(20));
-        family = master.process()?.descendants();
-    }
-    assert!(family.len() >= 4, "four processes or more: {family:?}");
+    let all = async || Ok(Some(master.process()?.descendants()).filter(|it| it.len() >= 4));
+    let family = block_on(until("the master has four processes", all))?;
     master.close_unread();
-    master.await_end(LONG)?;
-    assert_eq!(survivors(&family, LONG), [], "orphans of a master that nobody read");
+    master.await_end(PATIENCE)?;
+    assert_eq!(survivors(&family, PATIENCE), [], "orphans of a master that nobody read");
     Ok(())
 }
 
 /// The second master starts and ends while the first runs, and must not touch its folder.
 fn side_by_side() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let first = started(data.path(), 3, 1)?;
     let second = started(data.path(), 3, 1)?;
-    second.finish(b"crashServer 0\n", LONG)?.cleanly()?;
+    second.finish(b"crashServer 0\n", PATIENCE)?.cleanly()?;
     let script = b"crashServer 0\ncrashServer 1\ncrashServer 2\nrestartServer 0\n\
         restartServer 1\nrestartServer 2\nsendMessage 0 x\nallClear\nprintChatLog 0\n";
-    let finished = first.finish(script, LONG)?.cleanly()?;
+    let finished = first.finish(script, PATIENCE)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: first\n1 0: x\n");
-    assert_eq!(run::entries(data.path())?.len(), 0, "both have removed their folders");
+    assert_eq!(entries(data.path())?.len(), 0, "both have removed their folders");
     Ok(())
 }
 
 fn children_hold_no_output() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let master = started(data.path(), 2, 2)?;
     let process = master.process()?;
     let (output, errors) = (process.descriptor(1), process.descriptor(2));
@@ -219,8 +204,7 @@ fn children_hold_no_output() -> Result<(), Failed> {
 
 /// A server's ports are outside the range of ephemeral ports, and stay the same after a restart.
 fn ports() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let mut master = started(data.path(), 3, 1)?;
     let all = |servers: Vec<Process>| servers.iter().flat_map(|s| s.ports()).collect();
     let before: std::collections::BTreeSet<u16> = all(servers(&master)?);
@@ -231,15 +215,14 @@ fn ports() -> Result<(), Failed> {
         master.say(command)?;
     }
     master.say("printChatLog 0")?;
-    assert_eq!(master.line(LONG)?, "0 0: first");
-    assert_eq!(master.line(LONG)?, "1 0: second");
+    assert_eq!(master.line(PATIENCE)?, "0 0: first");
+    assert_eq!(master.line(PATIENCE)?, "1 0: second");
     assert_eq!(before, all(servers(&master)?));
     Ok(())
 }
 
 fn end_waits_for_nothing() -> Result<(), Failed> {
     let script = b"start 3 1\ncrashServer 0\ncrashServer 1\nsendMessage 0 never decided";
-    let _beside = scale::beside();
     let finished = run::script(script, Duration::from_secs(10))?;
     assert_eq!(finished.output, b"");
     Ok(())
@@ -247,46 +230,43 @@ fn end_waits_for_nothing() -> Result<(), Failed> {
 
 /// Not even root can create folders in `/proc`. So the run uses a temporary folder.
 fn unwritable_data() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let temporary = run::data()?;
-    let mut command = Command::new(PROGRAM);
-    command.args(["master", "--data", "/proc/no-such-folder"]).env("TMPDIR", temporary.path());
+    let temporary = data()?;
+    let mut command = indelible("master --data /proc/no-such-folder");
+    command.env("TMPDIR", temporary.path());
     let script = b"start 1 1\nsendMessage 0 first\nallClear\nprintChatLog 0\n";
-    let finished = Master::of(command)?.finish(script, LONG)?.cleanly()?;
+    let finished = Master::of(command)?.finish(script, PATIENCE)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: first\n");
-    assert_eq!(run::entries(temporary.path())?.len(), 0, "the folders that the run made");
+    assert_eq!(entries(temporary.path())?.len(), 0, "the folders that the run made");
     Ok(())
 }
 
 fn kept() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let master = Master::start_with(data.path(), &["--keep"])?;
-    master.finish(b"start 1 1\nsendMessage 0 x\nallClear\n", LONG)?.cleanly()?;
-    assert!(!run::entries(data.path())?.is_empty(), "--keep keeps the run's folder");
+    master.finish(b"start 1 1\nsendMessage 0 x\nallClear\n", PATIENCE)?.cleanly()?;
+    assert!(!entries(data.path())?.is_empty(), "--keep keeps the run's folder");
     Ok(())
 }
 
 /// The server must be dead when the next command comes. Otherwise the master would ignore an
 /// immediate restart.
 fn bomb_of_zero() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let mut script = b"timeBombLeader 0\nrestartServer 0\nrestartServer 1\n".repeat(5);
     script.extend(b"sendMessage 0 x\nallClear\nprintChatLog 0\n");
     let master = started(data.path(), 2, 1)?;
-    let finished = master.finish(&script, LONG)?.cleanly()?;
+    let finished = master.finish(&script, PATIENCE)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: first\n1 0: x\n");
     Ok(())
 }
 
 /// Measures this number of `allClear` commands, which follow the commands in `before`.
 fn timed_clears(before: &str, count: usize) -> Result<(Duration, Duration), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     let master = started(data.path(), 3, 1)?;
     let since = Instant::now();
     let script = format!("{before}{}printChatLog 0\n", "allClear\n".repeat(count));
-    let finished = master.finish(script.as_bytes(), LONG)?.cleanly()?;
+    let finished = master.finish(script.as_bytes(), PATIENCE)?.cleanly()?;
     let time = since.elapsed();
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: first\n");
     Ok((time, Duration::from_secs(2)))
@@ -294,14 +274,13 @@ fn timed_clears(before: &str, count: usize) -> Result<(Duration, Duration), Fail
 
 /// Runs the master through a shell, as a grader does. The shell must end with the master.
 fn shell() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let program = Path::new(PROGRAM);
     let line = format!("'{}' master --data '{}'", program.display(), data.path().display());
     let mut command = Command::new("sh");
     command.arg("-c").arg(line);
     let script = b"start 3 1\nsendMessage 0 x\nallClear\nprintChatLog 0";
-    let finished = Master::of(command)?.finish(script, LONG)?.cleanly()?;
+    let finished = Master::of(command)?.finish(script, PATIENCE)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: x\n");
     Ok(())
 }
@@ -320,7 +299,6 @@ fn plain_words() -> Result<(), Failed> {
 /// Fails if the master does not convert the script's encoding. Without the conversion, no line of
 /// the script would be a command.
 fn saved() -> Result<(), Failed> {
-    let _beside = scale::beside();
     let script = "start 1 1\nsendMessage 0 gr\u{fc}n\nallClear\nprintChatLog 0\n";
     let utf16 = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{script}").encode_utf16().flat_map(bytes).collect()
@@ -332,7 +310,7 @@ fn saved() -> Result<(), Failed> {
         ("CR", script.replace('\n', "\r").into_bytes()),
     ];
     for (name, saved) in variants {
-        let finished = run::script(&saved, LONG)?;
+        let finished = run::script(&saved, PATIENCE)?;
         assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: gr\u{fc}n\n", "{name}");
     }
     Ok(())
@@ -341,15 +319,14 @@ fn saved() -> Result<(), Failed> {
 /// Fails if a message that is too long is dropped without a report, or if it ends the run. The
 /// second such message exceeds even the longest line that the master keeps.
 fn too_long() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let most = TEXT_BYTES_MAX;
     let mut script = "start 1 1\n".to_owned();
     for length in [most, most + 1, 2 * most] {
         script += &format!("sendMessage 0 {}\n", "x".repeat(length));
     }
     script += "sendMessage 0 short\nallClear\nprintChatLog 0\n";
-    let finished = Master::start(data.path())?.finish(script.as_bytes(), LONG)?;
+    let finished = Master::start(data.path())?.finish(script.as_bytes(), PATIENCE)?;
     let output = String::from_utf8_lossy(&finished.output);
     assert_eq!(output, format!("0 0: {}\n1 0: short\n", "x".repeat(most)));
     let errors = String::from_utf8_lossy(&finished.errors);
@@ -364,12 +341,12 @@ fn too_long() -> Result<(), Failed> {
 /// Fails if the master treats a binary file as unknown commands. In that case the master would end
 /// with success and without any message.
 fn no_script() -> Result<(), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     for (bytes, why) in [
         (&b"PK\x03\x04\x14\0\0\0"[..], "line 1: there is a zero byte"),
         (b"\xff\xfes\0\n\0t", "line 2: half a character"),
     ] {
-        let finished = Master::start(data.path())?.finish(bytes, LONG)?;
+        let finished = Master::start(data.path())?.finish(bytes, PATIENCE)?;
         let errors = String::from_utf8_lossy(&finished.errors);
         assert!(errors.contains(why), "{errors}");
         assert_eq!((finished.status.code(), errors.lines().count()), (Some(64), 1), "{errors}");

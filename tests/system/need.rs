@@ -1,13 +1,17 @@
-//! Trials that need a tool or a right, and their result where it is missing.
+//! Tests that need a tool, a right or the full counts, and their result where it is missing.
 //!
-//! Normally such a trial is skipped, and reported as ignored with the reason. With
-//! `INDELIBLE_TESTS=all`, which the continuous integration sets, the trial fails instead. There
+//! Normally such a test is skipped, and the run ends with a summary of the reasons. With
+//! `INDELIBLE_TESTS=all`, which the continuous integration sets, the test fails instead. There
 //! nobody would notice a skip.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::{LazyLock, Mutex};
 
 use libtest_mimic::{Completion, Failed, Trial};
+
+use crate::scale;
 
 /// The program of release 0.1.0, as built by `make released`.
 pub(crate) const PROGRAM_0_1: &str =
@@ -17,8 +21,8 @@ pub(crate) const PROGRAM_0_1: &str =
 pub(crate) const PROGRAM_0_2: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-2b1fd2b");
 
-/// The resolver rule keeps the browser from every network but the loopback. A file may read the page
-/// of another file, so that a test can look into a page.
+/// The resolver rule keeps the browser from every network but the loopback. A file may read the
+/// page of another file, so that a test can look into a page.
 pub(crate) const BROWSER_FLAGS: [&str; 10] = [
     "--headless=new",
     "--no-sandbox",
@@ -32,14 +36,12 @@ pub(crate) const BROWSER_FLAGS: [&str; 10] = [
     "--allow-file-access-from-files",
 ];
 
-/// A requirement of a trial.
+/// A requirement of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(dead_code, reason = "the whole vocabulary, whichever trials are built in")]
 pub(crate) enum Need {
-    /// A program on the PATH, or in the folders where Debian keeps programs for root.
+    /// A program on the PATH, or in the folders where Debian keeps programs for root. Programs that
+    /// every Linux has, such as `sh` and `tar`, are not listed.
     Program(&'static str),
-    /// A program that `.ci/deps` does not install.
-    Extra(&'static str),
     /// The program of a release, at this path.
     Released(&'static str),
     /// The rights of user 0.
@@ -54,38 +56,52 @@ pub(crate) enum Need {
     Network,
     /// Chromium, and the right to start it, which some containers refuse.
     Browser,
+    /// The full counts. At the quick level, other variants from the same table stand for this test.
+    FullCounts,
 }
 
 impl Need {
-    fn missing(self) -> Option<String> {
+    fn is_met(self) -> bool {
+        static BROWSER_STARTS: LazyLock<bool> =
+            LazyLock::new(|| page("data:text/html,here").is_ok_and(|page| page.contains("here")));
+        let succeeds = |command: &mut Command| {
+            command.stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+        };
         match self {
-            Need::Program(name) | Need::Extra(name) => {
-                (!on_path(name)).then(|| format!("no program `{name}`"))
-            }
-            Need::Released(program) => (!Path::new(program).exists())
-                .then(|| "no released program: `make released` builds it".to_owned()),
-            Need::Root => (!rustix::process::geteuid().is_root()).then(|| "not root".to_owned()),
-            Need::Loop => {
-                (!Path::new("/dev/loop-control").exists()).then(|| "no loop devices".to_owned())
-            }
-            Need::Container => {
-                let made = container("true").stderr(Stdio::null()).status();
-                let is_made = made.is_ok_and(|status| status.success());
-                (!is_made).then(|| "no process namespaces".to_owned())
-            }
+            Need::Program(name) => on_path(name),
+            Need::Released(program) => Path::new(program).exists(),
+            Need::Root => rustix::process::geteuid().is_root(),
+            Need::Loop => Path::new("/dev/loop-control").exists(),
+            Need::Container => succeeds(&mut container("true")),
             Need::Network => {
-                let mut unshare = Command::new("unshare");
-                unshare.args(["--net", "--", "ip", "link", "set", "lo", "up"]);
-                let made = unshare.stderr(Stdio::null()).status();
-                let is_made = made.is_ok_and(|status| status.success());
-                (!is_made).then(|| "no network namespaces".to_owned())
+                succeeds(Command::new("unshare").args(["--net", "ip", "link", "set", "lo", "up"]))
             }
-            Need::Browser => {
-                let shown = page("data:text/html,here");
-                let is_there = shown.is_ok_and(|page| page.contains("here"));
-                (!is_there).then(|| "no browser `chromium` that starts".to_owned())
-            }
+            Need::Browser => *BROWSER_STARTS,
+            Need::FullCounts => scale::is_full(),
         }
+    }
+
+    /// Names the requirement, and the way to meet it.
+    fn description(self) -> String {
+        const INSTALL: &str = "on Debian, run `.ci/deps` as root";
+        const HOST: &str = "run the tests outside of a container";
+        let (what, remedy) = match self {
+            Need::Program(name) => (name, INSTALL),
+            Need::Released(_) => ("a released program", "run `make released`"),
+            Need::Root => ("root", "run the tests as root"),
+            Need::Loop => ("loop devices", HOST),
+            Need::Container => ("process namespaces", HOST),
+            Need::Network => ("network namespaces", HOST),
+            Need::Browser => ("a chromium that starts", INSTALL),
+            Need::FullCounts => ("the full counts", "run `make test COUNTS=full`"),
+        };
+        format!("{what} ({remedy})")
+    }
+
+    /// Whether the test may be skipped even with `INDELIBLE_TESTS=all`. A source tree without its
+    /// history cannot build the released programs, and a container may refuse others within it.
+    fn is_optional(self) -> bool {
+        matches!(self, Need::Released(_) | Need::Container | Need::FullCounts)
     }
 }
 
@@ -107,38 +123,55 @@ pub(crate) fn page(address: &str) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Returns a trial that runs only if all `needs` are met.
-pub(crate) fn trial(
+/// Returns the needs of a variant in a table, of which the quick level runs a sample.
+pub(crate) fn variant(is_in_sample: bool) -> &'static [Need] {
+    if is_in_sample { &[] } else { &[Need::FullCounts] }
+}
+
+/// The first unmet requirement of each test that was skipped.
+static SKIPPED: Mutex<Vec<Need>> = Mutex::new(Vec::new());
+
+/// Returns a test that runs only if all `needs` are met.
+pub(crate) fn test(
     name: &str,
-    needs: &'static [Need],
+    needs: &[Need],
     runner: impl FnOnce() -> Result<(), Failed> + Send + 'static,
 ) -> Trial {
+    let needs = needs.to_vec();
     Trial::ignorable_test(name, move || {
-        let missing: Vec<String> = needs.iter().filter_map(|need| need.missing()).collect();
         let all = std::env::var_os("INDELIBLE_TESTS").is_some_and(|tests| tests == "all");
-        // A source tree without its history cannot build the released program, and containers may
-        // refuse others within them, and browsers.
-        let is_exempt = |need: &Need| {
-            matches!(need, Need::Extra(_) | Need::Released(_) | Need::Container | Need::Browser)
+        let Some(need) = reason_to_skip(&needs, all)? else {
+            return runner().map(|()| Completion::Completed);
         };
-        let all = all && !needs.iter().any(is_exempt);
-        match verdict(&missing, all)? {
-            Some(ignored) => Ok(ignored),
-            None => runner().map(|()| Completion::Completed),
-        }
+        SKIPPED.lock().expect("no holder panics").push(need);
+        Ok(Completion::ignored_with(format!("needs {}", need.description())))
     })
 }
 
-/// Returns `None` if the trial can run. Otherwise the trial is ignored, or fails.
-fn verdict(missing: &[String], all: bool) -> Result<Option<Completion>, Failed> {
-    if missing.is_empty() {
-        return Ok(None);
+/// Returns the first unmet requirement. Fails if `all` tests must run, unless it is optional.
+fn reason_to_skip(needs: &[Need], all: bool) -> Result<Option<Need>, Failed> {
+    match needs.iter().copied().find(|need| !need.is_met()) {
+        Some(need) if all && !need.is_optional() => {
+            Err(format!("INDELIBLE_TESTS=all, but this test needs {}", need.description()).into())
+        }
+        unmet => Ok(unmet),
     }
-    let reason = missing.join(", ");
-    if all {
-        return Err(Failed::from(format!("{reason}, and INDELIBLE_TESTS=all allows no skip")));
+}
+
+/// Returns the number of tests that were skipped so far, and a line for each reason.
+pub(crate) fn skipped() -> String {
+    summary(&SKIPPED.lock().expect("no holder panics"))
+}
+
+fn summary(skipped: &[Need]) -> String {
+    let mut counts = BTreeMap::<String, usize>::new();
+    for need in skipped {
+        *counts.entry(need.description()).or_default() += 1;
     }
-    Ok(Some(Completion::ignored_with(reason)))
+    let lines = counts.iter().map(|(what, count)| {
+        format!("{count:>4} {} {what}\n", if *count == 1 { "needs" } else { "need" })
+    });
+    format!("skipped tests: {}\n{}", skipped.len(), lines.collect::<String>())
 }
 
 fn on_path(program: &str) -> bool {
@@ -147,19 +180,29 @@ fn on_path(program: &str) -> bool {
     std::env::split_paths(&path).chain(for_root).any(|folder| folder.join(program).is_file())
 }
 
-/// Returns the trials of this module, which check that it can fail.
-pub(crate) fn trials() -> Vec<Trial> {
+/// Returns the tests of this module.
+pub(crate) fn tests() -> Vec<Trial> {
+    const ABSENT: Need = Need::Program("no-such-program");
     vec![
         Trial::test("need::a_missing_tool_is_noticed", || {
-            assert_eq!(Need::Program("sh").missing(), None);
-            assert!(Need::Program("no-such-program").missing().is_some());
+            assert!(Need::Program("sh").is_met() && !ABSENT.is_met());
             Ok(())
         }),
         Trial::test("need::a_skip_is_a_failure_where_all_is_asked", || {
-            let missing = ["no program `x`".to_owned()];
-            assert!(verdict(&missing, true).is_err());
-            assert!(matches!(verdict(&missing, false), Ok(Some(Completion::Ignored { .. }))));
-            assert!(matches!(verdict(&[], true), Ok(None)));
+            let (present, optional) = (Need::Program("sh"), Need::Released("/no/such/program"));
+            assert!(reason_to_skip(&[present, ABSENT], true).is_err());
+            assert_eq!(reason_to_skip(&[present, ABSENT], false)?, Some(ABSENT));
+            assert_eq!(reason_to_skip(&[present], true)?, None);
+            assert_eq!(reason_to_skip(&[optional], true)?, Some(optional));
+            Ok(())
+        }),
+        Trial::test("need::skips_are_counted_by_reason", || {
+            let expected = "skipped tests: 3
+   2 need root (run the tests as root)
+   1 needs xz (on Debian, run `.ci/deps` as root)
+";
+            assert_eq!(summary(&[Need::Root, Need::Program("xz"), Need::Root]), expected);
+            assert_eq!(summary(&[]), "skipped tests: 0\n");
             Ok(())
         }),
     ]

@@ -5,34 +5,30 @@ use std::process::{Command, Stdio};
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::PROGRAM;
-use crate::need::{Need, trial};
-use crate::run;
+use crate::need::{self, Need};
+use crate::support::{PROGRAM, Run, data, entries, indelible};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("packaging::bash_reads_its_completions", completions),
         Trial::test("packaging::the_summary_fits_into_a_line", summary),
-        trial("packaging::man_reads_the_manual_pages", &[Need::Extra("man")], manual),
-        trial("packaging::systemd_reads_the_unit", &[Need::Extra("systemd-analyze")], unit),
+        need::test("packaging::man_reads_the_manual_pages", &[Need::Program("man")], manual),
+        need::test("packaging::systemd_reads_the_unit", &[Need::Program("systemd-analyze")], unit),
     ]
 }
 
 /// Runs a command that must succeed and log nothing. Returns its output.
 fn quiet(command: &mut Command) -> Result<String, Failed> {
-    let output = command.stdin(Stdio::null()).output()?;
-    let err = String::from_utf8_lossy(&output.stderr);
-    if !output.status.success() || !err.is_empty() {
-        return Err(format!("{command:?}: {}: {err}", output.status).into());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let output = command.stdin(Stdio::null()).run()?;
+    assert!(output.err.is_empty(), "{output:?}");
+    output.success()
 }
 
 /// Fails if a shell is missing, or if the script has no flag of a node.
 fn completions() -> Result<(), Failed> {
-    let folder = run::data()?;
+    let folder = data()?;
     for shell in ["bash", "zsh", "fish"] {
-        let script = quiet(Command::new(PROGRAM).args(["completions", shell]))?;
+        let script = quiet(indelible("completions").arg(shell))?;
         assert!(script.contains("snapshot-every"), "{shell}: {script}");
         fs::write(folder.path().join(shell), script)?;
     }
@@ -47,9 +43,9 @@ fn summary() -> Result<(), Failed> {
 
 /// Fails if a page has a line that `man` takes for a command, or if a command has no page.
 fn manual() -> Result<(), Failed> {
-    let folder = run::data()?;
-    quiet(Command::new(PROGRAM).arg("man").arg(folder.path()))?;
-    let pages = run::entries(folder.path())?;
+    let folder = data()?;
+    quiet(indelible("man").arg(folder.path()))?;
+    let pages = entries(folder.path())?;
     assert!(pages.len() > 20, "{pages:?}");
     for page in ["indelible.1", "indelible-node.1", "indelible-lock-ls.1"] {
         let mut man = Command::new("man");
@@ -62,7 +58,7 @@ fn manual() -> Result<(), Failed> {
 
 /// Fails if systemd does not know a setting of the unit.
 fn unit() -> Result<(), Failed> {
-    let folder = run::data()?;
+    let folder = data()?;
     let unit = include_str!("../../packaging/indelible@.service");
     // The program of the unit is not installed here.
     let file = folder.path().join("indelible@0.service");

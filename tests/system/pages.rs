@@ -1,24 +1,23 @@
 //! The chat room in a browser: `indelible web` with real nodes, while nodes and gateways die.
 
-use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::join_all;
 use indelible::cluster::{Cluster, ELECTION_DEFAULT, Service};
-use indelible::local::ports::Ports;
-use indelible::local::{Options, Rig};
 use indelible::paxos::NodeId;
+use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::browser::{Browser, ENTER, TAB};
-use crate::history::{PATIENCE, PROGRAM, run as play};
-use crate::need::{self, Need};
-use crate::{run, scale};
+use crate::need::Need;
+use crate::scale;
+use crate::support::{Child, PATIENCE, Run, TestCluster, data, indelible, options, test, test_if};
 
 mod crowd;
 pub(crate) mod page;
@@ -27,13 +26,13 @@ use page::Page;
 
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[("crowd", crowd::role)];
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     const NEEDS: &[Need] = &[Need::Browser, Need::Program("chromedriver")];
     vec![
-        Trial::test("pages::each_line_is_there_once_whatever_is_killed", || play(storm())),
+        test("pages::each_line_is_there_once_whatever_is_killed", storm),
         Trial::test("pages::wrong_files_and_ports_are_named", refusals),
-        need::trial("pages::two_tabs_outlive_a_leader_and_a_gateway", NEEDS, || play(tabs())),
-        need::trial("pages::anybody_can_use_the_page", NEEDS, || play(anybody())),
+        test_if("pages::two_tabs_outlive_a_leader_and_a_gateway", NEEDS, tabs),
+        test_if("pages::anybody_can_use_the_page", NEEDS, anybody),
     ]
 }
 
@@ -42,7 +41,7 @@ pub(crate) struct Gateway(Child);
 
 impl Gateway {
     /// Starts a gateway, and waits until it listens. Its pages know these `others`.
-    fn start(files: &[&Rig], port: u16, others: &[u16]) -> Result<Gateway, Failed> {
+    fn start(files: &[&TestCluster], port: u16, others: &[u16]) -> Result<Gateway, Failed> {
         let files: Vec<PathBuf> = files.iter().map(|rig| rig.cluster_file()).collect();
         Gateway::of_files(&files, port, others)
     }
@@ -53,11 +52,11 @@ impl Gateway {
         port: u16,
         others: &[u16],
     ) -> Result<Gateway, Failed> {
-        let mut command = Command::new(PROGRAM);
-        command.arg("web").args(files);
+        let mut command = indelible("web");
+        command.args(files);
         command.arg(format!("--listen=127.0.0.1:{port}")).stdout(Stdio::piped());
         command.args(others.iter().map(|other| format!("--others=127.0.0.1:{other}")));
-        let mut gateway = Gateway(command.spawn()?);
+        let mut gateway = Gateway(command.start()?);
         let out = gateway.0.stdout.take().ok_or("a pipe")?;
         let line = BufReader::new(out).lines().next().ok_or("the gateway ended")??;
         assert_eq!(line, format!("The room is open at http://127.0.0.1:{port}/"));
@@ -65,42 +64,19 @@ impl Gateway {
     }
 }
 
-impl Drop for Gateway {
-    fn drop(&mut self) {
-        let _ended_before = self.0.kill();
-        let _reaped_before = self.0.wait();
-    }
-}
-
 /// Starts a cluster of this service.
-pub(crate) async fn rig(service: Service, nodes: u16, data: &Path) -> Result<Rig, Failed> {
-    let options = Options {
-        nodes,
-        data: data.to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    };
-    let shape =
-        |cluster: Cluster| Cluster { election: ELECTION_DEFAULT, ..cluster.with_service(service) };
-    let mut rig = Rig::format_as(options, shape)?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+async fn running(service: Service, nodes: u16) -> Result<TestCluster, Failed> {
+    let shape = |it: Cluster| Cluster { election: ELECTION_DEFAULT, ..it.with_service(service) };
+    let mut rig = TestCluster::new(options(nodes), shape)?;
+    rig.up().await?;
     Ok(rig)
 }
 
 /// Waits until a node leads, kills it, and returns its id.
-async fn kill_leader(rig: &mut Rig) -> Result<NodeId, Failed> {
-    let start = Instant::now();
-    while start.elapsed() < PATIENCE {
-        if let Some(leader) = rig.leader().await {
-            rig.kill(leader);
-            return Ok(leader);
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-    Err("nobody leads".into())
+async fn kill_leader(rig: &mut TestCluster) -> Result<NodeId, Failed> {
+    let leader = rig.wait_for_leader().await?;
+    rig.kill(leader);
+    Ok(leader)
 }
 
 const PAGES: u64 = 5;
@@ -109,9 +85,8 @@ const PAGES: u64 = 5;
 /// end the log has each line once, in the order of its page, and each page shows exactly the log.
 /// Fails if a gateway numbers the lines itself, or if a session begins anew at another gateway.
 async fn storm() -> Result<(), Failed> {
-    let data = run::data()?;
     let mut rng = Rng::with_seed(scale::seed());
-    let mut rig = rig(Service::Chat, 3, data.path()).await?;
+    let mut rig = running(Service::Chat, 3).await?;
     let ports = Ports::reserve(2)?;
     let ports = [ports.port(0), ports.port(1)];
     let lines = scale::page_lines();
@@ -158,11 +133,8 @@ async fn storm() -> Result<(), Failed> {
 }
 
 /// Returns the log of the room, as `chat` prints it: slots, names and texts.
-fn log(rig: &Rig) -> Result<Vec<(u64, String, String)>, Failed> {
-    let mut chat = Command::new(PROGRAM);
-    chat.args(["chat", "-f"]).arg(rig.cluster_file()).stdin(Stdio::null());
-    let output = chat.output()?;
-    let lines = String::from_utf8(output.stdout)?;
+fn log(rig: &TestCluster) -> Result<Vec<(u64, String, String)>, Failed> {
+    let lines = rig.command("chat").run()?.out;
     let line = |line: &str| {
         let (slot, line) = line.split_once(' ')?;
         let (name, text) = line.split_once(": ")?;
@@ -173,7 +145,7 @@ fn log(rig: &Rig) -> Result<Vec<(u64, String, String)>, Failed> {
 
 /// Fails if a wrong command line opens a page, or if its message does not name the cause.
 fn refusals() -> Result<(), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
     let listen = format!("--listen={}", taken.local_addr()?);
     for (name, service) in [("a", "chat"), ("b", "chat"), ("c", "lock")] {
@@ -189,11 +161,7 @@ fn refusals() -> Result<(), Failed> {
         (&["a.toml", "--others=x;y"], 64, "expected HOST:PORT"),
         (&["a.toml", &listen], 69, "is in use: choose another address with --listen"),
     ] {
-        let output =
-            Command::new(PROGRAM).current_dir(data.path()).arg("web").args(line).output()?;
-        let error = String::from_utf8(output.stderr)?;
-        assert_eq!(output.status.code(), Some(status), "{line:?}: {error}");
-        assert!(error.contains(told), "{line:?}: {error}");
+        indelible("web").current_dir(data.path()).args(line).run()?.fails(status, told)?;
     }
     Ok(())
 }
@@ -217,8 +185,7 @@ fn lines(browser: &Browser) -> Result<Value, Failed> {
 /// again while its line has no answer. Both pages then show the log, each line once. Fails if a page
 /// does not find the other gateway, forgets a line at its end, or draws a line twice.
 async fn tabs() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(Service::Chat, 3, data.path()).await?;
+    let mut rig = running(Service::Chat, 3).await?;
     let ports = Ports::reserve(2)?;
     let (one, two) = (ports.port(0), ports.port(1));
     let first = Gateway::start(&[&rig], one, &[two])?;
@@ -286,13 +253,13 @@ const STRANGE: [&str; 4] =
 /// page goes on after its log was replaced by another one, or does not report that the polls and the
 /// locks have died.
 async fn anybody() -> Result<(), Failed> {
-    let data = run::data()?;
-    let chat = rig(Service::Chat, 1, data.path()).await?;
-    let polls = rig(Service::Poll, 1, data.path()).await?;
-    let locks = rig(Service::Lock, 1, data.path()).await?;
+    let chat = running(Service::Chat, 1).await?;
+    let polls = running(Service::Poll, 1).await?;
+    let locks = running(Service::Lock, 1).await?;
     let ports = Ports::reserve(1)?;
     let _gateway = Gateway::start(&[&chat, &polls, &locks], ports.port(0), &[])?;
-    say_lines(&chat, LINES)?;
+    let lines: String = (0..LINES).map(|line| format!("line {line}\n")).collect();
+    chat.command("chat").run_with(lines)?.success()?;
     Page::is_of_another_room(ports.port(0)).await.ok_or("a page of another log is not told")?;
     let browser = Browser::start()?;
     let size = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
@@ -363,17 +330,6 @@ fn spoken(role: &str, name: &str) -> (String, String) {
 
 /// The number of lines in a room that is older than its page: more than a page loads at once.
 const LINES: u64 = 450;
-
-/// Fills the room.
-fn say_lines(rig: &Rig, count: u64) -> Result<(), Failed> {
-    let mut chat = Command::new(PROGRAM);
-    chat.args(["chat", "-f"]).arg(rig.cluster_file()).stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut chat = chat.spawn()?;
-    let mut input = chat.stdin.take().ok_or("a pipe")?;
-    (0..count).try_for_each(|line| writeln!(input, "line {line}"))?;
-    drop(input);
-    if chat.wait()?.success() { Ok(()) } else { Err("the lines are not taken".into()) }
-}
 
 /// Presses the tabulator until the element with this id has the focus.
 fn walk(browser: &Browser, id: &str) -> Result<(), Failed> {

@@ -2,46 +2,37 @@
 //!
 //! A restarted replica is not a child of the test process. The test finds it by the process id in
 //! the lock file of its store. Such a replica is killed together with the [`Pair`], however the
-//! trial ends. If the test process is killed, a [`Sweeper`] does this.
+//! test ends. If the test process is killed, a [`Sweeper`] does this.
 //!
 //! The tests fail if a backup is restarted while a process holds its lock, or in the process group
 //! of its primary, if a backup is not restarted after a second death, or if a restarted backup
 //! cannot restart its primary.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use indelible::local::Rig;
 use indelible::paxos::NodeId;
+use indelible::tools::local::Rig;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
-use tokio::task::LocalSet;
 use tokio::time::sleep;
 
-use crate::history::{PATIENCE, trial};
 use crate::locks::audit;
 use crate::processes::{Process, Sweeper, survivors};
+use crate::scale;
+use crate::support::{TestCluster, options, test, until};
 use crate::voters::{self, Office, Stream, Voter, WITNESS, both_in_office, one_story, poller};
-use crate::{run, scale};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        trial("stewards::a_killed_backup_is_started_again_and_outlives_its_primary", async || {
-            LocalSet::new().run_until(outlives()).await
-        }),
-        trial("stewards::a_backup_that_was_asked_to_end_is_left_alone", async || {
-            LocalSet::new().run_until(on_purpose()).await
-        }),
-        trial("stewards::a_stopped_backup_is_left_alone_and_joins_again", async || {
-            LocalSet::new().run_until(stopped()).await
-        }),
-        trial("stewards::what_dies_at_once_is_started_again_and_never_twice", async || {
-            LocalSet::new().run_until(dies_at_once()).await
-        }),
-        trial("stewards::files_are_right_whoever_is_started_again", async || {
-            LocalSet::new().run_until(in_turn()).await
-        }),
+        test(
+            "poll_supervisor::a_killed_backup_is_started_again_and_outlives_its_primary",
+            outlives,
+        ),
+        test("poll_supervisor::a_backup_that_was_asked_to_end_is_left_alone", on_purpose),
+        test("poll_supervisor::a_stopped_backup_is_left_alone_and_joins_again", stopped),
+        test("poll_supervisor::what_dies_at_once_is_started_again_and_never_twice", dies_at_once),
+        test("poll_supervisor::files_are_right_whoever_is_started_again", in_turn),
     ]
 }
 
@@ -60,22 +51,19 @@ const GOING: Duration = Duration::from_secs(20);
 /// parent.
 const FORKING: Duration = Duration::from_millis(200);
 
-/// The interval between two checks of the processes.
-const LOOK: Duration = Duration::from_millis(10);
-
 /// Two replicas that restart each other, a witness, and two clients. Dropping this value kills all
 /// processes on its stores.
 struct Pair {
     voters: Vec<Voter>,
-    rig: Rig,
+    rig: TestCluster,
     _sweeper: Sweeper,
 }
 
 impl Pair {
     /// Starts the pair, and waits until it works: the first replica is primary, the second has
     /// joined it, and polls are being opened.
-    async fn start(data: &Path) -> Result<(Pair, Stream), Failed> {
-        let mut rig = Rig::format_as(voters::options(data), voters::shape)?;
+    async fn start() -> Result<(Pair, Stream), Failed> {
+        let mut rig = TestCluster::new(options(3), voters::shape)?;
         rig.set_election(ELECTION)?;
         for (node, other) in [(FIRST, SECOND), (SECOND, FIRST)] {
             let revive = format!("--revive={}={}", other.0, rig.store(other).display());
@@ -83,8 +71,7 @@ impl Pair {
         }
         let sweeper = Sweeper::over(rig.folder())?;
         let mut pair = Pair { voters: Vec::new(), rig, _sweeper: sweeper };
-        pair.rig.start_all()?;
-        pair.rig.ready(PATIENCE).await?;
+        pair.rig.up_led_by_first().await?;
         let office = both_in_office(&poller(&pair.rig)).await?;
         assert_eq!(office, Office::new(1, FIRST.0, &[SECOND.0]));
         for (name, answer) in [("ann", "yes"), ("bob", "random")] {
@@ -103,12 +90,6 @@ impl Pair {
             voter.announces(&self.rig, office).await?;
         }
         Ok(())
-    }
-
-    /// Waits until a node, or the process that replaced it, has logged this text.
-    async fn logged(&self, node: NodeId, text: &str) -> Result<(), Failed> {
-        let why = || format!("node {} has not logged \"{text}\":\n{}", node.0, self.rig.log(node));
-        voters::until(|| if self.rig.log(node).contains(text) { Ok(()) } else { Err(why()) }).await
     }
 
     /// Returns the process on a node's store, and checks that there is at most one.
@@ -132,15 +113,9 @@ impl Pair {
 
     /// Waits until a process other than `last` runs on a node's store.
     async fn another(&self, node: NodeId, last: Process) -> Result<Process, Failed> {
-        let until = Instant::now() + PATIENCE;
-        while Instant::now() < until {
-            if let Some(found) = self.running(node).filter(|found| *found != last) {
-                return Ok(found);
-            }
-            sleep(LOOK).await;
-        }
-        let log = self.rig.log(NodeId(1 - node.0));
-        Err(format!("node {} is not started again:\n{log}", node.0).into())
+        let other = async || Ok(self.running(node).filter(|found| *found != last));
+        let found = until("the other replica is restarted", other).await;
+        found.map_err(|failed| self.rig.with_log(NodeId(1 - node.0), &failed))
     }
 
     /// Kills a replica, whichever process has started it.
@@ -196,8 +171,7 @@ impl Drop for Pair {
 /// The backup dies, is restarted, and joins. Then the primary dies. The restarted replica takes
 /// over, and restarts the old primary.
 async fn outlives() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut pair, stream) = Pair::start(data.path()).await?;
+    let (mut pair, stream) = Pair::start().await?;
     let first = pair.kill(SECOND)?;
     pair.announced(&Office::new(1, FIRST.0, &[])).await?;
     let started = pair.another(SECOND, first).await?;
@@ -205,7 +179,7 @@ async fn outlives() -> Result<(), Failed> {
     assert_eq!(pair.holder(SECOND), Some(started), "who holds the store is who was started");
     assert!(started.leads_its_group());
     let line = format!("the backup, node 1, is restarted as process {}", started.pid);
-    pair.logged(FIRST, &line).await?;
+    pair.rig.wait_for_log(FIRST, &line).await?;
     let primary = pair.kill(FIRST)?;
     pair.announced(&Office::new(2, SECOND.0, &[])).await?;
     assert_eq!(pair.holder(SECOND), Some(started), "it outlives who started it");
@@ -228,20 +202,19 @@ async fn outlives() -> Result<(), Failed> {
 
 /// A stopped backup misses heartbeats like a dead one, but still holds its store.
 async fn stopped() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut pair, stream) = Pair::start(data.path()).await?;
+    let (mut pair, stream) = Pair::start().await?;
     let process = pair.running(SECOND).ok_or("it runs")?;
     pair.rig.stop(SECOND);
     pair.announced(&Office::new(1, FIRST.0, &[])).await?;
     let store = pair.rig.store(SECOND);
-    pair.logged(FIRST, &format!("its store {} is in use", store.display())).await?;
+    pair.rig.wait_for_log(FIRST, &format!("its store {} is in use", store.display())).await?;
     stream.more(3).await?;
     sleep(ELECTION * 2).await;
     assert_eq!(pair.holder(SECOND), Some(process), "it is the one that was stopped");
     pair.rig.resume(SECOND);
     let office = Office::new(1, FIRST.0, &[SECOND.0]);
     pair.announced(&office).await?;
-    pair.logged(FIRST, "the backup, node 1, answers again").await?;
+    pair.rig.wait_for_log(FIRST, "the backup, node 1, answers again").await?;
     assert!(!pair.rig.log(FIRST).contains("is restarted"), "{}", pair.rig.log(FIRST));
     pair.finish(stream, &office).await.map(drop)
 }
@@ -249,12 +222,11 @@ async fn stopped() -> Result<(), Failed> {
 /// A backup that was asked to end stays away until an operator starts it. After that, its primary
 /// restarts the backup again when it fails.
 async fn on_purpose() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut pair, stream) = Pair::start(data.path()).await?;
+    let (mut pair, stream) = Pair::start().await?;
     let process = pair.running(SECOND).ok_or("it runs")?;
     process.signal(Signal::TERM);
     pair.announced(&Office::new(1, FIRST.0, &[])).await?;
-    pair.logged(FIRST, "node 1, is not restarted: somebody has stopped it").await?;
+    pair.rig.wait_for_log(FIRST, "node 1, is not restarted: somebody has stopped it").await?;
     assert_eq!(pair.running(SECOND), None);
     // The kill only removes the harness's record of the old process.
     pair.rig.kill(SECOND);
@@ -269,8 +241,7 @@ async fn on_purpose() -> Result<(), Failed> {
 
 /// The restarted replica is killed as soon as it appears, or while it starts or joins.
 async fn dies_at_once() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut pair, stream) = Pair::start(data.path()).await?;
+    let (mut pair, stream) = Pair::start().await?;
     let mut rng = Rng::with_seed(scale::seed());
     let mut last = pair.kill(SECOND)?;
     for _ in 0..scale::revivals() {
@@ -290,8 +261,7 @@ async fn dies_at_once() -> Result<(), Failed> {
 
 /// Replicas are killed at random, and only the other replica restarts them.
 async fn in_turn() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut pair, stream) = Pair::start(data.path()).await?;
+    let (mut pair, stream) = Pair::start().await?;
     let mut rng = Rng::with_seed(scale::seed());
     let asking = poller(&pair.rig);
     for _ in 0..scale::revivals() {
@@ -308,6 +278,6 @@ async fn in_turn() -> Result<(), Failed> {
     }
     let office = both_in_office(&asking).await?;
     let heard = pair.finish(stream, &office).await?;
-    eprintln!("stewards: {} killed, {heard} announcements", scale::revivals());
+    eprintln!("poll_supervisor: {} killed, {heard} announcements", scale::revivals());
     Ok(())
 }

@@ -7,39 +7,35 @@
 //! which another client has joined.
 
 use std::io::Write;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fastrand::Rng;
-use indelible::local::Rig;
 use indelible::paxos::NodeId;
 use indelible::services::poll::PollId;
+use indelible::tools::local::Rig;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::task::LocalSet;
 use tokio::time::sleep;
 
-use crate::history::{PATIENCE, trial};
 use crate::locks::audit;
+use crate::support::{PATIENCE, TestCluster, exit, options, test, until};
 use crate::voters::{
     self, Stream, Voter, expect, expected_files, files_are_right, joined, one_story, poller,
 };
 use crate::{run, scale};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        trial("polls::nine_files_are_the_same_whatever_is_killed", storm),
-        trial("polls::a_poll_closes_by_its_time_by_hand_and_by_its_last_answer", closes),
-        trial("polls::one_client_keeps_a_file_and_a_name", one_of_each),
-        trial("polls::a_client_that_slept_joins_again", sleeper),
-        trial("polls::a_file_of_somebody_else_stays_as_it_is", foreign),
-        trial("polls::the_demonstration_ends_with_its_proof", demonstration),
+        test("polls::nine_files_are_the_same_whatever_is_killed", storm),
+        test("polls::a_poll_closes_by_its_time_by_hand_and_by_its_last_answer", closes),
+        test("polls::one_client_keeps_a_file_and_a_name", one_of_each),
+        test("polls::a_client_that_slept_joins_again", sleeper),
+        test("polls::a_file_of_somebody_else_stays_as_it_is", foreign),
+        test("polls::the_demonstration_ends_with_its_proof", demonstration),
     ]
 }
 
-const BUSY: i32 = 75;
 const FAILED: i32 = 1;
-const CONFIG: i32 = 78;
 const CLIENTS: usize = 9;
 
 /// The election timeout, which gives a heartbeat every 200 ms. A shorter interval would make busy
@@ -47,16 +43,11 @@ const CLIENTS: usize = 9;
 const ELECTION: Duration = Duration::from_millis(1600);
 
 /// Starts two replicas and a witness.
-async fn rig(data: &Path) -> Result<Rig, Failed> {
-    rig_with(data, &[]).await
-}
-
-async fn rig_with(data: &Path, flags: &[&str]) -> Result<Rig, Failed> {
-    let mut rig = Rig::format_as(voters::options(data), voters::shape)?;
+async fn running(flags: &[&str]) -> Result<TestCluster, Failed> {
+    let mut rig = TestCluster::new(options(3), voters::shape)?;
     rig.set_election(ELECTION)?;
     rig.set_flags(flags);
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     Ok(rig)
 }
 
@@ -64,11 +55,10 @@ async fn rig_with(data: &Path, flags: &[&str]) -> Result<Rig, Failed> {
 /// start. Five percent of the messages are lost. At the end each client's file must hold the
 /// results of exactly the polls that asked this client.
 async fn storm() -> Result<(), Failed> {
-    let data = run::data()?;
     let mut rng = Rng::with_seed(scale::seed());
     let drop_seed = format!("--drop-seed={}", scale::seed());
     let loss = ["--drop=0.05", &drop_seed];
-    let mut rig = rig_with(data.path(), &loss).await?;
+    let mut rig = running(&loss).await?;
     let names: Vec<String> = (0..CLIENTS).map(|at| format!("client-{at}")).collect();
     // Clients with a short time to live count as absent now and then.
     let start = |rig: &Rig, name: &String| {
@@ -77,27 +67,24 @@ async fn storm() -> Result<(), Failed> {
     };
     let mut clients =
         names.iter().map(|name| start(&rig, name)).collect::<Result<Vec<_>, Failed>>()?;
-    let killing = async {
-        let stream = Stream::start(&rig, rng.fork(), Duration::from_millis(200));
-        for _ in 0..scale::poll_kills() {
-            sleep(Duration::from_millis(rng.u64(0..400))).await;
-            if rng.bool() {
-                bring_down(&mut rig, &mut rng).await?;
-                continue;
-            }
-            let client = &mut clients[rng.usize(0..CLIENTS)];
-            client.kill();
-            let length = std::fs::metadata(&client.results).map_or(0, |file| file.len());
-            if rng.bool() && length > 2 {
-                // The half line imitates a power failure during a write. It must belong to a real
-                // result, because only a result makes the client write.
-                std::fs::File::options().write(true).open(&client.results)?.set_len(length - 2)?;
-            }
-            *client = start(&rig, &client.name.clone())?;
+    let stream = Stream::start(&rig, rng.fork(), Duration::from_millis(200));
+    for _ in 0..scale::poll_kills() {
+        sleep(Duration::from_millis(rng.u64(0..400))).await;
+        if rng.bool() {
+            bring_down(&mut rig, &mut rng).await?;
+            continue;
         }
-        stream.end().await
-    };
-    let (opened, last) = LocalSet::new().run_until(killing).await?;
+        let client = &mut clients[rng.usize(0..CLIENTS)];
+        client.kill();
+        let length = std::fs::metadata(&client.results).map_or(0, |file| file.len());
+        if rng.bool() && length > 2 {
+            // The half line imitates a power failure during a write. It must belong to a real
+            // result, because only a result makes the client write.
+            std::fs::File::options().write(true).open(&client.results)?.set_len(length - 2)?;
+        }
+        *client = start(&rig, &client.name.clone())?;
+    }
+    let (opened, last) = stream.end().await?;
     assert_eq!(opened, last, "ids are dense");
     assert!(last >= u64::from(scale::poll_kills()) / 4, "only {last} polls were opened");
     let asked = files_are_right(&rig, &clients, last).await?;
@@ -124,8 +111,7 @@ async fn bring_down(rig: &mut Rig, rng: &mut Rng) -> Result<(), Failed> {
 
 /// A poll keeps its deadline over a change of leader, and a closed poll never changes.
 async fn closes() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(data.path()).await?;
+    let mut rig = running(&[]).await?;
     expect(&rig, &["open", "anybody?", "--wait"], 0, "poll 1: nobody was asked").await?;
     let mut ann = Voter::start(&rig, "ann", "ask")?;
     let bob = Voter::start(&rig, "bob", "yes")?;
@@ -167,14 +153,13 @@ async fn closes() -> Result<(), Failed> {
 /// A second client on the same file is refused. A second client with the same name takes over. A
 /// client that was away gets the results of the polls that asked it.
 async fn one_of_each() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(data.path()).await?;
+    let mut rig = running(&[]).await?;
     let poller = poller(&rig);
     let mut ann = Voter::start(&rig, "ann", "yes")?;
     joined(&poller, &["ann"]).await?;
     let file = ann.results.clone();
     let mut second = Voter::at(&rig, "bob", "yes", file.clone())?;
-    assert_eq!(second.ended().await?.code(), Some(BUSY), "one process a file");
+    assert_eq!(second.child.ended().await?.code(), Some(exit::BUSY), "one process a file");
     expect(&rig, &["open", "first?", "--wait"], 0, "poll 1: 100 % voted yes").await?;
     ann.keeps("1 1 0\n").await?;
     // The client ends while a poll is open, and its last line is torn.
@@ -185,15 +170,12 @@ async fn one_of_each() -> Result<(), Failed> {
     ann.keeps("1 1 0\n2 0 0\n").await?;
     let other = rig.folder().join("other.results");
     let taker = Voter::at(&rig, "ann", "no", other.clone())?;
-    assert_eq!(ann.ended().await?.code(), Some(BUSY), "one client a name");
+    assert_eq!(ann.child.ended().await?.code(), Some(exit::BUSY), "one client a name");
     taker.keeps("1 1 0\n2 0 0\n").await?;
     expect(&rig, &["open", "third?", "--wait"], 0, "poll 3: 0 % voted yes (0 yes, 1 no").await?;
     taker.keeps("1 1 0\n2 0 0\n3 0 1\n").await?;
-    let until = Instant::now() + PATIENCE;
-    while !expect(&rig, &["ls", "--names"], 0, "ann").await?.ends_with("up to poll 3") {
-        assert!(Instant::now() < until, "it says what it has written");
-        sleep(Duration::from_millis(20)).await;
-    }
+    let names = async || expect(&rig, &["ls", "--names"], 0, "ann").await;
+    until("ann confirms poll 3", async || Ok(names().await?.ends_with("up to poll 3"))).await?;
     drop((taker, poller));
     audit(&mut rig)
 }
@@ -201,8 +183,7 @@ async fn one_of_each() -> Result<(), Failed> {
 /// A client refuses a file that is not its own, even if the file belongs to another cluster with
 /// the same name.
 async fn foreign() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(data.path()).await?;
+    let mut rig = running(&[]).await?;
     let poller = poller(&rig);
     let file = rig.folder().join("a-file");
     // The cases run twice: before any poll exists, and after the first poll.
@@ -213,7 +194,7 @@ async fn foreign() -> Result<(), Failed> {
         ] {
             std::fs::write(&file, content)?;
             let mut client = Voter::at(&rig, "ann", "yes", file.clone())?;
-            assert_eq!(client.ended().await?.code(), Some(CONFIG), "{content}");
+            assert_eq!(client.child.ended().await?.code(), Some(exit::CONFIG), "{content}");
             assert_eq!(std::fs::read_to_string(&file)?, content);
             let log = std::fs::read_to_string(rig.folder().join("ann.log"))?;
             assert!(log.lines().last().is_some_and(|line| line.contains(cause)), "{log}");
@@ -226,8 +207,7 @@ async fn foreign() -> Result<(), Failed> {
 
 /// A client that was stopped for longer than its session lives is asked again when it resumes.
 async fn sleeper() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = rig(data.path()).await?;
+    let mut rig = running(&[]).await?;
     let poller = poller(&rig);
     let ann = Voter::restless(&rig, "ann", &["--ttl=2s"])?;
     joined(&poller, &["ann"]).await?;

@@ -5,14 +5,14 @@
 //! is mounted again, and the log is read. **Only acknowledgements from before the beginning of the
 //! cut count**: a process that still runs during the cut can see its last sync succeed.
 //!
-//! Two controls check the trial itself. A log that writes without a sync must lose something. A log
+//! Two controls check the test itself. A log that writes without a sync must lose something. A log
 //! that appends and calls `fdatasync` must lose nothing. The test fails if the hook of `disk`
 //! returns without a sync.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -21,13 +21,14 @@ use indelible::paxos::{
     AcceptorState, Ballot, ClientId, Command as Slotted, Incarnation, NodeId, Record, Request,
     RequestNumber, Run, Slot, Wal,
 };
-use indelible::wal::{ClusterFacts, CommitMode, Identity, Options, Store};
+use indelible::storage::wal::{ClusterFacts, CommitMode, Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::need::{self, Need};
+use crate::support::{Child, Run as _};
 use crate::{scale, shutdown_ioctl};
 
-/// The tools and rights that the trials need.
+/// The tools and rights that the tests need.
 const NEEDS: &[Need] = &[
     Need::Root,
     Need::Loop,
@@ -36,27 +37,27 @@ const NEEDS: &[Need] = &[
     Need::Program("mkfs.ext4"),
 ];
 
-pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials = vec![
-        need::trial("power::nothing_acknowledged_is_lost_on_ext4", NEEDS, || {
+pub(crate) fn tests() -> Vec<Trial> {
+    let mut tests = vec![
+        need::test("power::nothing_acknowledged_is_lost_on_ext4", NEEDS, || {
             cut_often("ext4", "store-writer", scale::cuts())
         }),
-        need::trial("power::nothing_acknowledged_is_lost_with_commits_in_sled", NEEDS, || {
+        need::test("power::nothing_acknowledged_is_lost_with_commits_in_sled", NEEDS, || {
             cut_often("ext4", "sled-writer", scale::cuts() / 2)
         }),
-        need::trial("power::a_store_that_has_just_joined_loses_nothing", NEEDS, first_lives),
-        need::trial("power::the_control_that_syncs_loses_nothing", NEEDS, || {
+        need::test("power::a_store_that_has_just_joined_loses_nothing", NEEDS, first_lives),
+        need::test("power::the_control_that_syncs_loses_nothing", NEEDS, || {
             cut_often("ext4", "synced-writer", scale::cuts() / 4)
         }),
-        need::trial("power::the_control_without_a_sync_loses_something", NEEDS, control),
+        need::test("power::the_control_without_a_sync_loses_something", NEEDS, control),
     ];
     if scale::soak() {
         let needs: &[Need] = &[Need::Root, Need::Loop, Need::Program("mkfs.xfs")];
-        trials.push(need::trial("power::nothing_acknowledged_is_lost_on_xfs", needs, || {
+        tests.push(need::test("power::nothing_acknowledged_is_lost_on_xfs", needs, || {
             cut_often("xfs", "store-writer", scale::cuts())
         }));
     }
-    trials
+    tests
 }
 
 /// The roles of the children.
@@ -279,7 +280,7 @@ impl Writer {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            .spawn()?;
+            .start()?;
         let said = Arc::new(AtomicU64::new(SILENT));
         let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
         let heard = Arc::clone(&said);
@@ -311,12 +312,6 @@ impl Writer {
         // The writer may have ended by itself after the cut.
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
@@ -371,12 +366,7 @@ impl Drop for LoopDisk {
 }
 
 fn command(program: &str, args: &[&str]) -> Result<String, Failed> {
-    let output = Command::new(program).args(args).output()?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        return Err(format!("{program} {}: {said}", args.join(" ")).into());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Command::new(program).args(args).run()?.success()
 }
 
 fn path(path: &Path) -> &str {

@@ -190,8 +190,8 @@ pub(crate) fn sleep_role(_: &[String]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Returns the trials of this module, on which other tests rely.
-pub(crate) fn trials() -> Vec<Trial> {
+/// Returns the tests of this module, on which other tests rely.
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("processes::a_child_is_found_and_its_end_is_seen", child_is_found),
         Trial::test("processes::a_listening_port_is_found", || {

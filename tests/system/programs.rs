@@ -7,15 +7,16 @@ use indelible::node::Pace;
 use indelible::{Client, Cluster, NodeId, Storage, server};
 use libtest_mimic::{Failed, Trial};
 
-use crate::{history, run};
+use crate::history;
+use crate::support::{PATIENCE, data, test};
 
 /// All of them.
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("programs::the_released_counter_runs", || finished(&counter::run())),
         Trial::test("programs::the_released_lock_client_runs", || finished(&lock::run())),
         Trial::test("programs::the_released_shapes_run", || finished(&shapes::run())),
-        history::trial("programs::the_released_kv_example_survives_a_restart", kv),
+        test("programs::the_released_kv_example_survives_a_restart", kv),
     ]
 }
 
@@ -50,7 +51,7 @@ mod kv_example;
 /// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.
 async fn kv() -> Result<(), Failed> {
     use kv_example::{Kv, read, write};
-    let (data, ports) = (run::data()?, Ports::reserve(1)?);
+    let (data, ports) = (data()?, Ports::reserve(1)?);
     let cluster = Cluster::from_addresses("kv", &[format!("127.0.0.1:{}", ports.port(0))])?;
     let store = data.path().join("0");
     // Each life compares with the value that the one before has left.
@@ -71,7 +72,7 @@ async fn kv() -> Result<(), Failed> {
             }
             Ok::<_, Failed>(())
         };
-        let (ended, called) = tokio::join!(node, tokio::time::timeout(history::PATIENCE, calls));
+        let (ended, called) = tokio::join!(node, tokio::time::timeout(PATIENCE, calls));
         ended?;
         called??;
     }

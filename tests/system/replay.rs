@@ -1,15 +1,14 @@
 //! The book of `replay` in a browser.
 
 use std::fs;
-use std::process::Command;
 
-use indelible::scenes::Script;
-use indelible::scenes::book::BOOK;
+use indelible::apps::replay::Script;
+use indelible::apps::replay::book::BOOK;
 use libtest_mimic::{Failed, Trial};
 use serde_json::{Value, json};
 
-use crate::history::PROGRAM;
-use crate::need::{Need, page, trial};
+use crate::need::{self, Need, page};
+use crate::support::{PATIENCE, PROGRAM, Run, exit, indelible};
 
 #[path = "../golden/grid.rs"]
 #[allow(dead_code, reason = "the transcripts use the rest")]
@@ -23,13 +22,14 @@ const BYTES_MAX: usize = 1_000_000;
 /// The page of a simulated run has at most this number of bytes.
 const RUN_BYTES_MAX: usize = 2_000_000;
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        trial("replay::every_scene_plays_in_a_browser", &[Need::Browser], plays),
+        need::test("replay::every_scene_plays_in_a_browser", &[Need::Browser], plays),
         Trial::test("replay::a_run_of_the_simulator_is_a_small_page", plays_a_run),
         Trial::test("replay::a_terminal_gets_no_page", || {
             let command = format!("{PROGRAM} replay");
-            let mut terminal = rexpect::spawn(&command, Some(10_000))?;
+            let mut terminal =
+                rexpect::spawn(&command, Some(u64::try_from(PATIENCE.as_millis())?))?;
             terminal.exp_string("indelible replay > book.html")?;
             Ok(())
         }),
@@ -40,10 +40,9 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// or if it shows other disks than the nodes have.
 fn plays() -> Result<(), Failed> {
     let folder = tempfile::tempdir()?;
-    let output = Command::new(PROGRAM).arg("replay").output()?;
-    assert!(output.status.success(), "{output:?}");
-    assert!(output.stdout.len() <= BYTES_MAX, "{} bytes", output.stdout.len());
-    fs::write(folder.path().join("book.html"), output.stdout)?;
+    let book = indelible("replay").run()?.success()?;
+    assert!(book.len() <= BYTES_MAX, "{} bytes", book.len());
+    fs::write(folder.path().join("book.html"), book)?;
     let around = format!(
         "<pre></pre><iframe width=320 height=640 src=book.html></iframe><script>{}</script>",
         include_str!("replay.js")
@@ -76,18 +75,12 @@ fn plays() -> Result<(), Failed> {
 /// Fails if the page of a run is empty or huge, does not name its seed, or has other nodes than the
 /// flags say. Fails if a wrong flag makes a page.
 fn plays_a_run() -> Result<(), Failed> {
-    let replay = |flags: &str| {
-        let mut command = Command::new(PROGRAM);
-        command.arg("replay").args(flags.split(' ')).output()
-    };
-    let output = replay("--seed 12 --nodes 4")?;
-    assert!(output.status.success(), "{output:?}");
-    assert!(output.stdout.len() <= RUN_BYTES_MAX, "{} bytes", output.stdout.len());
-    let page = String::from_utf8(output.stdout)?;
+    let replay = |flags: &str| indelible(&format!("replay {flags}")).run();
+    let page = replay("--seed 12 --nodes 4")?.success()?;
+    assert!(page.len() <= RUN_BYTES_MAX, "{} bytes", page.len());
     assert!(page.contains("Seed 12, 4 nodes") && page.contains("is decided"), "{page}");
     for flags in ["--seed twelve", "--seed 12 --nodes 10", "--nodes 3"] {
-        let output = replay(flags)?;
-        assert_eq!((output.status.code(), output.stdout.len()), (Some(64), 0), "{flags}");
+        assert_eq!(replay(flags)?.fails(exit::USAGE, "")?.out, "", "{flags}");
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! The amount of work and the seed of the tests. There are three levels:
 //!
-//! - quick, the default of `make test`: every kind of test, with few repetitions;
+//! - quick, the default of `make test`: every kind of test, with few repetitions, and a sample of
+//!   each table of variants (`need::variant`);
 //! - full, with `INDELIBLE_COUNTS=full`: the counts of the continuous integration;
 //! - soak, with `INDELIBLE_SOAK=1`: at least the full counts, and a new seed.
 //!
@@ -9,7 +10,7 @@
 //! No test asserts a latency. A test with a goal of speed prints its figure beside the goal. `make
 //! bench-waits` runs these tests as benchmarks: alone, and with the full counts.
 
-use std::sync::{OnceLock, RwLock, RwLockReadGuard};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Measurement, Trial};
@@ -41,7 +42,7 @@ pub(crate) fn page_lines() -> u64 {
 
 /// The number of kills during snapshots, trims and transfers.
 pub(crate) fn ledger_kills() -> u32 {
-    by_level(4, 15, 200)
+    by_level(6, 15, 200)
 }
 
 /// The number of disks that are wiped, set back or damaged under load.
@@ -76,7 +77,7 @@ pub(crate) fn rolling_restarts() -> u32 {
 
 /// The number of times that a cluster grows from one member to five and shrinks again.
 pub(crate) fn growths() -> u16 {
-    by_level(5, 5, 50)
+    by_level(1, 5, 50)
 }
 
 /// The number of nodes that join and leave while the waits of clients are measured.
@@ -141,15 +142,6 @@ pub(crate) fn announce() {
     eprintln!("the seed of this run: INDELIBLE_SEED={}{level}", seed());
 }
 
-/// The lock that lets benchmarks run alone. All other tests that start a cluster hold it for
-/// reading.
-static ALONE: RwLock<()> = RwLock::new(());
-
-/// Returns the guard of a test that may run beside others.
-pub(crate) fn beside() -> RwLockReadGuard<'static, ()> {
-    ALONE.read().unwrap_or_else(|poisoned| poisoned.into_inner())
-}
-
 /// Returns whether this run measures (`--bench`), in place of testing.
 fn is_benchmark() -> bool {
     std::env::args().any(|word| word == "--bench")
@@ -162,8 +154,6 @@ pub(crate) fn benchmark(
     measure: impl FnOnce() -> Result<(Duration, Duration), Failed> + Send + 'static,
 ) -> Trial {
     Trial::bench(name, move |is_test| {
-        let _beside = is_test.then(beside);
-        let _alone = (!is_test).then(|| ALONE.write());
         let (took, goal) = measure()?;
         if !is_test {
             report(name, took, goal);

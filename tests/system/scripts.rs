@@ -19,18 +19,17 @@ use generate::Script;
 /// The time after which a script counts as hanging. The duration of a script is not graded.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Returns one trial for each seed, and the trials that check the generator and the checker.
-pub(crate) fn trials() -> Vec<Trial> {
+/// Returns one test for each seed, and the tests that check the generator and the checker.
+pub(crate) fn tests() -> Vec<Trial> {
     let first = scale::seed();
     let seeds = (0..scale::scripts()).map(|i| first.wrapping_add(i));
     let runs = seeds
         .enumerate()
         .map(|(i, seed)| Trial::test(format!("scripts::random_{i:03}"), move || play(seed)));
-    generate::trials().into_iter().chain(check::trials()).chain(runs).collect()
+    generate::tests().into_iter().chain(check::tests()).chain(runs).collect()
 }
 
 fn play(seed: u64) -> Result<(), Failed> {
-    let _beside = scale::beside();
     let script = Script::draw(seed);
     let text = script.text();
     let outcome = run::script(&text, LIMIT).and_then(|finished| {

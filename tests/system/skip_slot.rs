@@ -7,74 +7,52 @@
 //! The tests fail if a hole is filled in the first view, if slots are left empty in a later view,
 //! or if slots stay empty because phase 1 finds no value there.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use indelible::client::{Client, Ticket};
-use indelible::local::{Options, Rig};
 use indelible::paxos::{ClientId, NodeId, Slot};
 use indelible::services::chat::Message;
 use indelible::wire::client::NodeStatus;
 use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::{PROGRAM, all_show};
-use crate::{run, scale};
+use crate::history::all_show;
+use crate::scale;
+use crate::support::{PATIENCE, TestCluster, test, until};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        trial("the_first_slot", || case(&[0], 3, &[(0, 1)], 0.0)),
-        trial("holes_apart_and_side_by_side", || case(&[1, 3, 4], 4, &[(1, 2), (3, 5)], 0.0)),
-        trial("the_last_slot_but_one", || case(&[2], 3, &[(2, 3)], 0.0)),
-        trial("a_slot_that_is_never_reached", || case(&[9], 3, &[], 0.0)),
-        trial("holes_and_loss", || case(&[1, 6], 12, &[(1, 2), (6, 7)], 0.1)),
-        trial("the_primary_dies_once_the_next_is_decided", dies_at_once),
-        trial("a_full_window_behind_a_hole", full_window),
+        test("skip_slot::the_first_slot", || case(&[0], 3, &[(0, 1)], 0.0)),
+        test("skip_slot::holes_apart_and_side_by_side", || {
+            case(&[1, 3, 4], 4, &[(1, 2), (3, 5)], 0.0)
+        }),
+        test("skip_slot::the_last_slot_but_one", || case(&[2], 3, &[(2, 3)], 0.0)),
+        test("skip_slot::a_slot_that_is_never_reached", || case(&[9], 3, &[], 0.0)),
+        test("skip_slot::holes_and_loss", || case(&[1, 6], 12, &[(1, 2), (6, 7)], 0.1)),
+        test("skip_slot::the_primary_dies_once_the_next_is_decided", dies_at_once),
+        test("skip_slot::a_full_window_behind_a_hole", full_window),
     ]
 }
-
-fn trial<F: Future<Output = Result<(), Failed>>>(
-    name: &str,
-    play: impl FnOnce() -> F + Send + 'static,
-) -> Trial {
-    Trial::test(format!("skip_slot::{name}"), move || {
-        let _beside = scale::beside();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(play())
-    })
-}
-
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// An election timeout so long that only a death ends the first view, however busy the machine is.
 /// The long timeout delays nothing, because broken connections reveal a death at once.
 const ELECTION: Duration = Duration::from_secs(3);
 
 /// Starts a cluster of three whose nodes leave these slots empty in the first view.
-async fn rig(skip: &[u64], share: f64) -> Result<(Rig, tempfile::TempDir), Failed> {
-    let data = run::data()?;
-    let mut rig = Rig::format(Options {
-        nodes: 3,
-        data: data.path().to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
+async fn rig(skip: &[u64], share: f64) -> Result<TestCluster, Failed> {
+    let mut rig = TestCluster::formatted(3)?;
     let mut flags: Vec<String> = skip.iter().map(|slot| format!("--skip-slot={slot}")).collect();
     flags.extend([format!("--drop={share}"), format!("--drop-seed={}", scale::seed())]);
     rig.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     rig.set_election(ELECTION)?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
-    let first = rig.leader().await;
-    assert_eq!(first, Some(NodeId(0)), "node 0 is the first primary");
-    Ok((rig, data))
+    rig.up_led_by_first().await?;
+    Ok(rig)
 }
 
 /// Sends this number of messages, and checks that exactly these holes exist until the primary dies.
 async fn case(skip: &[u64], messages: u64, holes: &[(u64, u64)], share: f64) -> Result<(), Failed> {
-    let (mut rig, _data) = rig(skip, share).await?;
+    let mut rig = rig(skip, share).await?;
     let loss = Loss::new(share, scale::seed()).ok_or("a share")?;
     let client = Client::open_lossy(rig.cluster(), ClientId(fastrand::u128(..)), loss);
     let mut tickets = Vec::new();
@@ -110,13 +88,11 @@ async fn case(skip: &[u64], messages: u64, holes: &[(u64, u64)], share: f64) -> 
 
 /// When one follower has the slot behind the hole, a majority has it.
 async fn dies_at_once() -> Result<(), Failed> {
-    let (mut rig, _data) = rig(&[1], 0.0).await?;
+    let mut rig = rig(&[1], 0.0).await?;
     let client = Client::open(rig.cluster(), ClientId(fastrand::u128(..)));
     let (below, above) = (say(&client, 0).await?, say(&client, 1).await?);
-    let until = Instant::now() + PATIENCE;
-    while rig.status(NodeId(1)).await.is_none_or(|status| status.end < Slot(3)) {
-        assert!(Instant::now() < until, "slot 2 does not come");
-    }
+    let has_slot = async || Ok(rig.status(NodeId(1)).await.is_some_and(|it| it.end >= Slot(3)));
+    until("a follower has slot 2", has_slot).await?;
     rig.kill(NodeId(0));
     assert_eq!((reply(below).await?, reply(above).await?), (Slot(0), Slot(2)));
     Ok(())
@@ -126,7 +102,7 @@ async fn dies_at_once() -> Result<(), Failed> {
 async fn full_window() -> Result<(), Failed> {
     const CLIENTS: u64 = 20;
     const EACH: u64 = 250;
-    let (mut rig, _data) = rig(&[0], 0.0).await?;
+    let mut rig = rig(&[0], 0.0).await?;
     let open = |_| Client::open(rig.cluster(), ClientId(fastrand::u128(..)));
     let clients: Vec<Client> = (0..CLIENTS).map(open).collect();
     let mut tickets = Vec::new();

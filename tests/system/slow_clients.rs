@@ -5,28 +5,26 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use fastrand::Rng;
-use indelible::local::Rig;
-use indelible::local::ports::Ports;
+use indelible::paxos::NodeId;
+use indelible::tools::local::Rig;
+use indelible::tools::local::ports::Ports;
 use indelible::wire::frame::BODY_BYTES_MAX;
 use libtest_mimic::{Failed, Trial};
-use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::history::{self, PROGRAM};
 use crate::pages::Gateway;
 use crate::pages::page::Page;
-use crate::run;
+use crate::support::{PATIENCE, Run, TestCluster, indelible, test};
 use crate::transfers::throttle::Throttle;
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        history::trial("slow_clients::lines_are_sent_once", writers),
-        history::trial("slow_clients::a_long_history_is_read_once", readers),
-        history::trial("slow_clients::a_page_keeps_its_connection", page),
+        test("slow_clients::lines_are_sent_once", writers),
+        test("slow_clients::a_long_history_is_read_once", readers),
+        test("slow_clients::a_page_keeps_its_connection", page),
     ]
 }
 
@@ -35,17 +33,13 @@ const BYTES_PER_SECOND: u64 = 125_000;
 /// The delay in each direction.
 const DELAY: Duration = Duration::from_millis(100);
 
-/// A time limit far above the time that the link needs.
-const PATIENCE: Duration = Duration::from_secs(90);
-
 /// Starts a cluster of one node. It reports an address at which nobody listens, so that a client
 /// cannot bypass its slow link when it connects again.
-async fn hidden_node(data: &Path) -> Result<(Rig, Ports), Failed> {
-    let (mut rig, unused) = (history::format(1, data)?, Ports::reserve(1)?);
-    let listen = format!("--listen={}", rig.cluster().nodes[0].address);
+async fn hidden_node() -> Result<(TestCluster, Ports), Failed> {
+    let (mut rig, unused) = (TestCluster::formatted(1)?, Ports::reserve(1)?);
+    let listen = format!("--listen={}", rig.address(NodeId(0)));
     rig.set_flags(&[&listen, &format!("--address=127.0.0.1:{}", unused.port(0))]);
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     Ok((rig, unused))
 }
 
@@ -77,11 +71,14 @@ fn check_carried(link: &Throttle, bytes: usize, what: &str) {
 async fn output(file: &Path, words: &[&str], input: &str) -> Result<String, Failed> {
     let saved = tempfile::NamedTempFile::new()?;
     fs::write(&saved, input)?;
-    let mut command = Command::new(PROGRAM);
-    command.args(words).arg("-f").arg(file).stdin(Stdio::from(saved.reopen()?));
-    let output = timeout(PATIENCE, command.kill_on_drop(true).output()).await??;
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
+    indelible("")
+        .args(words)
+        .arg("-f")
+        .arg(file)
+        .stdin(saved.reopen()?)
+        .run_async()
+        .await?
+        .success()
 }
 
 fn lines(count: usize, bytes: usize) -> String {
@@ -92,8 +89,7 @@ fn lines(count: usize, bytes: usize) -> String {
 /// client repeats requests that are still under way, or asks again for a page that is.
 async fn writers() -> Result<(), Failed> {
     let write = async |input: String| {
-        let data = run::data()?;
-        let (rig, _unused) = hidden_node(data.path()).await?;
+        let (rig, _unused) = hidden_node().await?;
         let remote = Remote::to(&rig)?;
         let shown = output(&remote.file, &["chat"], &input).await?;
         assert_eq!(shown.lines().count(), input.lines().count());
@@ -108,8 +104,7 @@ async fn writers() -> Result<(), Failed> {
 /// timeout counts whole messages, or if a page that is under way is requested again.
 async fn readers() -> Result<(), Failed> {
     const LINES: usize = 150;
-    let data = run::data()?;
-    let (rig, _unused) = hidden_node(data.path()).await?;
+    let (rig, _unused) = hidden_node().await?;
     let history = lines(LINES, 4000);
     let log = output(&rig.cluster_file(), &["chat"], &history).await?;
     let read = async |words: &[&str]| {
@@ -126,7 +121,7 @@ async fn readers() -> Result<(), Failed> {
         check_carried(&remote.link, history.len(), "web");
         Ok(())
     };
-    let backup = data.path().join("backup").display().to_string();
+    let backup = rig.path("backup").display().to_string();
     let backup = ["backup", "--to", &backup];
     let (shown, verdict, _, ()) =
         tokio::try_join!(read(&["chat"]), read(&["verify"]), read(&backup), gateway)?;
@@ -139,8 +134,7 @@ async fn readers() -> Result<(), Failed> {
 /// sends them as one message, or if its pings wait behind all of them.
 async fn page() -> Result<(), Failed> {
     const LINES: usize = 200;
-    let data = run::data()?;
-    let ((rig, _unused), ports) = (hidden_node(data.path()).await?, Ports::reserve(1)?);
+    let ((rig, _unused), ports) = (hidden_node().await?, Ports::reserve(1)?);
     let history = lines(LINES, 8000);
     output(&rig.cluster_file(), &["chat"], &history).await?;
     let _gateway = Gateway::of_files(&[rig.cluster_file()], ports.port(0), &[])?;

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use libtest_mimic::Failed;
 
-use crate::run;
+use crate::support::data;
 
 /// A mounted tmpfs with a given size. Dropping this value unmounts it.
 pub(crate) struct Small {
@@ -17,7 +17,7 @@ pub(crate) struct Small {
 impl Small {
     /// Mounts a new file system. Needs root.
     pub(crate) fn mount(mebibytes: u64) -> Result<Small, Failed> {
-        let small = Small { folder: run::data()? };
+        let small = Small { folder: data()? };
         small.run_mount(&["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])?;
         Ok(small)
     }

@@ -12,29 +12,29 @@ use std::path::Path;
 use std::process::{Command, ExitCode, Output, Stdio};
 
 use indelible::paxos::{Ballot, Incarnation, NodeId, Record, Slot, Wal};
-use indelible::wal::{Error, Identity, Options, Store};
+use indelible::storage::wal::{Error, Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::PROGRAM;
 use crate::need::{self, Need};
-use crate::run;
+use crate::scale;
 use crate::small::Small;
+use crate::support::{PROGRAM, Run, data, exit, indelible};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     let strace = &[Need::Program("strace")];
     vec![
         Trial::test("store::another_process_is_refused", another_process),
-        need::trial("store::a_missing_right_is_not_damage", &[Need::Root], missing_right),
-        need::trial("store::an_unreadable_disk_is_not_damage", strace, unreadable),
-        need::trial(
+        need::test("store::a_missing_right_is_not_damage", &[Need::Root], missing_right),
+        need::test("store::an_unreadable_disk_is_not_damage", strace, unreadable),
+        need::test(
             "store::the_ballast_is_written_where_it_cannot_be_reserved",
             strace,
             no_reserving,
         ),
-        need::trial("store::the_ballast_opens_a_full_disk", &[Need::Root], full_disk),
-        need::trial("store::a_failed_sync_ends_the_process", strace, failed_syncs),
-        need::trial("store::a_format_killed_midway_is_done_again", strace, killed_format),
-        need::trial("store::it_is_synced_before_it_is_read", strace, synced_before_read),
+        need::test("store::the_ballast_opens_a_full_disk", &[Need::Root], full_disk),
+        need::test("store::a_failed_sync_ends_the_process", strace, failed_syncs),
+        need::test("store::a_format_killed_midway_is_done_again", strace, killed_format),
+        need::test("store::it_is_synced_before_it_is_read", strace, synced_before_read),
     ]
 }
 
@@ -46,8 +46,6 @@ pub(crate) const ROLES: &[(&str, crate::Role)] = &[
 ];
 
 const COMMITS: u64 = 48;
-
-const IO_ERROR: i32 = 74;
 
 /// The role that opens a store and prints the result: `open`, or the kind and text of the error.
 fn open_once(args: &[String]) -> ExitCode {
@@ -70,7 +68,7 @@ fn commit_some(args: &[String]) -> ExitCode {
     let from = state.mark().0;
     for mark in from + 1..=from + COMMITS {
         if store.commit(&[Record::Decided(Slot(mark))]).is_err() {
-            return ExitCode::from(IO_ERROR as u8);
+            return ExitCode::from(exit::DISK as u8);
         }
         if writeln!(std::io::stdout(), "{mark}").is_err() {
             return ExitCode::FAILURE;
@@ -86,11 +84,11 @@ fn promise_and_exit(args: &[String]) -> ExitCode {
     let Ok(mut store) = Store::open(Path::new(path)) else { return ExitCode::from(66) };
     let ballot = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
     let promised = store.commit(&[Record::Promised(ballot)]);
-    std::process::exit(if promised.is_ok() { 0 } else { IO_ERROR })
+    std::process::exit(if promised.is_ok() { 0 } else { exit::DISK })
 }
 
 fn format(path: &Path, ballast_bytes: u64) -> Result<(), Failed> {
-    let identity = Identity::new("trial", NodeId(0), Incarnation(1));
+    let identity = Identity::new("test", NodeId(0), Incarnation(1));
     Ok(Store::format(path, &identity, Options { ballast_bytes })?)
 }
 
@@ -105,7 +103,7 @@ fn said(output: &Output) -> String {
 }
 
 fn another_process() -> Result<(), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     let path = data.path().join("store");
     format(&path, 0)?;
     let held = Store::open(&path)?;
@@ -123,7 +121,7 @@ fn missing_right() -> Result<(), Failed> {
     // A process without rights must be able to reach the folder and the program, and the build's
     // folder may be closed to it.
     let data = tempfile::tempdir()?;
-    let program = data.path().join("trial");
+    let program = data.path().join("test");
     fs::copy(std::env::current_exe()?, &program)?;
     let path = data.path().join("store");
     format(&path, 0)?;
@@ -140,7 +138,7 @@ fn missing_right() -> Result<(), Failed> {
 /// The disk once fails to read the log. sled would treat the rest of the log as torn, and overwrite
 /// it. Fails if sled opens the file before the whole file has been read.
 fn unreadable() -> Result<(), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     let path = data.path().join("store");
     format(&path, 0)?;
     let first = role("store-committer", &path)?.output()?;
@@ -158,7 +156,7 @@ fn unreadable() -> Result<(), Failed> {
 
 /// Some file systems cannot reserve space: ext3, NFS, and file systems that run in a user process.
 fn no_reserving() -> Result<(), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     let path = data.path().join("store");
     let store = format!("--store={}", path.display());
     let mut strace = Command::new("strace");
@@ -198,13 +196,13 @@ fn last_number(output: &Output) -> Option<u64> {
 /// The process must end at once, report the cause, and acknowledge nothing more. All its earlier
 /// acknowledgements must still be on the disk.
 fn failed_syncs() -> Result<(), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     let path = data.path().join("store");
     format(&path, 0)?;
     let trace = data.path().join("trace");
     let mut held = 0;
     let mut failures = 0;
-    for point in 1..=COMMITS {
+    for point in (1..=COMMITS).step_by(scale::count(5, 1)) {
         let inject = format!("inject=fdatasync:error=EIO:when={point}");
         let role = role("store-committer", &path)?;
         let mut strace = Command::new("strace");
@@ -219,7 +217,7 @@ fn failed_syncs() -> Result<(), Failed> {
         let later = calls.split("INJECTED").nth(1).unwrap_or_default();
         assert!(!later.contains("fdatasync("), "point {point}: it tried again:\n{calls}");
         let status = output.status.code();
-        assert!(matches!(status, Some(66 | IO_ERROR)), "point {point}: {output:?}");
+        assert!(matches!(status, Some(66 | exit::DISK)), "point {point}: {output:?}");
         let mut store = Store::open(&path)?;
         let mark = store.load()?.mark().0;
         assert!(mark >= acknowledged, "point {point}: {acknowledged} acknowledged, {mark} held");
@@ -233,8 +231,7 @@ fn failed_syncs() -> Result<(), Failed> {
 /// `indelible format` is killed at each of its syncs. A second run must finish the work, and the
 /// resulting store must open.
 fn killed_format() -> Result<(), Failed> {
-    let data = run::data()?;
-    let program = PROGRAM;
+    let data = data()?;
     let (mut kills, mut unfinished) = (0, 0);
     for point in 1..100 {
         let path = data.path().join(format!("store-{point}"));
@@ -243,20 +240,18 @@ fn killed_format() -> Result<(), Failed> {
         let inject = format!("inject=fsync:signal=KILL:when={point}");
         let mut strace = Command::new("strace");
         strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync", "-e", &inject]);
-        if strace.args([program, "format"]).args(flags).output()?.status.success() {
+        if strace.args([PROGRAM, "format"]).args(flags).output()?.status.success() {
             break;
         }
         kills += 1;
-        let inspect = || Command::new(program).arg("inspect").arg(&path).output();
+        let inspect = || indelible("inspect").arg(&path).run();
         let first = inspect()?;
-        if !first.status.success() {
-            let said = String::from_utf8_lossy(&first.stderr);
-            let is_told = said.contains("`indelible format ") && first.status.code() == Some(66);
-            assert!(is_told, "killed at sync {point}: {said}");
+        if first.status != 0 {
+            // A failure shows the command, whose path names the point of the kill.
+            first.fails(exit::MISSING, "`indelible format ")?;
             unfinished += 1;
-            let again = Command::new(program).arg("format").args(flags).output()?;
-            assert!(again.status.success(), "killed at sync {point}: {again:?}");
-            assert!(inspect()?.status.success(), "killed at sync {point}");
+            indelible("format").args(flags).run()?.success()?;
+            inspect()?.success()?;
         }
     }
     eprintln!("store: format was killed {kills} times, {unfinished} of them midway");
@@ -267,7 +262,7 @@ fn killed_format() -> Result<(), Failed> {
 /// After a failed sync the page cache may hold data that the disk never received. So each file must
 /// be synced, and its cached pages dropped, before its first byte is read.
 fn synced_before_read() -> Result<(), Failed> {
-    let data = run::data()?;
+    let data = data()?;
     let path = data.path().join("store");
     format(&path, 0)?;
     let promised = role("store-promiser", &path)?.output()?;

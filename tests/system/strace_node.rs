@@ -11,94 +11,77 @@
 //!
 //! A second test uses the store of a killed node, whose archive has entries that were never synced.
 //! A process that opens this store may use these entries only after a sync, and must read them from
-//! the disk instead of the page cache. The test fails if a shelf uses unsynced entries without both
+//! the disk instead of the page cache. The test fails if an archive uses unsynced entries without both
 //! steps.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
 
 use indelible::client::Client;
-use indelible::local::{Options, Rig};
 use indelible::paxos::{Ballot, ClientId, Envelope, Message, NodeId};
 use indelible::services::chat;
+use indelible::tools::local::Rig;
 use indelible::wire::codec;
 use libtest_mimic::{Failed, Trial};
+use rustix::process::Signal;
 
-use crate::history::{self, PROGRAM};
-use crate::need::{self, Need};
+use crate::history;
+use crate::need::Need;
+use crate::processes::Process;
 use crate::strace::{self, Call};
-use crate::{run, scale};
+use crate::support::{Child, PATIENCE, PROGRAM, Run};
+use crate::support::{TestCluster, command, indelible, test_if, until};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Program("strace")];
     vec![
         Trial::test("strace::the_parser_can_tell", || {
             strace::self_test();
             Ok(())
         }),
-        need::trial("strace::a_node_syncs_before_it_sends", needs, traced_node),
-        need::trial("strace::what_is_taken_back_is_read_from_the_disk", needs, taken_back),
+        test_if("strace::a_node_syncs_before_it_sends", needs, traced_node),
+        test_if("strace::what_is_taken_back_is_read_from_the_disk", needs, taken_back),
     ]
 }
 
 const MESSAGES: u64 = 20;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-
 /// The traced node, which is the second in the ring.
 const TRACED: NodeId = NodeId(1);
 
-fn traced_node() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
-    let mut rig = Rig::format(Options {
-        nodes: 3,
-        data: data.path().to_owned(),
-        keep: false,
-        program: PathBuf::from(PROGRAM),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
-    let trace = data.path().join("trace");
+/// An election timeout so long that the traced node follows node 0 until its death, however busy
+/// the machine is. Broken connections reveal the death at once.
+const ELECTION: Duration = Duration::from_secs(5);
+
+async fn traced_node() -> Result<(), Failed> {
+    let mut rig = TestCluster::formatted(3)?;
+    let trace = rig.path("trace");
+    rig.set_election(ELECTION)?;
     rig.start(NodeId(0))?;
-    let mut traced = Traced::start(&rig, &trace)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(decide(&mut rig))?;
-    traced.stop()?;
+    rig.answers(NodeId(0), PATIENCE).await?;
+    let mut traced = Traced::start(&rig, &trace).await?;
+    decide(&mut rig).await?;
+    traced.stop().await?;
     let calls = strace::parse(&fs::read_to_string(&trace)?);
     check(&calls)
 }
 
 /// The node dies between two snapshots, with a mebibyte of archive above the newer one.
-fn taken_back() -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
-    let mut rig = history::format(1, data.path())?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        rig.start_all()?;
-        rig.ready(PATIENCE).await?;
-        let mut teller = history::Teller::new(&rig);
-        teller.say_long(50).await?;
-        history::all_show(&mut rig, 1, |it| it.applied.0 == 50).await?;
-        while history::snapshots(&rig.store(NodeId(0))) != [50] {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        teller.say_long(40).await
-    })?;
+async fn taken_back() -> Result<(), Failed> {
+    let mut rig = TestCluster::running(1, &history::PACE).await?;
+    let mut teller = history::Teller::new(&rig);
+    teller.say_long(50).await?;
+    history::all_show(&mut rig, 1, |it| it.applied.0 == 50).await?;
+    let store = rig.store(NodeId(0));
+    until("a snapshot is durable", async || Ok(history::snapshots(&store) == [50])).await?;
+    teller.say_long(40).await?;
     rig.kill(NodeId(0));
-    let trace = data.path().join("trace");
-    let traced = Command::new("strace")
-        .args(["-f", "-yy", "-xx", "-s", "1", "-e", "trace=fsync,fadvise64,read", "-o"])
-        .arg(&trace)
-        .arg(PROGRAM)
-        .arg("inspect")
-        .arg(rig.store(NodeId(0)))
-        .output()?;
-    assert!(traced.status.success(), "{}", String::from_utf8_lossy(&traced.stderr));
+    let trace = rig.path("trace");
+    let mut traced = command("strace", "-f -yy -xx -s 1 -e trace=fsync,fadvise64,read -o");
+    traced.arg(&trace).wrap(indelible("inspect").arg(store)).run()?.success()?;
     let calls = strace::parse(&fs::read_to_string(&trace)?);
     let is_taken_back = |file: &str| {
         let of = |name| {
@@ -176,67 +159,31 @@ fn bytes_of(ballot: Ballot) -> Vec<u8> {
 /// A node under strace. Dropping this value ends both.
 struct Traced {
     strace: Child,
-    node: u32,
+    node: Process,
 }
 
 impl Traced {
-    fn start(rig: &Rig, trace: &PathBuf) -> Result<Traced, Failed> {
-        let strace = Command::new("strace")
-            .args(["-f", "-yy", "-xx", "-s", "1000000", "-o"])
-            .arg(trace)
-            .arg("-e")
-            .arg("trace=fdatasync,fsync,sync_file_range,pwrite64,sendto,sendmsg,write,writev")
-            .arg(PROGRAM)
-            .args(["node", &format!("--id={}", TRACED.0)])
-            .arg(format!("--store={}", rig.store(TRACED).display()))
-            .arg(format!("--cluster-file={}", rig.cluster_file().display()))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?;
-        let mut traced = Traced { strace, node: 0 };
-        let until = Instant::now() + PATIENCE;
-        while traced.node == 0 {
-            if Instant::now() > until {
-                return Err("strace started nothing".into());
-            }
-            let children = format!("/proc/{0}/task/{0}/children", traced.strace.id());
-            let children = fs::read_to_string(children)?;
-            // At its start, strace forks another child to test the features of the kernel.
-            let is_node = |pid: &&str| {
-                let comm = fs::read_to_string(format!("/proc/{pid}/comm"));
-                comm.is_ok_and(|comm| comm.trim() == "indelible")
-            };
-            let node = children.split_whitespace().find(is_node);
-            traced.node = node.map_or(Ok(0), str::parse)?;
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Ok(traced)
+    async fn start(rig: &TestCluster, trace: &Path) -> Result<Traced, Failed> {
+        let calls = "trace=fdatasync,fsync,sync_file_range,pwrite64,sendto,sendmsg,write,writev";
+        let mut strace = command("strace", &format!("-f -yy -xx -s 1000000 -e {calls} -o"));
+        strace.arg(trace).wrap(&rig.node(TRACED, ""));
+        let strace = strace.stdout(Stdio::null()).stderr(Stdio::null()).start()?;
+        let parent = Process::of(strace.id()).ok_or("strace has ended")?;
+        // At its start, strace forks another child to test the features of the kernel.
+        let is_node = |child: &Process| child.arguments().first().is_some_and(|it| it == PROGRAM);
+        let node = async || Ok(parent.descendants().into_iter().find(is_node));
+        Ok(Traced { node: until("strace starts the node", node).await?, strace })
     }
 
     /// Ends the node. Then strace writes the rest of its trace, and ends too.
-    fn stop(&mut self) -> Result<(), Failed> {
-        self.kill_node();
-        self.strace.wait()?;
-        Ok(())
-    }
-
-    fn kill_node(&mut self) {
-        let pid = i32::try_from(self.node).ok().and_then(rustix::process::Pid::from_raw);
-        if let Some(pid) = pid {
-            // An error means that the node is already gone.
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        }
-        self.node = 0;
+    async fn stop(&mut self) -> Result<(), Failed> {
+        self.node.signal(Signal::TERM);
+        self.strace.ended().await.map(drop)
     }
 }
 
 impl Drop for Traced {
     fn drop(&mut self) {
-        self.kill_node();
-        // After a successful test, strace is already gone.
-        std::thread::sleep(Duration::from_millis(50));
-        let _ = self.strace.kill();
-        let _ = self.strace.wait();
+        self.node.signal(Signal::KILL);
     }
 }

@@ -5,30 +5,28 @@
 //! the transfer is cancelled and leaves no files.
 //!
 //! The tests fail if `is_silent` always returns false, if a transfer starts again after a change of
-//! source, if a flush appends entries that are already on the shelf, or if `drop_transfer` does not
+//! source, if a flush appends entries that are already in the archive, or if `drop_transfer` does not
 //! truncate the archive.
 
 mod slow_link;
 pub(crate) mod throttle;
 
-use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use indelible::local::Rig;
 use indelible::paxos::NodeId;
 use indelible::wire::client::Transfer;
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::{self, PATIENCE, Teller};
-use crate::{ending, run};
+use crate::ending;
+use crate::history::{self, Teller};
+use crate::support::{PATIENCE, Run, TestCluster, test};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        history::trial("transfers::one_outlives_its_source", source_dies),
-        history::trial("transfers::one_outlives_its_receiver", receiver_dies),
-        history::trial("transfers::one_that_is_given_up_leaves_nothing", given_up),
-        history::trial("transfers::a_slow_link_carries_each_chunk_once", slow_link::catch_up),
+        test("transfers::one_outlives_its_source", source_dies),
+        test("transfers::one_outlives_its_receiver", receiver_dies),
+        test("transfers::one_that_is_given_up_leaves_nothing", given_up),
+        test("transfers::a_slow_link_carries_each_chunk_once", slow_link::catch_up),
     ]
 }
 
@@ -57,8 +55,7 @@ const ELECTION: Duration = Duration::from_secs(3);
 
 /// The source dies after the first entries. Only the third node remains as a source.
 async fn source_dies() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut rig, mut teller) = with_a_stranded_node(data.path(), false).await?;
+    let (mut rig, mut teller) = with_a_stranded_node(false).await?;
     rig.start(RECEIVER)?;
     let (source, done) = transfer(&mut rig, |_, done| done > 0).await?;
     let source = source.ok_or("entries of nobody")?;
@@ -72,8 +69,7 @@ async fn source_dies() -> Result<(), Failed> {
 /// The receiver dies in the middle, twice, and continues each time. Only entries that were not
 /// written yet are sent again.
 async fn receiver_dies() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut rig, mut teller) = with_a_stranded_node(data.path(), false).await?;
+    let (mut rig, mut teller) = with_a_stranded_node(false).await?;
     rig.start(RECEIVER)?;
     let mut shown = 0;
     for wanted in [LONG / 6, LONG / 2] {
@@ -85,7 +81,8 @@ async fn receiver_dies() -> Result<(), Failed> {
         let (done, regained) = (it.done, it.regained);
         assert!(regained + UNWRITTEN >= had, "{had} had come, but it took back {regained}");
         // On a busy machine the transfer may already be over.
-        let told = told(&rig).await?;
+        let told =
+            rig.command("status --json").run()?.json()[usize::from(RECEIVER.0)]["transfer"].take();
         if !told.is_null() {
             assert!(told["regained"] == regained, "{told}, not {regained}");
             assert!(told["done"].as_u64() >= Some(done), "{told}, {done} before");
@@ -96,18 +93,9 @@ async fn receiver_dies() -> Result<(), Failed> {
     all_is_well(&mut rig, &mut teller).await
 }
 
-/// Returns the status of the transfer according to `indelible status --json`.
-async fn told(rig: &Rig) -> Result<serde_json::Value, Failed> {
-    let mut status = Command::new(history::PROGRAM);
-    status.args(["status", "--json", "--cluster-file"]).arg(rig.cluster_file());
-    let nodes: serde_json::Value = serde_json::from_slice(&status.output()?.stdout)?;
-    Ok(nodes[usize::from(RECEIVER.0)]["transfer"].clone())
-}
-
 /// The third node has kept its whole log. The receiver asks that node when the source is dead.
 async fn given_up() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut rig, mut teller) = with_a_stranded_node(data.path(), true).await?;
+    let (mut rig, mut teller) = with_a_stranded_node(true).await?;
     rig.start(RECEIVER)?;
     transfer(&mut rig, |source, done| source == Some(SOURCE) && done > 0).await?;
     rig.kill(SOURCE);
@@ -118,16 +106,15 @@ async fn given_up() -> Result<(), Failed> {
 
 /// Starts three nodes, and kills the receiver. Then either both other nodes trim the slots that the
 /// receiver lacks, or only the first one does and the other keeps its whole log.
-async fn with_a_stranded_node(data: &Path, other_keeps: bool) -> Result<(Rig, Teller), Failed> {
-    let mut rig = history::format(3, data)?;
+async fn with_a_stranded_node(other_keeps: bool) -> Result<(TestCluster, Teller), Failed> {
+    let mut rig = TestCluster::formatted(3)?;
     if other_keeps {
         rig.set_election(ELECTION)?;
         rig.set_flags(&KEEP);
         rig.start(OTHER)?;
-        rig.set_flags(&history::PACE);
     }
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.set_flags(&history::PACE);
+    rig.up().await?;
     let mut teller = Teller::new(&rig);
     rig.kill(RECEIVER);
     let end = history::end(&mut rig).await;
@@ -141,7 +128,7 @@ async fn with_a_stranded_node(data: &Path, other_keeps: bool) -> Result<(Rig, Te
 /// Waits for a transfer that `wanted` accepts. Returns its source, if there is one, and the number
 /// of entries that have arrived.
 async fn transfer(
-    rig: &mut Rig,
+    rig: &mut TestCluster,
     wanted: impl Fn(Option<NodeId>, u64) -> bool,
 ) -> Result<(Option<NodeId>, u64), Failed> {
     let parts = |it: Option<Transfer>| (it.map(|it| it.from), it.map_or(0, |it| it.done));
@@ -154,7 +141,7 @@ async fn transfer(
 
 /// Like [`transfer`], but returns the whole status of the transfer.
 async fn transfer_told(
-    rig: &mut Rig,
+    rig: &mut TestCluster,
     wanted: impl Fn(Option<Transfer>) -> bool,
 ) -> Result<Option<Transfer>, Failed> {
     let until = Instant::now() + PATIENCE;
@@ -170,10 +157,9 @@ async fn transfer_told(
 }
 
 /// Checks that the live nodes go on, that the dead one comes back, and that all logs are equal.
-async fn all_is_well(rig: &mut Rig, teller: &mut Teller) -> Result<(), Failed> {
+async fn all_is_well(rig: &mut TestCluster, teller: &mut Teller) -> Result<(), Failed> {
     teller.say(10, 100).await?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     ending::verify(&rig.cluster_file())?;
     ending::disks(rig, &[])
 }

@@ -1,6 +1,6 @@
-//! Tests of the demonstration by views on the loopback, with one trial for each step.
+//! Tests of the demonstration by views on the loopback, with one test for each step.
 //!
-//! The play itself makes the checks. A failed trial shows the output of the play. These bugs make
+//! The play itself makes the checks. A failed test shows the output of the play. These bugs make
 //! the steps fail:
 //!
 //! - normal: a log file omits the last line of a page, or acceptances are not recorded;
@@ -9,21 +9,20 @@
 //! - loss: a leader never resends a run;
 //! - recovery: acceptances are not recorded, or a restarted node starts its log file anew.
 
-use std::process::Command;
-
-use indelible::demo::views::{Loopback, Options, Step, play};
+use indelible::apps::demo::views::{Loopback, Options, Step, play};
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::PROGRAM;
-use crate::{run, scale};
+use crate::support::{PROGRAM, Run, data, entries, exit, indelible, test, test_if};
+use crate::{need, scale};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     let step = |step: Step| {
         let name = step.name().replace('-', "_");
-        Trial::test(format!("views::{name}"), move || played(step, 2))
+        let needs = need::variant(step != Step::Loss && step != Step::AtOnce);
+        test_if(&format!("views::{name}"), needs, move || played(step, 2))
     };
     let about = [
-        Trial::test("views::with_f_of_1", || played(Step::InARow, 1)),
+        test("views::with_f_of_1", || played(Step::InARow, 1)),
         Trial::test("views::help_names_the_steps", help),
         Trial::test("views::a_step_that_is_none_is_refused", refused),
     ];
@@ -31,9 +30,8 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 /// Plays a step with 2f+1 replicas.
-fn played(step: Step, f: u16) -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+async fn played(step: Step, f: u16) -> Result<(), Failed> {
+    let data = data()?;
     let options = Options {
         data: data.path().to_owned(),
         keep: false,
@@ -42,19 +40,16 @@ fn played(step: Step, f: u16) -> Result<(), Failed> {
         seed: scale::seed(),
     };
     let (steps, mut ground, mut out) = ([step], Loopback, Vec::new());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let play = play(&options, &steps, &mut ground, &mut out);
-    let ended = runtime.block_on(tokio::task::LocalSet::new().run_until(play));
+    let ended = play(&options, &steps, &mut ground, &mut out).await;
     let told = String::from_utf8(out)?;
     ended.map_err(|error| format!("{error}; it was told:\n{told}"))?;
     assert!(told.contains(step.sentence()) && told.contains("\nChecked: "), "{told}");
-    assert!(run::entries(data.path())?.is_empty(), "its folders are gone");
+    assert!(entries(data.path())?.is_empty(), "its folders are gone");
     Ok(())
 }
 
 fn help() -> Result<(), Failed> {
-    let output = command(&["--help"])?;
-    let help = String::from_utf8(output.stdout)?;
+    let help = indelible("demo views --help").run()?.out;
     for step in Step::ALL {
         assert!(help.contains(&format!("\n  {} ", step.name())), "{} in {help}", step.name());
     }
@@ -62,13 +57,6 @@ fn help() -> Result<(), Failed> {
 }
 
 fn refused() -> Result<(), Failed> {
-    let output = command(&["--step", "half"])?;
-    let said = String::from_utf8(output.stderr)?;
-    assert_eq!(output.status.code(), Some(64), "{said}");
-    assert!(said.contains("there is no step half. The steps are normal, "), "{said}");
-    Ok(())
-}
-
-fn command(args: &[&str]) -> std::io::Result<std::process::Output> {
-    Command::new(PROGRAM).args(["demo", "views"]).args(args).output()
+    let expected = "there is no step half. The steps are normal, ";
+    indelible("demo views --step half").run()?.fails(exit::USAGE, expected).map(drop)
 }

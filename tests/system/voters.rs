@@ -12,23 +12,21 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
 use indelible::cluster::{Cluster, Service};
-use indelible::local::{Options, Rig};
 use indelible::paxos::NodeId;
-use indelible::poll_client::{PollClient, Terms};
+use indelible::services::poll::client::{PollClient, Terms};
 use indelible::services::poll::{Ask, PollId, Said};
+use indelible::tools::local::Rig;
 use libtest_mimic::Failed;
 use serde_json::Value;
-use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
-
-use crate::history::{PATIENCE, PROGRAM};
 
 mod story;
 
@@ -36,11 +34,10 @@ pub(crate) use story::{Office, one_story};
 
 use story::announced;
 
+use crate::support::{Child, PATIENCE, PROGRAM, Run, command, until};
+
 /// The exit status for a poll that does not exist.
 const FAILED: i32 = 1;
-
-/// The interval between two checks of a condition.
-const LOOK: Duration = Duration::from_millis(20);
 
 /// The witness in a cluster of this [`shape`].
 pub(crate) const WITNESS: NodeId = NodeId(2);
@@ -49,18 +46,6 @@ pub(crate) const WITNESS: NodeId = NodeId(2);
 pub(crate) fn shape(mut cluster: Cluster) -> Cluster {
     cluster.nodes[usize::from(WITNESS.0)].witness = true;
     cluster.with_service(Service::Poll)
-}
-
-/// Returns the options of a rig for this [`shape`].
-pub(crate) fn options(data: &Path) -> Options {
-    Options {
-        nodes: 3,
-        data: data.to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    }
 }
 
 /// The place and the time limit for commands of the poll service.
@@ -82,22 +67,13 @@ impl<'r> Desk<'r> {
         Desk { rig, enter, patience }
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
         let (name, rest) = words.split_first().expect("a command");
         let mut line = self.enter.iter().map(String::as_str).chain([PROGRAM]);
-        let mut command = Command::new(line.next().expect("a program"));
+        let mut command = command(line.next().expect("a program"), "");
         command.args(line).args(["poll", name, "-f"]).arg(self.rig.cluster_file()).args(rest);
-        command.arg(format!("--connect-timeout={}", self.patience)).stdin(Stdio::null());
+        command.arg(format!("--connect-timeout={}", self.patience));
         command
-    }
-
-    /// Runs a command until it ends. Returns its exit status and both outputs.
-    pub(crate) async fn said(&self, words: &[&str]) -> Result<(i32, String, String), Failed> {
-        let mut command = self.command(words);
-        let output = spawn_blocking(move || command.output()).await??;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let status = output.status.code().ok_or("it ends by itself")?;
-        Ok((status, text(&output.stdout), text(&output.stderr)))
     }
 }
 
@@ -108,11 +84,8 @@ pub(crate) async fn expect(
     status: i32,
     out: &str,
 ) -> Result<String, Failed> {
-    let said = Desk::here(rig).said(words).await?;
-    if said.0 == status && said.1.contains(out) {
-        return Ok(said.1);
-    }
-    Err(format!("{words:?}: expected {status}, \"{out}\"; got {said:?}").into())
+    let output = Desk::here(rig).command(words).run_async().await?.prints(status, out)?;
+    Ok(output.out.trim().to_owned())
 }
 
 /// A client process. Dropping this value kills it.
@@ -159,7 +132,7 @@ impl Voter {
         let mut command = desk.command(&[&["client"], words].concat());
         command.arg("--results").arg(&results).stdin(Stdio::piped());
         command.stdout(append(&out)?).stderr(append(&folder.join(format!("{name}.log")))?);
-        Ok(Voter { name: name.to_owned(), results, child: command.spawn()?, out })
+        Ok(Voter { name: name.to_owned(), results, child: command.start()?, out })
     }
 
     pub(crate) fn kill(&mut self) {
@@ -174,79 +147,33 @@ impl Voter {
         Ok(writeln!(stdin, "{line}")?)
     }
 
-    /// Waits until the client has ended by itself.
-    pub(crate) async fn ended(&mut self) -> Result<ExitStatus, Failed> {
-        let until = Instant::now() + PATIENCE;
-        while Instant::now() < until {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(status);
-            }
-            sleep(LOOK).await;
-        }
-        Err(format!("{} does not end", self.name).into())
-    }
-
     fn content(&self) -> String {
         std::fs::read_to_string(&self.results).unwrap_or_default()
     }
 
     /// Waits until the file of results has exactly this content.
     pub(crate) async fn keeps(&self, expected: &str) -> Result<(), Failed> {
-        until(|| {
-            let found = self.content();
-            if found == expected {
-                return Ok(());
-            }
-            Err(format!("{}: {found:?}, not {expected:?}", self.name))
-        })
-        .await
+        let kept = until("the results are saved", async || Ok(self.content() == expected)).await;
+        kept.map_err(|_| format!("{}: {:?}, not {expected:?}", self.name, self.content()).into())
     }
 
     pub(crate) async fn prints(&self, text: &str) -> Result<(), Failed> {
-        until(|| {
-            let printed = std::fs::read_to_string(&self.out).unwrap_or_default();
-            if printed.contains(text) {
-                return Ok(());
-            }
-            Err(format!("{} has not printed \"{text}\":\n{printed}", self.name))
-        })
-        .await
+        let printed = || std::fs::read_to_string(&self.out).unwrap_or_default();
+        let found = until(text, async || Ok(printed().contains(text))).await;
+        found.map_err(|_| format!("{} has not printed {text:?}:\n{}", self.name, printed()).into())
     }
 
     /// Waits until the last announcement to the client names this office.
     pub(crate) async fn announces(&self, rig: &Rig, office: &Office) -> Result<(), Failed> {
-        until(|| {
-            let heard = announced(rig, &self.out)?;
-            if heard.last().is_some_and(|it| it.office == *office) {
-                return Ok(());
-            }
-            Err(format!("{} has heard {heard:?}, and nothing of {office:?}", self.name))
-        })
-        .await
+        let is_last = async || Ok(self.course(rig)?.last() == Some(office));
+        let found = until("the office is announced", is_last).await;
+        found.map_err(|_| format!("{}: {:?}, not {office:?}", self.name, self.course(rig)).into())
     }
 
     /// Returns all offices that were announced to the client, in order.
     pub(crate) fn course(&self, rig: &Rig) -> Result<Vec<Office>, Failed> {
         Ok(announced(rig, &self.out)?.into_iter().map(|it| it.office).collect())
     }
-}
-
-impl Drop for Voter {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-/// Repeats the check until it returns no complaint.
-pub(crate) async fn until(mut complaint: impl FnMut() -> Result<(), String>) -> Result<(), Failed> {
-    let until = Instant::now() + PATIENCE;
-    while let Err(why) = complaint() {
-        if Instant::now() >= until {
-            return Err(why.into());
-        }
-        sleep(LOOK).await;
-    }
-    Ok(())
 }
 
 /// Returns a session that can query polls and open them.
@@ -256,34 +183,22 @@ pub(crate) fn poller(rig: &Rig) -> PollClient {
 
 /// Waits until exactly these clients have joined.
 pub(crate) async fn joined(poller: &PollClient, names: &[&str]) -> Result<(), Failed> {
-    let until = Instant::now() + PATIENCE;
-    loop {
+    until(&format!("exactly {names:?} have joined"), async || {
         let joined = poller.joined().await?;
-        let found: Vec<&[u8]> = joined.iter().map(|(name, _)| &name[..]).collect();
-        if found == names.iter().map(|name| name.as_bytes()).collect::<Vec<_>>() {
-            return Ok(());
-        }
-        if Instant::now() >= until {
-            return Err(format!("joined: {joined:?}, not {names:?}").into());
-        }
-        sleep(LOOK).await;
-    }
+        Ok(joined.iter().map(|(name, _)| &name[..]).eq(names.iter().map(|name| name.as_bytes())))
+    })
+    .await
 }
 
 /// Waits until there is a primary, and a backup that has joined it.
 pub(crate) async fn both_in_office(poller: &PollClient) -> Result<Office, Failed> {
-    let until = Instant::now() + PATIENCE;
-    loop {
+    until("a primary has a backup", async || {
         let office = poller.office().await?;
-        if let Some(primary) = office.primary.as_ref().filter(|_| !office.backups.is_empty()) {
-            let backups: Vec<u16> = office.backups.keys().copied().collect();
-            return Ok(Office::new(office.view, primary.id, &backups));
-        }
-        if Instant::now() >= until {
-            return Err(format!("in office: {office}").into());
-        }
-        sleep(LOOK).await;
-    }
+        let backups: Vec<u16> = office.backups.keys().copied().collect();
+        let primary = office.primary.filter(|_| !backups.is_empty());
+        Ok(primary.map(|primary| Office::new(office.view, primary.id, &backups)))
+    })
+    .await
 }
 
 /// A task that opens one poll after another. Some polls close by their time limit, others by their
@@ -305,11 +220,7 @@ impl Stream {
     /// Waits until this number of further polls is open.
     pub(crate) async fn more(&self, count: u64) -> Result<(), Failed> {
         let from = self.opened.get();
-        until(|| {
-            let came = self.opened.get() - from;
-            if came >= count { Ok(()) } else { Err(format!("{came} of {count} polls")) }
-        })
-        .await
+        until("more polls are opened", async || Ok(self.opened.get() >= from + count)).await
     }
 
     /// Ends the task. Returns the number of polls that it opened, and the id of the last one.

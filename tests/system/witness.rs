@@ -8,22 +8,22 @@
 //! state.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use indelible::client::Client;
-use indelible::local::Rig;
 use indelible::paxos::{ClientId, NodeId, Slot};
+use indelible::tools::local::Rig;
 use indelible::wire::client::{NodeStatus, Role};
 use libtest_mimic::{Failed, Trial};
 
-use crate::history::{self, PATIENCE, PROGRAM, Teller};
-use crate::{ending, run};
+use crate::ending;
+use crate::history::{self, Teller};
+use crate::support::{PATIENCE, Run, TestCluster, exit, indelible, test};
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        history::trial("witness::each_in_turn_is_killed_and_the_log_stays_short", each_in_turn),
-        history::trial("witness::a_copy_outlives_the_last_replica", outlives),
+        test("witness::each_in_turn_is_killed_and_the_log_stays_short", each_in_turn),
+        test("witness::a_copy_outlives_the_last_replica", outlives),
     ]
 }
 
@@ -47,19 +47,17 @@ const SAID_MAX: u64 = 20_000;
 const BREATH: Duration = Duration::from_millis(50);
 
 /// Starts two replicas and a witness.
-async fn rig(data: &Path, flags: &[&str]) -> Result<(Rig, Teller), Failed> {
-    let mut rig = history::format(3, data)?;
+async fn rig(flags: &[&str]) -> Result<(TestCluster, Teller), Failed> {
+    let mut rig = TestCluster::formatted(3)?;
     rig.set_witness(WITNESS)?;
     rig.set_flags(flags);
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     let teller = Teller::new(&rig);
     Ok((rig, teller))
 }
 
 async fn each_in_turn() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut rig, mut teller) = rig(data.path(), &history::PACE).await?;
+    let (mut rig, mut teller) = rig(&history::PACE).await?;
     for node in [REPLICAS[0], WITNESS, REPLICAS[1], WITNESS, REPLICAS[0]] {
         teller.say(200, 20).await?;
         rig.kill(node);
@@ -73,7 +71,7 @@ async fn each_in_turn() -> Result<(), Failed> {
     for _ in 0..10 {
         teller.say(100, 20).await?;
     }
-    until(&mut rig, &mut teller, |it| it.decided.since(it.trimmed) < HELD_MAX).await?;
+    send_until(&mut rig, &mut teller, |it| it.decided.since(it.trimmed) < HELD_MAX).await?;
     rig.ready(PATIENCE).await?;
     let witness = rig.status(WITNESS).await.ok_or("the witness does not answer")?;
     assert_eq!((witness.role, witness.applied), (Role::Witness, Slot(0)));
@@ -89,7 +87,7 @@ async fn each_in_turn() -> Result<(), Failed> {
 /// Sends messages until the witness satisfies the condition, and returns their number. New messages
 /// cause new snapshots. The pauses let the witness fetch a snapshot before the next one replaces
 /// it.
-async fn until(
+async fn send_until(
     rig: &mut Rig,
     teller: &mut Teller,
     is_so: impl Fn(&NodeStatus) -> bool,
@@ -105,10 +103,8 @@ async fn until(
 }
 
 /// Checks the line of the witness in the output of `indelible status`.
-fn said_of(rig: &Rig) -> Result<(), Failed> {
-    let mut status = Command::new(PROGRAM);
-    status.args(["status", "--cluster-file"]).arg(rig.cluster_file());
-    let table = String::from_utf8(status.output()?.stdout)?;
+fn said_of(rig: &TestCluster) -> Result<(), Failed> {
+    let table = rig.command("status").run()?.out;
     let row = table.lines().find(|line| line.contains("witness"));
     let row = row.ok_or_else(|| format!("no witness in\n{table}"))?;
     assert!(row.trim_start().starts_with(&WITNESS.0.to_string()), "{table}");
@@ -129,20 +125,14 @@ async fn reads_elsewhere(rig: &Rig) -> Result<(), Failed> {
 /// distinguish a witness from a replica that has lost its snapshots, so it asks for the file.
 /// `inspect` works without it.
 fn alone_is_not_known(store: &Path) -> Result<(), Failed> {
-    let audit = Command::new(PROGRAM).arg("audit").arg(store).output()?;
-    let why = String::from_utf8_lossy(&audit.stderr).into_owned();
-    assert!(audit.status.code() == Some(78) && why.contains("cluster file"), "{why}");
-    let inspect = Command::new(PROGRAM).arg("inspect").arg(store).output()?;
-    let said = String::from_utf8_lossy(&inspect.stdout).into_owned();
-    assert!(inspect.status.success() && said.contains("state      none"), "{said}");
-    Ok(())
+    indelible("audit").arg(store).run()?.fails(exit::CONFIG, "cluster file")?;
+    indelible("inspect").arg(store).run()?.prints(0, "state      none").map(drop)
 }
 
 /// One replica is away while many messages are sent, and the witness trims its log. Then the other
 /// replica dies. The first one comes back, and gets everything from the witness.
 async fn outlives() -> Result<(), Failed> {
-    let data = run::data()?;
-    let (mut rig, mut teller) = rig(data.path(), &PRESSED).await?;
+    let (mut rig, mut teller) = rig(&PRESSED).await?;
     teller.say(100, 100).await?;
     rig.ready(PATIENCE).await?;
     rig.kill(REPLICAS[1]);
@@ -152,7 +142,7 @@ async fn outlives() -> Result<(), Failed> {
         teller.say(50, 100).await?;
     }
     // The witness trims its log when it has a copy of the next snapshot.
-    said += until(&mut rig, &mut teller, |it| it.trimmed > end).await?;
+    said += send_until(&mut rig, &mut teller, |it| it.trimmed > end).await?;
     let log = rig.log(WITNESS);
     assert!(log.contains("the log of this witness holds"), "it warned of nothing:\n{log}");
     // From here on, the witness has all messages on disk, and the returning replica has none.
@@ -163,8 +153,7 @@ async fn outlives() -> Result<(), Failed> {
     teller.say(20, 100).await?;
     let status = rig.status(REPLICAS[1]).await.ok_or("it does not answer")?;
     assert!(status.applied >= Slot(100 + said + 20), "{status:?}");
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     ending::verify(&rig.cluster_file())?;
     ending::disks(&mut rig, &[])
 }

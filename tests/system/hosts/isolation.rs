@@ -14,16 +14,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use indelible::apps::demo::storm::Storm;
 use indelible::client::{Client, Ticket};
 use indelible::cluster::Cluster;
-use indelible::demo::storm::Storm;
-use indelible::local::Rig;
 use indelible::paxos::{ClientId, NodeId, Slot};
 use indelible::services::chat::Message;
+use indelible::tools::local::Rig;
 use libtest_mimic::Failed;
 
 use super::network::Hosts;
-use super::{Play, rig};
+use super::{Play, load, rig};
+use crate::support::PATIENCE;
 use crate::{ending, scale};
 
 /// A cut, and its expected effect.
@@ -45,7 +46,7 @@ struct Case {
 /// The first primary.
 const FIRST: u16 = 0;
 
-/// The node that still reaches all others in the partial patterns. In the trials that cut a single
+/// The node that still reaches all others in the partial patterns. In the tests that cut a single
 /// link, it is the follower at the end of that link.
 const HUB: u16 = 3;
 
@@ -118,8 +119,6 @@ const ELECTION: Duration = Duration::from_secs(2);
 /// leader becomes a candidate.
 const STAYS: u32 = 3;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-
 const CLIENTS: usize = 4;
 
 /// The maximum number of elections after a heal. After a cut, one more is permitted.
@@ -147,21 +146,19 @@ impl Case {
         let hosts = Hosts::make(super::NODES)?;
         let mut rig = rig(&hosts, &data)?;
         rig.set_election(ELECTION)?;
-        rig.start_all()?;
-        rig.ready(PATIENCE).await?;
-        assert_eq!(rig.leader().await, Some(NodeId(FIRST)), "node 0 is the first primary");
-        let storm = Storm::start(rig.cluster(), CLIENTS);
+        rig.up_led_by_first().await?;
+        let storm = load(&rig, CLIENTS);
         ending::more(&storm, CLIENTS, PATIENCE).await?;
         if let Some(lags) = self.lags {
             hosts.cut(|from, to| from == lags || to == lags)?;
             ending::more(&storm, 20 * CLIENTS, PATIENCE).await?;
         }
         let course = self.cut(&hosts, &mut rig, &storm).await?;
-        let (healed, before) = (Instant::now(), offices(&rig));
+        let (healed, before) = (Instant::now(), elections_won(&rig));
         let dropped = hosts.heal()?;
         assert!(dropped > 0, "nothing was cut");
         let acknowledged = ending::settle(storm, &mut rig, PATIENCE).await?;
-        let (one, again) = (healed.elapsed(), offices(&rig) - before);
+        let (one, again) = (healed.elapsed(), elections_won(&rig) - before);
         eprintln!(
             "hosts: {}: {course}, {dropped} packets dropped; one log {one:.1?} after the heal, \
              {again} elections; {} acknowledged",
@@ -176,7 +173,7 @@ impl Case {
 
     /// Cuts the links, and watches until the cut has had its full effect.
     async fn cut(&self, hosts: &Hosts, rig: &mut Rig, storm: &Storm) -> Result<Course, Failed> {
-        let before = offices(rig);
+        let before = elections_won(rig);
         hosts.cut(self.is_cut)?;
         if self.also_clients {
             hosts.cut_tester_off(FIRST)?;
@@ -190,13 +187,13 @@ impl Case {
         let answered = match answered {
             Ok(answered) => answered,
             Err(why) => {
-                return Err(format!("{why:?} after the cut\n{}", standing(rig).await).into());
+                return Err(format!("{why:?} after the cut\n{}", describe(rig).await).into());
             }
         };
         let (known, elected) = seen?;
         let stays = (ELECTION * STAYS).saturating_sub(cut.elapsed());
         tokio::time::sleep(stays.max(ELECTION)).await;
-        let elections = offices(rig) - before;
+        let elections = elections_won(rig) - before;
         self.check(rig, elections).await;
         if let Some(known) = known {
             let answer = tokio::time::timeout(Duration::from_millis(1), asked.reply()).await;
@@ -213,7 +210,7 @@ impl Case {
         rig: &mut Rig,
         asked: &mut Ticket,
     ) -> Result<(Option<Slot>, Option<Duration>), Failed> {
-        let (cut, before) = (Instant::now(), offices(rig));
+        let (cut, before) = (Instant::now(), elections_won(rig));
         let mut known = None;
         if self.is_alone() {
             tokio::time::timeout(PATIENCE, asked.queued())
@@ -225,7 +222,7 @@ impl Case {
             known = Some(decided(rig).await?);
         }
         while self.is_replaced && cut.elapsed() < PATIENCE {
-            if offices(rig) > before {
+            if elections_won(rig) > before {
                 return Ok((known, Some(cut.elapsed())));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -235,7 +232,7 @@ impl Case {
 
     /// Checks that one node leads, and that the number of elections is as expected.
     async fn check(&self, rig: &mut Rig, elections: usize) {
-        let found = standing(rig).await;
+        let found = describe(rig).await;
         assert_eq!(found.matches("Leader").count(), 1, "one leads:\n{found}");
         if self.is_replaced {
             assert!(elections > 0, "who answers, if not another primary?\n{found}");
@@ -253,13 +250,13 @@ impl Case {
 }
 
 /// Returns the number of times that a node became leader, according to all logs.
-fn offices(rig: &Rig) -> usize {
+fn elections_won(rig: &Rig) -> usize {
     let count = |node| rig.log(NodeId(node)).matches("this node leads in view").count();
     (0..super::NODES).map(count).sum()
 }
 
 /// Describes the status of all nodes, for errors.
-async fn standing(rig: &mut Rig) -> String {
+async fn describe(rig: &mut Rig) -> String {
     let told = rig.statuses().await.into_iter().flatten().map(|node| {
         let view = node.ballot.map_or_else(|| "-".to_owned(), |ballot| ballot.to_string());
         let (role, leader, decided) = (node.role, node.leader, node.decided);

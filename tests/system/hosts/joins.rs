@@ -2,19 +2,15 @@
 //! reaches itself there, so the test fails if `join` tries the address in place of the members.
 
 use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
 
+use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
-use tokio::process::Command;
 
 use super::network::Hosts;
 use super::{Play, rig};
-use crate::history::PROGRAM;
+use crate::support::{Run, exit};
 
 pub(super) const NAME: &str = "a_loopback_address_does_not_join";
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) fn play(name: &str, data: &Path) -> Option<Play> {
     let data = data.to_owned();
@@ -24,14 +20,9 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Play> {
 async fn join(data: &Path) -> Result<(), Failed> {
     let hosts = Hosts::make(super::NODES)?;
     let mut rig = rig(&hosts, data)?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
-    let mut join = Command::new(PROGRAM);
-    join.args(["join", "5", "--address=127.0.0.1:7005", "-f"]).arg(rig.cluster_file());
-    join.arg("--store").arg(data.join("new")).stdin(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(PATIENCE, join.output()).await??;
-    let why = String::from_utf8_lossy(&output.stderr);
-    let is_told = why.contains("nothing has changed") && why.contains("loopback address");
-    assert!(output.status.code() == Some(69) && is_told, "{}: {why}", output.status);
+    rig.up().await?;
+    let mut join = rig.on_store(NodeId(5), "join 5 --address=127.0.0.1:7005");
+    let output = join.run_async().await?.fails(exit::UNAVAILABLE, "nothing has changed")?;
+    assert!(output.err.contains("loopback address"), "{output:?}");
     Ok(())
 }

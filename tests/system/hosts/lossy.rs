@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use indelible::demo::storm::Storm;
+use indelible::apps::demo::storm::Storm;
 use libtest_mimic::Failed;
 
 use super::network::Hosts;
@@ -22,7 +22,8 @@ const CASES: [(u16, usize); 2] = [(5, 200), (30, 10)];
 /// An election timeout so long that a few losses in a row do not count as silence.
 const ELECTION: Duration = Duration::from_secs(2);
 
-const PATIENCE: Duration = Duration::from_secs(120);
+/// A deadline that allows for the backoff of TCP.
+const LOSSY_LIMIT: Duration = Duration::from_secs(120);
 
 pub(super) fn names() -> impl Iterator<Item = String> {
     CASES.iter().map(|(percent, _)| name(*percent))
@@ -41,13 +42,12 @@ async fn lose(percent: u16, messages: usize, data: PathBuf) -> Result<(), Failed
     let hosts = Hosts::make(super::NODES)?;
     let mut rig = rig(&hosts, &data)?;
     rig.set_election(ELECTION)?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     hosts.lose(f64::from(percent) / 100.0)?;
     let (start, storm) = (Instant::now(), Storm::start(rig.cluster(), 4));
-    ending::more(&storm, messages, PATIENCE).await?;
+    ending::more(&storm, messages, LOSSY_LIMIT).await?;
     let took = start.elapsed();
-    let acknowledged = storm.end(PATIENCE).await;
+    let acknowledged = storm.end(LOSSY_LIMIT).await;
     let acknowledged = acknowledged.map_err(|open| format!("{open} messages had no answer"))?;
     let dropped = hosts.heal()?;
     assert!(dropped > 0, "nothing was lost");
@@ -56,7 +56,7 @@ async fn lose(percent: u16, messages: usize, data: PathBuf) -> Result<(), Failed
          packets dropped",
         acknowledged.len()
     );
-    rig.ready(PATIENCE).await?;
+    rig.ready(LOSSY_LIMIT).await?;
     ending::verify(&rig.cluster_file())?;
     ending::disks(&mut rig, &acknowledged)
 }

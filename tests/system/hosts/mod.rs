@@ -1,13 +1,13 @@
 //! Tests with five replicas on five hosts. Each host is a network namespace with its own address.
 //!
-//! A trial runs this binary again, under `unshare --net` and in a role. The role's process holds
-//! the switch, the hosts, the nodes and the clients, and all of them end with it. The trial
+//! A test runs this binary again, under `unshare --net` and in a role. The role's process holds
+//! the switch, the hosts, the nodes and the clients, and all of them end with it. The test
 //! forwards the role's standard error, which is also the text of a failure. The role ends when its
-//! standard input closes, so it never outlives its trial.
+//! standard input closes, so it never outlives its test.
 //!
 //! `network` creates the hosts, `isolation` cuts single links, `outage` cuts all links, `lossy`
 //! loses packets, `steps` plays the demonstration by views, `polls` cuts the links of the poll
-//! service, and `joins` adds a node. The trials of this file fail if a host has a name (`ip netns`),
+//! service, and `joins` adds a node. The tests of this file fail if a host has a name (`ip netns`),
 //! if the process that keeps a namespace does not read its input, or if a role does not watch its
 //! input.
 
@@ -28,17 +28,18 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::spawn;
 use std::time::{Duration, Instant};
 
-use indelible::local::{Options, Rig, tied};
+use indelible::apps::demo::storm::Storm;
+use indelible::tools::local::{Options, Rig, tied};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
-use crate::history::PROGRAM;
 use crate::need::{self, Need};
 use crate::processes::{Process, survivors};
-use crate::{run, scale};
+use crate::scale;
+use crate::support::{TestCluster, block_on, data, options};
 use network::Hosts;
 
-/// The tools and rights that the trials need.
+/// The tools and rights that the tests need.
 const NEEDS: &[Need] = &[
     Need::Root,
     Need::Program("unshare"),
@@ -49,36 +50,56 @@ const NEEDS: &[Need] = &[
     Need::Network,
 ];
 
+/// The plays of the quick level: at least one of each kind of fault.
+const SAMPLE: [&str; 10] = [
+    "the_primary_is_cut_off",
+    "one_follower_does_not_hear_the_primary",
+    "constrained_election",
+    outage::NAME,
+    "5_percent_of_all_packets_are_lost",
+    "step_primary_dies",
+    "polls::the_primary_is_cut_off_and_comes_back_as_backup",
+    "polls::the_way_back_heals_late",
+    "polls::backup_and_witness_are_cut_off",
+    joins::NAME,
+];
+
 /// The role of the process that holds the hosts.
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[("hosts", role)];
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     // These report the time until clients have answers again, for `make bench-waits`.
     let cuts = isolation::names().chain(outage::names()).map(|name| ("cuts::", name));
     let others = lossy::names().chain(steps::names()).chain(polls::names());
     let others = others.chain([joins::NAME.to_owned()]);
-    let plays = cuts.chain(others.map(|name| ("", name)));
-    let trial = |(group, name): (&str, String)| {
-        need::trial(&format!("hosts::{group}{name}"), NEEDS, move || {
-            let _beside = scale::beside();
-            let data = run::data()?;
-            Actor::start(&name, data.path())?.finish(PATIENCE)
+    let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
+    let is_play = |sampled: &&str| plays.iter().any(|(_, name)| name == sampled);
+    assert!(SAMPLE.iter().all(is_play), "the sample names a play that does not exist");
+    let test = |(group, name): (&str, String)| {
+        let needs = [NEEDS, need::variant(SAMPLE.contains(&name.as_str()))].concat();
+        need::test(&format!("hosts::{group}{name}"), &needs, move || {
+            let data = data()?;
+            Actor::start(&name, data.path())?.finish(PLAY_LIMIT)
         })
     };
-    let own = [("a_killed_role", true), ("a_role_whose_trial_ends", false)];
+    let own = [("a_killed_role", true), ("a_role_whose_test_ends", false)];
     let own = own.map(|(who, by_kill)| {
-        need::trial(&format!("hosts::{who}_leaves_nothing"), NEEDS, move || leaves_nothing(by_kill))
+        need::test(&format!("hosts::{who}_leaves_nothing"), NEEDS, move || leaves_nothing(by_kill))
     });
-    plays.map(trial).chain(own).collect()
+    plays.into_iter().map(test).chain(own).collect()
 }
 
-const PATIENCE: Duration = Duration::from_secs(300);
+/// The time within which a play must end.
+const PLAY_LIMIT: Duration = Duration::from_secs(300);
 
 /// The time within which processes must end after their role has ended.
 const GOING: Duration = Duration::from_secs(20);
 
 /// The number of replicas, and of hosts.
 const NODES: u16 = 5;
+
+/// The number of messages in a second at the quick level.
+const QUICK_RATE: u32 = 40;
 
 /// A play that runs inside the role.
 type Play = Pin<Box<dyn Future<Output = Result<(), Failed>>>>;
@@ -103,21 +124,23 @@ fn act(words: &[String]) -> Result<(), Failed> {
     let play = play.or_else(|| outage::play(name, &data)).or_else(|| joins::play(name, &data));
     let play = play.or_else(|| (name == IDLE).then(|| Box::pin(idle(data)) as Play));
     let play = play.ok_or_else(|| format!("no play is called {name}"))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(tokio::task::LocalSet::new().run_until(play))
+    block_on(play)
 }
 
 /// Creates a node on each host, and starts none of them.
-fn rig(hosts: &Hosts, data: &Path) -> Result<Rig, Failed> {
-    let options = Options {
-        nodes: NODES,
-        data: data.to_owned(),
-        keep: false,
-        program: PROGRAM.into(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    };
-    Ok(Rig::format_at(options, hosts.places(), |cluster| cluster)?)
+fn rig(hosts: &Hosts, data: &Path) -> Result<TestCluster, Failed> {
+    let options = Options { data: data.to_owned(), ..options(NODES) };
+    Ok(Rig::format_at(options, hosts.places(), |cluster| cluster)?.into())
+}
+
+/// Starts clients that keep sending. At the quick level they send few messages, because these
+/// tests mostly wait, and others need the processors meanwhile.
+fn load(rig: &Rig, clients: usize) -> Storm {
+    let storm = Storm::start(rig.cluster(), clients);
+    if !scale::is_full() {
+        storm.set_rate(QUICK_RATE);
+    }
+    storm
 }
 
 /// A running role. Dropping this value kills the role, and waits for the end of its descendants.
@@ -138,7 +161,7 @@ impl Actor {
         spawn(move || {
             for line in BufReader::new(stderr).lines().map_while(Result::ok) {
                 eprintln!("{line}");
-                // An error means that the trial has ended, and nobody needs the line.
+                // An error means that the test has ended, and nobody needs the line.
                 let _ = lines.send(line);
             }
         });
@@ -188,8 +211,7 @@ const IDLE: &str = "idle";
 async fn idle(data: PathBuf) -> Result<(), Failed> {
     let hosts = Hosts::make(NODES)?;
     let mut rig = rig(&hosts, &data)?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
+    rig.up().await?;
     eprintln!("{IDLE}");
     std::future::pending().await
 }
@@ -197,10 +219,9 @@ async fn idle(data: PathBuf) -> Result<(), Failed> {
 /// Checks that no process of a role survives the role. Then the namespaces are gone too, because
 /// only processes hold them.
 fn leaves_nothing(by_kill: bool) -> Result<(), Failed> {
-    let _beside = scale::beside();
-    let data = run::data()?;
+    let data = data()?;
     let mut actor = Actor::start(IDLE, data.path())?;
-    actor.says(IDLE, PATIENCE)?;
+    actor.says(IDLE, PLAY_LIMIT)?;
     let role = actor.process()?;
     let mut family = role.descendants();
     assert_eq!(family.len(), 2 * usize::from(NODES), "a keeper and a node for each host");

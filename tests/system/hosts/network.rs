@@ -9,23 +9,21 @@
 //! is notified.
 
 use std::fs;
-use std::io::Write;
 use std::os::unix::process::parent_id;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use indelible::local::Place;
+use indelible::tools::local::Place;
 use libtest_mimic::Failed;
+
+use crate::support::{Child, PATIENCE, Run, command};
 
 /// The port of each node on its host.
 pub(super) const PORT: u16 = 7000;
 
 /// The address of this process on the switch.
 const TESTER: &str = "10.0.0.254";
-
-/// The time within which a host must exist.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The hosts, sorted by the nodes that run on them. Dropping this value ends their namespaces.
 pub(super) struct Hosts(Vec<Host>);
@@ -64,7 +62,8 @@ impl Hosts {
     pub(super) fn cut(&self, is_cut: impl Fn(u16, u16) -> bool) -> Result<(), Failed> {
         for to in self.0.iter().rev() {
             let cut = self.0.iter().filter(|from| from.id != to.id && is_cut(from.id, to.id));
-            to.drop_from(cut)?;
+            let rule = |from: &Host| format!("-A INPUT -s {} -j DROP\n", from.address);
+            to.set_rules(&cut.map(rule).collect::<String>())?;
         }
         Ok(())
     }
@@ -76,11 +75,16 @@ impl Hosts {
         run(&format!("iptables -w -A INPUT -s {} -j DROP", host.address))
     }
 
-    /// Drops all packets from one host to the port of another host's node, so new connections fail
-    /// too. The node's own connections in the other direction still work.
-    pub(super) fn sever(&self, from: u16, to: u16) -> Result<(), Failed> {
-        let (from, to) = (&self.0[usize::from(from)], &self.0[usize::from(to)]);
-        to.run(&format!("iptables -w -A INPUT -p tcp -s {} --dport {PORT} -j DROP", from.address))
+    /// Removes all cuts, but drops all packets from one host to the port of another host's node, so
+    /// new connections fail too. The node's own connections in the other direction work. If that
+    /// way was cut before, it is not open for a single moment.
+    pub(super) fn heal_except(&self, from: u16, to: u16) -> Result<(), Failed> {
+        let from = &self.0[usize::from(from)].address;
+        let rule = format!("-A INPUT -p tcp -s {from} --dport {PORT} -j DROP\n");
+        for host in &self.0 {
+            host.set_rules(if host.id == to { &rule } else { "" })?;
+        }
+        run("iptables -w -F INPUT")
     }
 
     /// Drops this share of all packets at every host and at the tester.
@@ -94,6 +98,14 @@ impl Hosts {
 
     /// Removes all cuts, and returns the number of packets that they dropped.
     pub(super) fn heal(&self) -> Result<u64, Failed> {
+        let dropped = self.dropped()?;
+        self.0.iter().try_for_each(|host| host.set_rules(""))?;
+        run("iptables -w -F INPUT")?;
+        Ok(dropped)
+    }
+
+    /// Returns the number of packets that the present cuts have dropped.
+    pub(super) fn dropped(&self) -> Result<u64, Failed> {
         let mut dropped = 0;
         for enter in self.0.iter().map(Host::enter).chain([String::new()]) {
             let counters = output(&format!("{enter} iptables -w -n -v -x -L INPUT"))?;
@@ -103,7 +115,6 @@ impl Hosts {
                 (words.nth(1)? == "DROP").then_some(packets)
             });
             dropped += rules.sum::<u64>();
-            run(&format!("{enter} iptables -w -F INPUT"))?;
         }
         Ok(dropped)
     }
@@ -114,7 +125,7 @@ impl Host {
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "--", "cat"]).stdin(Stdio::piped()).stdout(Stdio::null());
         let address = format!("10.0.0.{}", id + 1);
-        let mut host = Host { id, keeper: unshare.spawn()?, address };
+        let mut host = Host { id, keeper: unshare.start()?, address };
         host.wait()?;
         let (keeper, address) = (host.keeper.id(), &host.address);
         run(&format!("ip link add port{id} type veth peer name eth0 netns {keeper}"))?;
@@ -150,18 +161,10 @@ impl Host {
         run(&format!("{} {words}", self.enter()))
     }
 
-    /// Drops all packets from these hosts, and no others.
-    fn drop_from<'a>(&self, cut: impl Iterator<Item = &'a Host>) -> Result<(), Failed> {
-        let rule = |from: &Host| format!("-A INPUT -s {} -j DROP\n", from.address);
-        let table = format!("*filter\n{}COMMIT\n", cut.map(rule).collect::<String>());
+    /// Replaces all rules of the packet filter in one step.
+    fn set_rules(&self, rules: &str) -> Result<(), Failed> {
+        let table = format!("*filter\n{rules}COMMIT\n");
         feed(&format!("{} iptables-restore -w", self.enter()), &table).map(drop)
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        let _ended_before = self.keeper.kill();
-        let _reaped_before = self.keeper.wait();
     }
 }
 
@@ -175,18 +178,8 @@ fn output(words: &str) -> Result<String, Failed> {
 
 /// Runs a command line with this input, and returns its output.
 fn feed(words: &str, input: &str) -> Result<String, Failed> {
-    let mut words = words.split_whitespace();
-    let mut command = Command::new(words.next().ok_or("an empty command line")?);
-    command.args(words).env("PATH", path());
-    let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = piped.spawn().map_err(|error| format!("{command:?}: {error}"))?;
-    child.stdin.take().ok_or("no pipe")?.write_all(input.as_bytes())?;
-    let output = child.wait_with_output()?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{command:?}: {}: {said}", output.status).into());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let (program, rest) = words.trim().split_once(' ').ok_or("a program and its arguments")?;
+    command(program, rest).env("PATH", path()).run_with(input)?.success()
 }
 
 /// Returns the PATH of this process, with the folders in which Debian keeps programs for root.

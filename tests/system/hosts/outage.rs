@@ -9,14 +9,14 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use indelible::demo::storm::Storm;
 use libtest_mimic::Failed;
 
 use super::network::{Hosts, PORT};
-use super::{Play, rig};
+use super::{Play, load, rig};
+use crate::support::PATIENCE;
 use crate::{ending, scale};
 
-const NAME: &str = "an_outage_of_all_links_is_over_when_it_ends";
+pub(super) const NAME: &str = "an_outage_of_all_links_is_over_when_it_ends";
 
 const ELECTION: Duration = Duration::from_secs(1);
 
@@ -28,8 +28,6 @@ const OUTAGE: Duration = Duration::from_secs(13);
 const OVER: Duration = Duration::from_secs(5);
 
 const CLIENTS: usize = 4;
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) fn names() -> impl Iterator<Item = String> {
     [NAME.to_owned()].into_iter()
@@ -44,9 +42,8 @@ async fn fail(data: &Path) -> Result<(), Failed> {
     let hosts = Hosts::make(super::NODES)?;
     let mut rig = rig(&hosts, data)?;
     rig.set_election(ELECTION)?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
-    let storm = Storm::start(rig.cluster(), CLIENTS);
+    rig.up().await?;
+    let storm = load(&rig, CLIENTS);
     ending::more(&storm, 20 * CLIENTS, PATIENCE).await?;
     let leader = rig.leader().await.and_then(|node| rig.process_id(node)).ok_or("no leader")?;
     assert!(outgoing_connections(leader)? > 0, "the leader has connections");

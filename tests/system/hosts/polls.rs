@@ -19,20 +19,19 @@
 //! does not receive its messages, or if an announcement is printed twice.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fastrand::Rng;
-use indelible::local::{Place, Rig};
 use indelible::paxos::NodeId;
+use indelible::tools::local::{Options, Place, Rig};
 use libtest_mimic::Failed;
-use serde_json::Value;
 use tokio::time::sleep;
 
 use super::Play;
 use super::network::Hosts;
-use crate::history::PATIENCE;
 use crate::locks::audit;
 use crate::scale;
+use crate::support::{PATIENCE, Run, TestCluster, exit, options, until};
 use crate::voters::{self, Desk, Office, Stream, Voter, both_in_office, expect, one_story, poller};
 
 /// The number of members. The members run on the first hosts.
@@ -50,8 +49,6 @@ const ELECTION: Duration = Duration::from_millis(3200);
 
 /// The number of heartbeats for which the primary is stopped. An election timeout has eight.
 const STOPPED: u32 = 7;
-
-const UNAVAILABLE: i32 = 69;
 
 /// A play with its name.
 type Case = (&'static str, fn(PathBuf) -> Play);
@@ -78,7 +75,7 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Play> {
 /// Running members and clients.
 struct Scene {
     voters: Vec<Voter>,
-    rig: Rig,
+    rig: TestCluster,
     places: Vec<Place>,
     hosts: Hosts,
     opened: u64,
@@ -92,10 +89,10 @@ impl Scene {
         let hosts = Hosts::make(MEMBERS + NAMES.len() as u16)?;
         let places = hosts.places();
         let members = places[..usize::from(MEMBERS)].to_vec();
-        let mut rig = Rig::format_at(voters::options(data), members, voters::shape)?;
+        let options = Options { data: data.to_owned(), ..options(MEMBERS) };
+        let mut rig = TestCluster::from(Rig::format_at(options, members, voters::shape)?);
         rig.set_election(ELECTION)?;
-        rig.start_all()?;
-        rig.ready(PATIENCE).await?;
+        rig.up_led_by_first().await?;
         let office = both_in_office(&poller(&rig)).await?;
         assert_eq!(office, Office::new(1, PRIMARY, &[BACKUP]));
         let mut scene = Scene { voters: Vec::new(), rig, places, hosts, opened: 0, is_over: false };
@@ -160,54 +157,38 @@ impl Scene {
     }
 
     async fn logged(&self, node: u16, text: &str) -> Result<(), Failed> {
-        let log = || self.rig.log(NodeId(node));
-        let why = || format!("node {node} has not logged \"{text}\":\n{}", log());
-        voters::until(|| if log().contains(text) { Ok(()) } else { Err(why()) }).await
+        self.rig.wait_for_log(NodeId(node), text).await
     }
 
     /// Returns the roles of the members according to `poll status`. `-` stands for no answer.
     async fn roles(&self) -> Result<Vec<String>, Failed> {
-        let (_, told, why) = Desk::here(&self.rig).said(&["status", "--json"]).await?;
-        let told: Value = serde_json::from_str(&told).map_err(|_| format!("{told}\n{why}"))?;
-        let nodes = told["nodes"].as_array().ok_or("no nodes")?;
+        let output = Desk::here(&self.rig).command(&["status", "--json"]).run_async().await?;
+        let told = output.json();
+        let nodes = told["nodes"].as_array().ok_or_else(|| format!("no nodes: {output:?}"))?;
         Ok(nodes.iter().map(|node| node["role"].as_str().unwrap_or("-").to_owned()).collect())
     }
 
     /// Waits until `poll status` shows these roles.
     async fn shows(&self, roles: [&str; 3]) -> Result<(), Failed> {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            let found = self.roles().await?;
-            if found == roles {
-                return Ok(());
-            }
-            if Instant::now() > until {
-                return Err(format!("{found:?}, not {roles:?}").into());
-            }
-        }
+        until(&format!("the roles are {roles:?}"), async || Ok(self.roles().await? == roles)).await
     }
 
     /// Waits until one member is primary and another has joined it as backup.
     async fn settled(&self) -> Result<Office, Failed> {
-        let until = Instant::now() + PATIENCE;
-        loop {
+        let has_each_role = async || {
             let mut roles = self.roles().await?;
             roles.sort();
-            if roles == ["backup", "primary", "witness"] {
-                return both_in_office(&poller(&self.rig)).await;
-            }
-            if Instant::now() > until {
-                return Err(format!("{roles:?}").into());
-            }
-        }
+            Ok(roles == ["backup", "primary", "witness"])
+        };
+        until("each member has its role", has_each_role).await?;
+        both_in_office(&poller(&self.rig)).await
     }
 
     /// Runs a command on this host, and checks that it reports since when there is no quorum.
     async fn is_refused(&self, enter: &[String], words: &[&str]) -> Result<String, Failed> {
-        let said = Desk::at(&self.rig, enter, "2s").said(words).await?;
-        assert_eq!(said.0, UNAVAILABLE, "{said:?}");
-        assert!(said.2.contains("no quorum since ") && said.2.contains(" UTC"), "{said:?}");
-        Ok(said.1)
+        let output = Desk::at(&self.rig, enter, "2s").command(words).run_async().await?;
+        assert!(output.err.contains(" UTC"), "{output:?}");
+        Ok(output.fails(exit::UNAVAILABLE, "no quorum since ")?.out)
     }
 
     fn heal(&self) -> Result<(), Failed> {
@@ -247,6 +228,8 @@ async fn link(data: PathBuf) -> Result<(), Failed> {
     let mut scene = Scene::set(&data, "random").await?;
     let stream = scene.stream();
     let pair = [PRIMARY, BACKUP];
+    // A primary is suspended at its start if the others start late.
+    let before = scene.rig.log(NodeId(PRIMARY)).len();
     scene.hosts.cut(|from, to| pair.contains(&from) && pair.contains(&to))?;
     let alone = Office::new(1, PRIMARY, &[]);
     scene.announced(&alone).await?;
@@ -260,7 +243,8 @@ async fn link(data: PathBuf) -> Result<(), Failed> {
     scene.logged(BACKUP, "no longer suspended").await?;
     scene.shows(["primary", "backup", "witness"]).await?;
     scene.heard(&[office.clone(), alone, office.clone()])?;
-    assert!(!scene.rig.log(NodeId(PRIMARY)).contains("suspended"), "the primary has a quorum");
+    let log = scene.rig.log(NodeId(PRIMARY));
+    assert!(!log[before..].contains("suspended"), "the primary has a quorum");
     scene.finish(stream, &office, "link").await
 }
 
@@ -343,8 +327,8 @@ async fn way_back(data: PathBuf) -> Result<(), Failed> {
     scene.cut_off(&[BACKUP])?;
     let alone = Office::new(1, PRIMARY, &[]);
     scene.announced(&alone).await?;
-    scene.heal()?;
-    scene.hosts.sever(BACKUP, PRIMARY)?;
+    assert!(scene.hosts.dropped()? > 0, "nothing was cut");
+    scene.hosts.heal_except(BACKUP, PRIMARY)?;
     sleep(ELECTION * 2).await;
     scene.shows(["primary", "joining", "witness"]).await?;
     scene.heal()?;

@@ -1,4 +1,4 @@
-//! The demonstration by views on five hosts, one trial for each step. Each host has its own
+//! The demonstration by views on five hosts, one test for each step. Each host has its own
 //! address, and packet filters on the hosts drop packets in the steps with loss.
 //!
 //! The play makes the checks: see `views`, where the same steps run on the loopback.
@@ -7,14 +7,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use indelible::demo::views::{self, Ground, Step};
-use indelible::local::{self, Rig};
+use indelible::apps::demo::views::{self, Ground, Step};
+use indelible::tools::local::{self, Rig};
 use libtest_mimic::Failed;
 
 use super::Play;
 use super::network::Hosts;
-use crate::history::PROGRAM;
 use crate::scale;
+use crate::support::PROGRAM;
 
 /// The number of replicas that may be dead.
 const F: u16 = 2;

@@ -1,4 +1,4 @@
-//! A page without a browser, by the rules of `src/web/page/session.js`.
+//! A page without a browser, by the rules of `src/apps/web/page/session.js`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -119,7 +119,7 @@ fn one_history(prints: &[Print], logs: &[Log]) -> Result<(), String> {
     Ok(())
 }
 
-pub(crate) fn trials() -> Vec<Trial> {
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("scripts::a_flawless_answer_passes", || {
             for seed in 0..200 {

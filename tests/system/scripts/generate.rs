@@ -329,8 +329,8 @@ impl Author {
     }
 }
 
-/// Returns the trials of this module, which check that the scripts are worth running.
-pub(crate) fn trials() -> Vec<Trial> {
+/// Returns the tests of this module, which check that the scripts are worth running.
+pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("scripts::a_seed_is_a_script", || {
             assert_eq!(Script::draw(7).lines, Script::draw(7).lines);

@@ -82,6 +82,15 @@ impl TestCluster {
         Ok(())
     }
 
+    /// Like [`TestCluster::up`], and node 0 leads, however slowly it starts.
+    pub(crate) async fn up_led_by_first(&mut self) -> Result<(), Failed> {
+        self.start(NodeId(0))?;
+        self.answers(NodeId(0), PATIENCE).await?;
+        self.up().await?;
+        assert_eq!(self.wait_for_leader().await?, NodeId(0), "the first leader");
+        Ok(())
+    }
+
     /// Returns the path of a file in the folder of the cluster.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder().join(name)

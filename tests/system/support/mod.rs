@@ -19,7 +19,6 @@ use tokio::task::LocalSet;
 pub(crate) use self::cluster::{TestCluster, options};
 pub(crate) use self::program::{Child, Output, PROGRAM, Run, command, exit, indelible};
 use crate::need::{self, Need};
-use crate::scale;
 
 /// The deadline of each wait. It is generous, because the machine may be busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -39,10 +38,7 @@ pub(crate) fn test_if(
     needs: &'static [Need],
     body: impl AsyncFnOnce() -> Result<(), Failed> + Send + 'static,
 ) -> Trial {
-    need::trial(name, needs, move || {
-        let _beside = scale::beside();
-        block_on(body())
-    })
+    need::test(name, needs, move || block_on(body()))
 }
 
 /// Runs a future on this thread, inside a `LocalSet`.

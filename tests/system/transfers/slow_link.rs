@@ -5,13 +5,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use indelible::local::ports::Ports;
+use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 
 use super::RECEIVER;
 use super::throttle::Throttle;
 use crate::history::{self, Teller};
-use crate::run;
+use crate::support::TestCluster;
 
 /// The missed messages: 100 for the snapshot, and 45 that follow it in the log.
 const MESSAGES: u64 = 145;
@@ -21,8 +21,7 @@ const BYTES_PER_SECOND: u64 = 500_000;
 const DELAY: Duration = Duration::from_millis(80);
 
 pub(super) async fn catch_up() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = history::rig(3, data.path()).await?;
+    let mut rig = TestCluster::running(3, &history::PACE).await?;
     rig.kill(RECEIVER);
     let end = history::end(&mut rig).await;
     let mut teller = Teller::new(&rig);
@@ -31,7 +30,7 @@ pub(super) async fn catch_up() -> Result<(), Failed> {
         teller.say(1, MESSAGE_BYTES as usize).await?;
     }
     history::all_show(&mut rig, 2, |status| status.trimmed > end).await?;
-    let listed: SocketAddr = rig.cluster().nodes[usize::from(RECEIVER.0)].address.parse()?;
+    let listed: SocketAddr = rig.address(RECEIVER).parse()?;
     let ports = Ports::reserve(1)?;
     let link = Throttle::start(listed.port(), ports.port(0), BYTES_PER_SECOND, DELAY)?;
     let direct = SocketAddr::new(link.address().ip(), ports.port(0));

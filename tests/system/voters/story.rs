@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use indelible::cluster::Cluster;
-use indelible::local::Rig;
+use indelible::tools::local::Rig;
 use libtest_mimic::Failed;
 
 use super::WITNESS;
