@@ -32,7 +32,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// the node needs [`Event::Clock`](super::Event::Clock).
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
-        self.executor.machine().deadline()
+        self.executor.deadline()
     }
 
     /// Proposes a wake-up if the deadline has passed, once for each deadline and leadership.

@@ -81,7 +81,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// deadline to track, and no other command is pending.
     fn prove_office(&mut self, ballot: Ballot) -> Vec<Input> {
         let has_leases = self.executor.sessions().leased().next().is_some();
-        let counts = has_leases || self.executor.machine().deadline().is_some();
+        let counts = has_leases || self.deadline().is_some();
         let is_idle = self.replica.is_ready() && self.replica.outstanding() == 0;
         if !counts || !is_idle || self.leasing.proved == Some(ballot) {
             return Vec::new();

@@ -252,10 +252,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 inputs.push(Input::Message(envelope));
             }
             Event::Request(request) => {
-                inputs.extend(self.admit_request(self.by_the_rules(request), outputs));
+                inputs.extend(self.admit_request(self.executor.admit(request), outputs));
             }
             Event::Post(request) => {
-                inputs.extend(self.pass_on(self.by_the_rules(request), outputs));
+                inputs.extend(self.pass_on(self.executor.admit(request), outputs));
             }
             Event::Query { id, body } => inputs.push(self.ask(Asked::Query(id, body))),
             Event::KeepAlive { client, id } => inputs.push(self.ask(Asked::Alive(client, id))),
@@ -280,11 +280,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Event::Members(at, members) => inputs.push(Input::Members(at, members)),
         }
         Ok(())
-    }
-
-    /// The request with its command as the service admits it.
-    fn by_the_rules(&self, request: Request) -> Request {
-        Request { body: self.executor.machine().admit(&request.body), ..request }
     }
 
     /// Registers a question to answer once a quorum has confirmed that this node still leads.

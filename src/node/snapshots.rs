@@ -20,7 +20,7 @@ use super::transfer::{self, Arrived, Offered, Parcel, Transfer};
 use super::witness::Logged;
 use super::{Node, Output};
 use crate::paxos::{Command, Envelope, Input, Message, NodeId, Observed, Observer, Slot, Wal};
-use crate::rsm::executor::CHECKPOINT_SLOTS;
+use crate::rsm::executor::{CHECKPOINT_SLOTS, SnapshotTimer};
 use crate::rsm::{ArchiveError, Extent, Snapshot, SnapshotToken, StateMachine};
 use crate::wire::client::{self, Refusal};
 use crate::wire::codec;
@@ -142,6 +142,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub fn keep_log_within(&mut self, log_bytes: u64) {
         self.schedule.due = LogLimit::new(self.schedule.pace, log_bytes);
         self.count_log();
+    }
+
+    /// Reports all later snapshots to this timer, including those of checkpoints and backups.
+    pub(crate) fn time_snapshots(&mut self, timer: Arc<dyn SnapshotTimer>) {
+        self.executor.time_snapshots(timer);
     }
 
     /// Counts the commands that a starting node has applied since its newest snapshot.

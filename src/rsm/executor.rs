@@ -5,15 +5,18 @@
 //! executor also hashes the service's state and the archive, and nodes compare the results.
 //! Sessions are not hashed: they may be large, and their effects appear in the other parts.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::archive::Archive;
 use super::archive_store::{ArchiveError, Extent};
+use super::call::Call;
 use super::hash::Rolling;
 use super::machine::{Context, Notice, StateMachine};
 use super::sessions::{Outcome, Sessions};
 use super::snapshot::Snapshot;
-use crate::paxos::{ClientId, Command, Digest, RequestNumber, Slot};
+use crate::paxos::{ClientId, Command, Digest, Request, RequestNumber, Slot};
 
 /// A state machine with its sessions and its archive, and the number of slots applied.
 #[derive(Clone, Debug)]
@@ -29,6 +32,16 @@ pub struct Executor<M> {
     checkpoint: Option<Digest>,
     /// The checkpoints passed since the last call of `take_checkpoints`.
     passed: Vec<Digest>,
+    timer: Option<Arc<dyn SnapshotTimer>>,
+}
+
+/// Measures the time that snapshots take, since the executor has no clock.
+pub(crate) trait SnapshotTimer: std::fmt::Debug + Send + Sync {
+    /// Marks the beginning of a snapshot.
+    fn start(&self);
+
+    /// Marks the end of a snapshot, in which the service's state has this size.
+    fn stop(&self, bytes: usize);
 }
 
 /// The result of applying a slot.
@@ -80,6 +93,7 @@ impl<M: StateMachine> Executor<M> {
             checkpoint_slots: CHECKPOINT_SLOTS,
             checkpoint: None,
             passed: Vec::new(),
+            timer: None,
         }
     }
 
@@ -89,11 +103,23 @@ impl<M: StateMachine> Executor<M> {
         Executor { checkpoint_slots, ..self }
     }
 
+    /// Reports all later snapshots to this timer, including those of checkpoints.
+    pub(crate) fn time_snapshots(&mut self, timer: Arc<dyn SnapshotTimer>) {
+        self.timer = Some(timer);
+    }
+
+    /// Returns the request with the command that the service admits in place of the client's.
+    pub(crate) fn admit(&self, request: Request) -> Request {
+        let call = self.call("admit").by(request.client);
+        Request { body: call.run(|| self.machine.admit(&request.body)), ..request }
+    }
+
     /// Applies the command of the next slot and returns the result.
     ///
     /// # Panics
     ///
-    /// If `slot` is not the next slot (R2: commands are applied in slot order).
+    /// If `slot` is not the next slot (R2: commands are applied in slot order), or if the state
+    /// machine panics. The executor must not be used afterwards.
     pub fn apply(&mut self, slot: Slot, command: &Command) -> Applied {
         assert_eq!(slot, self.applied, "R2: commands are applied in slot order, without a gap");
         let Executor { machine, archive, sessions, time_ms, .. } = self;
@@ -109,7 +135,8 @@ impl<M: StateMachine> Executor<M> {
                 (context.session, context.time_ms) = (client, *time_ms);
                 let outcome = sessions.apply(slot, request, |ttl_ms| {
                     context.ttl_ms = ttl_ms;
-                    Bytes::from(machine.apply(&mut context, &request.body))
+                    let call = Call::of("apply").at(slot).by(client);
+                    Bytes::from(call.run(|| machine.apply(&mut context, &request.body)))
                 });
                 SlotEffect::Request { client, number, outcome }
             }
@@ -117,14 +144,14 @@ impl<M: StateMachine> Executor<M> {
                 if let Some(ttl_ms) = sessions.end(slot, *client) {
                     (context.session, context.ttl_ms, context.time_ms) =
                         (*client, ttl_ms, *time_ms);
-                    machine.end(&mut context);
+                    Call::of("end").at(slot).by(*client).run(|| machine.end(&mut context));
                 }
                 SlotEffect::Ended(*client)
             }
             Command::Wake(at_ms) => {
                 *time_ms = (*at_ms).max(*time_ms);
                 context.time_ms = *time_ms;
-                machine.wake(&mut context);
+                Call::of("wake").at(slot).run(|| machine.wake(&mut context));
                 SlotEffect::Nothing
             }
         };
@@ -137,15 +164,15 @@ impl<M: StateMachine> Executor<M> {
     /// A snapshot of everything applied.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot {
+        self.with_machine_snapshot(|machine| Snapshot {
             applied: self.applied,
             time_ms: self.time_ms,
             hash: self.hash.value(),
             checkpoint: self.checkpoint,
             archive: self.archive.extent(),
             sessions: self.sessions.clone(),
-            machine: Bytes::from(self.machine.snapshot()),
-        }
+            machine: Bytes::from(machine),
+        })
     }
 
     /// Continues from a snapshot. The archive must already hold the entries named in the snapshot.
@@ -163,8 +190,13 @@ impl<M: StateMachine> Executor<M> {
     /// Continues from a snapshot like [`restore`](Executor::restore). After an error, the executor
     /// must not be used any more.
     pub(crate) fn try_restore(&mut self, snapshot: &Snapshot) -> Result<(), ArchiveError> {
-        let unreadable = |why: String| ArchiveError::unreadable(snapshot.applied, &why);
-        self.machine.try_restore(&snapshot.machine).map_err(unreadable)?;
+        self.restore_state(snapshot).map_err(|why| ArchiveError::unreadable(snapshot.applied, &why))
+    }
+
+    /// Like [`try_restore`](Executor::try_restore), with the service's own reason as the error.
+    pub(super) fn restore_state(&mut self, snapshot: &Snapshot) -> Result<(), String> {
+        let call = Call::of("try_restore").at(snapshot.applied);
+        call.run(|| self.machine.try_restore(&snapshot.machine))?;
         self.sessions = snapshot.sessions.clone();
         (self.applied, self.time_ms) = (snapshot.applied, snapshot.time_ms);
         self.hash = Rolling::from_value(snapshot.hash);
@@ -179,7 +211,17 @@ impl<M: StateMachine> Executor<M> {
     /// Answers a query from the current state.
     #[must_use]
     pub fn query(&self, query: &[u8]) -> Bytes {
-        Bytes::from(self.machine.query(query, &self.archive))
+        Bytes::from(self.call("query").run(|| self.machine.query(query, &self.archive)))
+    }
+
+    /// The next deadline of the service, in milliseconds since 1970.
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        self.call("deadline").run(|| self.machine.deadline())
+    }
+
+    /// The service's own hash of its state, if it keeps one.
+    pub(super) fn state_hash(&self) -> Option<u64> {
+        self.call("state_hash").run(|| self.machine.state_hash())
     }
 
     /// The slot up to which everything is applied.
@@ -228,6 +270,21 @@ impl<M: StateMachine> Executor<M> {
         &self.machine
     }
 
+    /// Describes a call of the state machine between two slots.
+    fn call(&self, method: &'static str) -> Call {
+        Call::of(method).at(self.applied)
+    }
+
+    /// Passes the service's snapshot to `then`. The timer measures both.
+    fn with_machine_snapshot<T>(&self, then: impl FnOnce(Vec<u8>) -> T) -> T {
+        self.timer.iter().for_each(|timer| timer.start());
+        let machine = self.call("snapshot").run(|| self.machine.snapshot());
+        let bytes = machine.len();
+        let result = then(machine);
+        self.timer.iter().for_each(|timer| timer.stop(bytes));
+        result
+    }
+
     fn hash_slot(&mut self, slot: Slot, command: &Command, applied: &Applied) {
         let hash = &mut self.hash;
         hash.mix(&slot.0.to_le_bytes());
@@ -269,9 +326,13 @@ impl<M: StateMachine> Executor<M> {
     /// The hash of everything: commands, replies, the service's state and the archive.
     fn state(&self, archive: Extent) -> Digest {
         let mut hash = self.hash;
-        let machine = self.machine.snapshot();
-        hash.mix(&(machine.len() as u64).to_le_bytes());
-        hash.mix(&machine);
+        match self.state_hash() {
+            Some(own) => hash.mix(&own.to_le_bytes()),
+            None => self.with_machine_snapshot(|machine| {
+                hash.mix(&(machine.len() as u64).to_le_bytes());
+                hash.mix(&machine);
+            }),
+        }
         for part in [archive.end.0, archive.entries, archive.bytes, archive.hash] {
             hash.mix(&part.to_le_bytes());
         }
@@ -281,14 +342,16 @@ impl<M: StateMachine> Executor<M> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use super::*;
-    use crate::paxos::Request;
 
     /// A state machine whose replies reveal nothing about its state.
     #[derive(Default)]
     struct Silent {
         held: u8,
         archives: bool,
+        hashes: bool,
     }
 
     impl StateMachine for Silent {
@@ -308,13 +371,17 @@ mod tests {
             if self.archives { Vec::new() } else { vec![self.held] }
         }
 
+        fn state_hash(&self) -> Option<u64> {
+            self.hashes.then_some(self.held.into())
+        }
+
         fn restore(&mut self, snapshot: &[u8]) {
             self.held = snapshot.first().copied().unwrap_or(0);
         }
     }
 
     fn executor(held: u8, archives: bool) -> Executor<Silent> {
-        Executor::new(Silent { held, archives }).with_checkpoints(3)
+        Executor::new(Silent { held, archives, hashes: false }).with_checkpoints(3)
     }
 
     fn apply(executor: &mut Executor<Silent>, slots: std::ops::Range<u64>) {
@@ -344,6 +411,40 @@ mod tests {
             assert_eq!(slots, [3, 6]);
             assert!(one.iter().zip(&other).all(|(one, other)| one.hash != other.hash));
         }
+    }
+
+    /// A timer that records the size of each snapshot.
+    #[derive(Debug, Default)]
+    struct Sizes(Mutex<Vec<usize>>);
+
+    impl SnapshotTimer for Sizes {
+        fn start(&self) {
+            self.0.lock().expect("no panic").push(0);
+        }
+
+        fn stop(&self, bytes: usize) {
+            *self.0.lock().expect("no panic").last_mut().expect("started") = bytes;
+        }
+    }
+
+    /// Fails if a checkpoint ignores the service's own hash or takes a snapshot beside it, or if
+    /// the timer misses the snapshots of checkpoints or the others.
+    #[test]
+    fn a_state_hash_replaces_the_snapshots_of_checkpoints() {
+        let run = |held, hashes| {
+            let machine = Silent { held, archives: false, hashes };
+            let (mut executor, sizes) =
+                (Executor::new(machine).with_checkpoints(3), Arc::default());
+            executor.time_snapshots(Arc::<Sizes>::clone(&sizes));
+            apply(&mut executor, 0..6);
+            let snapshot = executor.snapshot();
+            let timed = sizes.0.lock().expect("no panic").clone();
+            executor.restore(&snapshot);
+            assert_eq!(executor.checkpoint(), snapshot.checkpoint);
+            (timed, snapshot.checkpoint)
+        };
+        assert_eq!((run(0, false).0, run(0, true).0), (vec![1, 1, 1], vec![1]));
+        assert_ne!(run(0, true).1, run(1, true).1);
     }
 
     /// Fails if a restored executor drops the snapshot's checkpoint, or trusts it although the

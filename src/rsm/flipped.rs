@@ -76,6 +76,10 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
         self.machine.snapshot()
     }
 
+    fn state_hash(&self) -> Option<u64> {
+        self.machine.state_hash()
+    }
+
     fn restore(&mut self, snapshot: &[u8]) {
         self.machine.restore(snapshot);
     }
@@ -105,7 +109,17 @@ mod tests {
             Vec::new()
         }
 
+        fn state_hash(&self) -> Option<u64> {
+            Some(7)
+        }
+
         fn restore(&mut self, _snapshot: &[u8]) {}
+    }
+
+    /// Fails if the trait's default hides the hash of the wrapped machine.
+    #[test]
+    fn the_state_hash_is_forwarded() {
+        assert_eq!(Flipped::new(Keeper, None).state_hash(), Some(7));
     }
 
     /// Fails if the bit flips at another slot, or at every slot.

@@ -10,7 +10,12 @@ use crate::paxos::{ClientId, Slot};
 ///
 /// Commands and queries cannot fail: a user's mistake gets a reply. The same commands in the
 /// same slots must always give the same state, replies and archive on every node. So a service uses
-/// no clock, no random numbers and no iteration over hash maps.
+/// no clock, no random numbers and no iteration over hash maps. [`check`](super::check()) tests
+/// that.
+///
+/// A panic stops the node, with an error that names the method, the slot and the session. A node
+/// never skips a decided command, so a panic in [`apply`](StateMachine::apply) stops every replica,
+/// and again at each start, until the program is fixed.
 pub trait StateMachine {
     /// The name of the service. A client made for one service disconnects from nodes that run
     /// another, or whose service has no name.
@@ -31,7 +36,8 @@ pub trait StateMachine {
         |_, _| Ok(())
     }
 
-    /// Applies one command, which may consist of any bytes, and returns the reply.
+    /// Applies one command, which may consist of any bytes, and returns the reply. A reply of 1 MiB
+    /// or more does not reach the client, which gets an error although the command is applied.
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8>;
 
     /// Frees the resources of a session. The executor calls this method once when the session is
@@ -50,12 +56,24 @@ pub trait StateMachine {
     /// returning it from [`deadline`](StateMachine::deadline).
     fn wake(&mut self, _context: &mut Context<'_>) {}
 
-    /// Answers a query, which may consist of any bytes, without changing anything.
+    /// Answers a query, which may consist of any bytes, without changing anything. The answer must
+    /// be shorter than 1 MiB, like a reply.
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8>;
 
     /// The whole state except the archive. A snapshot must be small, and identical on every node
     /// that has applied the same commands: a node whose snapshot differs from the majority's stops.
+    /// The call blocks the node, so keep the state below about 10 MB.
     fn snapshot(&self) -> Vec<u8>;
+
+    /// Returns a hash of the whole state except the archive, if the service keeps one up to date.
+    /// Nodes then compare this hash at each checkpoint, and take no snapshot for it.
+    ///
+    /// The hash must depend only on the state, also after a restore. Nodes with different hash
+    /// functions differ, and stop: choose one before the cluster's first start. A state machine
+    /// that wraps another must forward this method.
+    fn state_hash(&self) -> Option<u64> {
+        None
+    }
 
     /// Replaces the state with a snapshot made by [`snapshot`](StateMachine::snapshot). Nodes call
     /// [`try_restore`](StateMachine::try_restore), so a service that has it can unwrap it here.
@@ -110,7 +128,7 @@ impl<'a> Context<'a> {
     }
 
     /// Sends a notice to a session. Every node to which the client is connected delivers the
-    /// notice, so it may arrive twice or never.
+    /// notice, so it may arrive twice or never. A notice of 1 MiB or more never arrives.
     pub fn tell(&mut self, session: ClientId, body: Vec<u8>) {
         self.notices.push(Notice { session, body: Bytes::from(body) });
     }

@@ -23,6 +23,8 @@ mod stats;
 mod tests;
 pub mod transport;
 
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -35,6 +37,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::cluster::Cluster;
 use crate::node::{self, Node, Storage};
 use crate::paxos::{Config, Timing, Wal};
+use crate::rsm::call::{Call, panic_message};
 use crate::rsm::{ArchiveStore, Guard, SnapshotStore, StateMachine};
 use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Store};
@@ -51,6 +54,7 @@ use event_loop::peers::Peers;
 use event_loop::progress::Progress;
 use output::log_file::LogFile;
 use output::log_writer::LogWriter;
+use output::slow_snapshots::SlowSnapshots;
 use output::trace_file::TraceFile;
 use stats::recorder::StatsRecorder;
 use transport::address_book::AddressBook;
@@ -94,7 +98,7 @@ pub enum Error<E: std::error::Error> {
     /// The node is not a member of the cluster.
     #[error("node {0} is not in the cluster file")]
     Stranger(u16),
-    /// The operating system refused something.
+    /// The operating system refused something, or the state machine or the node panicked.
     #[error("{0}")]
     System(#[from] std::io::Error),
 }
@@ -207,8 +211,10 @@ where
         server;
     let beside = storage.found(options.pace)?;
     let Storage { wal, shelf } = storage;
-    let (service, guard) = (machine.service(), machine.guard());
-    let mut node = Node::open(config, wal, beside, machine)?;
+    let service = starting(|| Call::of("service").run(|| machine.service()))?;
+    let guard = starting(|| Call::of("guard").run(|| machine.guard()))?;
+    let mut node = starting(|| Node::open(config, wal, beside, machine))??;
+    node.time_snapshots(Arc::new(SlowSnapshots::new(cluster.election)));
     let config = node.replica().config().clone();
     if config.present().seat(config.node).is_none() && !config.has_removed(config.node) {
         return Err(Error::Stranger(config.node.0));
@@ -281,10 +287,17 @@ where
         meter.watch_callers(&shared.places, &shared.complaints);
     }
     let outcome = attend(listener, &shared, log_writer, end, stop).await;
-    if thread.join().is_err() {
-        return Err(Error::System(std::io::Error::other("the node's thread panicked")));
-    }
+    thread.join().map_err(|payload| panicked("the node's thread", &*payload))?;
     outcome
+}
+
+/// Runs a step of the start that calls the state machine, and turns a panic into an error.
+fn starting<T>(step: impl FnOnce() -> T) -> std::io::Result<T> {
+    catch_unwind(AssertUnwindSafe(step)).map_err(|payload| panicked("the node's start", &*payload))
+}
+
+fn panicked(who: &str, payload: &(dyn Any + Send)) -> std::io::Error {
+    std::io::Error::other(format!("{who} panicked: {}", panic_message(payload)))
 }
 
 /// Accepts connections until the node's thread ends or must end: its log fails, the log file

@@ -19,6 +19,7 @@ use crate::net::dns::limit_unsent;
 use crate::net::tls::{ReadHalf, Stream as Connection};
 use crate::node::Event;
 use crate::paxos::{ClientId, NodeId, Slot};
+use crate::rsm::call::Call;
 use crate::server::Shared;
 use crate::server::event_loop::PAGE_BYTES;
 use crate::server::event_loop::jobs::Job;
@@ -108,7 +109,8 @@ impl Reader {
                 return Err("it speaks for another client".to_owned());
             }
             if let (Some(speaker), Some(request)) = (&self.speaker, message.request())
-                && let Err(why) = speaker.may_send(self.shared.guard, &request.body)
+                && let call = Call::of("guard").by(self.client)
+                && let Err(why) = call.run(|| speaker.may_send(self.shared.guard, &request.body))
             {
                 let (number, why) = (request.number, Refusal::Denied(why));
                 if !self.replies.tell(&FromNode::Rejected { number, why }) {

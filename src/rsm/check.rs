@@ -1,0 +1,341 @@
+//! A test for the author of a service: is the state machine deterministic, does its snapshot hold
+//! the whole state, and does it accept any bytes?
+//!
+//! A first replica applies a generated log, and everything that it shows after each slot is
+//! recorded. A second replica applies the same log later. A third one does so, too, and is restored
+//! from snapshots on the way. A difference in the second replica is nondeterminism. A difference in
+//! the third alone is a flaw of the snapshot.
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use bytes::Bytes;
+use fastrand::Rng;
+
+use super::call::{Call, panic_message};
+use super::caller::Caller;
+use super::executor::{Executor, SlotEffect};
+use super::machine::StateMachine;
+use super::sessions::Outcome;
+use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
+
+/// The pause between the first replica and the others. A clock in seconds advances during it.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The log time of the first slot, in milliseconds since 1970.
+const START_MS: u64 = 1_700_000_000_000;
+
+/// The furthest that log time jumps to reach a deadline: a year.
+const JUMP_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
+
+/// The time to live of each session that is open at a time. The first one never ends.
+const TTL_MS: [u64; 3] = [0, 10_000, 60_000];
+
+/// The minimum number of stray commands.
+const STRAYS_MIN: usize = 256;
+
+/// The number of bytes of a value that an error shows.
+const EXCERPT_BYTES: usize = 48;
+
+/// The first flaw that [`check`] found. The message says what differed, and after which command.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("slot {slot}: {detail}")]
+#[non_exhaustive]
+pub struct CheckError {
+    /// The kind of the flaw.
+    pub flaw: Flaw,
+    /// The slot of the generated log at which the flaw showed.
+    pub slot: Slot,
+    detail: String,
+}
+
+/// A kind of flaw in a state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Flaw {
+    /// Two replicas differ after the same commands.
+    Nondeterminism,
+    /// A replica differs after it was restored from a snapshot, or cannot read the snapshot.
+    Snapshot,
+    /// [`state_hash`](StateMachine::state_hash) misses a change, or differs for equal states.
+    StateHash,
+    /// A method panicked.
+    Panic,
+}
+
+/// Tests that replicas of a state machine stay equal. `make` returns the machine before its first
+/// command.
+///
+/// The log holds `commands` in order, from random sessions. Then it holds them again, among stray
+/// bytes, wake-ups and ends of sessions. Each command also serves as a query, so `commands` may
+/// include queries. After each slot, replicas must agree on the reply, the notices, the archive,
+/// the answer to the query, the snapshot, the deadline and the state hash. The same `seed` gives
+/// the same log.
+///
+/// The check sleeps for one second, to expose clocks, and keeps a snapshot of each slot in memory.
+/// It finds only flaws that these commands bring into one of the compared values.
+///
+/// # Errors
+///
+/// Returns the first flaw.
+pub fn check<M: StateMachine>(
+    make: impl Fn() -> M,
+    commands: impl IntoIterator<Item = impl Into<Bytes>>,
+    seed: u64,
+) -> Result<(), CheckError> {
+    let mut rng = Rng::with_seed(seed);
+    let commands: Vec<Bytes> = commands.into_iter().map(Into::into).collect();
+    let log = record(make(), &commands, &mut rng)?;
+    std::thread::sleep(PAUSE);
+    let mut replica = Executor::new(make());
+    for step in &log {
+        let shown = step.input.catch(|| step.input.apply(&mut replica))?;
+        step.compare(&shown, None)?;
+    }
+    replay_with_restores(&make, &log, &mut rng)?;
+    check_hash_changes(&log)
+}
+
+/// A slot of the generated log.
+struct Input {
+    slot: Slot,
+    command: Command,
+    /// The bytes that the client sent, which also serve as the query. Empty without a client.
+    sent: Bytes,
+}
+
+/// A slot, and the values that the first replica showed after it.
+struct Step {
+    input: Input,
+    shown: Vec<Value>,
+}
+
+/// A compared value with its name.
+type Value = (&'static str, Bytes);
+
+const SNAPSHOT: &str = "the snapshot";
+const STATE_HASH: &str = "the state hash";
+
+/// Generates the log, and applies it to the first replica.
+fn record<M: StateMachine>(
+    machine: M,
+    commands: &[Bytes],
+    rng: &mut Rng,
+) -> Result<Vec<Step>, CheckError> {
+    let mut bodies = commands.to_vec();
+    bodies.push(Bytes::new());
+    for at in 0..commands.len().max(STRAYS_MIN) {
+        let model = commands.get(at % commands.len().max(1));
+        bodies.extend(model.cloned());
+        bodies.push(stray(model.map_or(&[], |model| model), rng));
+    }
+    let (mut replica, mut log) = (Executor::new(machine), Vec::new());
+    let mut generator = Generator { rng, time_ms: START_MS, sessions: [1, 2, 3] };
+    for (at, sent) in bodies.into_iter().enumerate() {
+        if at >= commands.len()
+            && let Some(command) = generator.event(&replica)
+        {
+            let input = Input { slot: replica.applied(), command, sent: Bytes::new() };
+            log.push(Step { shown: input.catch(|| input.apply(&mut replica))?, input });
+        }
+        let request = generator.request(&replica, sent.clone());
+        let mut input =
+            Input { slot: replica.applied(), command: Command::Request(request.clone()), sent };
+        input.command = Command::Request(input.catch(|| admit(&replica, request))?);
+        log.push(Step { shown: input.catch(|| input.apply(&mut replica))?, input });
+    }
+    Ok(log)
+}
+
+/// The random choices of sessions and times.
+struct Generator<'r> {
+    rng: &'r mut Rng,
+    time_ms: u64,
+    /// The numbers of the open sessions, in the order of [`TTL_MS`].
+    sessions: [u32; TTL_MS.len()],
+}
+
+impl Generator<'_> {
+    /// Returns the next request of a random session.
+    fn request<M: StateMachine>(&mut self, replica: &Executor<M>, body: Bytes) -> Request {
+        let at = self.rng.usize(..TTL_MS.len());
+        let client = self.session(at);
+        let number = RequestNumber(replica.sessions().last(client).map_or(1, |last| last.0 + 1));
+        self.time_ms += self.rng.u64(..100);
+        let (ttl_ms, time_ms) = (TTL_MS[at], self.time_ms);
+        Request { client, number, low_water: number, ttl_ms, time_ms, body }
+    }
+
+    /// Sometimes returns a command that no client sends: a wake-up, or the end of a session.
+    fn event<M: StateMachine>(&mut self, replica: &Executor<M>) -> Option<Command> {
+        match self.rng.u8(..16) {
+            0 => {
+                let at = self.rng.usize(1..TTL_MS.len());
+                let ended = self.session(at);
+                self.sessions[at] += TTL_MS.len() as u32;
+                Some(Command::End(ended))
+            }
+            1 | 2 => {
+                let deadline = replica.deadline().filter(|it| *it < self.time_ms + JUMP_MS_MAX)?;
+                self.time_ms = self.time_ms.max(deadline);
+                Some(Command::Wake(self.time_ms))
+            }
+            _ => None,
+        }
+    }
+
+    /// The id of an open session. Its number is in the bits that messages show.
+    fn session(&self, at: usize) -> ClientId {
+        ClientId(u128::from(self.sessions[at]) << 96)
+    }
+}
+
+/// Returns random bytes, or a command that is truncated, extended, or changed in one byte.
+fn stray(model: &[u8], rng: &mut Rng) -> Bytes {
+    let mut bytes = model.to_vec();
+    match rng.u8(..4) {
+        0 => bytes.truncate(rng.usize(..=model.len())),
+        1 => bytes.push(rng.u8(..)),
+        2 if !model.is_empty() => bytes[rng.usize(..model.len())] ^= rng.u8(1..),
+        _ => bytes = (0..rng.usize(..32)).map(|_| rng.u8(..)).collect(),
+    }
+    bytes.into()
+}
+
+/// Passes a request through the methods that a node calls before it proposes it. The guard's
+/// verdict does not count, because nodes without certificates do not ask it.
+fn admit<M: StateMachine>(replica: &Executor<M>, request: Request) -> Request {
+    let caller = Caller { name: "client", is_member: false, admins: &BTreeSet::new() };
+    let guard = || replica.machine().guard()(&caller, &request.body);
+    let _verdict = Call::of("guard").by(request.client).run(guard);
+    replica.admit(request)
+}
+
+/// Applies the log to a replica that is replaced by a restored one after random slots.
+fn replay_with_restores<M: StateMachine>(
+    make: impl Fn() -> M,
+    log: &[Step],
+    rng: &mut Rng,
+) -> Result<(), CheckError> {
+    let mut replica = Executor::new(make());
+    let (mut earlier, mut restored_at) = (None, None);
+    for step in log {
+        let Step { input, .. } = step;
+        step.compare(&input.catch(|| input.apply(&mut replica))?, restored_at)?;
+        if rng.u8(..4) > 0 {
+            continue;
+        }
+        let snapshot = input.catch(|| replica.snapshot())?;
+        replica = Executor::on(make(), replica.archive().clone());
+        // A restart restores into a new machine, and a transfer into one with an earlier state.
+        let lagging = earlier.replace(snapshot.clone()).filter(|_| rng.bool());
+        for snapshot in lagging.iter().chain([&snapshot]) {
+            if let Err(why) = input.catch(|| replica.restore_state(snapshot))? {
+                let what = format!("`try_restore` refuses the machine's own snapshot ({why})");
+                return Err(input.error(Flaw::Snapshot, &what));
+            }
+        }
+        restored_at = Some(input.slot);
+        step.compare(&input.catch(|| input.state(&replica))?, restored_at)?;
+    }
+    Ok(())
+}
+
+/// Checks that the state hash changes whenever the snapshot does.
+fn check_hash_changes(log: &[Step]) -> Result<(), CheckError> {
+    for (before, after) in log.iter().zip(log.iter().skip(1)) {
+        let stays = |name| before.value(name) == after.value(name);
+        if !stays(SNAPSHOT) && stays(STATE_HASH) && after.value(STATE_HASH) != "None" {
+            let what = "the snapshot has changed, but the state hash has not";
+            return Err(after.input.error(Flaw::StateHash, what));
+        }
+    }
+    Ok(())
+}
+
+impl Input {
+    /// Applies this slot, and returns its effects and the state after it.
+    fn apply<M: StateMachine>(&self, replica: &mut Executor<M>) -> Vec<Value> {
+        let applied = replica.apply(self.slot, &self.command);
+        let reply = match applied.fate {
+            SlotEffect::Request { outcome: Outcome::Applied(_, reply), .. } => reply,
+            _ => Bytes::new(),
+        };
+        let notices = applied.notices.iter().flat_map(|notice| {
+            [format!("to {}: ", notice.session).as_bytes(), &notice.body, b"; "].concat()
+        });
+        let entry = replica.archive().page(self.slot, 0).pop().map(|(_, body)| body);
+        let mut shown = vec![
+            ("the reply", reply),
+            ("the list of notices", notices.collect()),
+            ("the archive entry", entry.unwrap_or_default()),
+            ("the archive's extent", replica.archive().extent().to_string().into()),
+        ];
+        shown.extend(self.state(replica));
+        shown
+    }
+
+    /// Returns everything that a replica shows of its state. The hash comes last, so that it takes
+    /// the blame only if all else is equal.
+    fn state<M: StateMachine>(&self, replica: &Executor<M>) -> Vec<Value> {
+        vec![
+            (SNAPSHOT, replica.snapshot().machine),
+            ("the answer to the same bytes as a query", replica.query(&self.sent)),
+            ("the deadline", format!("{:?}", replica.deadline()).into()),
+            (STATE_HASH, format!("{:?}", replica.state_hash()).into()),
+        ]
+    }
+
+    /// Turns a panic into an error.
+    fn catch<T>(&self, run: impl FnOnce() -> T) -> Result<T, CheckError> {
+        let outcome = catch_unwind(AssertUnwindSafe(run));
+        outcome.map_err(|payload| self.error(Flaw::Panic, panic_message(&*payload)))
+    }
+
+    fn error(&self, flaw: Flaw, what: &str) -> CheckError {
+        let input = match &self.command {
+            Command::End(session) => format!("the end of session {session}"),
+            Command::Wake(_) => "a wake-up".to_owned(),
+            _ => format!("the command {}", excerpt(&self.sent, 0)),
+        };
+        CheckError { flaw, slot: self.slot, detail: format!("{what}. The slot holds {input}") }
+    }
+}
+
+impl Step {
+    fn value(&self, name: &str) -> &Bytes {
+        let found = self.shown.iter().find(|(known, _)| *known == name);
+        &found.expect("every step shows all values").1
+    }
+
+    /// Compares the values of another replica, which was last restored after this slot, if ever.
+    fn compare(&self, shown: &[Value], restored_at: Option<Slot>) -> Result<(), CheckError> {
+        let Some((name, found)) = shown.iter().find(|(name, found)| self.value(name) != found)
+        else {
+            return Ok(());
+        };
+        let (flaw, whom) = match restored_at {
+            None => (Flaw::Nondeterminism, "a second replica with the same log".to_owned()),
+            Some(slot) => (Flaw::Snapshot, format!("a replica restored after slot {slot}")),
+        };
+        let expected = self.value(name);
+        let at = expected.iter().zip(found).take_while(|(one, other)| one == other).count();
+        let (expected, found) = (excerpt(expected, at), excerpt(found, at));
+        let what = format!("{name} differs from byte {at} on: {expected}, but {found} on {whom}");
+        Err(self.input.error(if *name == STATE_HASH { Flaw::StateHash } else { flaw }, &what))
+    }
+}
+
+/// Quotes the bytes around an offset.
+fn excerpt(bytes: &[u8], at: usize) -> String {
+    let start = at.saturating_sub(EXCERPT_BYTES / 2);
+    let end = bytes.len().min(start + EXCERPT_BYTES);
+    let dots = |is_cut| if is_cut { ".." } else { "" };
+    format!(
+        "{}\"{}\"{}",
+        dots(start > 0),
+        bytes[start..end].escape_ascii(),
+        dots(end < bytes.len())
+    )
+}

@@ -1,0 +1,82 @@
+//! The warning about slow snapshots.
+//!
+//! A snapshot blocks the node's thread, which also sends the heartbeats. A state that keeps growing
+//! ends in needless elections, so the warning comes well before that.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::rsm::executor::SnapshotTimer;
+
+/// The shortest interval between two warnings.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// Times the snapshots of a node, and warns if one takes a quarter of the election timeout.
+#[derive(Debug)]
+pub(crate) struct SlowSnapshots {
+    election: Duration,
+    times: Mutex<Times>,
+}
+
+#[derive(Debug, Default)]
+struct Times {
+    started: Option<Instant>,
+    warned: Option<Instant>,
+}
+
+impl SlowSnapshots {
+    pub(crate) fn new(election: Duration) -> SlowSnapshots {
+        SlowSnapshots { election, times: Mutex::default() }
+    }
+
+    /// Whether a snapshot that took this long and ends now gets a warning.
+    fn is_due(&self, took: Duration, now: Instant) -> bool {
+        let warned = &mut self.times().warned;
+        let is_due = took >= self.election / 4 && warned.is_none_or(|at| now - at >= INTERVAL);
+        if is_due {
+            *warned = Some(now);
+        }
+        is_due
+    }
+
+    fn times(&self) -> MutexGuard<'_, Times> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SnapshotTimer for SlowSnapshots {
+    fn start(&self) {
+        self.times().started = Some(Instant::now());
+    }
+
+    fn stop(&self, bytes: usize) {
+        let Some(started) = self.times().started.take() else { return };
+        let took = started.elapsed();
+        if self.is_due(took, started + took) {
+            let (millis, election) = (took.as_millis() as u64, self.election.as_millis());
+            tracing::warn!(
+                bytes,
+                millis,
+                "a snapshot of {bytes} bytes blocked this node for {millis} ms, and the election \
+                 timeout is {election} ms. Keep the state smaller, or raise the timeout"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the threshold moves, if warnings are not limited, or if a quick or a suppressed
+    /// snapshot delays the next warning.
+    #[test]
+    fn a_slow_snapshot_warns_once_a_minute() {
+        let (slow, start) = (SlowSnapshots::new(Duration::from_millis(400)), Instant::now());
+        let cases = [(0, 99, false), (1, 100, true), (60, 900, false), (61, 100, true)];
+        for (second, millis, warns) in cases {
+            let now = start + Duration::from_secs(second);
+            assert_eq!(slow.is_due(Duration::from_millis(millis), now), warns, "second {second}");
+        }
+    }
+}
