@@ -46,6 +46,11 @@ impl Feed {
         Feed { pages, cursor, is_paused: false, known: cursor, moved_at: now, hurry: Some(0) }
     }
 
+    /// The first slot that the subscriber has not received.
+    pub(super) fn cursor(&self) -> Slot {
+        self.cursor
+    }
+
     /// Returns the message that starts the stream on a new connection.
     pub(super) fn begin(&mut self, now: Instant) -> ToNode {
         self.hurry = Some(0);

@@ -154,10 +154,11 @@ impl Holdback {
 
     /// Drops the retry that this message answers.
     pub(super) fn on_message(&mut self, message: &FromNode) {
-        if let FromNode::Reply { number, .. } = message {
+        if let FromNode::Reply { number, .. } | FromNode::ReplyTooLong { number, .. } = message {
             self.held.remove(&Key::Request(*number));
             self.is_resent.remove(number);
         } else if let FromNode::Answer { id, result: Ok(_) }
+        | FromNode::AnswerTooLong { id }
         | FromNode::Left { id, result: Ok(_) } = message
         {
             self.held.remove(&Key::Query(*id));

@@ -197,15 +197,13 @@ impl Probe {
         let asked = self.asked;
         // Any linearizable read would do. The answer of the service does not matter.
         let question = ToNode::Query { id: asked, body: Bytes::new() };
-        let answer = self.ask(question, Some(self.patience / 10), |answer| {
-            let FromNode::Answer { id, result } = answer else { return None };
-            (id == asked).then_some(result)
+        let answer = self.ask(question, Some(self.patience / 10), |answer| match answer {
+            FromNode::Answer { id, result } if id == asked => Some(result.is_ok()),
+            FromNode::AnswerTooLong { id } if id == asked => Some(true),
+            _ => None,
         });
-        match answer.await? {
-            // The node has applied everything up to the read before it answered.
-            Ok(_) => Ok(Some(self.status().await?.applied)),
-            Err(_) => Ok(None),
-        }
+        // The node has applied everything up to the read before it answered.
+        if answer.await? { Ok(Some(self.status().await?.applied)) } else { Ok(None) }
     }
 
     /// Returns an encoded [`Snapshot`](crate::rsm::Snapshot) of everything that the node has
@@ -388,17 +386,23 @@ impl Probe {
     /// # Errors
     ///
     /// Fails if the page does not arrive in time, for example because the node has applied nothing
-    /// from that slot on. The probe cannot be used afterwards.
+    /// from that slot on, or if the entry of that slot does not fit into a frame. The probe cannot
+    /// be used afterwards.
     pub async fn page(&mut self, from: Slot) -> Result<Page, LinkError> {
         let question = ToNode::Subscribe { from };
         if self.due != Some(from) {
             self.link.writer.say(&question);
         }
-        let hearing = self.hear(question, Some(self.patience / 10), |told| {
-            let FromNode::Entries { first, next, entries } = told else { return None };
-            (first == from && next > first).then_some(Page { first, next, entries })
+        let hearing = self.hear(question, Some(self.patience / 10), |told| match told {
+            FromNode::Entries { first, next, entries } if first == from && next > first => {
+                Some(Ok(Page { first, next, entries }))
+            }
+            FromNode::EntryTooLong { slot } if slot == from => {
+                Some(Err(format!("the archive entry of slot {slot} does not fit into a frame")))
+            }
+            _ => None,
         });
-        let page = hearing.await?;
+        let page = hearing.await?.map_err(|why| LinkError::Broken(self.address.clone(), why))?;
         self.due = Some(page.next);
         Ok(page)
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::Error;
 use super::retry::{Pace, RetryTimer};
 use crate::paxos::ClientId;
 use crate::wire::client::ToNode;
@@ -20,7 +21,7 @@ pub(super) struct Questions {
 #[derive(Debug)]
 pub(super) enum Asked {
     /// A read of the state machine.
-    Machine(Bytes, oneshot::Sender<Bytes>),
+    Machine(Bytes, oneshot::Sender<Result<Bytes, Error>>),
     /// A question to the leader: how many milliseconds the session has left.
     Lease(ClientId, oneshot::Sender<Option<u64>>),
 }

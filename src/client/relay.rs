@@ -153,7 +153,10 @@ async fn carry(
             tokio::select! {
                 message = link.reader.next() => {
                     let message = message?;
-                    if matches!(message, FromNode::Reply { .. } | FromNode::Notice { .. }) {
+                    if let FromNode::Reply { .. }
+                    | FromNode::ReplyTooLong { .. }
+                    | FromNode::Notice { .. } = message
+                    {
                         // If the client's queue is full, the message still arrives over the
                         // session's own connection.
                         let _ = heard.try_send(message);

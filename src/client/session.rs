@@ -239,7 +239,14 @@ impl Session {
         match message {
             FromNode::Leader(leader) => Advice::Leader(leader),
             FromNode::Queued(number) => self.on_queued(number),
-            FromNode::Reply { number, slot, outcome } => self.on_reply(number, slot, outcome, now),
+            FromNode::Reply { number, slot, outcome } => match outcome {
+                Outcome::Applied(body) => self.on_reply(number, slot, Ok(Some(body)), now),
+                Outcome::Forgotten => self.on_reply(number, slot, Ok(None), now),
+                Outcome::UnknownSession => self.lose(),
+            },
+            FromNode::ReplyTooLong { number, slot } => {
+                self.on_reply(number, slot, Err(Error::REPLY_TOO_LONG), now)
+            }
             FromNode::Rejected { number: RequestNumber(0), why: Refusal::Busy } => {
                 self.keeper.on_busy(now);
                 Advice::Stay
@@ -248,7 +255,14 @@ impl Session {
             FromNode::Entries { first, next, entries } => {
                 self.on_entries(first, next, entries, now)
             }
-            FromNode::Answer { id, result } => self.on_answer(id, result, now),
+            FromNode::EntryTooLong { slot } => {
+                // If the page before the entry was lost, the feed asks for it again.
+                self.feed.take_if(|feed| feed.cursor() == slot);
+                Advice::Stay
+            }
+            FromNode::Answer { id, result: Ok(body) } => self.on_answer(id, Ok(body), now),
+            FromNode::Answer { result: Err(why), .. } => unanswered_since(&why),
+            FromNode::AnswerTooLong { id } => self.on_answer(id, Err(Error::REPLY_TOO_LONG), now),
             FromNode::Pulse => Advice::Stay,
             FromNode::Alive { id } if self.keeper.on_alive(id) => Advice::Onward,
             FromNode::Alive { .. } => Advice::Stay,
@@ -290,18 +304,14 @@ impl Session {
         }
     }
 
+    /// Completes a request that was applied in this slot.
     fn on_reply(
         &mut self,
         number: RequestNumber,
         slot: Slot,
-        outcome: Outcome,
+        body: Result<Option<Bytes>, Error>,
         now: Instant,
     ) -> Advice {
-        let result = match outcome {
-            Outcome::Applied(body) => Ok(Reply { slot, body: Some(body) }),
-            Outcome::Forgotten => Ok(Reply { slot, body: None }),
-            Outcome::UnknownSession => return self.lose(),
-        };
         let Some((mut unanswered, said)) = self.requests.remove(&number) else {
             return Advice::Stay;
         };
@@ -313,7 +323,7 @@ impl Session {
         announce(&mut unanswered.on_queued);
         drop(unanswered.place);
         // The caller may have stopped waiting.
-        let _ = unanswered.on_reply.send(result);
+        let _ = unanswered.on_reply.send(body.map(|body| Reply { slot, body }));
         Advice::Onward
     }
 
@@ -341,18 +351,13 @@ impl Session {
         Advice::Stay
     }
 
-    fn on_answer(&mut self, id: u64, result: Result<Bytes, Refusal>, now: Instant) -> Advice {
-        match result {
-            Ok(body) => {
-                let Some(asked) = self.answered(id, now) else { return Advice::Stay };
-                if let Asked::Machine(_, on_answer) = asked {
-                    // The caller may have stopped waiting.
-                    let _ = on_answer.send(body);
-                }
-                Advice::Onward
-            }
-            Err(why) => unanswered_since(&why),
+    fn on_answer(&mut self, id: u64, result: Result<Bytes, Error>, now: Instant) -> Advice {
+        let Some(asked) = self.answered(id, now) else { return Advice::Stay };
+        if let Asked::Machine(_, on_answer) = asked {
+            // The caller may have stopped waiting.
+            let _ = on_answer.send(result);
         }
+        Advice::Onward
     }
 
     fn on_left(&mut self, id: u64, result: Result<Option<u64>, Refusal>, now: Instant) -> Advice {

@@ -228,6 +228,23 @@ pub enum FromNode {
         /// The members with the first slot that they decide, or the reason why nothing changed.
         result: Result<(Slot, Members), NoChange>,
     },
+    /// Replaces a `Reply` that does not fit into a frame. The request is applied.
+    ReplyTooLong {
+        /// The number of the request.
+        number: RequestNumber,
+        /// The slot of the request.
+        slot: Slot,
+    },
+    /// Replaces an `Answer` that does not fit into a frame.
+    AnswerTooLong {
+        /// The identifier from the query.
+        id: u64,
+    },
+    /// Ends a subscription before an entry that does not fit into a frame.
+    EntryTooLong {
+        /// The slot of the entry.
+        slot: Slot,
+    },
 }
 
 /// The reason why the members stay as they are.

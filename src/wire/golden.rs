@@ -365,6 +365,9 @@ fn from_node(album: &mut Album) {
         FromNode::Guests { id: 9, sessions: vec![request().client] },
         FromNode::Snapshot { id: 11, result: Ok(part) },
         FromNode::Members { id: 12, result: Ok((Slot(9), members())) },
+        FromNode::ReplyTooLong { number, slot: Slot(9) },
+        FromNode::AnswerTooLong { id: 4 },
+        FromNode::EntryTooLong { slot: Slot(9) },
     ];
     for message in all {
         album.add(&format!("from node {}", name_from_node(&message)), &message);
@@ -405,6 +408,9 @@ fn name_from_node(message: &FromNode) -> &'static str {
         FromNode::Guests { .. } => "guests",
         FromNode::Snapshot { .. } => "snapshot",
         FromNode::Members { .. } => "members",
+        FromNode::ReplyTooLong { .. } => "reply too long",
+        FromNode::AnswerTooLong { .. } => "answer too long",
+        FromNode::EntryTooLong { .. } => "entry too long",
     }
 }
 

@@ -54,6 +54,9 @@ pub const BACKUP: u16 = 4;
 /// The first protocol in which nodes check that their logs have not forked.
 const FORK_CHECK: u16 = 5;
 
+/// The first protocol in which a node reports that a reply does not fit into a frame.
+const TOO_LONG: u16 = 5;
+
 /// The newest protocol that this release supports. Protocols 3 and 4 are released, and closed.
 pub const NEWEST: u16 = 5;
 
@@ -178,6 +181,9 @@ impl Since for FromNode {
             | FromNode::Guests { .. } => OLDEST,
             FromNode::Snapshot { .. } => BACKUP,
             FromNode::Members { .. } => CHANGING,
+            FromNode::ReplyTooLong { .. }
+            | FromNode::AnswerTooLong { .. }
+            | FromNode::EntryTooLong { .. } => TOO_LONG,
         }
     }
 }

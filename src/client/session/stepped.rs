@@ -13,7 +13,7 @@ use tokio::time::Instant;
 pub(crate) use super::Advice;
 use super::{Session, Unanswered};
 use crate::client::questions::Asked;
-use crate::client::{Answer, IN_FLIGHT_MAX, Lease, Notice, Reply};
+use crate::client::{Answer, Error, IN_FLIGHT_MAX, Lease, Notice, Reply};
 use crate::paxos::{ClientId, Request, RequestNumber};
 use crate::wire::client::{FromNode, ToNode};
 
@@ -27,7 +27,7 @@ pub(crate) struct Stepped {
     last: RequestNumber,
     window: Arc<Semaphore>,
     replies: Vec<(RequestNumber, oneshot::Receiver<Answer>)>,
-    answer: Option<oneshot::Receiver<Bytes>>,
+    answer: Option<oneshot::Receiver<Result<Bytes, Error>>>,
     notices: broadcast::Receiver<Notice>,
 }
 
@@ -115,7 +115,7 @@ impl Stepped {
             results.extend(result.ok().map(|reply| Delivery::Reply(*number, reply)));
             false
         });
-        if let Some(Ok(body)) = self.answer.as_mut().map(oneshot::Receiver::try_recv) {
+        if let Some(Ok(Ok(body))) = self.answer.as_mut().map(oneshot::Receiver::try_recv) {
             self.answer = None;
             results.push(Delivery::Answer(body));
         }

@@ -2,16 +2,20 @@
 //!
 //! The node's thread adds answers and writes them to the socket (`FrameQueue`). It never waits: the
 //! task of the connection writes what the socket does not take at once.
+//!
+//! A message that does not fit into a frame is replaced here, on its way out (`substitutes`). The
+//! replicated state keeps the whole reply, so it is the same on nodes of all releases.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::net::tls::WriteHalf;
 use crate::server::transport::frame_queue::FrameQueue;
-use crate::wire::client::FromNode;
+use crate::wire::client::{FromNode, Outcome};
 use crate::wire::drop::Dropper;
 use crate::wire::frame;
 use crate::wire::protocol::Since;
@@ -48,6 +52,8 @@ struct Outbox {
     dropper: Dropper,
     /// Whether an answer was added since the last call of `take_spoken`.
     has_spoken: bool,
+    /// The size of the last message that was too long. A retry of it is not logged again.
+    too_long: usize,
 }
 
 impl ReplyQueue {
@@ -56,7 +62,7 @@ impl ReplyQueue {
     pub(crate) fn new(socket: WriteHalf, protocol: u16, dropper: Dropper) -> ReplyQueue {
         let socket = Arc::new(socket);
         let frames = FrameQueue::new(Arc::clone(&socket));
-        let outbox = Mutex::new(Some(Outbox { frames, dropper, has_spoken: false }));
+        let outbox = Mutex::new(Some(Outbox { frames, dropper, has_spoken: false, too_long: 0 }));
         let (left, drained) = (Notify::new(), Notify::new());
         ReplyQueue(Arc::new(Shared { protocol, socket, outbox, left, drained }))
     }
@@ -80,15 +86,23 @@ impl ReplyQueue {
             return true;
         }
         let framed = frame::framed(message);
-        if framed.len() > frame::ANSWER_BYTES_MAX {
+        if framed.len() <= frame::ANSWER_BYTES_MAX {
+            return self.push(outbox, framed);
+        }
+        let (bytes, (what, substitutes)) = (framed.len(), substitutes(message, self.0.protocol));
+        if std::mem::replace(&mut outbox.too_long, bytes) != bytes {
             tracing::error!(
                 target: LOG_TARGET,
-                "an answer of {} bytes fits no frame", framed.len()
+                "{what} is not sent to a client: it needs {bytes} bytes, and a frame holds {}",
+                frame::ANSWER_BYTES_MAX
             );
-            *open = None;
-            self.0.left.notify_one();
-            return false;
         }
+        let mut known = substitutes.iter().filter(|it| it.is_known_to(self.0.protocol));
+        known.all(|substitute| self.push(outbox, frame::framed(substitute)))
+    }
+
+    /// Queues a frame. Returns false if too much is waiting.
+    fn push(&self, outbox: &mut Outbox, framed: Bytes) -> bool {
         let has_room = outbox.frames.bytes() <= ANSWERS_BYTES_MAX;
         if has_room {
             outbox.frames.push(framed);
@@ -169,16 +183,43 @@ impl ReplyQueue {
     }
 }
 
+/// Returns a description of a message that does not fit into a frame, and the messages that replace
+/// it.
+///
+/// Clients before protocol 5 learn that their request is applied, without its reply. They have no
+/// message that fails a query or a subscription alone, so those stay unanswered. A notice is
+/// dropped, which its contract allows.
+fn substitutes(message: &FromNode, protocol: u16) -> (String, Vec<FromNode>) {
+    match *message {
+        FromNode::Reply { number, slot, .. } => {
+            let forgotten = FromNode::Reply { number, slot, outcome: Outcome::Forgotten };
+            let exact = FromNode::ReplyTooLong { number, slot };
+            let reply = if exact.is_known_to(protocol) { exact } else { forgotten };
+            (format!("the reply of slot {slot}"), vec![reply])
+        }
+        FromNode::Answer { id, .. } => {
+            ("the answer to a query".to_owned(), vec![FromNode::AnswerTooLong { id }])
+        }
+        // Only a page with a single entry can be this long. The empty page leads up to that entry.
+        FromNode::Entries { first, ref entries, .. } => {
+            let slot = entries.first().map_or(first, |entry| entry.slot);
+            let before = FromNode::Entries { first, next: slot, entries: Vec::new() };
+            let end = FromNode::EntryTooLong { slot };
+            (format!("the archive entry of slot {slot}"), vec![before, end])
+        }
+        FromNode::Notice { slot, .. } => (format!("a notice of slot {slot}"), Vec::new()),
+        _ => ("an answer".to_owned(), Vec::new()),
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
-    use bytes::Bytes;
     use tokio::io::AsyncReadExt;
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::net::tls::Stream;
     use crate::paxos::{RequestNumber, Slot};
-    use crate::wire::client::Outcome;
     use crate::wire::drop::Loss;
     use crate::wire::protocol::NEWEST;
 

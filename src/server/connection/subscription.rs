@@ -7,8 +7,10 @@ use std::pin::Pin;
 
 use super::reply_queue::ReplyQueue;
 use crate::paxos::Slot;
+use crate::server::event_loop::PAGE_BYTES;
 use crate::server::event_loop::jobs::JobQueue;
 use crate::wire::client::{Entry, FromNode};
+use crate::wire::frame;
 
 /// The position of a client in the archive, and the fetch of its next page.
 pub(crate) struct Subscription {
@@ -65,8 +67,12 @@ impl Subscription {
         let fetched = fetch.await;
         self.fetch = None;
         let (next, entries) = fetched?;
-        self.next = Some(next);
-        self.replies.tell(&FromNode::Entries { first, next, entries }).then_some(())
+        let is_long = entries.iter().any(|entry| entry.body.len() > PAGE_BYTES);
+        let page = FromNode::Entries { first, next, entries };
+        // The stream ends at an entry that fits no frame. The client could use no later page.
+        let fits = !is_long || frame::framed(&page).len() <= frame::ANSWER_BYTES_MAX;
+        self.next = fits.then_some(next);
+        self.replies.tell(&page).then_some(())
     }
 }
 

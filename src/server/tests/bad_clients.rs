@@ -23,7 +23,7 @@ use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, OLDEST};
 
 /// A caller that can send anything.
-struct Stranger(Framed<TcpStream, LengthDelimitedCodec>);
+pub(super) struct Stranger(Framed<TcpStream, LengthDelimitedCodec>);
 
 impl Stranger {
     async fn call(rig: &Rig) -> Stranger {
@@ -44,7 +44,19 @@ impl Stranger {
         stranger
     }
 
-    async fn say<T: Serialize>(&mut self, value: &T) {
+    /// Connects as a client of this protocol, which has introductions.
+    pub(super) async fn speaking(rig: &Rig, client: ClientId, protocol: u16) -> Stranger {
+        let mut stranger = Stranger::call(rig).await;
+        stranger.say(&Hello::new("room", Caller::Client { client }).speaking(protocol)).await;
+        assert!(matches!(stranger.hear().await, Some(Greeting::Welcome { .. })));
+        stranger.hear::<Introduction>().await.expect("introduces itself");
+        let mut introduction = Introduction::own(None);
+        introduction.protocol = protocol;
+        stranger.say(&introduction).await;
+        stranger
+    }
+
+    pub(super) async fn say<T: Serialize>(&mut self, value: &T) {
         self.0.send(frame::seal(value)).await.expect("connected");
     }
 
@@ -53,7 +65,7 @@ impl Stranger {
     }
 
     /// Receives the next message. Returns `None` if the server closed the connection.
-    async fn hear<T: DeserializeOwned>(&mut self) -> Option<T> {
+    pub(super) async fn hear<T: DeserializeOwned>(&mut self) -> Option<T> {
         let heard = timeout(PATIENCE, self.0.next()).await.expect("in time");
         heard?.ok().map(|bytes| frame::open(&bytes).expect("a whole frame"))
     }
@@ -64,7 +76,7 @@ impl Stranger {
     }
 }
 
-fn request(client: u128, number: u64, body: Bytes) -> ToNode {
+pub(super) fn request(client: u128, number: u64, body: Bytes) -> ToNode {
     let (client, number) = (ClientId(client), RequestNumber(number));
     ToNode::Request(Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body })
 }

@@ -1,6 +1,8 @@
 //! Tests of whole servers in one process, with real sockets and with logs in memory.
 
 mod bad_clients;
+mod long_replies;
+mod panics;
 #[cfg(feature = "cli")]
 mod tls;
 
@@ -81,6 +83,21 @@ impl Rig {
     where
         W: Wal<Error: Sync> + Send + 'static,
     {
+        Rig::launch(name, members, allow_faults, wal, tls, || Echo)
+    }
+
+    fn launch<W, M>(
+        name: &str,
+        members: u16,
+        allow_faults: bool,
+        wal: impl Fn(NodeId) -> W,
+        tls: impl Fn(&Cluster, NodeId) -> Option<Tls>,
+        machine: impl Fn() -> M,
+    ) -> Rig
+    where
+        W: Wal<Error: Sync> + Send + 'static,
+        M: StateMachine + Send + 'static,
+    {
         let listeners: Vec<_> =
             (0..members).map(|_| listen("127.0.0.1:0").expect("a port")).collect();
         let member = |(id, listener): (u16, &TcpListener)| Member {
@@ -95,7 +112,7 @@ impl Rig {
         let mut rig = Rig { cluster, tls: Vec::new(), stops: Vec::new(), servers: Vec::new() };
         for (node, listener) in (0..).map(NodeId).zip(listeners) {
             let (stop, stopped) = oneshot::channel();
-            let (cluster, wal) = (rig.cluster.clone(), wal(node));
+            let (cluster, wal, machine) = (rig.cluster.clone(), wal(node), machine());
             let tls = tls(&cluster, node);
             rig.tls.push(tls.clone());
             let options =
@@ -106,12 +123,17 @@ impl Rig {
                 };
                 let storage = Storage { wal, shelf: MemoryArchive::default() };
                 let server = Server::new(&cluster, options).tls(tls);
-                let run = serve(listener, server, storage, Echo, stopped).await;
+                let run = serve(listener, server, storage, machine, stopped).await;
                 run.expect("runs until it is stopped");
             }));
             rig.stops.push(stop);
         }
         rig
+    }
+
+    /// Starts a cluster of this state machine.
+    fn of<M: StateMachine + Send + 'static>(members: u16, machine: impl Fn() -> M) -> Rig {
+        Rig::launch("room", members, false, |_| MemoryWal::default(), |_, _| None, machine)
     }
 
     pub(super) async fn probe(&self, node: NodeId) -> Probe {

@@ -1,0 +1,126 @@
+//! Tests of replies, answers, notices and archive entries that do not fit into a frame.
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::bad_clients::{Stranger, request};
+use super::{PATIENCE, Rig};
+use crate::client::{Client, Error, Options, Reply, Way, new_id};
+use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
+use crate::rsm::{Archive, Context, StateMachine};
+use crate::wire::client::{FromNode, Outcome, ToNode};
+use crate::wire::frame::ANSWER_BYTES_MAX;
+
+/// The longest reply that fits into a frame.
+const LONGEST: usize = ANSWER_BYTES_MAX - 41;
+
+/// Counts its commands. `reply N`, `notice N` and `entry N` produce N bytes of that kind. The query
+/// `count` returns the count, and any other too much.
+#[derive(Default)]
+struct Inflating(u8);
+
+impl StateMachine for Inflating {
+    fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        self.0 += 1;
+        let (kind, size) = str::from_utf8(command).expect("text").split_once(' ').expect("a size");
+        let bytes = vec![self.0; size.parse().expect("a number")];
+        match kind {
+            "notice" => context.tell(context.session, bytes),
+            "entry" => context.archive.append(context.at, bytes.into()),
+            _ => return bytes,
+        }
+        Vec::new()
+    }
+
+    fn query(&self, query: &[u8], _archive: &Archive) -> Vec<u8> {
+        vec![self.0; if query == b"count" { 1 } else { ANSWER_BYTES_MAX }]
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        vec![self.0]
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) {
+        self.0 = snapshot[0];
+    }
+}
+
+async fn within<T>(future: impl Future<Output = T>) -> T {
+    timeout(PATIENCE, future).await.expect("in time")
+}
+
+async fn send(client: &Client, kind: &str, size: usize) -> Result<Reply, Error> {
+    within(client.submit(format!("{kind} {size}").into()).await?.reply()).await
+}
+
+/// Fails if a caller waits for ever, if the command is applied twice or not at all, if the session
+/// ends, or if a reply that fits is refused.
+#[tokio::test]
+async fn a_long_reply_is_an_error_and_the_session_goes_on() {
+    let rig = Rig::of(3, Inflating::default);
+    let options = Options { way: Way::Random, ..Options::default() };
+    let client = Client::open_with(&rig.cluster, new_id(), options);
+    let error = send(&client, "reply", LONGEST + 1).await.expect_err("too long");
+    assert!(matches!(error, Error::REPLY_TOO_LONG));
+    assert!(error.to_string().contains("has executed the request"), "{error}");
+    assert_eq!(within(client.query("all".into())).await, Err(Error::REPLY_TOO_LONG));
+    let longest = send(&client, "reply", LONGEST).await.expect("fits").body.expect("kept");
+    assert_eq!((longest.len(), longest[0]), (LONGEST, 2));
+    assert_eq!(within(client.query("count".into())).await, Ok(Bytes::from_static(&[2])));
+    rig.stop().await;
+}
+
+/// Fails if a subscriber waits for ever or misses an entry without noticing, or if a backup hangs
+/// at the entry or at the answer to its empty query.
+#[tokio::test]
+async fn a_long_entry_ends_a_subscription_right_before_it() {
+    let rig = Rig::of(1, Inflating::default);
+    let client = Client::connect(&rig.cluster);
+    let first = send(&client, "entry", 1).await.expect("applied").slot;
+    send(&client, "reply", 0).await.expect("applied");
+    let long = send(&client, "entry", ANSWER_BYTES_MAX).await.expect("applied").slot;
+    let last = send(&client, "entry", 1).await.expect("applied").slot;
+    let mut pages = client.subscribe(Slot(0)).await.expect("open");
+    let (mut slots, mut next) = (Vec::new(), Slot(0));
+    while let Some(page) = within(pages.recv()).await {
+        slots.extend(page.entries.iter().map(|entry| entry.slot));
+        next = page.next;
+    }
+    assert_eq!((slots, next), (vec![first], long));
+    let mut pages = client.subscribe(long.next()).await.expect("open");
+    assert_eq!(within(pages.recv()).await.expect("goes on").entries[0].slot, last);
+    let mut probe = rig.probe(NodeId(0)).await;
+    assert_eq!(probe.frontier().await, Ok(Some(last.next())));
+    let error = probe.page(long).await.expect_err("too long").to_string();
+    assert!(error.contains(&format!("entry of slot {long} does not fit")), "{error}");
+    rig.stop().await;
+}
+
+/// Fails if a long message of any kind ends the connection, or if a client of release 0.2.0 gets a
+/// message that it does not know or does not learn that its request is applied.
+#[tokio::test]
+async fn a_client_of_protocol_4_keeps_its_connection() {
+    let rig = Rig::of(1, Inflating::default);
+    let client = Client::connect(&rig.cluster);
+    let long = send(&client, "entry", ANSWER_BYTES_MAX).await.expect("applied").slot;
+    send(&client, "entry", 1).await.expect("applied");
+    let mut old = Stranger::speaking(&rig, ClientId(7), 4).await;
+    old.say(&ToNode::Subscribe { from: Slot(0) }).await;
+    old.say(&ToNode::Query { id: 1, body: "all".into() }).await;
+    let mut outcomes = Vec::new();
+    for (number, kind) in [(1, "reply"), (2, "notice")] {
+        old.say(&request(7, number, format!("{kind} {ANSWER_BYTES_MAX}").into())).await;
+        outcomes.push(loop {
+            match old.hear().await.expect("connected") {
+                FromNode::Reply { number: RequestNumber(n), outcome, .. } if n == number => {
+                    break outcome;
+                }
+                FromNode::Entries { next, .. } => assert_eq!(next, long, "nothing beyond"),
+                FromNode::Pulse | FromNode::Queued(_) | FromNode::Leader(_) => (),
+                other => panic!("{other:?}"),
+            }
+        });
+    }
+    assert_eq!(outcomes, [Outcome::Forgotten, Outcome::Applied(Bytes::new())]);
+    rig.stop().await;
+}
