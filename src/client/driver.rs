@@ -50,7 +50,8 @@ const MEMBERS_COUNT: Duration = Duration::from_secs(10);
 const HAS_LEFT: &str = "it has left the cluster";
 
 /// The first and the maximum delay before requests that a node did not accept are sent again.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(800));
+pub(super) const AGAIN: (Duration, Duration) =
+    (Duration::from_millis(25), Duration::from_millis(800));
 
 /// The shortest interval at which the driver checks its timers. Requests do not wait for these
 /// checks.

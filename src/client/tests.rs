@@ -1,6 +1,6 @@
 //! Tests the client against scripted nodes on real sockets.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use super::driver::LEADERLESS;
+use super::driver::{AGAIN, LEADERLESS};
 use super::*;
 use crate::cluster::{ELECTION_DEFAULT, Member, Service};
 use crate::paxos::{self, Config, Incarnation, Seat, Timing};
@@ -218,24 +218,17 @@ async fn the_client_goes_to_the_leader_whoever_names_it() {
 /// Fails if a client waits as long as for a lost message when a new leader was not ready yet.
 #[tokio::test]
 async fn what_the_leader_refuses_is_soon_sent_again() {
+    let backoff = [0, 1, 2, 3, 4, 9].map(|failures| retry::wait(AGAIN.0, AGAIN.1, failures));
+    assert_eq!(backoff.map(|delay| delay.as_millis()), [25, 25, 25, 50, 100, 800]);
     let (cluster, stages) = stages(1).await;
     let client = Client::open(&cluster, ClientId(1));
     let mut scene = stages[0].open(Some(0)).await;
-    let start = Instant::now();
-    // A busy machine may delay any one retry. Without the rule, all of them wait.
-    for number in 1.. {
-        let ticket = client.submit(body("a")).await.expect("taken");
-        assert_eq!(scene.request().await, number);
-        let (refused, why) = (Instant::now(), Refusal::NotLeader(Some(NodeId(0))));
-        scene.say(&FromNode::Rejected { number: RequestNumber(number), why }).await;
-        assert_eq!(scene.request().await, number);
-        if refused.elapsed() < retry::WAIT.0 / 2 {
-            break;
-        }
-        assert!(start.elapsed() < PATIENCE, "each retry waits for the timeout");
-        scene.apply(number, number).await;
-        within(ticket.reply()).await.expect("applied");
-    }
+    let _ticket = client.submit(body("a")).await.expect("taken");
+    assert_eq!(scene.request().await, 1);
+    let why = Refusal::NotLeader(Some(NodeId(0)));
+    scene.say(&FromNode::Rejected { number: RequestNumber(1), why }).await;
+    // A retry after a timeout waits for the answers to its barriers, and this node gives none.
+    while scene.next::<ToNode>().await.expect("the retry of a refusal").request().is_none() {}
 }
 
 /// Fails if each refusal of a long window makes the client send the whole window again.
