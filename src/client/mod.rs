@@ -137,12 +137,28 @@ pub enum Error {
     /// The cluster has forgotten this session, so nobody can say whether the request was applied.
     #[error("the cluster has forgotten this session")]
     UnknownSession,
-    /// The request is longer than any node accepts.
-    #[error("a request of {0} bytes is too long: the limit is {BODY_BYTES_MAX}")]
+    /// The request, of this many bytes, is longer than any node accepts, and was not sent.
+    /// `TooLong(0)` is [`Error::REPLY_TOO_LONG`].
+    #[error("{}", too_long(*.0))]
     TooLong(usize),
     /// The client is closed.
     #[error("the client is closed")]
     Closed,
+}
+
+impl Error {
+    /// The reply or the answer does not fit into a frame of 1 MiB. **A command was applied** all
+    /// the same. The session goes on. This constant also works as a pattern.
+    pub const REPLY_TOO_LONG: Error = Error::TooLong(0);
+}
+
+fn too_long(request_bytes: usize) -> String {
+    match request_bytes {
+        0 => "the service has executed the request, but its reply exceeds 1 MiB".to_owned(),
+        _ => {
+            format!("a request of {request_bytes} bytes is too long: the limit is {BODY_BYTES_MAX}")
+        }
+    }
 }
 
 /// The answer to a request.
@@ -303,7 +319,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if the query is too long or the client is closed.
+    /// Fails if the query or its answer is too long, or if the client is closed.
     pub async fn query(&self, body: Bytes) -> Result<Bytes, Error> {
         if body.len() > BODY_BYTES_MAX {
             return Err(Error::TooLong(body.len()));
@@ -311,7 +327,7 @@ impl Client {
         let (on_answer, answer) = oneshot::channel();
         let wish = DriverRequest::Ask(Asked::Machine(body, on_answer));
         self.wishes.send(wish).await.map_err(|_| Error::Closed)?;
-        answer.await.map_err(|_| Error::Closed)
+        answer.await.unwrap_or(Err(Error::Closed))
     }
 
     /// Returns the remaining time of a session if no more messages come from its client, or `None`
@@ -365,8 +381,9 @@ impl Client {
         self.notices.subscribe()
     }
 
-    /// Subscribes to the archive from a slot on. Each entry arrives once and in order, and the
-    /// stream never ends. A new subscription replaces the previous one.
+    /// Subscribes to the archive from a slot on. Each entry arrives once and in order. A new
+    /// subscription replaces the previous one. The stream ends only before an entry that does not
+    /// fit into a frame of 1 MiB: its slot is the `next` of the last page, or else `from`.
     ///
     /// # Errors
     ///
@@ -444,7 +461,7 @@ impl Ticket {
     ///
     /// # Errors
     ///
-    /// Fails if no reply will come.
+    /// Fails if no reply will come. After [`Error::REPLY_TOO_LONG`], the request is applied.
     pub async fn reply(self) -> Result<Reply, Error> {
         self.reply.await.unwrap_or(Err(Error::Closed))
     }

@@ -76,7 +76,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return Some(Obstacle::Witness);
         }
         let Some(lag) = self.replica.lag_of(node) else { return Some(Obstacle::Silent) };
-        if !self.speaking.one(node, HANDOVER) {
+        if !self.peer_versions.one(node, HANDOVER) {
             return Some(Obstacle::EarlierRelease);
         }
         let is_far = lag >= config.limits.window_slots || self.is_long_catch_up(lag);

@@ -49,14 +49,14 @@ mod tests {
     /// Fails if a silent member counts as active, or if another member's message ends its silence.
     #[test]
     fn silence_lasts_until_one_is_heard() {
-        let mut hearing = LastContact::default();
+        let mut last_contact = LastContact::default();
         let peers = || [NodeId(1), NodeId(2)].into_iter();
-        hearing.pass(100);
-        hearing.hear(NodeId(1));
-        hearing.note_leader(Some(NodeId(1)));
-        hearing.pass(30);
-        hearing.note_leader(None);
-        assert_eq!(hearing.silences(peers()), [(NodeId(1), 30), (NodeId(2), 130)]);
-        assert_eq!(hearing.leaderless(), 30);
+        last_contact.pass(100);
+        last_contact.hear(NodeId(1));
+        last_contact.note_leader(Some(NodeId(1)));
+        last_contact.pass(30);
+        last_contact.note_leader(None);
+        assert_eq!(last_contact.silences(peers()), [(NodeId(1), 30), (NodeId(2), 130)]);
+        assert_eq!(last_contact.leaderless(), 30);
     }
 }

@@ -17,7 +17,7 @@
 //! rules (etcd#15247 shows the failure without them).
 
 use super::leases::Leases;
-use super::{Asked, Node, Output};
+use super::{Node, Output, PendingRead};
 use crate::paxos::{Ballot, ClientId, Command, Input, RequestNumber, Wal};
 use crate::rsm::StateMachine;
 use crate::wire::client::Refusal;
@@ -103,7 +103,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return None;
         }
         if sessions.last(client).is_none() || self.replica.tenure().is_none() {
-            return Some(self.ask(Asked::Alive(client, 0)));
+            return Some(self.ask(PendingRead::Alive(client, 0)));
         }
         if !self.counts_leases() {
             outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));

@@ -95,8 +95,8 @@ mod tests {
     }
 
     /// The slots at which a snapshot is due, for commands of these weights.
-    fn dues(mut due: LogLimit, weights: &[usize]) -> Vec<u64> {
-        let is_due = |(slot, weight): &(u64, &usize)| due.count(Slot(*slot), &command(**weight));
+    fn snapshot_slots(mut limit: LogLimit, weights: &[usize]) -> Vec<u64> {
+        let is_due = |(slot, weight): &(u64, &usize)| limit.count(Slot(*slot), &command(**weight));
         (0..).zip(weights).filter(is_due).map(|(slot, _)| slot + 1).collect()
     }
 
@@ -104,11 +104,11 @@ mod tests {
     /// at a multiple of the slots.
     #[test]
     fn a_snapshot_is_due_by_slots_or_by_bytes() {
-        let due = LogLimit::new(Pace { snapshot_slots: 4, ..Pace::NEVER }, 4000);
-        assert_eq!(dues(due, &[100; 9]), [4, 8]);
-        assert_eq!(dues(due, &[500; 9]), [2, 4, 6, 8]);
-        assert_eq!(dues(due, &[100, 100, 100, 900, 200, 900, 100]), [4, 6]);
-        assert_eq!(dues(due, &[100, 5000, 5000]), [2, 3]);
+        let limit = LogLimit::new(Pace { snapshot_slots: 4, ..Pace::NEVER }, 4000);
+        assert_eq!(snapshot_slots(limit, &[100; 9]), [4, 8]);
+        assert_eq!(snapshot_slots(limit, &[500; 9]), [2, 4, 6, 8]);
+        assert_eq!(snapshot_slots(limit, &[100, 100, 100, 900, 200, 900, 100]), [4, 6]);
+        assert_eq!(snapshot_slots(limit, &[100, 5000, 5000]), [2, 3]);
     }
 
     /// Fails if the margin ignores the size of the commands, keeps one slot too many, or one too

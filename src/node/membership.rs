@@ -99,8 +99,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let config = self.replica.config();
         let is_starting = self.schedule.now < config.timing.election_ticks * CONNECT_ELECTIONS;
         let matters = |it: &NodeId| config.configuration() == 0 && *change != Change::Remove(*it);
-        for node in self.speaking.without(config, CHANGING).filter(matters) {
-            if self.speaking.has_heard(node) {
+        for node in self.peer_versions.without(config, CHANGING).filter(matters) {
+            if self.peer_versions.has_heard(node) {
                 return Err(Unchanged::EarlierRelease(node));
             } else if is_starting {
                 return Err(Unchanged::Unheard(node, config.node));

@@ -6,6 +6,16 @@
 //! and waits only for the disk. This loop batches by design: everything that arrives during one
 //! commit goes into the next.
 //!
+//! | files | subject |
+//! |---|---|
+//! | `event`, `node_message`, `status`, [`trace`] | inputs and outputs of a node |
+//! | `storage`, `recovery` | the start from a store |
+//! | `snapshots`, `log_limit`, `transfer` | log compaction and snapshot transfer |
+//! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
+//! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
+//! | `peer_versions`, `last_contact` | facts about the other members |
+//! | `witness` | a member without a state machine |
+//!
 //! **Architecture invariant:** synchronous, without clocks or sockets. The simulator runs this
 //! code.
 
@@ -70,13 +80,13 @@ pub struct Node<W, M> {
     replica: Replica,
     persister: Persister<W>,
     executor: Executor<M>,
-    asked: BTreeMap<ReadId, Asked>,
+    pending_reads: BTreeMap<ReadId, PendingRead>,
     reads: u64,
     schedule: SnapshotSchedule,
     leasing: Leasing,
     deadlines: Deadlines,
-    hearing: LastContact,
-    speaking: PeerVersions,
+    last_contact: LastContact,
+    peer_versions: PeerVersions,
     /// Inputs to process before all others. The core must know of an installed snapshot before it
     /// can decide any slot below it.
     first: Vec<Input>,
@@ -85,7 +95,7 @@ pub struct Node<W, M> {
 
 /// A question that waits until a quorum has confirmed that this node still leads.
 #[derive(Clone, Debug)]
-enum Asked {
+enum PendingRead {
     /// A query for the state machine, with its id.
     Query(u64, Bytes),
     /// A check whether a client's session has ended, as its request suggests.
@@ -106,7 +116,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub fn open(
         config: Config,
         mut wal: W,
-        beside: RecoveredFiles,
+        files: RecoveredFiles,
         machine: M,
     ) -> Result<Node<W, M>, Error<W::Error>> {
         let state = wal.load().map_err(Error::Log)?;
@@ -115,11 +125,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if !config.is_witness() {
             wal.admit_service(machine.service(), &state).map_err(Error::Log)?;
         }
-        let pace = beside.pace;
-        let older = beside.snapshots.get(1).map(|(slot, _)| Input::Hold(*slot));
+        let pace = files.pace;
+        let older = files.snapshots.get(1).map(|(slot, _)| Input::Hold(*slot));
         let (mut executor, newest) = match config.is_witness() {
-            true => recover_copy(&state, beside, machine)?,
-            false => recover(&state, beside, machine)?,
+            true => recover_copy(&state, files, machine)?,
+            false => recover(&state, files, machine)?,
         };
         check_missing(&state, executor.applied(), &config)?;
         let holds = newest.as_ref().and(older);
@@ -134,13 +144,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             replica,
             persister: Persister::new(wal),
             executor,
-            asked: BTreeMap::new(),
+            pending_reads: BTreeMap::new(),
             reads: 0,
             schedule,
             leasing: Leasing::default(),
             deadlines: Deadlines::default(),
-            hearing: LastContact::default(),
-            speaking: PeerVersions::default(),
+            last_contact: LastContact::default(),
+            peer_versions: PeerVersions::default(),
             first,
             observer: Listener::default(),
         };
@@ -182,7 +192,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             inputs = self.apply(notices, &mut outputs)?;
             inputs.extend(own.into_iter().map(Input::Message));
             if inputs.is_empty() {
-                self.shelve()?;
+                self.flush_archive()?;
                 return Ok(outputs);
             }
         }
@@ -193,7 +203,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// only if it has connected since this node started.
     #[must_use]
     pub fn all_speak(&self, protocol: u16) -> bool {
-        self.speaking.all(self.replica.config(), protocol)
+        self.peer_versions.all(self.replica.config(), protocol)
     }
 
     /// Writes the records that make a later loss detectable. Called in idle moments and at a clean
@@ -247,7 +257,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<(), Arc<ArchiveError>> {
         match event {
             Event::Message(envelope) => {
-                self.hearing.hear(envelope.from);
+                self.last_contact.hear(envelope.from);
                 self.schedule.note_message(&envelope);
                 inputs.push(Input::Message(envelope));
             }
@@ -257,23 +267,25 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Event::Post(request) => {
                 inputs.extend(self.pass_on(self.executor.admit(request), outputs));
             }
-            Event::Query { id, body } => inputs.push(self.ask(Asked::Query(id, body))),
-            Event::KeepAlive { client, id } => inputs.push(self.ask(Asked::Alive(client, id))),
-            Event::Lease { id, session } => inputs.push(self.ask(Asked::Lease(id, session))),
+            Event::Query { id, body } => inputs.push(self.ask(PendingRead::Query(id, body))),
+            Event::KeepAlive { client, id } => {
+                inputs.push(self.ask(PendingRead::Alive(client, id)))
+            }
+            Event::Lease { id, session } => inputs.push(self.ask(PendingRead::Lease(id, session))),
             Event::End(client) => inputs.extend(self.admit_end(client, outputs)),
             Event::Reset(node) => inputs.push(Input::Reset(node)),
             Event::Tick { elapsed } => {
                 inputs.push(Input::Tick { elapsed });
                 self.leasing.pass(elapsed);
-                self.hearing.pass(elapsed);
-                self.hearing.note_leader(self.replica.leader());
-                inputs.extend(self.tick_keeping(elapsed)?);
+                self.last_contact.pass(elapsed);
+                self.last_contact.note_leader(self.replica.leader());
+                inputs.extend(self.tick_snapshots(elapsed)?);
             }
             Event::Clock(time_ms) => self.deadlines.note_clock(time_ms),
             Event::Skip(count) => inputs.push(Input::Skip(count)),
             Event::Heal => inputs.push(Input::Heal),
             Event::Kept(slot, older) => self.on_kept(slot, older, outputs)?,
-            Event::Speaks(node, protocol) => self.speaking.note(node, protocol),
+            Event::Speaks(node, protocol) => self.peer_versions.note(node, protocol),
             Event::Leave(client) => inputs.extend(self.admit_leave(client)),
             Event::Handover(heir) => inputs.push(Input::Handover(heir)),
             Event::Change(members) => inputs.push(Input::Change(members)),
@@ -283,9 +295,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Registers a question to answer once a quorum has confirmed that this node still leads.
-    fn ask(&mut self, asked: Asked) -> Input {
+    fn ask(&mut self, asked: PendingRead) -> Input {
         self.reads += 1;
-        self.asked.insert(ReadId(self.reads), asked);
+        self.pending_reads.insert(ReadId(self.reads), asked);
         Input::Read(ReadId(self.reads))
     }
 
@@ -315,7 +327,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 let had_replies = request.low_water > RequestNumber(1);
                 let opened = last.is_some() || self.replica.has_request_of(client);
                 if had_replies && !opened && self.replica.is_ready() {
-                    return Some(self.ask(Asked::Session(client, number)));
+                    return Some(self.ask(PendingRead::Session(client, number)));
                 }
                 Some(Input::Propose { request, applied: last.unwrap_or(RequestNumber(0)) })
             }
@@ -410,26 +422,30 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     fn answer(&mut self, read: ReadId, rejected: Option<Rejection>, outputs: &mut Vec<Output>) {
-        let Some(asked) = self.asked.remove(&read) else { return };
+        let Some(asked) = self.pending_reads.remove(&read) else { return };
         let why = rejected.map(refusal);
         outputs.push(match (asked, why) {
-            (Asked::Query(id, _), Some(why)) => Output::Answer { id, result: Err(why) },
-            (Asked::Query(id, body), None) => {
+            (PendingRead::Query(id, _), Some(why)) => Output::Answer { id, result: Err(why) },
+            (PendingRead::Query(id, body), None) => {
                 Output::Answer { id, result: Ok(self.executor.query(&body)) }
             }
-            (Asked::Session(client, number), Some(why)) => Output::Rejected(client, number, why),
-            (Asked::Session(client, number), None) => {
+            (PendingRead::Session(client, number), Some(why)) => {
+                Output::Rejected(client, number, why)
+            }
+            (PendingRead::Session(client, number), None) => {
                 let gone = self.executor.sessions().last(client).is_none();
                 let why = if gone { Refusal::UnknownSession } else { Refusal::Busy };
                 Output::Rejected(client, number, why)
             }
-            (Asked::Alive(client, _), Some(why)) => Output::Rejected(client, RequestNumber(0), why),
-            (Asked::Alive(client, id), None) => {
+            (PendingRead::Alive(client, _), Some(why)) => {
+                Output::Rejected(client, RequestNumber(0), why)
+            }
+            (PendingRead::Alive(client, id), None) => {
                 outputs.extend(self.answer_keep_alive(client, id));
                 return;
             }
-            (Asked::Lease(id, _), Some(why)) => Output::Left { id, result: Err(why) },
-            (Asked::Lease(id, session), None) => {
+            (PendingRead::Lease(id, _), Some(why)) => Output::Left { id, result: Err(why) },
+            (PendingRead::Lease(id, session), None) => {
                 Output::Left { id, result: self.lease_left(session) }
             }
         });

@@ -55,14 +55,14 @@ mod tests {
     #[test]
     fn a_protocol_is_spoken_by_all_once_each_member_has_reported_it() {
         let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(80));
-        let mut speaking = PeerVersions::default();
-        speaking.note(NodeId(1), 4);
-        assert!(!speaking.all(&config, 3), "node 2 has not connected");
-        speaking.note(NodeId(2), 3);
-        assert!(speaking.all(&config, 3) && !speaking.all(&config, 4));
-        speaking.note(NodeId(2), 4);
-        assert!(speaking.all(&config, 4) && !speaking.all(&config, 5));
-        speaking.note(NodeId(1), 3);
-        assert!(!speaking.all(&config, 4), "back on the earlier release");
+        let mut peer_versions = PeerVersions::default();
+        peer_versions.note(NodeId(1), 4);
+        assert!(!peer_versions.all(&config, 3), "node 2 has not connected");
+        peer_versions.note(NodeId(2), 3);
+        assert!(peer_versions.all(&config, 3) && !peer_versions.all(&config, 4));
+        peer_versions.note(NodeId(2), 4);
+        assert!(peer_versions.all(&config, 4) && !peer_versions.all(&config, 5));
+        peer_versions.note(NodeId(1), 3);
+        assert!(!peer_versions.all(&config, 4), "back on the earlier release");
     }
 }

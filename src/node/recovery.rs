@@ -161,20 +161,20 @@ pub(super) type Recovered<M> = (Executor<M>, Option<Offered>);
 /// Fails if required data is missing or damaged, or if the service cannot read the snapshot.
 pub fn replay<M: StateMachine, E>(
     state: &AcceptorState,
-    beside: RecoveredFiles,
+    files: RecoveredFiles,
     machine: M,
 ) -> Result<Executor<M>, Error<E>> {
-    recover(state, beside, machine).map(|(executor, _)| executor)
+    recover(state, files, machine).map(|(executor, _)| executor)
 }
 
 pub(super) fn recover<M: StateMachine, E>(
     state: &AcceptorState,
-    beside: RecoveredFiles,
+    files: RecoveredFiles,
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
-    let mut executor = Executor::on(machine, Archive::on(beside.shelf))
-        .with_checkpoints(beside.pace.checkpoint_slots);
-    let newest = beside.snapshots.into_iter().find_map(|(_, bytes)| {
+    let mut executor = Executor::on(machine, Archive::on(files.shelf))
+        .with_checkpoints(files.pace.checkpoint_slots);
+    let newest = files.snapshots.into_iter().find_map(|(_, bytes)| {
         let snapshot = codec::decode::<Snapshot>(&bytes).ok()?;
         (snapshot.applied >= state.trimmed()).then_some((snapshot, bytes))
     });
@@ -225,7 +225,7 @@ mod tests {
     use crate::rsm::machine::Stateless;
     use crate::storage::wal::MemoryWal;
 
-    fn beside(applied: u64) -> RecoveredFiles {
+    fn files(applied: u64) -> RecoveredFiles {
         let snapshot = Snapshot {
             applied: Slot(applied),
             time_ms: 0,
@@ -243,7 +243,7 @@ mod tests {
     fn a_snapshot_must_reach_up_to_where_the_log_begins() {
         let state = AcceptorState::default();
         let state = state.clone().then(state.trim(Slot(10)));
-        let found = |applied| replay::<_, ()>(&state, beside(applied), Stateless);
+        let found = |applied| replay::<_, ()>(&state, files(applied), Stateless);
         let digest = found(10).map(|executor| executor.digest());
         assert_eq!(digest.ok(), Some(Digest { slot: Slot(10), hash: 10 }));
         assert!(found(12).is_ok(), "ahead of the log");

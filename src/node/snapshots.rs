@@ -60,7 +60,7 @@ pub struct Pace {
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotSchedule {
     pub(super) pace: Pace,
-    pub(super) due: LogLimit,
+    pub(super) log_limit: LogLimit,
     pub(super) logged: Logged,
     /// The newest durable snapshot, which other nodes can fetch.
     pub(super) offered: Option<Offered>,
@@ -81,7 +81,7 @@ pub(super) struct SnapshotSchedule {
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The number of election timeouts without a chunk before the transfer changes its source.
-const PATIENCE_ELECTIONS: u64 = 2;
+const SOURCE_TIMEOUT_ELECTIONS: u64 = 2;
 
 /// The number of election timeouts without a request after which a source forgets a receiver.
 const RECEIVER_ELECTIONS: u64 = 8;
@@ -114,7 +114,7 @@ impl SnapshotSchedule {
         let log_bytes = if pace.snapshot_slots == u64::MAX { u64::MAX } else { LOG_BYTES };
         SnapshotSchedule {
             pace,
-            due: LogLimit::new(pace, log_bytes),
+            log_limit: LogLimit::new(pace, log_bytes),
             logged: Logged::default(),
             offered: newest,
             drafted: Vec::new(),
@@ -140,7 +140,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// unlimited without snapshots. Call it before the first event, and with the same value on all
     /// nodes, so that they take their snapshots at the same slots.
     pub fn keep_log_within(&mut self, log_bytes: u64) {
-        self.schedule.due = LogLimit::new(self.schedule.pace, log_bytes);
+        self.schedule.log_limit = LogLimit::new(self.schedule.pace, log_bytes);
         self.count_log();
     }
 
@@ -153,7 +153,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub(super) fn count_log(&mut self) {
         let (votes, applied) = (self.replica.state().votes(self.kept()), self.executor.applied());
         for (slot, vote) in votes.take_while(|(slot, _)| *slot < applied) {
-            self.schedule.due.count(slot, &vote.command);
+            self.schedule.log_limit.count(slot, &vote.command);
         }
     }
 
@@ -164,8 +164,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// The first slot that the log must keep once snapshots cover all slots below `held`.
     pub(super) fn below_margin(&self, held: Slot) -> Slot {
-        let SnapshotSchedule { due, pace, .. } = &self.schedule;
-        due.margin(self.replica.state(), held, pace.margin_slots)
+        let SnapshotSchedule { log_limit, pace, .. } = &self.schedule;
+        log_limit.margin(self.replica.state(), held, pace.margin_slots)
     }
 
     /// Applies a decided command, or holds it back while another node's snapshot is installed.
@@ -184,7 +184,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         self.drop_transfer()?;
         self.apply_slot(slot, &command, outputs);
-        if self.schedule.due.count(slot, &command) {
+        if self.schedule.log_limit.count(slot, &command) {
             self.draft(outputs)?;
         }
         Ok(())
@@ -251,7 +251,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.observer.hear(Observed::Installed(snapshot.applied));
             if !self.is_witness() {
                 self.executor.try_restore(&snapshot)?;
-                self.schedule.due.restart();
+                self.schedule.log_limit.restart();
                 self.replica.note_replaced();
             }
             self.first.push(Input::Install(snapshot.applied));
@@ -273,9 +273,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Trims the log as far as the snapshots and the receivers allow. A quarter of the size limit
     /// stays free for the commands until the next snapshot.
     fn trim(&mut self) {
-        let SnapshotSchedule { receivers, trim_below, due, .. } = &mut self.schedule;
+        let SnapshotSchedule { receivers, trim_below, log_limit, .. } = &mut self.schedule;
         let (state, decided) = (self.replica.state(), self.replica.decided());
-        let fits = |first| weigh(state, first, decided) <= due.log_bytes() / 4 * 3;
+        let fits = |first| weigh(state, first, decided) <= log_limit.log_bytes() / 4 * 3;
         receivers.retain(|first| first >= *trim_below || fits(first));
         let needed = receivers.first_needed().unwrap_or(*trim_below);
         self.first.push(Input::Trim(needed.min(*trim_below)));
@@ -284,7 +284,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Notes that a part of a message from this peer has arrived. Timeouts that wait for the peer
     /// restart.
     pub(crate) fn note_receiving(&mut self, from: NodeId) {
-        self.hearing.hear(from);
+        self.last_contact.hear(from);
         self.replica.note_receiving(from);
         if let Some(transfer) = &mut self.schedule.transfer {
             transfer.note_receiving(from, self.schedule.now);
@@ -294,7 +294,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Advances the time and returns the next request of a transfer. The transfer first recovers
     /// archive entries from an earlier run, one piece for each tick, because each piece is read and
     /// synced.
-    pub(super) fn tick_keeping(
+    pub(super) fn tick_snapshots(
         &mut self,
         elapsed: u64,
     ) -> Result<Option<Input>, Arc<ArchiveError>> {
@@ -334,7 +334,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 *transfer = Some(Transfer::new(peer, reached, own, *now));
             }
             Some(transfer) => {
-                transfer.consider(peer, *now, timing.election_ticks * PATIENCE_ELECTIONS);
+                transfer.consider(peer, *now, timing.election_ticks * SOURCE_TIMEOUT_ELECTIONS);
             }
         }
     }
@@ -365,7 +365,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         };
         let (parcel, members) = parcel.without_members();
         match ours.take(parcel, self.executor.archive_mut(), *now) {
-            Ok(None) => self.shelve()?,
+            Ok(None) => self.flush_archive()?,
             Ok(Some(whole)) => {
                 self.send_draft(&whole.snapshot, whole.bytes.clone(), outputs)?;
                 self.schedule.transfer = None;
@@ -393,7 +393,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Writes the buffered archive entries to disk if there are many. Returns any earlier error.
-    pub(super) fn shelve(&mut self) -> Result<(), Arc<ArchiveError>> {
+    pub(super) fn flush_archive(&mut self) -> Result<(), Arc<ArchiveError>> {
         self.executor.archive_mut().check()?;
         let waiting = self.executor.archive().waiting_bytes();
         if waiting > self.schedule.pace.chunk_bytes as u64 {

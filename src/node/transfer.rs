@@ -239,12 +239,12 @@ impl Transfer {
         }
     }
 
-    /// Turns to this peer if the source has been silent for `patience` ticks. A peer that was
+    /// Turns to this peer if the source has been silent for `timeout` ticks. A peer that was
     /// silent itself waits twice as long, so that all others get their turn. Otherwise a node that
     /// has left, or a witness without a copy, could come first every time.
-    pub(super) fn consider(&mut self, peer: NodeId, now: u64, patience: u64) {
+    pub(super) fn consider(&mut self, peer: NodeId, now: u64, timeout: u64) {
         let was_silent = peer == self.source || self.silent.contains(&peer);
-        let wait = if was_silent { patience * 2 } else { patience };
+        let wait = if was_silent { timeout * 2 } else { timeout };
         if now >= self.heard + wait {
             if was_silent {
                 self.silent.clear();

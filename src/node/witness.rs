@@ -34,10 +34,10 @@ use crate::wire::codec;
 /// Other nodes may have trimmed the slots in the copy.
 pub(super) fn recover_copy<M: StateMachine, E>(
     state: &AcceptorState,
-    beside: RecoveredFiles,
+    files: RecoveredFiles,
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
-    let (archive, newest) = newest(state, beside)?;
+    let (archive, newest) = newest(state, files)?;
     let copy = newest.filter(|(snapshot, _)| snapshot.applied >= state.trimmed());
     let copy = copy.map(|(snapshot, bytes)| Offered::new(&snapshot, bytes));
     Ok((Executor::on(machine, archive), copy))
@@ -49,17 +49,17 @@ pub(super) fn recover_copy<M: StateMachine, E>(
 /// # Errors
 ///
 /// Fails like the start of a witness.
-pub fn copied<E>(state: &AcceptorState, beside: RecoveredFiles) -> Result<Digest, Error<E>> {
-    let (_, newest) = newest(state, beside)?;
+pub fn copied<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Digest, Error<E>> {
+    let (_, newest) = newest(state, files)?;
     let of = |snapshot: Snapshot| Digest { slot: snapshot.applied, hash: snapshot.hash };
     let nothing = Digest { slot: Slot(0), hash: Rolling::default().value() };
     Ok(newest.map_or(nothing, |(snapshot, _)| of(snapshot)))
 }
 
 /// Returns the archive, and the newest copy that belongs to it.
-fn newest<E>(state: &AcceptorState, beside: RecoveredFiles) -> Result<Found, Error<E>> {
-    let mut archive = Archive::on(beside.shelf);
-    let newest = beside.snapshots.into_iter().find_map(|(_, bytes)| {
+fn newest<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Found, Error<E>> {
+    let mut archive = Archive::on(files.shelf);
+    let newest = files.snapshots.into_iter().find_map(|(_, bytes)| {
         let snapshot = codec::decode::<Snapshot>(&bytes).ok()?;
         Some((snapshot, bytes))
     });
@@ -107,9 +107,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Whether this node is a witness whose log exceeds its maximum size.
     #[must_use]
     pub fn is_pressed(&self) -> bool {
-        let SnapshotSchedule { pace, due, logged, .. } = &self.schedule;
+        let SnapshotSchedule { pace, log_limit, logged, .. } = &self.schedule;
         let slots = self.replica.decided().since(self.replica.state().trimmed());
-        let is_long = slots > pace.witness_log_slots || logged.bytes > due.log_bytes();
+        let is_long = slots > pace.witness_log_slots || logged.bytes > log_limit.log_bytes();
         self.is_witness() && is_long
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Entries never change, so a transfer can stream them while the node keeps working. All entries
 //! are stored on an [`ArchiveStore`]. New entries wait in memory until the node writes them to the
-//! shelf, so that applying a command never fails and never waits. If the shelf fails during a
+//! store, so that applying a command never fails and never waits. If the store fails during a
 //! query, which cannot return an error, the next [`check`](Archive::check) returns it.
 
 use std::cell::RefCell;
@@ -16,12 +16,12 @@ use crate::paxos::Slot;
 /// An append-only list of entries in ascending order, at most one per slot.
 #[derive(Clone, Debug)]
 pub struct Archive {
-    shelf: Box<dyn ArchiveStore>,
-    /// The entries that are not on the shelf yet, in ascending order.
+    store: Box<dyn ArchiveStore>,
+    /// The entries that are not in the store yet, in ascending order.
     tail: Vec<(Slot, Bytes)>,
-    /// The extent of the shelf and the tail together.
+    /// The extent of the store and the tail together.
     extent: Extent,
-    /// Whether the shelf may hold entries from before a restart that can be taken back.
+    /// Whether the store may hold entries from before a restart that can be taken back.
     regains: bool,
     fault: RefCell<Option<Arc<ArchiveError>>>,
 }
@@ -43,11 +43,11 @@ impl Default for Archive {
 }
 
 impl Archive {
-    /// An archive on top of a shelf, with all entries that the shelf holds.
+    /// An archive on top of a store, with all entries that the store holds.
     #[must_use]
-    pub fn on(shelf: Box<dyn ArchiveStore>) -> Archive {
-        let extent = shelf.extent();
-        Archive { shelf, tail: Vec::new(), extent, regains: true, fault: RefCell::new(None) }
+    pub fn on(store: Box<dyn ArchiveStore>) -> Archive {
+        let extent = store.extent();
+        Archive { store, tail: Vec::new(), extent, regains: true, fault: RefCell::new(None) }
     }
 
     /// Adds the entry of a slot. Adding the last entry again changes nothing.
@@ -67,7 +67,7 @@ impl Archive {
     /// The entries from a slot on, in order: at most `bytes_max` bytes, but at least one entry.
     #[must_use]
     pub fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
-        let mut page = match self.shelf.page(from, bytes_max) {
+        let mut page = match self.store.page(from, bytes_max) {
             Ok(page) => page,
             Err(error) => {
                 *self.fault.borrow_mut() = Some(Arc::new(error));
@@ -75,7 +75,7 @@ impl Archive {
             }
         };
         let end = page.last().map(|(slot, _)| slot.next());
-        if end.is_none_or(|end| end == self.shelf.extent().end) {
+        if end.is_none_or(|end| end == self.store.extent().end) {
             let start = self.tail.partition_point(|(slot, _)| *slot < from);
             page.extend(self.tail[start..].iter().cloned());
         }
@@ -95,58 +95,58 @@ impl Archive {
         self.extent
     }
 
-    /// The size of all bodies that are not on the shelf yet, in bytes.
+    /// The size of all bodies that are not in the store yet, in bytes.
     #[must_use]
     pub fn waiting_bytes(&self) -> u64 {
-        self.extent.bytes - self.shelf.extent().bytes
+        self.extent.bytes - self.store.extent().bytes
     }
 
     /// Reports whether every page since the last check could be read.
     ///
     /// # Errors
     ///
-    /// If the shelf could not be read; such an error is final.
+    /// If the store could not be read; such an error is final.
     pub fn check(&mut self) -> Result<(), Arc<ArchiveError>> {
         self.fault.take().map_or(Ok(()), Err)
     }
 
-    /// Writes the waiting entries to the shelf. Entries that were left on the shelf by a restart
+    /// Writes the waiting entries to the store. Entries that were left in the store by a restart
     /// are not written again. So the later ones are not lost and can still be [taken
     /// back](Archive::regain).
     ///
     /// # Errors
     ///
-    /// If the shelf fails; such an error is final.
+    /// If the store fails; such an error is final.
     pub fn flush(&mut self) -> Result<(), Arc<ArchiveError>> {
         while self.regains && !self.tail.is_empty() && self.meet()? {}
         if !self.tail.is_empty() {
-            debug_assert_eq!(self.extent, self.shelf.extent().and_all(&self.tail));
-            self.shelf.append_up_to(&self.tail, self.extent)?;
+            debug_assert_eq!(self.extent, self.store.extent().and_all(&self.tail));
+            self.store.append_up_to(&self.tail, self.extent)?;
             self.tail.clear();
             self.regains = false;
         }
         Ok(())
     }
 
-    /// Takes back the next piece of the shelf if the tail begins with the same entries. Returns
+    /// Takes back the next piece of the store if the tail begins with the same entries. Returns
     /// whether entries were taken back.
     fn meet(&mut self) -> Result<bool, Arc<ArchiveError>> {
-        let from = self.shelf.extent();
-        if !self.shelf.regain()? {
+        let from = self.store.extent();
+        if !self.store.regain()? {
             return Ok(false);
         }
-        let held = self.shelf.extent();
+        let held = self.store.extent();
         let regained = usize::try_from(held.entries - from.entries).unwrap_or(usize::MAX);
         let count = self.tail.len().min(regained);
         let to = from.and_all(&self.tail[..count]);
-        match if to == held { Ok(()) } else { self.shelf.cut(to) } {
+        match if to == held { Ok(()) } else { self.store.cut(to) } {
             Ok(()) => {
                 self.tail.drain(..count);
                 Ok(true)
             }
-            // The shelf holds other entries than the tail.
+            // The store holds other entries than the tail.
             Err(ArchiveError::Damaged { .. }) => {
-                self.shelf.cut(from)?;
+                self.store.cut(from)?;
                 Ok(false)
             }
             Err(error @ ArchiveError::Io { .. }) => Err(error.into()),
@@ -159,15 +159,15 @@ impl Archive {
         self.regains
     }
 
-    /// Takes back some of the entries that were left on the shelf above its end by a restart.
+    /// Takes back some of the entries that were left in the store above its end by a restart.
     ///
     /// # Errors
     ///
-    /// If the shelf fails; such an error is final.
+    /// If the store fails; such an error is final.
     pub fn regain(&mut self) -> Result<(), Arc<ArchiveError>> {
         self.flush()?;
-        self.regains = self.regains && self.shelf.regain()?;
-        self.extent = self.shelf.extent();
+        self.regains = self.regains && self.store.regain()?;
+        self.extent = self.store.extent();
         Ok(())
     }
 
@@ -175,10 +175,10 @@ impl Archive {
     ///
     /// # Errors
     ///
-    /// If the shelf fails; such an error is final.
+    /// If the store fails; such an error is final.
     pub fn cut(&mut self, to: Extent) -> Result<(), Arc<ArchiveError>> {
         self.flush()?;
-        self.shelf.cut(to)?;
+        self.store.cut(to)?;
         self.extent = to;
         Ok(())
     }
@@ -187,7 +187,7 @@ impl Archive {
     ///
     /// # Errors
     ///
-    /// If the shelf fails; such an error is final.
+    /// If the store fails; such an error is final.
     pub fn give_up(&mut self, to: Extent) -> Result<(), Arc<ArchiveError>> {
         self.cut(to)?;
         self.regains = false;
@@ -223,12 +223,12 @@ mod tests {
         assert_eq!(slots(&archive, 0, 100), [2, 5, 9]);
     }
 
-    /// An archive that was cut to nothing. The shelf still has the entries below `end`.
+    /// An archive that was cut to nothing. The store still has the entries below `end`.
     fn left(end: u64) -> Archive {
         let mut archive = Archive::default();
         appended(&mut archive, 0..end);
         archive.flush().expect("memory takes all");
-        let mut next = Archive::on(archive.shelf);
+        let mut next = Archive::on(archive.store);
         next.cut(Extent::default()).expect("memory takes all");
         next
     }
@@ -237,7 +237,7 @@ mod tests {
         slots.for_each(|slot| archive.append(Slot(slot), Bytes::from(slot.to_string())));
     }
 
-    /// Fails if a flush writes entries that the shelf holds already, or forgets those above the
+    /// Fails if a flush writes entries that the store holds already, or forgets those above the
     /// tail's end. A replay of the log would then destroy an earlier transfer.
     #[test]
     fn a_flush_writes_nothing_that_is_there_already() {
@@ -271,7 +271,7 @@ mod tests {
         }
     }
 
-    /// Fails if abandoned entries can be taken back, even after a restart, or stay on the shelf
+    /// Fails if abandoned entries can be taken back, even after a restart, or stay in the store
     /// because they begin like the new ones.
     #[test]
     fn what_is_given_up_is_gone() {
@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(archive.extent(), own);
         appended(&mut archive, 10..20);
         archive.flush().expect("memory takes all");
-        let mut next = Archive::on(archive.shelf);
+        let mut next = Archive::on(archive.store);
         next.cut(own).expect("memory takes all");
         regain(&mut next);
         assert_eq!(next.extent(), filled(20));

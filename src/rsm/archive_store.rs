@@ -1,4 +1,4 @@
-//! The shelf: storage for the archive and the snapshots, which allow the log to be trimmed.
+//! Storage for the archive and the snapshots, which allow the log to be trimmed.
 //!
 //! [`ArchiveStore`] stores the archive: a service's history, append-only and keyed by slot.
 //! [`SnapshotStore`] stores snapshots of the small remaining state. Appending needs no sync,
@@ -12,19 +12,19 @@
 //! ```
 //! use indelible::{paxos::Slot, rsm::*};
 //!
-//! # fn main() -> Result<(), ShelfError> {
-//! let mut shelf = MemoryShelf::default();
-//! shelf.append(&[(Slot(3), "hello".into()), (Slot(7), "world".into())])?;
-//! let extent = shelf.extent();
+//! # fn main() -> Result<(), ArchiveError> {
+//! let mut store = MemoryArchive::default();
+//! store.append(&[(Slot(3), "hello".into()), (Slot(7), "world".into())])?;
+//! let extent = store.extent();
 //! assert_eq!(extent, Extent::default().then(Slot(3), b"hello").then(Slot(7), b"world"));
-//! assert_eq!(shelf.keep(Slot(8), extent, b"two lines")?, None);
-//! shelf.append(&[(Slot(8), "again".into())])?;
+//! assert_eq!(store.keep(Slot(8), extent, b"two lines")?, None);
+//! store.append(&[(Slot(8), "again".into())])?;
 //!
 //! // After a crash:
-//! let (slot, snapshot) = shelf.kept()?.remove(0);
+//! let (slot, snapshot) = store.kept()?.remove(0);
 //! assert_eq!((slot, &snapshot[..]), (Slot(8), &b"two lines"[..]));
-//! shelf.cut(extent)?;
-//! assert_eq!(shelf.page(Slot(4), 1000)?, [(Slot(7), "world".into())]);
+//! store.cut(extent)?;
+//! assert_eq!(store.page(Slot(4), 1000)?, [(Slot(7), "world".into())]);
 //! # Ok(())
 //! # }
 //! ```
@@ -57,7 +57,7 @@ pub struct Extent {
     pub hash: u64,
 }
 
-/// A failure of a shelf. After a failed write or sync, the shelf writes nothing more.
+/// A failure of an archive store. After a failed write or sync, the store writes nothing more.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// The disk or the operating system failed. With the kind [`io::ErrorKind::InvalidData`], a
@@ -96,8 +96,8 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the slots do not ascend, because commands are applied in slot order.
     fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError>;
 
-    /// Appends entries after which the archive has the extent `to`. A shelf can take it over, which
-    /// saves another hash of all bodies.
+    /// Appends entries after which the archive has the extent `to`. A store can adopt that extent,
+    /// which saves another hash of all bodies.
     ///
     /// # Errors
     ///

@@ -6,7 +6,19 @@
 //! makes snapshots durable. The threads share one bounded queue of jobs, a queue to each peer and
 //! to each client, and the node's progress: the applied slot, the leader, and a beat that proves
 //! the `node` thread alive. Clients must leave a node whose disk has stalled. If a log file or a
-//! trace is configured, one more thread writes it (`log_writer`, `trace_file`).
+//! trace is configured, one more thread writes it (`output`).
+//!
+//! | folder | subject |
+//! |---|---|
+//! | `connection` | accepts and authenticates connections, and serves clients |
+//! | [`transport`] | TCP between nodes: handshake, frames, addresses |
+//! | `event_loop` | the thread `node`, its job queue, and the snapshot writer |
+//! | `membership` | reconfiguration, leadership transfer, joining, replacement of a store |
+//! | `output` | the executed log, the trace, and log lines about the node's state |
+//! | `stats` | the statistics that a [`Meter`] publishes |
+//! | `monitoring` | metrics, health checks and systemd, from these statistics |
+//!
+//! This file starts and connects the parts. `options` has the settings, and [`Server`].
 //!
 //! **Architecture invariant:** waiting and changing are separate. `select` waits and changes
 //! nothing; the node's thread changes state and waits for nothing but the disk.
@@ -114,11 +126,11 @@ struct Shared {
     /// The queue for jobs of clients.
     jobs: JobQueue,
     /// The queue for messages of peers.
-    news: JobQueue,
+    peer_jobs: JobQueue,
     progress: Progress,
     peers: Arc<Peers>,
-    places: Arc<ConnectionLimits>,
-    complaints: Arc<Refusals>,
+    limits: Arc<ConnectionLimits>,
+    refusals: Arc<Refusals>,
     loss: Loss,
     /// The number of client connections that were greeted.
     greeted: Arc<AtomicU64>,
@@ -209,11 +221,11 @@ where
     let config = config(&server, &storage.wal);
     let Server { cluster, options, clients_per_address, log_bytes, reopen_log_file, tls, .. } =
         server;
-    let beside = storage.found(options.pace)?;
+    let files = storage.found(options.pace)?;
     let Storage { wal, shelf } = storage;
     let service = starting(|| Call::of("service").run(|| machine.service()))?;
     let guard = starting(|| Call::of("guard").run(|| machine.guard()))?;
-    let mut node = starting(|| Node::open(config, wal, beside, machine))??;
+    let mut node = starting(|| Node::open(config, wal, files, machine))??;
     node.time_snapshots(Arc::new(SlowSnapshots::new(cluster.election)));
     let config = node.replica().config().clone();
     if config.present().seat(config.node).is_none() && !config.has_removed(config.node) {
@@ -224,7 +236,7 @@ where
     }
     let _written_at_the_end = open_trace(&options, trace_at_once, &mut node)?;
     let log_file = open_log_file(&options, &node)?;
-    let measuring = StatsRecorder::start(meter.as_ref(), &mut node);
+    let recorder = StatsRecorder::start(meter.as_ref(), &mut node);
     tracing::info!(
         node = options.node.0,
         address = listener.local_addr().ok().map(tracing::field::display),
@@ -240,7 +252,7 @@ where
     };
     let book = open_book(cluster, &identity, &node).of_service(service).with_tls(tls);
     let book = Arc::new(book.restored_with(node.wal().restored()));
-    let (jobs, news, inbox) = event_loop::jobs::queue(meter.is_some());
+    let (jobs, peer_jobs, inbox) = event_loop::jobs::queue(meter.is_some());
     let snapshot_writer = event_loop::snapshot_writer::start(shelf, jobs.clone())?;
     let (publisher, progress) = event_loop::progress::channel(node.applied());
     let present = config.present().seats.into_iter().map(|seat| seat.id);
@@ -252,12 +264,12 @@ where
     let thread = std::thread::Builder::new().name("node".to_owned()).spawn(move || {
         // An error means that nobody waits for the end any more: the process is ending.
         let node = (node, snapshot_writer);
-        let drive = EventLoop::new(node, network, publisher, pages, election, answers);
-        let _ = ended.send(drive.measured(measuring).run(inbox));
+        let event_loop = EventLoop::new(node, network, publisher, pages, election, answers);
+        let _ = ended.send(event_loop.with_recorder(recorder).run(inbox));
     })?;
     let log_writer =
         LogWriter::start(log_file, jobs.clone(), progress.applied.clone(), reopen_log_file)?;
-    let places = Arc::new(ConnectionLimits::new(cluster.nodes.len() - 1, clients_per_address));
+    let limits = Arc::new(ConnectionLimits::new(cluster.nodes.len() - 1, clients_per_address));
     let (allow_faults, loss, greeted) = (options.allow_faults, options.loss, Arc::default());
     let is_witness = config.is_witness();
     let shared = Shared {
@@ -266,11 +278,11 @@ where
         allow_faults,
         is_witness,
         jobs,
-        news,
+        peer_jobs,
         progress,
         peers,
-        places,
-        complaints: Arc::default(),
+        limits,
+        refusals: Arc::default(),
         loss,
         greeted,
         connections: Connections::default(),
@@ -284,9 +296,9 @@ where
     });
     let stop = membership::leadership_transfer::then_hand_over(stop, &shared, cluster.election);
     if let Some(meter) = meter {
-        meter.watch_callers(&shared.places, &shared.complaints);
+        meter.watch_callers(&shared.limits, &shared.refusals);
     }
-    let outcome = attend(listener, &shared, log_writer, end, stop).await;
+    let outcome = accept_until_end(listener, &shared, log_writer, end, stop).await;
     thread.join().map_err(|payload| panicked("the node's thread", &*payload))?;
     outcome
 }
@@ -302,7 +314,7 @@ fn panicked(who: &str, payload: &(dyn Any + Send)) -> std::io::Error {
 
 /// Accepts connections until the node's thread ends or must end: its log fails, the log file
 /// contradicts the log, a newer store has replaced this one, or `stop` resolves.
-async fn attend<E: std::error::Error>(
+async fn accept_until_end<E: std::error::Error>(
     listener: TcpListener,
     shared: &Shared,
     mut log_writer: LogWriter,

@@ -127,7 +127,7 @@ impl<'c> Server<'c> {
         Server { listen: address, ..self }
     }
 
-    /// Publishes the figures of the member to this meter.
+    /// Publishes the statistics of the member to this meter.
     #[must_use]
     pub fn meter(self, meter: Option<Meter>) -> Server<'c> {
         Server { meter, ..self }

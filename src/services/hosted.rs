@@ -113,6 +113,10 @@ macro_rules! delegate {
                 self.inner().snapshot()
             }
 
+            fn state_hash(&self) -> Option<u64> {
+                self.inner().state_hash()
+            }
+
             fn restore(&mut self, snapshot: &[u8]) {
                 self.inner_mut().restore(snapshot);
             }

@@ -1,4 +1,4 @@
-//! A test suite that every shelf must pass.
+//! A test suite that every archive store must pass.
 //!
 //! Fails, for example, if a page leaves out an entry that fits, if a cut ignores the hash, if a
 //! third snapshot remains, if the token names the newer snapshot, or if entries that were cut are
@@ -9,18 +9,18 @@ use bytes::Bytes;
 use super::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 use crate::paxos::Slot;
 
-/// Runs the suite on a shelf. `open` opens the shelf again, and `tear` damages its last entry.
+/// Runs the suite on a store. `open` opens the store again, and `tear` damages its last entry.
 ///
 /// # Panics
 ///
-/// If the shelf breaks the contract.
+/// If the store breaks the contract.
 pub fn run<S: ArchiveStore + SnapshotStore>(mut open: impl FnMut() -> S, mut tear: impl FnMut()) {
     let entries = example();
     begins_empty(&open());
-    let mut shelf = open();
-    grows(&mut shelf, &entries);
-    let extents = keeps_two(&mut shelf, &entries);
-    drop(shelf);
+    let mut store = open();
+    grows(&mut store, &entries);
+    let extents = keeps_two(&mut store, &entries);
+    drop(store);
     outlives(&mut open(), &entries, &extents);
     refuses_what_it_does_not_hold(&mut open(), &extents);
     goes_back(&mut open(), &entries, &extents);
@@ -31,51 +31,51 @@ pub fn run<S: ArchiveStore + SnapshotStore>(mut open: impl FnMut() -> S, mut tea
     takes_back_nothing_behind_another(&mut open(), base);
 }
 
-fn begins_empty(shelf: &impl WholeStore) {
-    assert_eq!(shelf.extent(), Extent::default());
-    assert_eq!(page(shelf, 0, 100), []);
-    assert_eq!(kept(shelf), []);
+fn begins_empty(store: &impl WholeStore) {
+    assert_eq!(store.extent(), Extent::default());
+    assert_eq!(page(store, 0, 100), []);
+    assert_eq!(kept(store), []);
 }
 
 /// Appends the first half of the entries in batches of different sizes, and reads each batch back.
-fn grows(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
+fn grows(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
     let mut done = 0;
     for count in 0..8 {
-        shelf.append(&entries[done..done + count]).expect("appended");
+        store.append(&entries[done..done + count]).expect("appended");
         done += count;
-        assert_eq!(shelf.extent(), extent(&entries[..done]), "after {done} entries");
+        assert_eq!(store.extent(), extent(&entries[..done]), "after {done} entries");
     }
-    shelf.append(&entries[done..entries.len() / 2]).expect("appended");
-    pages_are_right(shelf, &entries[..entries.len() / 2]);
+    store.append(&entries[done..entries.len() / 2]).expect("appended");
+    pages_are_right(store, &entries[..entries.len() / 2]);
 }
 
 /// Appends the second half in three parts, each with a snapshot. Returns the last two extents.
-fn keeps_two(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)]) -> [Extent; 2] {
+fn keeps_two(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) -> [Extent; 2] {
     let half = entries.len() / 2;
     let mut extents = Vec::new();
     let mut tokens = Vec::new();
     for (count, part) in entries[half..].chunks(entries.len().div_ceil(6)).enumerate() {
-        shelf.append(part).expect("appended");
-        extents.push(shelf.extent());
-        let token = shelf.keep(shelf.extent().end, shelf.extent(), &snapshot(count));
+        store.append(part).expect("appended");
+        extents.push(store.extent());
+        let token = store.keep(store.extent().end, store.extent(), &snapshot(count));
         tokens.push(token.expect("kept").map(super::SnapshotToken::slot));
     }
     assert_eq!(tokens, [None, Some(extents[0].end), Some(extents[1].end)], "the older's token");
-    assert_eq!(kept(shelf), [(extents[2].end, snapshot(2)), (extents[1].end, snapshot(1))]);
-    pages_are_right(shelf, entries);
+    assert_eq!(kept(store), [(extents[2].end, snapshot(2)), (extents[1].end, snapshot(1))]);
+    pages_are_right(store, entries);
     [extents[1], extents[2]]
 }
 
 /// Checks after a restart that the stored entries are back, and that a cut removes the others.
-fn outlives(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
-    assert_eq!(kept(shelf), [(extents[1].end, snapshot(2)), (extents[0].end, snapshot(1))]);
-    shelf.append(&[(extents[1].end, "above".into())]).expect("appended");
-    shelf.cut(extents[1]).expect("cut");
-    assert_eq!(shelf.extent(), extents[1]);
-    pages_are_right(shelf, entries);
+fn outlives(store: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
+    assert_eq!(kept(store), [(extents[1].end, snapshot(2)), (extents[0].end, snapshot(1))]);
+    store.append(&[(extents[1].end, "above".into())]).expect("appended");
+    store.cut(extents[1]).expect("cut");
+    assert_eq!(store.extent(), extents[1]);
+    pages_are_right(store, entries);
 }
 
-fn refuses_what_it_does_not_hold(shelf: &mut impl WholeStore, extents: &[Extent; 2]) {
+fn refuses_what_it_does_not_hold(store: &mut impl WholeStore, extents: &[Extent; 2]) {
     let newest = extents[1];
     let more = newest.then(newest.end, b"never appended");
     let others = [
@@ -86,112 +86,112 @@ fn refuses_what_it_does_not_hold(shelf: &mut impl WholeStore, extents: &[Extent;
         Extent { end: Slot(newest.end.0 - 1), ..newest },
     ];
     for to in others {
-        let refused = shelf.cut(to);
+        let refused = store.cut(to);
         assert!(matches!(refused, Err(ArchiveError::Damaged { .. })), "{to}: {refused:?}");
-        assert_eq!(shelf.extent(), newest, "nothing is changed by that");
+        assert_eq!(store.extent(), newest, "nothing is changed by that");
     }
 }
 
 /// Cuts back to the older snapshot and continues with a different history.
-fn goes_back(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
-    shelf.cut(extents[0]).expect("cut");
-    assert_eq!(kept(shelf), [(extents[0].end, snapshot(1))], "the newer's archive is not there");
-    assert!(shelf.cut(extents[1]).is_err(), "what was cut is gone");
+fn goes_back(store: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
+    store.cut(extents[0]).expect("cut");
+    assert_eq!(kept(store), [(extents[0].end, snapshot(1))], "the newer's archive is not there");
+    assert!(store.cut(extents[1]).is_err(), "what was cut is gone");
     let mut entries = entries[..extents[0].entries as usize].to_vec();
-    pages_are_right(shelf, &entries);
+    pages_are_right(store, &entries);
     let last = (extents[0].end, Bytes::from("another"));
-    shelf.append(std::slice::from_ref(&last)).expect("appended");
+    store.append(std::slice::from_ref(&last)).expect("appended");
     entries.push(last);
-    pages_are_right(shelf, &entries);
-    let token = shelf.keep(extents[0].end.next(), shelf.extent(), b"on").expect("kept");
+    pages_are_right(store, &entries);
+    let token = store.keep(extents[0].end.next(), store.extent(), b"on").expect("kept");
     assert_eq!(token.map(super::SnapshotToken::slot), Some(extents[0].end), "the later one went");
-    shelf.cut(Extent::default()).expect("cut");
-    assert_eq!(page(shelf, 0, 100), [], "nothing is left");
-    assert_eq!(kept(shelf), [], "nor is a snapshot");
-    shelf.append(&entries).expect("appended");
-    assert_eq!(shelf.extent(), extent(&entries));
-    pages_are_right(shelf, &entries);
-    assert_eq!(kept(shelf), [], "the same entries do not bring it back");
-    shelf.keep(shelf.extent().end, shelf.extent(), b"all").expect("kept");
+    store.cut(Extent::default()).expect("cut");
+    assert_eq!(page(store, 0, 100), [], "nothing is left");
+    assert_eq!(kept(store), [], "nor is a snapshot");
+    store.append(&entries).expect("appended");
+    assert_eq!(store.extent(), extent(&entries));
+    pages_are_right(store, &entries);
+    assert_eq!(kept(store), [], "the same entries do not bring it back");
+    store.keep(store.extent().end, store.extent(), b"all").expect("kept");
 }
 
 /// Takes back the entries above several cuts. Returns the extent of the last snapshot.
-fn takes_back(shelf: &mut impl WholeStore) -> Extent {
+fn takes_back(store: &mut impl WholeStore) -> Extent {
     let entries = example();
-    assert!(!regain(shelf), "nothing was cut");
-    shelf.cut(Extent::default()).expect("cut");
-    shelf.append(&entries).expect("appended");
+    assert!(!regain(store), "nothing was cut");
+    store.cut(Extent::default()).expect("cut");
+    store.append(&entries).expect("appended");
     for count in [60, 59, 17, 1, 0] {
         let from = extent(&entries[..count]);
-        shelf.cut(from).expect("cut");
-        assert_regains(shelf, &entries);
-        shelf.cut(from).expect("what was taken back is cut as if it were new");
-        assert_eq!(shelf.extent(), from);
+        store.cut(from).expect("cut");
+        assert_regains(store, &entries);
+        store.cut(from).expect("what was taken back is cut as if it were new");
+        assert_eq!(store.extent(), from);
     }
-    assert_regains(shelf, &entries);
+    assert_regains(store, &entries);
     let base = extent(&entries[..20]);
-    shelf.cut(base).expect("cut");
-    assert!(regain(shelf));
-    let end = shelf.extent();
-    shelf.keep(base.end, base, b"base").expect("kept");
-    assert_eq!(shelf.extent(), end, "what was taken back stays");
-    assert_regains(shelf, &entries);
+    store.cut(base).expect("cut");
+    assert!(regain(store));
+    let end = store.extent();
+    store.keep(base.end, base, b"base").expect("kept");
+    assert_eq!(store.extent(), end, "what was taken back stays");
+    assert_regains(store, &entries);
     base
 }
 
 /// Takes back entries above the snapshot after a restart.
-fn takes_back_what_an_earlier_life_left(shelf: &mut impl WholeStore, base: Extent) {
-    shelf.cut(base).expect("cut");
-    assert_regains(shelf, &example());
+fn takes_back_what_an_earlier_life_left(store: &mut impl WholeStore, base: Extent) {
+    store.cut(base).expect("cut");
+    assert_regains(store, &example());
 }
 
 /// Takes back all entries except the damaged one and those stored together with it.
-fn takes_back_what_is_whole(shelf: &mut impl WholeStore, base: Extent) {
-    shelf.cut(base).expect("cut");
-    while regain(shelf) {}
-    let (entries, held) = (example(), shelf.extent());
+fn takes_back_what_is_whole(store: &mut impl WholeStore, base: Extent) {
+    store.cut(base).expect("cut");
+    while regain(store) {}
+    let (entries, held) = (example(), store.extent());
     let count = usize::try_from(held.entries).expect("few");
     assert!(base.entries < held.entries && count < entries.len(), "{held}");
     assert_eq!(held, extent(&entries[..count]));
-    pages_are_right(shelf, &entries[..count]);
+    pages_are_right(store, &entries[..count]);
 }
 
 /// Checks that entries that were cut are lost as soon as something is appended.
-fn takes_back_nothing_behind_another(shelf: &mut impl WholeStore, base: Extent) {
-    shelf.cut(base).expect("cut");
-    assert!(regain(shelf), "once more");
-    shelf.append(&[]).expect("nothing to append");
+fn takes_back_nothing_behind_another(store: &mut impl WholeStore, base: Extent) {
+    store.cut(base).expect("cut");
+    assert!(regain(store), "once more");
+    store.append(&[]).expect("nothing to append");
     let mut entries = example();
-    entries.truncate(usize::try_from(shelf.extent().entries).expect("few"));
-    entries.push((shelf.extent().end, "another".into()));
-    shelf.append(&entries[entries.len() - 1..]).expect("appended");
-    assert!(!regain(shelf));
-    assert_eq!(shelf.extent(), extent(&entries));
-    pages_are_right(shelf, &entries);
-    shelf.cut(base).expect("cut");
-    assert_regains(shelf, &entries);
+    entries.truncate(usize::try_from(store.extent().entries).expect("few"));
+    entries.push((store.extent().end, "another".into()));
+    store.append(&entries[entries.len() - 1..]).expect("appended");
+    assert!(!regain(store));
+    assert_eq!(store.extent(), extent(&entries));
+    pages_are_right(store, &entries);
+    store.cut(base).expect("cut");
+    assert_regains(store, &entries);
 }
 
-/// Checks that the shelf takes back all of these entries, piece by piece.
-fn assert_regains(shelf: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
-    let mut before = shelf.extent();
-    while regain(shelf) {
-        let held = shelf.extent();
+/// Checks that the store takes back all of these entries, piece by piece.
+fn assert_regains(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
+    let mut before = store.extent();
+    while regain(store) {
+        let held = store.extent();
         assert!(before.entries < held.entries, "a piece is one entry at least");
         assert_eq!(held, extent(&entries[..usize::try_from(held.entries).expect("few")]));
         before = held;
     }
-    assert_eq!(shelf.extent(), extent(entries));
-    pages_are_right(shelf, entries);
+    assert_eq!(store.extent(), extent(entries));
+    pages_are_right(store, entries);
 }
 
 /// Reads pages from every slot with small and large limits, and checks their content.
-fn pages_are_right(shelf: &impl WholeStore, entries: &[(Slot, Bytes)]) {
+fn pages_are_right(store: &impl WholeStore, entries: &[(Slot, Bytes)]) {
     let end = entries.last().map_or(0, |(slot, _)| slot.0 + 2);
     for from in 0..end {
         let rest: Vec<_> = entries.iter().filter(|(slot, _)| slot.0 >= from).cloned().collect();
         for bytes_max in [0, 1, 50, usize::MAX] {
-            let page = page(shelf, from, bytes_max);
+            let page = page(store, from, bytes_max);
             assert_eq!(page, rest[..page.len()], "from slot {from}");
             let bytes = |entries: &[(Slot, Bytes)]| entries.iter().map(|it| it.1.len()).sum();
             assert!(page.len() <= 1 || bytes(&page) <= bytes_max, "more than {bytes_max} bytes");
@@ -202,16 +202,16 @@ fn pages_are_right(shelf: &impl WholeStore, entries: &[(Slot, Bytes)]) {
     }
 }
 
-fn page(shelf: &impl ArchiveStore, from: u64, bytes_max: usize) -> Vec<(Slot, Bytes)> {
-    shelf.page(Slot(from), bytes_max).expect("read")
+fn page(store: &impl ArchiveStore, from: u64, bytes_max: usize) -> Vec<(Slot, Bytes)> {
+    store.page(Slot(from), bytes_max).expect("read")
 }
 
-fn regain(shelf: &mut impl ArchiveStore) -> bool {
-    shelf.regain().expect("no fault")
+fn regain(store: &mut impl ArchiveStore) -> bool {
+    store.regain().expect("no fault")
 }
 
-fn kept(shelf: &impl SnapshotStore) -> Vec<(Slot, Bytes)> {
-    shelf.kept().expect("read")
+fn kept(store: &impl SnapshotStore) -> Vec<(Slot, Bytes)> {
+    store.kept().expect("read")
 }
 
 fn extent(entries: &[(Slot, Bytes)]) -> Extent {
@@ -228,7 +228,7 @@ fn example() -> Vec<(Slot, Bytes)> {
     (0..60).map(|n| (Slot(2 * n + n % 2), body(n).into())).collect()
 }
 
-/// A shelf with both traits.
+/// A store with both traits.
 trait WholeStore: ArchiveStore + SnapshotStore {}
 
 impl<S: ArchiveStore + SnapshotStore> WholeStore for S {}
@@ -240,35 +240,35 @@ mod tests {
     use super::*;
     use crate::rsm::MemoryArchive;
 
-    /// A shelf in memory that can be reopened.
+    /// A store in memory that can be reopened.
     #[derive(Clone, Debug, Default)]
     struct Shared(Arc<Mutex<MemoryArchive>>);
 
     impl Shared {
-        fn shelf(&self) -> MutexGuard<'_, MemoryArchive> {
+        fn lock(&self) -> MutexGuard<'_, MemoryArchive> {
             self.0.lock().expect("whole")
         }
     }
 
     impl ArchiveStore for Shared {
         fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
-            self.shelf().append(entries)
+            self.lock().append(entries)
         }
 
         fn extent(&self) -> Extent {
-            self.shelf().extent()
+            self.lock().extent()
         }
 
         fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
-            self.shelf().page(from, bytes_max)
+            self.lock().page(from, bytes_max)
         }
 
         fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
-            self.shelf().cut(to)
+            self.lock().cut(to)
         }
 
         fn regain(&mut self) -> Result<bool, ArchiveError> {
-            self.shelf().regain()
+            self.lock().regain()
         }
 
         fn clone_box(&self) -> Box<dyn ArchiveStore> {
@@ -278,17 +278,17 @@ mod tests {
 
     impl SnapshotStore for Shared {
         fn store(&mut self, slot: Slot, at: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
-            self.shelf().store(slot, at, snapshot)
+            self.lock().store(slot, at, snapshot)
         }
 
         fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
-            self.shelf().kept()
+            self.lock().kept()
         }
     }
 
     #[test]
     fn memory_keeps_the_contract() {
         let shared = Shared::default();
-        run(|| shared.clone(), || shared.shelf().tear());
+        run(|| shared.clone(), || shared.lock().tear());
     }
 }

@@ -1,6 +1,7 @@
-//! A shelf in memory, for tests, the simulator and the exhaustive search. Writing never fails.
+//! An archive store in memory, for tests, the simulator and the exhaustive search. Writing never
+//! fails.
 //!
-//! Each clone is an independent shelf, so that a test can continue twice from the same state.
+//! Each clone is an independent store, so that a test can continue twice from the same state.
 
 use std::path::Path;
 

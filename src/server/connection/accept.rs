@@ -45,10 +45,12 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Shared) {
             }
         };
         is_failing = false;
-        match shared.places.for_stranger(address, shared.book.has_member_on(address)) {
-            Some(place) => drop(tasks.spawn(take_call(stream, address, shared.clone(), place))),
+        match shared.limits.for_stranger(address, shared.book.has_member_on(address)) {
+            Some(place) => {
+                drop(tasks.spawn(serve_connection(stream, address, shared.clone(), place)))
+            }
             None => {
-                shared.complaints.count(None);
+                shared.refusals.count(None);
                 refuse(&stream);
             }
         }
@@ -67,19 +69,19 @@ fn refuse(stream: &TcpStream) {
     let _ = stream.try_write(&bytes);
 }
 
-async fn take_call(stream: TcpStream, address: IpAddr, shared: Shared, stranger: Place) {
+async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, stranger: Place) {
     if prepare(&stream).is_err() {
         return;
     }
-    let complaints = shared.complaints.clone();
+    let refusals = shared.refusals.clone();
     let is_near = shared.book.has_member_on(address);
     let taking = authentication::take(stream, shared.book.tls(), is_near);
     let stream = match timeout(HELLO_PATIENCE, taking).await {
         Ok(Ok(Some(stream))) => stream,
         Ok(Ok(None)) | Err(_) => return,
         Ok(Err(reason)) => {
-            complaints.count(Some(&Refused::Unwelcome(reason.clone())));
-            return complaints.make(address, &reason);
+            refusals.count(Some(&Refused::Unwelcome(reason.clone())));
+            return refusals.make(address, &reason);
         }
     };
     let (is_encrypted, certificate) = (stream.is_encrypted(), stream.certificate());
@@ -89,22 +91,29 @@ async fn take_call(stream: TcpStream, address: IpAddr, shared: Shared, stranger:
         speaker = authentication::identify(shared.book.tls(), certificate.as_ref(), caller)?;
         Ok(())
     };
-    let seat = || shared.places.for_client(address);
+    let seat = || shared.limits.for_client(address);
     let greeted = meet(stream, &shared.identity, &shared.book, leader, identify, seat).await;
     drop(stranger);
     let book = Arc::clone(&shared.book);
     if let Err(refused) = &greeted {
-        complaints.count(Some(refused));
+        refusals.count(Some(refused));
     }
     let ended = match greeted {
         Ok((Incoming::Peer(from, store, frames), introduction)) => {
-            let call = shared.peers.take_call(from);
+            let inbound = shared.peers.register_inbound(from);
             let _counted = book.links.enter(is_encrypted);
-            call.way.nudge();
-            shared.news.take(Event::Speaks(from, introduction.protocol), 0).await;
+            inbound.outgoing.nudge();
+            shared.peer_jobs.take(Event::Speaks(from, introduction.protocol), 0).await;
             let over = shared.book.replaces(from, store);
-            let hearing = hear_peer(from, &shared.identity, frames, &call.ear, &shared.news, over);
-            hearing.await.map_err(|reason| format!("{from}: {reason}"))
+            let reading = hear_peer(
+                from,
+                &shared.identity,
+                frames,
+                &inbound.incoming,
+                &shared.peer_jobs,
+                over,
+            );
+            reading.await.map_err(|reason| format!("{from}: {reason}"))
         }
         Ok((Incoming::Client(id, frames, _place), introduction)) => {
             let _counted = book.clients.enter(is_encrypted);
@@ -117,6 +126,6 @@ async fn take_call(stream: TcpStream, address: IpAddr, shared: Shared, stranger:
         Err(refused) => Err(refused.to_string()),
     };
     if let Err(reason) = ended {
-        complaints.make(address, &reason);
+        refusals.make(address, &reason);
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn serve(
     speaker: Option<Speaker>,
     shared: Shared,
 ) -> Result<(), String> {
-    let _seat = shared.connections.welcome(client);
+    let _registration = shared.connections.register(client);
     let parts = frames.into_parts();
     limit_unsent(parts.io.socket(), UNSENT_BYTES_MAX);
     let (reading, writing) = parts.io.into_split();

@@ -1,4 +1,9 @@
 //! Incoming connections: accepts and authenticates them, enforces their limits, and serves clients.
+//!
+//! `accept` takes each connection within the `limits`, `authentication` checks its certificate, and
+//! `refusals` counts and logs those that fail. `client` serves one client, which `registry` lists.
+//! Answers leave through a `reply_queue`, with the help of the `bulk_sender`, and `subscription`
+//! streams the archive.
 
 pub(super) mod accept;
 pub(super) mod authentication;

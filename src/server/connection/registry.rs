@@ -11,16 +11,16 @@ pub(crate) struct Connections(Arc<Mutex<BTreeMap<ClientId, usize>>>);
 
 /// One connection of a client. The connection counts until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct Registration {
     connections: Connections,
     client: ClientId,
 }
 
 impl Connections {
     /// Registers a connection of this client, until the returned value is dropped.
-    pub(crate) fn welcome(&self, client: ClientId) -> Seat {
+    pub(crate) fn register(&self, client: ClientId) -> Registration {
         *self.lock().entry(client).or_default() += 1;
-        Seat { connections: self.clone(), client }
+        Registration { connections: self.clone(), client }
     }
 
     pub(crate) fn all(&self) -> Vec<ClientId> {
@@ -32,7 +32,7 @@ impl Connections {
     }
 }
 
-impl Drop for Seat {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut connections = self.connections.lock();
         if let Some(count) = connections.get_mut(&self.client) {
@@ -51,8 +51,8 @@ mod tests {
     fn a_client_is_there_for_as_long_as_any_connection() {
         let connections = Connections::default();
         let (one, two, other) = (ClientId(1), ClientId(1), ClientId(2));
-        let (first, second) = (connections.welcome(one), connections.welcome(two));
-        let third = connections.welcome(other);
+        let (first, second) = (connections.register(one), connections.register(two));
+        let third = connections.register(other);
         assert_eq!(connections.all(), [one, other]);
         drop((first, third));
         assert_eq!(connections.all(), [one]);

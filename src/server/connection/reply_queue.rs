@@ -27,7 +27,7 @@ const LOG_TARGET: &str = "indelible::server::reply_queue";
 const ANSWERS_BYTES_MAX: usize = 4 << 20;
 
 /// The time for which a socket may take nothing before its connection ends.
-const WRITE_PATIENCE: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The queue. Clones share it.
 #[derive(Clone, Debug)]
@@ -162,7 +162,7 @@ impl ReplyQueue {
             };
             tokio::select! {
                 () = self.0.left.notified() => (),
-                ready = timeout(WRITE_PATIENCE, self.0.socket.writable()), if is_left => {
+                ready = timeout(WRITE_TIMEOUT, self.0.socket.writable()), if is_left => {
                     let mut open = self.outbox();
                     let Some(outbox) = open.as_mut().filter(|_| matches!(ready, Ok(Ok(())))) else {
                         return Ok(());

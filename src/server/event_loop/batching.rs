@@ -96,25 +96,25 @@ mod tests {
     /// Fails if requests wait for votes that do not come, or if they do not wait at all.
     #[test]
     fn new_requests_wait_for_the_votes_on_earlier_ones() {
-        let mut gathering = Batcher::new();
-        gathering.handled += Duration::from_secs(1);
-        gathering.add(Event::Heal);
-        assert!(gathering.take(true).is_empty());
-        assert_eq!(gathering.take(false).len(), 1, "all earlier ones are decided");
-        gathering.add(Event::Heal);
-        gathering.handled -= VOTES_DELAY;
-        assert_eq!(gathering.take(true).len(), 1, "the votes take too long");
+        let mut batcher = Batcher::new();
+        batcher.handled += Duration::from_secs(1);
+        batcher.add(Event::Heal);
+        assert!(batcher.take(true).is_empty());
+        assert_eq!(batcher.take(false).len(), 1, "all earlier ones are decided");
+        batcher.add(Event::Heal);
+        batcher.handled -= VOTES_DELAY;
+        assert_eq!(batcher.take(true).len(), 1, "the votes take too long");
     }
 
     /// Fails if a client that never asks again delays the others.
     #[test]
     fn pauses_last_as_long_as_they_bring_more() {
-        let mut gathering = Batcher::new();
+        let mut batcher = Batcher::new();
         let mut pauses_of = |arrivals: &[usize]| {
-            (0..9).for_each(|_| gathering.expect_one());
+            (0..9).for_each(|_| batcher.expect_one());
             for (pause, count) in arrivals.iter().enumerate() {
-                (0..*count).for_each(|_| gathering.add(Event::Heal));
-                if !gathering.take(false).is_empty() {
+                (0..*count).for_each(|_| batcher.add(Event::Heal));
+                if !batcher.take(false).is_empty() {
                     return pause;
                 }
             }

@@ -43,7 +43,7 @@ pub(crate) enum Job {
     /// An order that injects a fault. The node was started with permission for such orders.
     Order(Order, oneshot::Sender<Result<(), String>>),
     /// An order to hand over: to this member, or by default to the next one that can lead. The
-    /// answer comes when the hand-over has ended.
+    /// answer comes when the leadership transfer has ended.
     Handover(Option<NodeId>, oneshot::Sender<Result<(), String>>),
     /// A request for the members, with the first slot that they decide.
     Members(oneshot::Sender<(Slot, Members)>),

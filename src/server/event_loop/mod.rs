@@ -6,6 +6,10 @@
 //! Only this loop reads the clock for the node. Each turn reports the elapsed time to the node
 //! first. So after a stalled commit the node learns of its own silence before it sees any new
 //! message, and a leader with a dead disk has stopped leading when it wakes.
+//!
+//! `jobs` is the queue into the loop, and `batching` groups client requests for one commit.
+//! Messages leave through `peer_network`, over the connections in `peers`. `progress` reports to
+//! the tasks of clients, and `snapshot_writer` takes snapshots to the disk.
 
 pub(super) mod batching;
 pub(super) mod jobs;
@@ -75,7 +79,7 @@ pub(super) struct EventLoop<W, M> {
     /// The queues with added answers. All answers to one client leave in one write.
     answered: Vec<ReplyQueue>,
     bulk_sender: BulkSender,
-    gathering: Batcher,
+    batcher: Batcher,
     /// The queued requests whose clients were not told yet, with the time of their arrival.
     queued: VecDeque<(Instant, ClientId, RequestNumber)>,
     queries: BTreeMap<u64, (u64, ReplyQueue)>,
@@ -85,9 +89,9 @@ pub(super) struct EventLoop<W, M> {
     beat: Instant,
     is_settled: bool,
     status_log: StatusLog,
-    handovers: LeadershipTransfers,
-    changes: Reconfigurations,
-    measuring: StatsRecorder,
+    leadership_transfers: LeadershipTransfers,
+    reconfigurations: Reconfigurations,
+    recorder: StatsRecorder,
 }
 
 impl<W: Wal, M: StateMachine> EventLoop<W, M> {
@@ -112,7 +116,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             routes: BTreeMap::new(),
             answered: Vec::new(),
             bulk_sender,
-            gathering: Batcher::new(),
+            batcher: Batcher::new(),
             queued: VecDeque::new(),
             queries: BTreeMap::new(),
             queries_asked: 0,
@@ -121,16 +125,16 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             beat: Instant::now(),
             is_settled: false,
             status_log: StatusLog::default(),
-            handovers: LeadershipTransfers::default(),
-            changes: Reconfigurations::default(),
-            measuring: StatsRecorder::default(),
+            leadership_transfers: LeadershipTransfers::default(),
+            reconfigurations: Reconfigurations::default(),
+            recorder: StatsRecorder::default(),
         }
     }
 
-    /// Publishes the figures of the node, now and from now on.
-    pub(super) fn measured(mut self, measuring: StatsRecorder) -> EventLoop<W, M> {
-        self.measuring = measuring;
-        self.measuring.publish(&self.node, &self.network);
+    /// Publishes the statistics of the node, now and from now on.
+    pub(super) fn with_recorder(mut self, recorder: StatsRecorder) -> EventLoop<W, M> {
+        self.recorder = recorder;
+        self.recorder.publish(&self.node, &self.network);
         self
     }
 
@@ -143,13 +147,13 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         let runtime = runtime.expect("a timer needs nothing that can be refused");
         let mut turn = Vec::with_capacity(TURN_MAX);
         loop {
-            if self.gathering.pause() {
+            if self.batcher.pause() {
                 turn.extend(std::iter::from_fn(|| inbox.try_recv().ok()).take(TURN_MAX));
             } else {
-                let is_waiting = self.network.is_waiting() || !self.gathering.is_empty();
-                let patience = if is_waiting { DECIDE_DELAY } else { self.tick };
+                let is_waiting = self.network.is_waiting() || !self.batcher.is_empty();
+                let timeout = if is_waiting { DECIDE_DELAY } else { self.tick };
                 let waited = runtime.block_on(async {
-                    tokio::time::timeout(patience, inbox.recv_many(&mut turn, TURN_MAX)).await
+                    tokio::time::timeout(timeout, inbox.recv_many(&mut turn, TURN_MAX)).await
                 });
                 match waited {
                     Ok(0) => return self.settle(),
@@ -183,7 +187,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         }
         let mut stop = false;
         for waiting in turn.drain(..) {
-            self.measuring.take(&waiting);
+            self.recorder.take(&waiting);
             match waiting.job {
                 Job::Event(event) => {
                     self.recovery_log.note(&event, self.node.replica().config());
@@ -192,22 +196,23 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 Job::Receiving(from) => self.node.note_receiving(from),
                 Job::Ask(event, reply) => {
                     let event = self.route(event, reply);
-                    self.gathering.add(event);
+                    self.batcher.add(event);
                 }
                 Job::Order(Order::Skip(count), done) if self.leads() => {
-                    self.gathering.add(Event::Skip(count));
+                    self.batcher.add(Event::Skip(count));
                     later.push(Job::Order(Order::Skip(count), done));
                 }
                 Job::Order(Order::Heal, done) if self.leads() => {
-                    self.gathering.add(Event::Heal);
+                    self.batcher.add(Event::Heal);
                     later.push(Job::Order(Order::Heal, done));
                 }
                 Job::Fail(error) => return Err(error.into()),
                 Job::Handover(to, done) => {
-                    events.extend(self.handovers.begin(&self.node, to, done))
+                    events.extend(self.leadership_transfers.begin(&self.node, to, done))
                 }
                 Job::Change(seen, change, done) => {
-                    let begun = self.changes.begin(&self.node, &self.book, seen, &change, done);
+                    let begun =
+                        self.reconfigurations.begin(&self.node, &self.book, seen, &change, done);
                     events.extend(begun);
                 }
                 Job::Stop => stop = true,
@@ -219,18 +224,18 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 | Job::Gone(_)) => later.push(job),
             }
         }
-        self.is_settled &= self.gathering.is_empty() && events.iter().all(is_time);
+        self.is_settled &= self.batcher.is_empty() && events.iter().all(is_time);
         self.handle(events)?;
         let asked = match stop {
-            true => self.gathering.take_all(),
-            false => self.gathering.take(self.node.replica().is_deciding()),
+            true => self.batcher.take_all(),
+            false => self.batcher.take(self.node.replica().is_deciding()),
         };
         self.handle(asked)?;
         self.tell_queued();
         self.flush();
         self.publish();
-        self.handovers.answer(&self.node);
-        self.changes.answer(&self.node);
+        self.leadership_transfers.answer(&self.node);
+        self.reconfigurations.answer(&self.node);
         for job in later {
             self.after(job);
         }
@@ -342,7 +347,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
 
     fn answer(&mut self, outputs: Vec<Output>) {
         for output in outputs {
-            self.measuring.note(&output);
+            self.recorder.note(&output);
             let (client, answer) = match output {
                 Output::Queued(client, number) if self.may_wait(client) => {
                     self.queued.push_back((self.ticked, client, number));
@@ -350,7 +355,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 }
                 Output::Queued(client, number) => (client, FromNode::Queued(number)),
                 Output::Reply { client, number, slot, outcome } => {
-                    self.gathering.expect_one();
+                    self.batcher.expect_one();
                     (client, FromNode::Reply { number, slot, outcome })
                 }
                 Output::Rejected(client, number, why) => {
@@ -366,7 +371,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                     continue;
                 }
                 Output::Draft(draft) => {
-                    self.snapshot_writer.hand_in(draft);
+                    self.snapshot_writer.submit(draft);
                     continue;
                 }
                 Output::Moved(node, address) => {
@@ -468,7 +473,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         let is_beat = self.beat.elapsed() >= BEAT;
         if is_beat {
             self.beat = Instant::now();
-            self.measuring.publish(&self.node, &self.network);
+            self.recorder.publish(&self.node, &self.network);
         }
         let leader = self.node.leader().or_else(|| self.successor());
         self.publisher.publish(self.node.applied(), leader, is_beat);

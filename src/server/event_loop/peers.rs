@@ -1,7 +1,7 @@
 //! The connections to and from the other nodes.
 //!
-//! A member has its connections for as long as it is a member. Any other node that calls is
-//! answered for as long as its call lasts: it has left and must learn so, or it has joined and this
+//! A member has its connections for as long as it is a member. Any other node that connects is
+//! answered while its connection is open: it has left and must learn so, or it has joined and this
 //! node does not know yet.
 
 use std::collections::BTreeMap;
@@ -33,19 +33,19 @@ pub(crate) struct Peers {
 
 #[derive(Debug)]
 struct Peer {
-    way: Outgoing,
-    ear: Arc<PeerConnection>,
+    outgoing: Outgoing,
+    incoming: Arc<PeerConnection>,
     is_member: bool,
-    /// The number of calls from this node that last.
-    calls: usize,
+    /// The number of open connections from this node.
+    inbound: usize,
 }
 
-/// A call from another node. Dropping this value ends the call.
-pub(crate) struct Call {
+/// A connection from another node, which counts until this value is dropped.
+pub(crate) struct Inbound {
     peers: Arc<Peers>,
     from: NodeId,
-    pub(crate) way: Outgoing,
-    pub(crate) ear: Arc<PeerConnection>,
+    pub(crate) outgoing: Outgoing,
+    pub(crate) incoming: Arc<PeerConnection>,
 }
 
 impl Peers {
@@ -63,7 +63,7 @@ impl Peers {
     }
 
     /// Takes these nodes for the members from now on. Those that have left keep their connections
-    /// while they call.
+    /// while they stay connected.
     pub(crate) fn enter(&self, members: impl IntoIterator<Item = NodeId>) {
         let mut all = self.all();
         all.values_mut().for_each(|peer| peer.is_member = false);
@@ -71,7 +71,7 @@ impl Peers {
             all.entry(node).or_insert_with(|| self.connect(node)).is_member = true;
         }
         all.retain(|node, peer| {
-            let stays = peer.is_member || peer.calls > 0;
+            let stays = peer.is_member || peer.inbound > 0;
             if !stays {
                 self.book.forget(*node);
             }
@@ -80,16 +80,16 @@ impl Peers {
         self.note_change();
     }
 
-    /// Takes a call from a node whose address is in the book.
-    pub(crate) fn take_call(self: &Arc<Peers>, from: NodeId) -> Call {
+    /// Registers a connection from a node whose address is in the book.
+    pub(crate) fn register_inbound(self: &Arc<Peers>, from: NodeId) -> Inbound {
         let mut all = self.all();
         let peer = all.entry(from).or_insert_with(|| {
             self.note_change();
             self.connect(from)
         });
-        peer.calls += 1;
-        let (way, ear) = (peer.way.clone(), Arc::clone(&peer.ear));
-        Call { peers: Arc::clone(self), from, way, ear }
+        peer.inbound += 1;
+        let (outgoing, incoming) = (peer.outgoing.clone(), Arc::clone(&peer.incoming));
+        Inbound { peers: Arc::clone(self), from, outgoing, incoming }
     }
 
     /// Returns all nodes to which there are connections, if these have changed since `seen`.
@@ -98,16 +98,16 @@ impl Peers {
         if std::mem::replace(seen, changes) == changes {
             return None;
         }
-        Some(self.all().iter().map(|(node, peer)| (*node, peer.way.clone())).collect())
+        Some(self.all().iter().map(|(node, peer)| (*node, peer.outgoing.clone())).collect())
     }
 
     fn connect(&self, node: NodeId) -> Peer {
         let _inside = self.runtime.enter();
         let address = self.book.address(node).unwrap_or_default();
         let member = Member { id: node, address, witness: false };
-        let mut ways = to_all(slice::from_ref(&member), &self.me, self.loss, &self.book);
-        let (_, way) = ways.pop().expect("a connection to another node");
-        Peer { way, ear: Arc::default(), is_member: false, calls: 0 }
+        let mut connections = to_all(slice::from_ref(&member), &self.me, self.loss, &self.book);
+        let (_, outgoing) = connections.pop().expect("a connection to another node");
+        Peer { outgoing, incoming: Arc::default(), is_member: false, inbound: 0 }
     }
 
     fn note_change(&self) {
@@ -120,12 +120,12 @@ impl Peers {
     }
 }
 
-impl Drop for Call {
+impl Drop for Inbound {
     fn drop(&mut self) {
         let mut all = self.peers.all();
         let Some(peer) = all.get_mut(&self.from) else { return };
-        peer.calls -= 1;
-        if peer.calls == 0 && !peer.is_member {
+        peer.inbound -= 1;
+        if peer.inbound == 0 && !peer.is_member {
             all.remove(&self.from);
             self.peers.book.forget(self.from);
             self.peers.note_change();
@@ -138,8 +138,8 @@ mod tests {
     use super::*;
     use crate::paxos::Incarnation;
 
-    /// Fails if a node that has left cannot be informed while it calls, or if its connection stays
-    /// for ever. Also fails if a member loses its connection with the end of a call.
+    /// Fails if a node that has left cannot be informed while connected, or if its connection stays
+    /// for ever. Also fails if a member loses its connection when an inbound one ends.
     #[tokio::test]
     async fn who_has_left_is_answered_while_it_calls() {
         let member = |id| Member { id: NodeId(id), address: "127.0.0.1:1".into(), witness: false };
@@ -151,22 +151,23 @@ mod tests {
         let peers = Arc::new(Peers::new(ids(&[0, 1, 2]), me, Loss::default(), Arc::clone(&book)));
         let mut seen = 0;
         let mut present = || -> Option<Vec<u16>> {
-            let ways = peers.changed_since(&mut seen)?;
-            Some(ways.into_iter().map(|(node, _)| node.0).collect())
+            let connections = peers.changed_since(&mut seen)?;
+            Some(connections.into_iter().map(|(node, _)| node.0).collect())
         };
         assert_eq!(present(), Some(vec![1, 2]));
-        let (first, second) = (peers.take_call(NodeId(2)), peers.take_call(NodeId(2)));
+        let (first, second) =
+            (peers.register_inbound(NodeId(2)), peers.register_inbound(NodeId(2)));
         assert_eq!(present(), None);
         peers.enter(ids(&[0, 1]));
-        assert_eq!(present(), Some(vec![1, 2]), "node 2 still calls");
+        assert_eq!(present(), Some(vec![1, 2]), "node 2 is still connected");
         drop(first);
-        assert_eq!(present(), None, "and calls again");
+        assert_eq!(present(), None, "and connects again");
         drop(second);
         assert_eq!(present(), Some(vec![1]));
         book.hear(NodeId(7), incarnation, "127.0.0.1:1");
-        let later = peers.take_call(NodeId(7));
+        let later = peers.register_inbound(NodeId(7));
         assert_eq!(present(), Some(vec![1, 7]));
-        drop((later, peers.take_call(NodeId(1))));
+        drop((later, peers.register_inbound(NodeId(1))));
         assert_eq!((present(), book.address(NodeId(7))), (Some(vec![1]), None));
     }
 }

@@ -1,8 +1,9 @@
 //! The snapshot writer: a thread that makes snapshots durable while the node's thread goes on.
 //!
-//! The writer has its own handle of the shelf. The writer syncs each draft, the archive first, and
-//! then reports this to the node's thread. Then the node's thread trims the slots that the log need
-//! not hold any more. An error is final: the node stops, as after any failed write or sync.
+//! The writer has its own handle of the archive store. The writer syncs each draft, the archive
+//! first, and then reports this to the node's thread. Then the node's thread trims the slots that
+//! the log need not hold any more. An error is final: the node stops, as after any failed write or
+//! sync.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -19,26 +20,26 @@ pub(crate) struct SnapshotWriter(Sender<Draft>);
 
 impl SnapshotWriter {
     /// Passes on a draft. A failed writer has already reported its error to the node's thread.
-    pub(crate) fn hand_in(&self, draft: Draft) {
+    pub(crate) fn submit(&self, draft: Draft) {
         let _ = self.0.send(draft);
     }
 }
 
-/// Starts the snapshot writer of this shelf. The writer ends when its queue is dropped.
+/// Starts the snapshot writer of this archive store. The writer ends when its queue is dropped.
 pub(crate) fn start<K: SnapshotStore + Send + 'static>(
-    shelf: K,
+    store: K,
     jobs: JobQueue,
 ) -> std::io::Result<SnapshotWriter> {
     let (drafts, inbox) = channel();
     std::thread::Builder::new()
         .name("keeper".to_owned())
-        .spawn(move || keep_all(shelf, &inbox, &jobs))?;
+        .spawn(move || write_all(store, &inbox, &jobs))?;
     Ok(SnapshotWriter(drafts))
 }
 
-fn keep_all(mut shelf: impl SnapshotStore, drafts: &Receiver<Draft>, jobs: &JobQueue) {
+fn write_all(mut store: impl SnapshotStore, drafts: &Receiver<Draft>, jobs: &JobQueue) {
     for Draft { slot, archive, bytes } in drafts {
-        let job = match shelf.keep(slot, archive, &bytes) {
+        let job = match store.keep(slot, archive, &bytes) {
             Ok(older) => {
                 tracing::debug!(target: LOG_TARGET, %slot, %archive, "snapshot");
                 Job::Event(Event::Kept(slot, older))

@@ -1,4 +1,4 @@
-//! Hand-overs at a server: by order, and before the server stops.
+//! Leadership transfers at a server: by order, and before the server stops.
 
 use std::time::Duration;
 
@@ -20,15 +20,17 @@ const FAREWELL: Duration = Duration::from_millis(20);
 /// The pause between two looks at the clients.
 const LOOK: Duration = Duration::from_millis(1);
 
-/// Receives the outcome of a hand-over.
+/// Receives the outcome of a leadership transfer.
 type Done = oneshot::Sender<Result<(), String>>;
 
-/// The hand-over that is under way: everybody who waits for its end, with the chosen member.
+/// The leadership transfer that is under way: everybody who waits for its end, with the chosen
+/// member.
 #[derive(Debug, Default)]
 pub(crate) struct LeadershipTransfers(Vec<(NodeId, Done)>);
 
 impl LeadershipTransfers {
-    /// Returns the event that begins a hand-over, or answers with the reason why there is none.
+    /// Returns the event that begins a leadership transfer, or answers with the reason why there is
+    /// none.
     pub(crate) fn begin<W: Wal, M: StateMachine>(
         &mut self,
         node: &Node<W, M>,
@@ -48,7 +50,7 @@ impl LeadershipTransfers {
         }
     }
 
-    /// Answers everybody who waits, if the hand-over has ended.
+    /// Answers everybody who waits, if the leadership transfer has ended.
     pub(crate) fn answer<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
         let replica = node.replica();
         if self.0.is_empty() || replica.is_handing_over() {

@@ -1,4 +1,7 @@
 //! Changes of the cluster: reconfiguration, leadership transfer, joining, and replaced stores.
+//!
+//! `reconfiguration` and `leadership_transfer` run in the leader's event loop. `joining` and
+//! `replacement` create the store of a new node, before its server starts.
 
 pub(crate) mod joining;
 pub(super) mod leadership_transfer;

@@ -1,4 +1,4 @@
-//! Calls to the port for monitors, with limits on their number and their length.
+//! Connections to the monitoring port, with limits on their number and their length.
 //!
 //! Each connection takes a file descriptor. A node without free descriptors cannot open its archive
 //! and ends, so slow callers must not pile up.
@@ -16,40 +16,43 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 
-/// The maximum number of calls at a time. Later callers wait.
-const CALLS_MAX: usize = 16;
+/// The maximum number of connections at a time. Later callers wait.
+const CONNECTIONS_MAX: usize = 16;
 
-/// The time after which a call ends. Prometheus gives up after ten seconds, too.
-const CALL_MAX: Duration = Duration::from_secs(10);
+/// The time after which a connection ends. Prometheus gives up after ten seconds, too.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The port for monitors.
-pub(super) struct Calls {
+pub(super) struct LimitedListener {
     listener: TcpListener,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// A connection of a monitor.
-pub(super) struct Call {
+pub(super) struct LimitedStream {
     stream: TcpStream,
     end: Pin<Box<Sleep>>,
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Calls {
-    pub(super) fn new(listener: TcpListener) -> Calls {
-        Calls { listener, places: Arc::new(Semaphore::new(CALLS_MAX)) }
+impl LimitedListener {
+    pub(super) fn new(listener: TcpListener) -> LimitedListener {
+        LimitedListener { listener, permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
     }
 }
 
-impl Listener for Calls {
-    type Io = Call;
+impl Listener for LimitedListener {
+    type Io = LimitedStream;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Call, SocketAddr) {
+    async fn accept(&mut self) -> (LimitedStream, SocketAddr) {
         // An error means that the semaphore is closed, which nobody does.
-        let place = Arc::clone(&self.places).acquire_owned().await.ok();
+        let permit = Arc::clone(&self.permits).acquire_owned().await.ok();
         let (stream, address) = Listener::accept(&mut self.listener).await;
-        (Call { stream, end: Box::pin(sleep(CALL_MAX)), _place: place }, address)
+        (
+            LimitedStream { stream, end: Box::pin(sleep(CONNECTION_TIMEOUT)), _permit: permit },
+            address,
+        )
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -57,7 +60,7 @@ impl Listener for Calls {
     }
 }
 
-impl Call {
+impl LimitedStream {
     /// Returns the connection, or an error if its time is up.
     fn stream(&mut self, context: &mut Context<'_>) -> Result<Pin<&mut TcpStream>, Error> {
         match self.end.as_mut().poll(context) {
@@ -67,7 +70,7 @@ impl Call {
     }
 }
 
-impl AsyncRead for Call {
+impl AsyncRead for LimitedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -77,7 +80,7 @@ impl AsyncRead for Call {
     }
 }
 
-impl AsyncWrite for Call {
+impl AsyncWrite for LimitedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -10,12 +10,12 @@ use std::time::Duration;
 use crate::paxos::Limits;
 use crate::server::Stats;
 
-/// The time without new figures after which the node's thread counts as dead. A slow disk may take
-/// seconds for a sync.
+/// The time without new statistics after which the node's thread counts as dead. A slow disk may
+/// take seconds for a sync.
 const DEAD: Duration = Duration::from_secs(30);
 
-/// The time without new figures after which a node cannot serve clients. It is twenty times the
-/// interval of the figures.
+/// The time without new statistics after which a node cannot serve clients. It is twenty times the
+/// interval of the statistics.
 const STALLED: Duration = Duration::from_secs(2);
 
 /// The result of a check.
@@ -37,7 +37,8 @@ impl fmt::Display for Check {
     }
 }
 
-/// Checks whether the node's thread runs. A node that reads its log has no figures yet, and lives.
+/// Checks whether the node's thread runs. A node that reads its log has no statistics yet, and
+/// lives.
 pub(super) fn life(figures: Option<&Stats>) -> Check {
     moves(figures, DEAD)
 }

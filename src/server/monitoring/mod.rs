@@ -1,9 +1,12 @@
 //! Reports of a running node to those who watch it: metrics for Prometheus, health for probes, and
 //! its state for systemd.
 //!
-//! All of it comes from the figures that the server publishes ([`Meter`]). So a reader never waits
-//! for the node's thread, and the thread never waits for a reader. The port speaks plain HTTP and
-//! answers without a password, because probes have none. It changes nothing.
+//! All of it comes from the statistics that the server publishes ([`Meter`]). So a reader never
+//! waits for the node's thread, and the thread never waits for a reader. The port speaks plain HTTP
+//! and answers without a password, because probes have none. It changes nothing.
+//!
+//! This file has the routes. `connection` limits their clients, `metrics` and `process` fill the
+//! metrics page, `health` has the checks, and `systemd` the notifications.
 
 mod connection;
 mod health;
@@ -27,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::net::tls::Tls;
 use crate::paxos::NodeId;
 use crate::server::Meter;
-use connection::Calls;
+use connection::LimitedListener;
 
 const LOG_TARGET: &str = "indelible::monitoring";
 
@@ -49,7 +52,7 @@ pub struct Monitor {
     pub store: PathBuf,
     /// Its certificate, if it has one.
     pub tls: Option<Tls>,
-    /// The figures of its server.
+    /// The statistics of its server.
     pub meter: Meter,
     /// Cancelled when somebody stops the node.
     pub stopping: CancellationToken,
@@ -63,7 +66,7 @@ impl Monitor {
         let stopping = self.stopping.clone();
         let serving = async {
             if let Some(listener) = listener {
-                let ended = axum::serve(Calls::new(listener), routes(self)).await;
+                let ended = axum::serve(LimitedListener::new(listener), routes(self)).await;
                 tracing::error!(
                     target: LOG_TARGET,
                     "this node answers no monitor any more: {ended:?}"
@@ -94,7 +97,7 @@ fn routes(monitor: Monitor) -> Router {
         .with_state(Arc::new(monitor))
 }
 
-/// Ends the connection after the answer, because each open one takes a place.
+/// Ends the connection after the answer, because each open one takes a permit.
 async fn close(mut response: Response) -> Response {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response

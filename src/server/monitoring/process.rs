@@ -1,8 +1,8 @@
-//! Figures of this process, from `/proc`.
+//! Statistics of this process, from `/proc`.
 
 use std::fs;
 
-/// The figures that Prometheus expects of every process.
+/// The statistics that Prometheus expects of every process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Process {
     /// The processor time since the start, in seconds.
@@ -16,7 +16,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Returns the figures of this process. Figures that cannot be read are 0.
+    /// Returns the statistics of this process. Statistics that cannot be read are 0.
     pub(super) fn own() -> Process {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let ticks = rustix::param::clock_ticks_per_second();

@@ -1,4 +1,7 @@
 //! The output of a node: its executed log, its trace, and log lines about its state.
+//!
+//! `log_file` is the executed log, which the thread in `log_writer` appends to. `trace_file` is the
+//! trace for an audit. `status_log`, `recovery_log` and `slow_snapshots` write log lines.
 
 pub(super) mod log_file;
 pub(super) mod log_writer;

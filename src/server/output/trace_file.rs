@@ -45,14 +45,14 @@ pub(crate) struct TraceFile {
 }
 
 /// The observer of the node's thread, which fills the buffer.
-struct Tape(Arc<Shared>);
+struct BufferedObserver(Arc<Shared>);
 
 /// The observer that writes each line itself.
-struct AtOnce {
+struct UnbufferedObserver {
     /// The file, until it fails.
     file: Option<File>,
     path: PathBuf,
-    pen: Formatter,
+    formatter: Formatter,
 }
 
 #[derive(Default)]
@@ -63,7 +63,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Waiting {
-    pen: Formatter,
+    formatter: Formatter,
     lines: Vec<u8>,
     state: State,
 }
@@ -102,7 +102,7 @@ impl TraceFile {
 
     /// Returns the observer to register at the node.
     pub(crate) fn observer(&self) -> Box<dyn Observer + Send> {
-        Box::new(Tape(Arc::clone(&self.shared)))
+        Box::new(BufferedObserver(Arc::clone(&self.shared)))
     }
 }
 
@@ -113,7 +113,7 @@ impl TraceFile {
 /// In the same cases as [`TraceFile::open`].
 pub(crate) fn write_at_once(path: &Path) -> Result<Box<dyn Observer + Send>, Error> {
     let (file, path) = (Some(open_own(path)?), path.to_owned());
-    Ok(Box::new(AtOnce { file, path, pen: Formatter::default() }))
+    Ok(Box::new(UnbufferedObserver { file, path, formatter: Formatter::default() }))
 }
 
 /// The beginning of every trace. The rest of that line holds the state from which the node starts.
@@ -165,14 +165,14 @@ impl Drop for TraceFile {
     }
 }
 
-impl Tape {
+impl BufferedObserver {
     fn write(&self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
         let mut waiting = self.0.waiting();
-        let Waiting { pen, lines, state } = &mut *waiting;
+        let Waiting { formatter, lines, state } = &mut *waiting;
         if *state != State::Open {
             return;
         }
-        write(pen, lines);
+        write(formatter, lines);
         let bytes = lines.len();
         if bytes > WAITING_BYTES_MAX {
             *state = State::Failed;
@@ -188,22 +188,22 @@ impl Tape {
     }
 }
 
-impl Observer for Tape {
+impl Observer for BufferedObserver {
     fn hear(&mut self, heard: Observed<'_>) {
-        self.write(|pen, lines| pen.write(heard, lines));
+        self.write(|formatter, lines| formatter.write(heard, lines));
     }
 
     fn lose(&mut self, lost: &Envelope) {
-        self.write(|pen, lines| pen.write_lost(lost, lines));
+        self.write(|formatter, lines| formatter.write_lost(lost, lines));
     }
 }
 
-impl AtOnce {
+impl UnbufferedObserver {
     fn write(&mut self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
         let Some(file) = &mut self.file else { return };
         let mut lines = Vec::new();
-        write(&mut self.pen, &mut lines);
-        self.pen.finish(&mut lines);
+        write(&mut self.formatter, &mut lines);
+        self.formatter.finish(&mut lines);
         if let Err(error) = file.write_all(&lines) {
             warn_of_end(&self.path, &error);
             self.file = None;
@@ -211,13 +211,13 @@ impl AtOnce {
     }
 }
 
-impl Observer for AtOnce {
+impl Observer for UnbufferedObserver {
     fn hear(&mut self, heard: Observed<'_>) {
-        self.write(|pen, lines| pen.write(heard, lines));
+        self.write(|formatter, lines| formatter.write(heard, lines));
     }
 
     fn lose(&mut self, lost: &Envelope) {
-        self.write(|pen, lines| pen.write_lost(lost, lines));
+        self.write(|formatter, lines| formatter.write_lost(lost, lines));
     }
 }
 
@@ -251,8 +251,8 @@ impl Shared {
                 };
                 let waited = self.is_time.wait_timeout_while(self.waiting(), PAUSE, is_early);
                 let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
-                let Waiting { pen, lines, state } = &mut *waiting;
-                pen.finish(lines);
+                let Waiting { formatter, lines, state } = &mut *waiting;
+                formatter.finish(lines);
                 mem::swap(&mut chunk, lines);
                 *state
             };

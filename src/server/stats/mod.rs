@@ -1,7 +1,10 @@
-//! The figures of a running server, for those who watch it.
+//! The statistics of a running server, for those who watch it.
 //!
-//! The node's thread counts in variables of its own, and publishes all figures together ten times a
-//! second. So the thread waits for no reader, and the figures of one reading fit together.
+//! The node's thread counts in variables of its own, and publishes all statistics together ten
+//! times a second. So the thread waits for no reader, and the statistics of one reading fit
+//! together.
+//!
+//! This file has the published types, and `recorder` counts.
 
 pub(super) mod recorder;
 
@@ -18,18 +21,18 @@ use crate::paxos::{NodeId, Slot};
 use crate::server::transport::outgoing::Traffic;
 use crate::wire::client::NodeStatus;
 
-/// The place where a server publishes its figures. Clones share it.
+/// The place where a server publishes its statistics. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Meter {
-    figures: Arc<watch::Sender<Option<Arc<Stats>>>>,
+    stats: Arc<watch::Sender<Option<Arc<Stats>>>>,
     callers: Arc<OnceLock<(Arc<ConnectionLimits>, Arc<Refusals>)>>,
 }
 
-/// The figures of a node at one moment.
+/// The statistics of a node at one moment.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Stats {
-    /// The time of these figures. If it is long ago, the node's thread hangs.
+    /// The time of these statistics. If it is long ago, the node's thread hangs.
     pub at: Instant,
     /// The status of the node, as its clients see it.
     pub status: NodeStatus,
@@ -109,33 +112,33 @@ pub struct Histogram {
 }
 
 impl Meter {
-    /// Returns the newest figures, or `None` while the node reads its log.
+    /// Returns the newest statistics, or `None` while the node reads its log.
     #[must_use]
     pub fn figures(&self) -> Option<Arc<Stats>> {
-        self.figures.borrow().clone()
+        self.stats.borrow().clone()
     }
 
-    /// Returns a receiver of all later figures.
+    /// Returns a receiver of all later statistics.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Option<Arc<Stats>>> {
-        self.figures.subscribe()
+        self.stats.subscribe()
     }
 
     /// Returns the current callers of the server.
     #[must_use]
     pub fn callers(&self) -> Callers {
-        let Some((places, complaints)) = self.callers.get() else { return Callers::default() };
-        let (clients, unidentified) = places.taken();
-        Callers { clients, unidentified, refused: complaints.refused() }
+        let Some((limits, refusals)) = self.callers.get() else { return Callers::default() };
+        let (clients, unidentified) = limits.taken();
+        Callers { clients, unidentified, refused: refusals.refused() }
     }
 
-    pub(super) fn publish(&self, figures: Stats) {
-        self.figures.send_replace(Some(Arc::new(figures)));
+    pub(super) fn publish(&self, stats: Stats) {
+        self.stats.send_replace(Some(Arc::new(stats)));
     }
 
-    pub(super) fn watch_callers(&self, places: &Arc<ConnectionLimits>, complaints: &Arc<Refusals>) {
+    pub(super) fn watch_callers(&self, limits: &Arc<ConnectionLimits>, refusals: &Arc<Refusals>) {
         // Another server may use the same meter later. Then the callers of the first one count.
-        let _ = self.callers.set((Arc::clone(places), Arc::clone(complaints)));
+        let _ = self.callers.set((Arc::clone(limits), Arc::clone(refusals)));
     }
 }
 

@@ -111,7 +111,7 @@ impl StatsRecorder {
         }
     }
 
-    /// Publishes all figures.
+    /// Publishes all statistics.
     pub(crate) fn publish<W, M>(&mut self, node: &Node<W, M>, network: &PeerNetwork)
     where
         W: Wal,

@@ -1,8 +1,8 @@
-//! The pen of a trace: formats events as lines, and adds the time.
+//! The formatter of a trace: formats events as lines, and adds the time.
 //!
 //! A busy node decides and applies thousands of slots a second, and these events carry nothing but
-//! the number of the slot. So the pen joins them: a line for each slot would cost more than all
-//! other lines together.
+//! the number of the slot. So the formatter joins them: a line for each slot would cost more than
+//! all other lines together.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -117,10 +117,10 @@ impl Executed {
 mod tests {
     use super::*;
 
-    fn written(pen: &mut Formatter, heard: &[Observed<'_>]) -> Vec<Line> {
+    fn written(formatter: &mut Formatter, heard: &[Observed<'_>]) -> Vec<Line> {
         let mut text = Vec::new();
-        heard.iter().for_each(|heard| pen.write(*heard, &mut text));
-        pen.finish(&mut text);
+        heard.iter().for_each(|heard| formatter.write(*heard, &mut text));
+        formatter.finish(&mut text);
         let lines = text.split_inclusive(|byte| *byte == b'\n');
         lines.map(|line| Line::read(line).expect("a line")).collect()
     }
@@ -128,10 +128,10 @@ mod tests {
     /// Fails if the time is missing after a pause, or if each line has a time.
     #[test]
     fn lines_that_follow_at_once_share_a_time() {
-        let mut pen = Formatter::default();
+        let mut formatter = Formatter::default();
         let mut lines = |told| {
-            pen.told = told;
-            written(&mut pen, &[Observed::Synced]).len()
+            formatter.told = told;
+            written(&mut formatter, &[Observed::Synced]).len()
         };
         std::thread::sleep(TIME_STEP);
         assert_eq!([lines(Duration::ZERO), lines(Duration::from_secs(3600))], [2, 1]);
@@ -142,14 +142,17 @@ mod tests {
     #[test]
     fn only_slots_in_turn_are_joined() {
         use Observed::{Applied, Decided, Synced};
-        let mut pen = Formatter { told: Duration::from_secs(3600), ..Formatter::default() };
+        let mut formatter = Formatter { told: Duration::from_secs(3600), ..Formatter::default() };
         let in_turn = [5, 6, 7].map(|it| [Decided(Slot(it)), Applied(Slot(it))]).concat();
-        assert_eq!(written(&mut pen, &in_turn), [Line::Executed(Slot(5), Slot(8))]);
+        assert_eq!(written(&mut formatter, &in_turn), [Line::Executed(Slot(5), Slot(8))]);
         let then = [Decided(Slot(1)), Applied(Slot(1)), Decided(Slot(2)), Synced];
         let lines = [Line::Executed(Slot(1), Slot(2)), Line::Decided(Slot(2)), Line::Synced(0)];
-        assert_eq!(written(&mut pen, &then), lines);
+        assert_eq!(written(&mut formatter, &then), lines);
         let wrong = [Decided(Slot(1)), Decided(Slot(2)), Applied(Slot(1)), Applied(Slot(1))];
         let (decided, applied) = (|it| Line::Decided(Slot(it)), Line::Applied(Slot(1)));
-        assert_eq!(written(&mut pen, &wrong), [decided(1), decided(2), applied.clone(), applied]);
+        assert_eq!(
+            written(&mut formatter, &wrong),
+            [decided(1), decided(2), applied.clone(), applied]
+        );
     }
 }
