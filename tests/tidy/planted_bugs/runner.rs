@@ -23,6 +23,7 @@ fn the_simulator_finds_every_planted_bug() {
     let bugs = load();
     let selected = select(&bugs, &env::var("INDELIBLE_SABOTAGE_BUGS").unwrap_or_default());
     let records = env::var("INDELIBLE_SABOTAGE_SEEDS").is_ok_and(|value| value == "new");
+    println!("building a copy of the library with {} bugs", bugs.len());
     let driver = build(&bugs).expect("a copy of the sources");
     let (mut missed, mut outdated) = (Vec::new(), 0);
     for bug in &selected {
@@ -89,7 +90,6 @@ fn build(bugs: &[Bug]) -> io::Result<PathBuf> {
     fs::write(copy.join("src/lib.rs"), library + "pub mod sabotage;\n")?;
     fs::write(copy.join("src/bin/sabotage.rs"), "use indelible::sabotage::main;\n")?;
 
-    println!("building the library with {} bugs in {}", bugs.len(), copy.display());
     let built = Command::new(env!("CARGO"))
         .args(["build", "--locked", "--bin=sabotage", "--no-default-features", "--features=sim"])
         .args(["--config=profile.dev.package.indelible.opt-level=1", "--target-dir"])
