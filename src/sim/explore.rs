@@ -10,31 +10,31 @@
 //! A **state** consists of the state of each node, the messages in flight, the remaining budgets,
 //! and everything that any node ever decided, running or crashed. The search is depth first and
 //! visits each state once. After every event it checks A1 to A5, L1, L2, R1, R2 and R4 of
-//! [`invariants`](crate::paxos::invariants), and laws of its own: every claim in an outgoing
+//! [`invariants`](crate::paxos::invariants), and some of its own: every claim in an outgoing
 //! message is on disk, the ballot of a campaign is fresh, a decision is on the disks of a quorum,
 //! and no request is decided twice.
 //!
 //! # How a hundred million states fit
 //!
 //! A node has few distinct states and sends few distinct messages, so a state of the world is a
-//! handful of numbers: see `atlas`. Time is not an event: a tick comes only with a campaign, and is
-//! longer than every timer. So clocks and timers are not part of a node's search key
-//! (`Replica::search_key`). Some events need not be tried at all. The laws concern only nodes and
-//! the messages they send, not messages in flight, and no message ever *has* to arrive:
+//! handful of numbers: see `interner`. Time is not an event: a tick comes only with a campaign, and
+//! is longer than every timer. So clocks and timers are not part of a node's search key
+//! (`Replica::search_key`). Some events need not be tried at all. The invariants concern only nodes
+//! and the messages they send, not messages in flight, and no message ever *has* to arrive:
 //!
 //! - **Losses.** Everything that can happen after a message is lost can also happen while it stays
 //!   in flight for ever. So a search without losses reaches the same node states as one with any
 //!   number of losses. A crash after a commit, but before its messages leave, counts as a loss of
 //!   these messages.
 //! - **Events without effect.** A message that would change nothing on arrival can stay in flight.
-//! - **Spent messages** (`Atlas::is_spent`) can change nothing any more, now or later, and are
+//! - **Spent messages** (`Interner::is_spent`) can change nothing any more, now or later, and are
 //!   dropped at once. A ballot is *over* when its owner neither campaigns nor leads in it, since no
-//!   node uses a ballot twice (one of the laws above). A node *refuses* a ballot for ever once its
-//!   disk holds a promise of a higher one. Votes, refusals and requests to resend matter only to
-//!   the owner of their ballot; when that ballot is over, nobody reads them. A Prepare or an Accept
-//!   that is refused only causes a refusal, which nobody reads if the ballot is over. A watermark
-//!   decides nothing at a node whose durable mark is as high. A watermark also decides nothing at a
-//!   node that refuses its ballot and accepted no slot above the mark in that ballot.
+//!   node uses a ballot twice (one of the invariants above). A node *refuses* a ballot for ever
+//!   once its disk holds a promise of a higher one. Votes, refusals and requests to resend matter
+//!   only to the owner of their ballot; when that ballot is over, nobody reads them. A Prepare or
+//!   an Accept that is refused only causes a refusal, which nobody reads if the ballot is over. A
+//!   watermark decides nothing at a node whose durable mark is as high. A watermark also decides
+//!   nothing at a node that refuses its ballot and accepted no slot above the mark in that ballot.
 //! - **Names.** Clients are numbered in the order of their first requests.
 //!
 //! Where the members change, a refusal also shows the later members to nodes that lack them. So it
@@ -160,7 +160,7 @@ pub fn run(world: &World) -> Result<Counts, Box<Counterexample>> {
     run_telling(world, |_| ())
 }
 
-/// Like [`run`], and passes the counts to `tell` now and then.
+/// Like [`run`], and passes the counts to `on_progress` now and then.
 ///
 /// # Errors
 ///
@@ -171,10 +171,10 @@ pub fn run(world: &World) -> Result<Counts, Box<Counterexample>> {
 /// Panics like [`run`].
 pub fn run_telling(
     world: &World,
-    mut tell: impl FnMut(&Counts),
+    mut on_progress: impl FnMut(&Counts),
 ) -> Result<Counts, Box<Counterexample>> {
-    let trial = Trial { world: *world, changes: 0, keeps_all: false, is_lying: false };
-    search(trial, &mut tell)
+    let options = SearchOptions { world: *world, changes: 0, keeps_all: false, is_lying: false };
+    search(options, &mut on_progress)
 }
 
 /// Like [`run_telling`], in a world of three nodes of which one leaves: any leader may remove node
@@ -189,16 +189,16 @@ pub fn run_telling(
 /// Panics if the world has not three nodes.
 pub fn run_leaving(
     world: &World,
-    mut tell: impl FnMut(&Counts),
+    mut on_progress: impl FnMut(&Counts),
 ) -> Result<Counts, Box<Counterexample>> {
     assert_eq!(world.members, 3, "two nodes are a majority of three and of two");
-    let trial = Trial { world: *world, changes: 1, keeps_all: false, is_lying: false };
-    search(trial, &mut tell)
+    let options = SearchOptions { world: *world, changes: 1, keeps_all: false, is_lying: false };
+    search(options, &mut on_progress)
 }
 
 /// A world and the options of its search. Only tests use options other than those of [`run`].
 #[derive(Clone, Copy, Debug)]
-struct Trial {
+struct SearchOptions {
     world: World,
     /// The number of changes of members.
     changes: u8,
@@ -208,11 +208,14 @@ struct Trial {
     is_lying: bool,
 }
 
-fn search(trial: Trial, tell: &mut impl FnMut(&Counts)) -> Result<Counts, Box<Counterexample>> {
-    let members = trial.world.members;
+fn search(
+    options: SearchOptions,
+    on_progress: &mut impl FnMut(&Counts),
+) -> Result<Counts, Box<Counterexample>> {
+    let members = options.world.members;
     assert!((2..=NODES_MAX as u16).contains(&members), "a world of 2 to 5 nodes");
-    let mut search = Search::new(trial);
-    match search.all(tell) {
+    let mut search = Search::new(options);
+    match search.all(on_progress) {
         Ok(()) => Ok(search.counts()),
         Err(broken) => {
             let schedule = search.schedule();
@@ -232,8 +235,8 @@ mod tests {
     }
 
     fn thorough(world: World) -> Counts {
-        let trial = Trial { world, changes: 0, keeps_all: true, is_lying: false };
-        search(trial, &mut |_| ()).unwrap_or_else(|found| panic!("{world:?}: {found}"))
+        let options = SearchOptions { world, changes: 0, keeps_all: true, is_lying: false };
+        search(options, &mut |_| ()).unwrap_or_else(|found| panic!("{world:?}: {found}"))
     }
 
     #[test]
@@ -300,8 +303,8 @@ mod tests {
     #[test]
     fn a_disk_that_lies_is_caught() {
         let world = ONE_CAMPAIGN;
-        let trial = Trial { world, changes: 0, keeps_all: false, is_lying: true };
-        let found = search(trial, &mut |_| ()).expect_err("promises without a record");
+        let options = SearchOptions { world, changes: 0, keeps_all: false, is_lying: true };
+        let found = search(options, &mut |_| ()).expect_err("promises without a record");
         assert_eq!(found.broken.invariant, "persist before send", "{found}");
         assert!(!found.schedule.is_empty());
     }
@@ -309,16 +312,16 @@ mod tests {
     #[test]
     #[ignore = "minutes, and gigabytes of memory: the world of two campaigns, commands, a crash"]
     fn the_full_world_keeps_every_law() {
-        tell_all(World::FULL);
+        search_and_print(World::FULL);
     }
 
     #[test]
     #[ignore = "minutes, and gigabytes of memory: three campaigns"]
     fn a_duel_of_three_campaigns_keeps_every_law() {
-        tell_all(World::DUEL);
+        search_and_print(World::DUEL);
     }
 
-    fn tell_all(world: World) {
+    fn search_and_print(world: World) {
         println!("{world:?}");
         let counts = run_telling(&world, |counts| println!("{counts}"));
         let counts = counts.unwrap_or_else(|found| panic!("{found}"));

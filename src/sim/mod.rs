@@ -1,34 +1,24 @@
 //! Deterministic simulation: a cluster of real nodes in one thread, driven by one `u64` seed.
 //!
-//! [`run`](fn@run) builds a world of real [`Node`](crate::node::Node)s with links, disks, clocks
-//! and clients that fail (`faults`, `net`, `disk`). Each seed draws its own kinds and rates of
-//! failure (`weather`). The invariants are checked after every event (`checks`, `divergence`). At
-//! the end the faults stop, and within a bounded time every outstanding request must be decided and
-//! known to all nodes (`ending`), in some runs with all but a majority dead (`bare_majority`). The
-//! history of the clients is judged twice: in the order of the slots ([`witness`]), and without the
-//! slots ([`linear`]).
+//! [`run`](fn@run) builds a world of real [`Node`](crate::node::Node)s whose links, disks, clocks
+//! and clients fail. Each seed draws its own [`Scenario`]: the kinds of faults and their rates. The
+//! invariants are checked after every event. At the end the faults stop, and within a bounded time
+//! every outstanding request must be decided and known to all nodes. The history of the clients is
+//! then checked for linearizability.
 //!
-//! Every client, lock holder and voter uses the real session of [`client`](crate::client), with its
-//! retries, low-water mark and lease (`connection`).
+//! | module | content |
+//! |---|---|
+//! | `run` | the entry points: one seed, one seed with a trace, or many seeds |
+//! | `world` | the event queue, and the simulated machines, network, disks, clocks and clients |
+//! | `faults` | the scenario of a seed, and the faults that it injects |
+//! | `checks` | the safety invariants, liveness, and linearizability |
+//! | `lock` | the workload and the invariants of the lock service, in every second seed |
+//! | `poll` | the workload and the invariants of the poll service, in every fourth seed |
+//! | `report` | the counts and the trace of a run |
+//! | [`explore`] | model checking: every interleaving of events in a small cluster |
+//! | `tests` | chosen scenarios that random seeds would rarely reach |
 //!
-//! Every second seed also has lock holders (`holder`), which take locks in sessions that end when
-//! their client sends nothing. What the holders believe is compared with the log (`locked`), and
-//! the answers to them with a table that follows from the answers alone (`lock_checks`).
-//!
-//! Every fourth seed also has voters (`voter`), each with a file of results, and nodes whose clocks
-//! differ (`clocks`). The result of each poll follows from the log (`poll_checks`) and is compared
-//! with the voters' files (`polled`).
-//!
-//! Every fourth seed also changes the members (`changes`). Machines join and leave, while stores
-//! are lost and old machines run on (`roster` has the laws).
-//!
-//! In every fourth seed, the links of one node have little bandwidth. In all seeds, a transfer may
-//! send at most 1.5 times its size, not counting lost messages (`slow_links`).
-//!
-//! Some tests leave nothing to chance: [`explore`] tries every interleaving of a small world, and
-//! `graphs` every way in which five nodes can be connected. `transfers` crashes a node repeatedly
-//! while it receives a snapshot. `pressed` removes one replica after the other while a witness must
-//! trim its log.
+//! The planted bugs of `tests/sabotage` test the simulator itself: it must find each of them.
 //!
 //! **Architecture invariant:** no real clock, thread, disk, socket or hash map. The same seed
 //! always gives the same run.

@@ -8,7 +8,7 @@ use super::report::observer::Camera;
 use super::report::trace::Sinks;
 use super::world::World;
 
-/// Runs the simulation under the weather that the seed draws.
+/// Runs the simulation under the scenario that the seed draws.
 ///
 /// # Panics
 ///
@@ -18,24 +18,24 @@ pub fn run(seed: u64) -> Report {
     run_in(seed, Scenario::draw(seed, None))
 }
 
-/// Runs the simulation under this weather.
+/// Runs the simulation under this scenario.
 ///
 /// # Panics
 ///
 /// Panics like [`run`].
 #[must_use]
-pub fn run_in(seed: u64, weather: Scenario) -> Report {
-    whole(World::new(seed, weather, Sinks::default()))
+pub fn run_in(seed: u64, scenario: Scenario) -> Report {
+    whole(World::new(seed, scenario, Sinks::default()))
 }
 
-/// Like [`run_in`], and reports every event to `ears`.
+/// Like [`run_in`], and reports every event to `sinks`.
 ///
 /// # Panics
 ///
 /// Panics like [`run`].
 #[must_use]
-pub fn run_told(seed: u64, weather: Scenario, ears: Sinks) -> Report {
-    whole(World::new(seed, weather, ears))
+pub fn run_told(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
+    whole(World::new(seed, scenario, sinks))
 }
 
 /// Like [`run_in`], and shows the run to a camera. Returns the panic message if the run fails. The
@@ -44,8 +44,8 @@ pub fn run_told(seed: u64, weather: Scenario, ears: Sinks) -> Report {
 /// # Errors
 ///
 /// If an invariant breaks, or if the cluster does not recover after the faults stop.
-pub fn run_filmed(seed: u64, weather: Scenario, camera: Camera) -> Result<Report, String> {
-    caught(|| whole(World::new(seed, weather, camera)))
+pub fn run_filmed(seed: u64, scenario: Scenario, camera: Camera) -> Result<Report, String> {
+    caught(|| whole(World::new(seed, scenario, camera)))
 }
 
 fn whole(mut world: World) -> Report {
@@ -116,8 +116,8 @@ impl Total {
     }
 }
 
-/// Runs these seeds, each under its own weather, until a run fails or `go_on` returns false. Panics
-/// of a run are caught, but the caller must keep their messages from stderr.
+/// Runs these seeds, each under its own scenario, until a run fails or `go_on` returns false.
+/// Panics of a run are caught, but the caller must keep their messages from stderr.
 pub fn run_many(
     seeds: impl IntoIterator<Item = u64>,
     members: Option<u16>,
@@ -140,8 +140,8 @@ pub fn run_many(
 }
 
 /// Runs one seed, and returns the panic message if the run fails.
-fn attempt(seed: u64, weather: Scenario) -> Result<Report, String> {
-    caught(|| run_in(seed, weather))
+fn attempt(seed: u64, scenario: Scenario) -> Result<Report, String> {
+    caught(|| run_in(seed, scenario))
 }
 
 fn caught(run: impl FnOnce() -> Report) -> Result<Report, String> {
@@ -175,13 +175,13 @@ mod tests {
     /// succeeds takes no more requests.
     #[test]
     fn a_calm_world_hands_over_without_an_election() {
-        let mut weather = Scenario::calm(3, 64);
-        weather.load.handover_ticks = 64;
+        let mut scenario = Scenario::calm(3, 64);
+        scenario.load.handover_ticks = 64;
         let counts = Rc::new(RefCell::new(BTreeMap::<&str, u64>::new()));
         let seen = Rc::clone(&counts);
         let sink: Sink =
             Box::new(move |line| *seen.borrow_mut().entry(line.what).or_default() += 1);
-        let report = run_told(1, weather, Sinks { sink: Some(sink), tracer: None });
+        let report = run_told(1, scenario, Sinks { sink: Some(sink), tracer: None });
         let count = |what| counts.borrow().get(what).copied().unwrap_or_default();
         assert!(report.answered > 50, "{report:?}");
         assert!(count("Handover") > 10 && count("Prepare") > 10, "{counts:?}");
@@ -191,9 +191,9 @@ mod tests {
     /// Fails if voters do nothing, or if nodes do not learn the time from their clocks.
     #[test]
     fn a_calm_world_comes_to_results() {
-        let mut weather = Scenario::calm(3, 64);
-        weather.polling = PollWorkload::calm(3, 64);
-        let report = run_in(1, weather);
+        let mut scenario = Scenario::calm(3, 64);
+        scenario.polling = PollWorkload::calm(3, 64);
+        let report = run_in(1, scenario);
         assert!(report.polls > 10 && report.results > 2 * report.polls, "{report:?}");
     }
 
@@ -224,7 +224,7 @@ mod tests {
     ];
 
     #[test]
-    fn what_was_found_once_stays_mended() {
+    fn seeds_that_found_bugs_pass() {
         for (bug, seed) in FOUND {
             if let Err(why) = attempt(seed, Scenario::draw(seed, None)) {
                 panic!("seed {seed}, {bug}: {why}");
@@ -236,22 +236,24 @@ mod tests {
     #[test]
     fn a_disk_that_lies_is_caught() {
         for seed in 0..50 {
-            let mut weather = Scenario::calm(3, 64);
-            weather.disk.lies = 0.1;
-            let why = attempt(seed, weather).expect_err("it said what it has not kept");
-            let caught = ["persist before send", "watermark"].iter().any(|law| why.contains(law));
+            let mut scenario = Scenario::calm(3, 64);
+            scenario.disk.lies = 0.1;
+            let why = attempt(seed, scenario).expect_err("it said what it has not kept");
+            let caught = ["persist before send", "watermark"]
+                .iter()
+                .any(|invariant| why.contains(invariant));
             assert!(caught, "seed {seed}: {why}");
         }
     }
 
     /// Fails if a node with a diverged state goes on, or if a node with the correct state stops.
     #[test]
-    fn whoever_goes_astray_stops_and_nobody_else() {
+    fn only_nodes_with_a_diverged_state_stop() {
         for seed in 0..20 {
-            let mut weather = Scenario::calm(5, 64);
-            assert_eq!(run_in(seed, weather.clone()).stopped, 0, "seed {seed}");
-            weather.process.flips = 1.0;
-            let report = run_in(seed, weather);
+            let mut scenario = Scenario::calm(5, 64);
+            assert_eq!(run_in(seed, scenario.clone()).stopped, 0, "seed {seed}");
+            scenario.process.flips = 1.0;
+            let report = run_in(seed, scenario);
             assert!(report.stopped >= 2, "seed {seed}: two are struck: {report:?}");
         }
     }
@@ -266,8 +268,8 @@ mod tests {
             panic!("seed {seed} fails in {:?}: {why}", Scenario::draw(seed, None));
         }
         let sum = findings.total.sum;
-        assert!(sum.crashes > 100 && sum.reads > 100, "weather worth the name: {sum:?}");
+        assert!(sum.crashes > 100 && sum.reads > 100, "too few faults or reads: {sum:?}");
         assert!(sum.polls > 0 && sum.results > 0, "some vote: {sum:?}");
-        assert!(sum.stopped > 0 || count < 1000, "some go astray: {sum:?}");
+        assert!(sum.stopped > 0 || count < 1000, "some states diverge: {sum:?}");
     }
 }

@@ -6,7 +6,7 @@ use crate::paxos::{NodeId, Record, Slot};
 use crate::rsm::{ArchiveStore, Executor, SnapshotStore};
 use crate::services::chat;
 use crate::sim::world::World;
-use crate::sim::world::state_machine::{Asked, Room, message};
+use crate::sim::world::state_machine::{ChatInput, SimStateMachine, message};
 use crate::tools::audit::{self, Acknowledged, Book, Ledger};
 use crate::wire::client::Entry;
 
@@ -18,10 +18,10 @@ impl World {
     ///
     /// Panics if the disks break an invariant, and shows the records that break it.
     pub(crate) fn audit(&mut self) {
-        let members = self.weather.members;
+        let members = self.scenario.members;
         let is_there = |node: &NodeId| {
             let is_gone = self.machines[usize::from(node.0)].gone.is_some();
-            let is_astray = self.astray.is_wrong(*node);
+            let is_astray = self.divergence.is_wrong(*node);
             let disk = self.disk(*node);
             let is_sound = !is_astray && !disk.is_rolled_back() && !disk.is_reformatted();
             !is_gone && is_sound && self.is_present(*node)
@@ -49,30 +49,31 @@ impl World {
         records: &'a [(u64, Record)],
     ) -> Result<Book<'a>, audit::Failed> {
         let ledger = Ledger::read("disk", self.disk(node).store(), records)?;
-        let shelf = &self.machines[usize::from(node.0)].shelf;
-        let snapshots = shelf.kept()?;
+        let archive = &self.machines[usize::from(node.0)].archive;
+        let snapshots = archive.kept()?;
         let beside = RecoveredFiles {
-            shelf: shelf.clone_box(),
+            shelf: archive.clone_box(),
             snapshots: snapshots.clone(),
             pace: Pace::NEVER,
         };
-        let digest = match self.weather.is_witness(node) {
+        let digest = match self.scenario.is_witness(node) {
             true => node::copied(ledger.state(), beside),
-            false => node::replay(ledger.state(), beside, Room::default())
-                .map(|executor: Executor<Room>| executor.digest()),
+            false => node::replay(ledger.state(), beside, SimStateMachine::default())
+                .map(|executor: Executor<SimStateMachine>| executor.digest()),
         };
         let digest = digest.unwrap_or_else(|error: node::Error<std::fmt::Error>| {
             panic!("{node} would not start again: {error}")
         });
         // With polls, the archive also holds entries that are not commands of the log.
         let (is_whole, applied) = (self.voters.is_empty(), digest.slot);
-        Ok(Book { ledger, archive: shelf, is_whole, applied, digest, snapshots })
+        Ok(Book { ledger, archive, is_whole, applied, digest, snapshots })
     }
 
     /// Returns the chat messages whose replies reached their clients.
     fn acknowledged(&self) -> Vec<Acknowledged> {
         let told = self.history.operations().iter().filter_map(|operation| {
-            let (Asked::Say(client, number), Some(answer)) = (operation.input, &operation.answer)
+            let (ChatInput::Say(client, number), Some(answer)) =
+                (operation.input, &operation.answer)
             else {
                 return None;
             };

@@ -19,11 +19,11 @@ use crate::paxos::{
 };
 use crate::rsm::{Executor, Flip, Flipped, Rolling, StateMachine};
 use crate::sim::faults::scenario::Scenario;
-use crate::sim::lock::checks::News;
+use crate::sim::lock::checks::AppliedSlot;
 use crate::sim::world::World;
 use crate::sim::world::disk::DiskError;
 use crate::sim::world::machine::Running;
-use crate::sim::world::state_machine::Room;
+use crate::sim::world::state_machine::SimStateMachine;
 use crate::wire::client::Outcome;
 
 /// The correct states, and the nodes whose state differs.
@@ -33,9 +33,9 @@ pub(crate) struct Divergence {
     victims: BTreeSet<NodeId>,
     /// The probability of a bit flip after an affected node starts.
     share: f64,
-    truth: Executor<Room>,
+    truth: Executor<SimStateMachine>,
     /// The results of applying the log since the last call of `news`, if a check needs them.
-    news: Option<Vec<News>>,
+    news: Option<Vec<AppliedSlot>>,
     /// The hashes of the correct state: after each number of applied slots, and at the checkpoints
     /// where nodes compare their states.
     states: BTreeMap<Slot, u64>,
@@ -56,7 +56,7 @@ type Echoes = BTreeMap<NodeId, (Incarnation, Digest)>;
 
 /// The digests that a node receives in a turn, and the node's own state before the turn.
 #[derive(Default)]
-pub(crate) struct Told {
+pub(crate) struct ReceivedDigests {
     /// The slot of the node's last checkpoint, if that checkpoint is wrong.
     wrong: Option<Slot>,
     heartbeat: Option<(Ballot, Vec<(NodeId, Digest)>)>,
@@ -67,20 +67,21 @@ pub(crate) struct Told {
 const SOON_SLOTS: u64 = 48;
 
 impl Divergence {
-    pub(crate) fn new(seed: u64, weather: &Scenario) -> Divergence {
+    pub(crate) fn new(seed: u64, scenario: &Scenario) -> Divergence {
         let mut rng = Rng::with_seed(seed ^ 0xF11B);
-        let share = weather.process.flips;
-        let count = if share > 0.0 { (weather.replicas() - 1) / 2 } else { 0 };
-        let replicas = (0..weather.members).filter(|node| !weather.witnesses.contains(node));
+        let share = scenario.process.flips;
+        let count = if share > 0.0 { (scenario.replicas() - 1) / 2 } else { 0 };
+        let replicas = (0..scenario.members).filter(|node| !scenario.witnesses.contains(node));
         let victims = rng.choose_multiple(replicas, count.into());
-        let truth = Executor::new(Room::default()).with_checkpoints(weather.checkpoint_slots);
+        let truth =
+            Executor::new(SimStateMachine::default()).with_checkpoints(scenario.checkpoint_slots);
         Divergence {
             rng,
             victims: victims.into_iter().map(NodeId).collect(),
             share,
             states: [(Slot(0), hash(&truth))].into(),
             truth,
-            news: (weather.tenancy.holders + weather.polling.voters > 0).then(Vec::new),
+            news: (scenario.tenancy.holders + scenario.polling.voters > 0).then(Vec::new),
             checkpoints: BTreeMap::new(),
             looked: BTreeMap::new(),
             wrong: BTreeSet::new(),
@@ -91,13 +92,13 @@ impl Divergence {
     }
 
     /// Returns the state machine for a node that starts, perhaps with a planned bit flip.
-    pub(crate) fn machine(&mut self, node: NodeId, decided: u64) -> Flipped<Room> {
+    pub(crate) fn machine(&mut self, node: NodeId, decided: u64) -> Flipped<SimStateMachine> {
         let is_struck = self.victims.contains(&node) && self.rng.f64() < self.share;
         let flip = is_struck.then(|| Flip {
             at: Slot(decided.saturating_sub(SOON_SLOTS / 2) + self.rng.u64(0..SOON_SLOTS)),
             bit: self.rng.u8(0..8),
         });
-        Flipped::new(Room::default(), flip)
+        Flipped::new(SimStateMachine::default(), flip)
     }
 
     /// Whether the memory of this node suffers bit flips.
@@ -177,7 +178,7 @@ impl Divergence {
             }
             let applied = self.truth.apply(slot, command);
             if let Some(news) = &mut self.news {
-                news.push(News { slot, command: command.clone(), applied });
+                news.push(AppliedSlot { slot, command: command.clone(), applied });
             }
             self.states.insert(slot.next(), hash(&self.truth));
         }
@@ -186,19 +187,19 @@ impl Divergence {
     }
 
     /// Returns the results of applying the slots that were decided since the last call.
-    pub(crate) fn news(&mut self, checks: &Checks) -> Vec<News> {
+    pub(crate) fn news(&mut self, checks: &Checks) -> Vec<AppliedSlot> {
         self.learn(checks);
         self.news.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    pub(crate) fn truth(&self) -> &Executor<Room> {
+    pub(crate) fn truth(&self) -> &Executor<SimStateMachine> {
         &self.truth
     }
 
     /// Records the digests that a node is about to receive in this turn.
-    pub(crate) fn overhear(&mut self, node: &Running, events: &[Event]) -> Told {
+    pub(crate) fn overhear(&mut self, node: &Running, events: &[Event]) -> ReceivedDigests {
         if self.victims.is_empty() {
-            return Told::default();
+            return ReceivedDigests::default();
         }
         let (id, replica) = (node.replica().config().node, node.replica());
         let leads = replica.tenure().map(|tenure| tenure.ballot);
@@ -220,7 +221,7 @@ impl Divergence {
         // If several heartbeats arrive, only the node decides which counts last, so this check uses
         // none.
         let heartbeat = heartbeats.pop().filter(|_| heartbeats.is_empty());
-        Told { wrong: last.map(|last| last.slot), heartbeat, leads }
+        ReceivedDigests { wrong: last.map(|last| last.slot), heartbeat, leads }
     }
 
     fn hear(&mut self, leader: NodeId, from: NodeId, echo: &Echo) {
@@ -235,7 +236,7 @@ impl Divergence {
     }
 
     /// Checks that a node stops once a majority has reported that the node's state is wrong.
-    pub(crate) fn goes_on(&self, node: &Running, told: &Told) {
+    pub(crate) fn goes_on(&self, node: &Running, told: &ReceivedDigests) {
         let Some(slot) = told.wrong else { return };
         let config = node.replica().config();
         let (id, majority) = (config.node, config.majority_of_replicas());
@@ -289,10 +290,10 @@ impl World {
             return;
         };
         let running = self.machines[usize::from(node.0)].node.as_ref().expect("it has just run");
-        self.astray.stops(running.replica().config(), difference);
+        self.divergence.stops(running.replica().config(), difference);
         self.report.stopped += 1;
         self.note(node, "stops", || difference.to_string());
-        let has_wrong_snapshot = self.astray.has_wrong_snapshot(node);
+        let has_wrong_snapshot = self.divergence.has_wrong_snapshot(node);
         self.crash(node, "its state is not that of the others");
         if has_wrong_snapshot {
             self.machine(node).gone = Some("its snapshot holds the wrong state".to_owned());
@@ -301,7 +302,7 @@ impl World {
 }
 
 /// Whether this output reveals part of the service's state.
-pub(crate) fn tells_a_state(output: &Output) -> bool {
+pub(crate) fn reveals_state(output: &Output) -> bool {
     match output {
         Output::Reply { outcome, .. } => matches!(outcome, Outcome::Applied(_)),
         Output::Answer { result, .. } => result.is_ok(),
@@ -310,7 +311,7 @@ pub(crate) fn tells_a_state(output: &Output) -> bool {
     }
 }
 
-/// Hashes all applied commands and the room's state. The archive is left out, because a transfer
+/// Hashes all applied commands and the machine's state. The archive is left out, because a transfer
 /// writes entries there before the transferred snapshot is installed.
 fn hash<M: StateMachine>(executor: &Executor<M>) -> u64 {
     let mut hash = Rolling::from_value(executor.digest().hash);

@@ -127,10 +127,10 @@ fn judge<M: Model + Ord>(mut operations: Vec<&Operation<M>>, model: M) -> Verdic
 
 /// Returns the maximum number of operations in flight. Unanswered operations stay in flight.
 fn width<M: Model>(operations: &[&Operation<M>]) -> usize {
-    let mut returns: Vec<Moment> = operations.iter().filter_map(|one| returned(one)).collect();
-    returns.sort_unstable();
+    let mut poll_checker: Vec<Moment> = operations.iter().filter_map(|one| returned(one)).collect();
+    poll_checker.sort_unstable();
     let in_flight = operations.iter().enumerate().map(|(index, operation)| {
-        index + 1 - returns.partition_point(|returned| *returned < operation.invoked)
+        index + 1 - poll_checker.partition_point(|returned| *returned < operation.invoked)
     });
     in_flight.max().unwrap_or(0)
 }

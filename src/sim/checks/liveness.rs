@@ -7,7 +7,7 @@ use crate::rsm::{Archive, SnapshotStore};
 use crate::sim::report::Report;
 use crate::sim::world::World;
 use crate::sim::world::machine::Running;
-use crate::sim::world::state_machine::Seen;
+use crate::sim::world::state_machine::ChatSummary;
 
 /// The number of election timeouts within which the cluster must recover after the faults stop.
 const PATIENCE_ELECTIONS: u64 = 40;
@@ -21,7 +21,7 @@ const SNAPSHOT_CHUNKS: u64 = 256;
 impl World {
     /// Runs the simulation with faults until their time is over.
     pub(crate) fn storm(&mut self) {
-        while self.now < self.weather.storm_ticks {
+        while self.now < self.scenario.storm_ticks {
             self.next();
         }
     }
@@ -48,17 +48,17 @@ impl World {
     /// Ends the faults of the network and of clients, and plans no new ones.
     pub(crate) fn stop_faults(&mut self) {
         self.faults = false;
-        self.net.heal(self.weather.election_ticks);
-        self.kept.stop();
+        self.net.heal(self.scenario.election_ticks);
+        self.late_duplicates.stop();
         self.calm_holders();
         self.calm_voters();
-        if !self.weather.load.skip_slots.is_empty() {
+        if !self.scenario.load.skip_slots.is_empty() {
             // The first leader leaves its skipped slots empty while it leads, so it must crash
             // here.
             self.crash(NodeId(0), "the first view ends");
         }
         self.ghosts.clear();
-        if self.weather.joiners > 0 {
+        if self.scenario.joiners > 0 {
             self.members().for_each(|node| self.upgrade(node));
         }
     }
@@ -67,7 +67,7 @@ impl World {
     pub(crate) fn heal(&mut self, node: NodeId) {
         self.disk(node).spare();
         let machine = self.machine(node);
-        machine.shelf.spare();
+        machine.archive.spare();
         machine.set_right();
         machine.busy_until = 0;
         self.restart(node);
@@ -86,16 +86,16 @@ impl World {
             return false;
         }
         // A connection reset loses messages, which clients send again at their next turn.
-        let turns = self.weather.load.request_ticks * 2 * 64;
+        let turns = self.scenario.load.request_ticks * 2 * 64;
         // The session of a dead client ends after its time to live, which frees its locks.
-        let tenancy = &self.weather.tenancy;
+        let tenancy = &self.scenario.tenancy;
         let lives = tenancy.ttl_ticks_max * LIVES * u64::from(tenancy.holders);
-        let patience = self.weather.election_ticks * PATIENCE_ELECTIONS + turns + lives;
+        let patience = self.scenario.election_ticks * PATIENCE_ELECTIONS + turns + lives;
         let patience = patience + self.polls_take();
         let mut end = self.now + patience;
         // A transfer takes a round trip and a tick for each chunk, which may hold only one entry.
         let chunks = self.checks.decided() + SNAPSHOT_CHUNKS;
-        let last = end + chunks * (2 + self.weather.election_ticks / 2);
+        let last = end + chunks * (2 + self.scenario.election_ticks / 2);
         while !self.is_well() {
             self.next();
             // Nodes with wrong snapshots never return, so the cluster can be lost here, too.
@@ -165,7 +165,7 @@ impl World {
     /// Whether all requests are answered and all available nodes have applied the same log. Nodes
     /// whose state diverged must have stopped, unless others cannot detect the difference yet.
     fn is_well(&self) -> bool {
-        let replicas = self.machines.iter().filter(|it| !self.weather.is_witness(it.id));
+        let replicas = self.machines.iter().filter(|it| !self.scenario.is_witness(it.id));
         let replicas = replicas.filter(|machine| self.is_present(machine.id));
         let mut nodes = replicas.filter(|machine| machine.gone.is_none());
         let digest = self.right_nodes().next().map(|node| node.executor().digest());
@@ -176,12 +176,14 @@ impl World {
             && self.members_are_well()
             && self.witnesses_are_well(digest.slot)
             && nodes.all(|machine| {
-                machine.node.as_ref().is_some_and(|node| match self.astray.is_wrong(machine.id) {
-                    true => node.replica().is_behind() || !self.astray.shows(node),
-                    false if self.waits_for_one_astray(node) => true,
-                    false => {
-                        let decided = node.replica().decided();
-                        node.executor().digest() == digest && decided == digest.slot
+                machine.node.as_ref().is_some_and(|node| {
+                    match self.divergence.is_wrong(machine.id) {
+                        true => node.replica().is_behind() || !self.divergence.shows(node),
+                        false if self.waits_for_one_astray(node) => true,
+                        false => {
+                            let decided = node.replica().decided();
+                            node.executor().digest() == digest && decided == digest.slot
+                        }
                     }
                 })
             })
@@ -191,14 +193,14 @@ impl World {
     /// snapshots of a quorum allow.
     fn witnesses_are_well(&self, decided: Slot) -> bool {
         let held = self.held();
-        let witnesses = self.machines.iter().filter(|it| self.weather.is_witness(it.id));
+        let witnesses = self.machines.iter().filter(|it| self.scenario.is_witness(it.id));
         let witnesses = witnesses.filter(|machine| self.is_present(machine.id));
         witnesses.filter(|machine| machine.gone.is_none()).all(|machine| {
             machine.node.as_ref().is_some_and(|node| {
                 let trimmed = node.replica().state().trimmed();
                 // The members report their snapshots only to members.
                 let is_short = !self.is_member(machine.id)
-                    || trimmed.plus(self.weather.margin_slots) >= held.min(decided);
+                    || trimmed.plus(self.scenario.margin_slots) >= held.min(decided);
                 node.replica().decided() == decided && is_short
             })
         })
@@ -208,7 +210,7 @@ impl World {
     fn held(&self) -> Slot {
         let running = self.machines.iter().filter(|machine| machine.node.is_some());
         let running = running.filter(|machine| self.is_member(machine.id));
-        let older = running.filter_map(|it| Some(it.shelf.kept().ok()?.get(1)?.0));
+        let older = running.filter_map(|it| Some(it.archive.kept().ok()?.get(1)?.0));
         let mut all: Vec<Slot> = older.collect();
         all.sort_unstable_by(|one, other| other.cmp(one));
         all.get(self.quorum() - 1).copied().unwrap_or_default()
@@ -217,8 +219,8 @@ impl World {
     /// Iterates over the running replicas that have the correct state and do not wait for a node
     /// whose state diverged.
     fn right_nodes(&self) -> impl Iterator<Item = &Running> {
-        let nodes = self.machines.iter().filter(|machine| !self.astray.is_wrong(machine.id));
-        let nodes = nodes.filter(|machine| !self.weather.is_witness(machine.id));
+        let nodes = self.machines.iter().filter(|machine| !self.divergence.is_wrong(machine.id));
+        let nodes = nodes.filter(|machine| !self.scenario.is_witness(machine.id));
         let nodes = nodes.filter(|machine| self.is_present(machine.id));
         let nodes = nodes.filter_map(|machine| machine.node.as_ref());
         nodes.filter(|node| !self.waits_for_one_astray(node))
@@ -227,7 +229,7 @@ impl World {
     /// Whether this node waits for a snapshot from a node whose wrong state is not detected yet.
     /// The simulation drops such snapshots, so the transfer never ends.
     fn waits_for_one_astray(&self, node: &Running) -> bool {
-        node.transfer().is_some_and(|transfer| self.astray.is_wrong(transfer.from))
+        node.transfer().is_some_and(|transfer| self.divergence.is_wrong(transfer.from))
     }
 
     /// Whether some nodes wait for a diverged node's snapshot, and fewer than a quorum remain.
@@ -271,14 +273,14 @@ impl World {
     pub(crate) fn judge(mut self) -> Report {
         if !self.report.lost {
             self.archives_are_equal();
-            self.locks_are_as_told();
-            self.polls_are_as_told();
+            self.check_lock_holders();
+            self.check_poll_results();
         }
-        self.tell_decided();
-        if let Err(contradiction) = self.history.check_witness(Seen::default()) {
+        self.record_unanswered();
+        if let Err(contradiction) = self.history.check_witness(ChatSummary::default()) {
             panic!("the history contradicts its slots: {contradiction}");
         }
-        match self.history.check_linear(Seen::default()) {
+        match self.history.check_linear(ChatSummary::default()) {
             Verdict::Linear { .. } => (),
             Verdict::Refused { why } => panic!("the history is not linearizable: {why}"),
             Verdict::TooWide { .. } | Verdict::TooLong => self.report.unjudged += 1,
@@ -292,10 +294,10 @@ impl World {
         self.report.changes = self.checks.changes();
         self.report.answered =
             self.clients.iter().map(crate::sim::world::client::Client::heard).sum();
-        self.report.grants = self.tenants.grants;
-        self.report.ended = self.tenants.ends;
-        self.report.deadlocks = self.tenants.deadlocks;
-        self.report.polls = self.returns.closed();
+        self.report.grants = self.lock_checker.grants;
+        self.report.ended = self.lock_checker.ends;
+        self.report.deadlocks = self.lock_checker.deadlocks;
+        self.report.polls = self.poll_checker.closed();
         self.report.trace = self.trace.hash();
         self.report
     }
@@ -312,17 +314,17 @@ impl World {
     }
 
     /// Adds to the history the slots of requests that were decided without a reply to their client.
-    fn tell_decided(&mut self) {
+    fn record_unanswered(&mut self) {
         let World { checks, clients, history, .. } = self;
-        tell(history, checks.log(), |request| {
+        record_slots(history, checks.log(), |request| {
             let client = clients.get(request.client.0 as usize)?;
             client.op(request.number)
         });
     }
 }
 
-fn tell<'a>(
-    history: &mut History<Seen>,
+fn record_slots<'a>(
+    history: &mut History<ChatSummary>,
     log: impl Iterator<Item = (Slot, &'a Command)>,
     op: impl Fn(&crate::paxos::Request) -> Option<super::history::OpId>,
 ) {

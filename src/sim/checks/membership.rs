@@ -1,4 +1,5 @@
-//! The members of each configuration, as the nodes record them, and the laws of their changes.
+//! The members of each configuration, as the nodes record them, and the invariants of their
+//! changes.
 //!
 //! Configurations are numbered without a gap, and each differs from the one before in one seat. All
 //! nodes agree on them. An id that has left never returns. When the members of a configuration have
@@ -16,7 +17,7 @@ use crate::sim::faults::stores::Stores;
 use crate::sim::world::disk::Disk;
 
 #[derive(Debug)]
-pub(crate) struct Roster {
+pub(crate) struct Membership {
     /// All configurations by number, each with its first slot and its voters.
     all: Vec<Entry>,
     /// The highest configuration whose members have had a leader.
@@ -35,11 +36,11 @@ struct Entry {
     members: Option<Members>,
 }
 
-impl Roster {
-    pub(crate) fn new(weather: &Scenario) -> Roster {
-        let voters = (0..weather.members).map(NodeId).collect();
+impl Membership {
+    pub(crate) fn new(scenario: &Scenario) -> Membership {
+        let voters = (0..scenario.members).map(NodeId).collect();
         let all = vec![Entry { since: Slot(0), voters, members: None }];
-        Roster { all, led: 0, testified: BTreeMap::new(), admitted: BTreeMap::new() }
+        Membership { all, led: 0, testified: BTreeMap::new(), admitted: BTreeMap::new() }
     }
 
     /// Returns the number of changes.
@@ -66,8 +67,8 @@ impl Roster {
                 came <= 1 && went <= 1,
                 "members: more than one seat: {before}, then {members}"
             );
-            let returns = |seat: &&Seat| before.has_removed(seat.id);
-            let returned = members.seats.iter().find(returns);
+            let poll_checker = |seat: &&Seat| before.has_removed(seat.id);
+            let returned = members.seats.iter().find(poll_checker);
             assert!(returned.is_none(), "members: {returned:?} returns after {before}");
         }
         let voters = members.voters().collect();

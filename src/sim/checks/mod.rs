@@ -1,4 +1,15 @@
-//! Invariants that must hold after every event of a run. Each check is named after its theorem.
+//! The checks of a run. This file has the invariants that must hold after every event, each named
+//! after its theorem, with the help of these modules:
+//!
+//! - `votes`, `claims`: every vote that was ever cast, and the messages that count in a quorum;
+//! - `membership`: the configurations and their changes;
+//! - `snapshot_coverage`, `snapshot_schedule`: what witnesses may trim, and where snapshots are
+//!   due;
+//! - `divergence`: a node stops if its state differs from that of the others.
+//!
+//! After the faults stop, `liveness` requires that the cluster recovers, and `audit` checks its
+//! disks. The clients' [`history`] is checked twice: in the order of the slots ([`slot_order`]),
+//! and by a search without them ([`linearizability`]).
 
 pub(super) mod audit;
 pub(super) mod claims;
@@ -26,8 +37,8 @@ use crate::paxos::{
     RequestNumber, Run, Slot,
 };
 use crate::rsm::StateMachine;
-use membership::Roster;
-use snapshot_coverage::Holdings;
+use membership::Membership;
+use snapshot_coverage::SnapshotCoverage;
 use votes::{Store, Votes};
 
 /// The maximum number of slots that a leader may leave empty above the decided mark. The simulation
@@ -54,16 +65,16 @@ pub(super) struct Checks {
     pub(super) rejoined: u64,
     /// For each store: the slot up to which its decided log was checked since the node started.
     compared: BTreeMap<Store, Slot>,
-    holdings: Holdings,
-    roster: Roster,
+    coverage: SnapshotCoverage,
+    membership: Membership,
 }
 
 impl Checks {
-    pub(super) fn new(weather: &Scenario) -> Checks {
+    pub(super) fn new(scenario: &Scenario) -> Checks {
         Checks {
             votes: Votes::new(),
-            holdings: Holdings::new(weather),
-            roster: Roster::new(weather),
+            coverage: SnapshotCoverage::new(scenario),
+            membership: Membership::new(scenario),
             decided: BTreeMap::new(),
             requests: BTreeMap::new(),
             promises: BTreeMap::new(),
@@ -85,27 +96,27 @@ impl Checks {
 
     /// Records that a node that joins is a witness.
     pub(super) fn note_witness(&mut self, node: NodeId) {
-        self.holdings.note_witness(node);
+        self.coverage.note_witness(node);
     }
 
     /// Returns the number of changes of members.
     pub(super) fn changes(&self) -> u64 {
-        self.roster.changes()
+        self.membership.changes()
     }
 
     /// Whether the cluster has had only one member in this configuration or since.
     pub(super) fn had_one_member_since(&self, configuration: u32) -> bool {
-        self.roster.had_one_member_since(configuration)
+        self.membership.had_one_member_since(configuration)
     }
 
     /// Whether the newest members have had a leader.
     pub(super) fn is_change_complete(&self) -> bool {
-        self.roster.is_change_complete()
+        self.membership.is_change_complete()
     }
 
     /// Whether a node may end because it has left the cluster.
     pub(super) fn may_end(&self, node: NodeId) -> bool {
-        self.roster.may_end(node)
+        self.membership.may_end(node)
     }
 
     /// Returns the number of slots that are known to be decided.
@@ -175,7 +186,7 @@ impl Checks {
 
     /// Checks the records that reached the disk in the last commit. Even a failed commit may have
     /// written all its records, and then the node finds them when it restarts.
-    pub(super) fn committed(&mut self, disk: &Disk, shelf: &SimArchive) {
+    pub(super) fn committed(&mut self, disk: &Disk, archive: &SimArchive) {
         let written = disk.take_written();
         if written.is_empty() {
             return;
@@ -184,29 +195,29 @@ impl Checks {
         let store = disk.store();
         for record in &written {
             if let Record::Members { at, members } = record
-                && self.roster.learn(*at, members)
+                && self.membership.learn(*at, members)
             {
-                demand(store.0, self.votes.enter(&self.roster, *at));
+                demand(store.0, self.votes.enter(&self.membership, *at));
             }
         }
-        self.roster.knows(disk);
-        self.holdings.written(&self.roster, (disk, shelf), &written);
+        self.membership.knows(disk);
+        self.coverage.written(&self.membership, (disk, archive), &written);
         for (at, record) in written.iter().enumerate() {
             match record {
                 Record::Accepted(run) => {
-                    demand(store.0, self.votes.accepted(&self.roster, store, run));
+                    demand(store.0, self.votes.accepted(&self.membership, store, run));
                 }
                 Record::Imported { promised, accepted, .. } => {
                     self.rejoined += 1;
                     // The same commit may have gone on to the next members (seed 14176).
                     let next = written[at..].iter().find_map(number_of_members);
                     let number = next.map_or_else(|| configuration(disk), |next| next - 1);
-                    self.roster.admits(store, number);
+                    self.membership.admits(store, number);
                     // A replaced store never votes below its promise, so imported pvalues below it
                     // do not count.
                     for pvalue in accepted.iter().filter(|p| Some(p.ballot) >= *promised) {
                         let vote = alone(pvalue);
-                        demand(store.0, self.votes.accepted(&self.roster, store, &vote));
+                        demand(store.0, self.votes.accepted(&self.membership, store, &vote));
                     }
                 }
                 Record::Incarnation { node, incarnation }
@@ -225,7 +236,7 @@ impl Checks {
     /// Checks that an outgoing message claims only what is already on its sender's disk.
     pub(super) fn released(
         &mut self,
-        (disk, shelf): (&Disk, &SimArchive),
+        (disk, archive): (&Disk, &SimArchive),
         stores: &Stores,
         envelope: &Envelope,
     ) {
@@ -234,13 +245,13 @@ impl Checks {
         if claims::counts(disk, &envelope.message) {
             disk.may_be_counted();
         }
-        self.holdings.released(disk, shelf, envelope);
+        self.coverage.released(disk, archive, envelope);
         match &envelope.message {
-            Message::Heartbeat(it) => self.roster.lead(it.ballot.configuration(), stores),
-            Message::Removed(_) => self.roster.lead(configuration(disk), stores),
+            Message::Heartbeat(it) => self.membership.lead(it.ballot.configuration(), stores),
+            Message::Removed(_) => self.membership.lead(configuration(disk), stores),
             Message::Testimony(it) => {
                 let to = (envelope.to, it.to);
-                self.roster.testify(to, envelope.from, configuration(disk));
+                self.membership.testify(to, envelope.from, configuration(disk));
             }
             _ => (),
         }
@@ -259,8 +270,8 @@ impl Checks {
         let from = self.watermarks.get(&ballot).copied().unwrap_or_default();
         if from < to {
             let (claim, proposed) = ((ballot, from, to), &self.proposed);
-            let voters = self.roster.voters(ballot.configuration());
-            let quorum = self.roster.quorum(ballot.configuration());
+            let voters = self.membership.voters(ballot.configuration());
+            let quorum = self.membership.quorum(ballot.configuration());
             let lawful = stores.inspect(|stores| {
                 let members = stores.iter().filter(|(node, _)| voters.contains(node));
                 let members: Vec<_> = members.copied().collect();

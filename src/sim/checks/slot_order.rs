@@ -100,7 +100,7 @@ impl<M: Model> History<M> {
     ///
     /// Returns the first contradiction found, with the operations involved.
     pub fn check_witness(&self, model: M) -> Result<(), Contradiction> {
-        self.operations().iter().try_for_each(told_one_thing)?;
+        self.operations().iter().try_for_each(has_consistent_answers)?;
         let placed: Vec<_> = self.operations().iter().filter_map(placed).collect();
         real_time(&placed)?;
         sessions(&placed)?;
@@ -123,7 +123,7 @@ fn placed<M: Model>(operation: &Operation<M>) -> Option<Placed<'_, M>> {
     Some(Placed { place, operation })
 }
 
-fn told_one_thing<M: Model>(operation: &Operation<M>) -> Result<(), Contradiction> {
+fn has_consistent_answers<M: Model>(operation: &Operation<M>) -> Result<(), Contradiction> {
     if let (Some(answer), Some(other)) = (&operation.answer, &operation.other_answer) {
         return Err(Contradiction::AnsweredTwice {
             operation: operation.to_string(),

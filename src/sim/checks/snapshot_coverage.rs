@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::membership::Roster;
+use super::membership::Membership;
 use super::votes::Store;
 use crate::paxos::{Envelope, Incarnation, Message, NodeId, Record, Slot};
 use crate::rsm::SnapshotStore;
@@ -19,15 +19,15 @@ use crate::sim::world::disk::Disk;
 
 /// The claims that each store has made about its snapshots.
 #[derive(Debug)]
-pub(crate) struct Holdings {
+pub(crate) struct SnapshotCoverage {
     witnesses: BTreeSet<NodeId>,
     claimed: BTreeMap<Store, Slot>,
 }
 
-impl Holdings {
-    pub(crate) fn new(weather: &Scenario) -> Holdings {
-        Holdings {
-            witnesses: weather.witnesses.iter().copied().map(NodeId).collect(),
+impl SnapshotCoverage {
+    pub(crate) fn new(scenario: &Scenario) -> SnapshotCoverage {
+        SnapshotCoverage {
+            witnesses: scenario.witnesses.iter().copied().map(NodeId).collect(),
             claimed: BTreeMap::new(),
         }
     }
@@ -37,13 +37,13 @@ impl Holdings {
     }
 
     /// Checks and records the claim in an outgoing message.
-    pub(crate) fn released(&mut self, disk: &Disk, shelf: &SimArchive, envelope: &Envelope) {
+    pub(crate) fn released(&mut self, disk: &Disk, archive: &SimArchive, envelope: &Envelope) {
         let holds = match &envelope.message {
             Message::Holds(holds) => holds,
             Message::HoldsAmong(among) => &among.holds,
             _ => return,
         };
-        let older = shelf.kept().ok().and_then(|kept| kept.get(1).map(|(slot, _)| *slot));
+        let older = archive.kept().ok().and_then(|kept| kept.get(1).map(|(slot, _)| *slot));
         let (from, below) = (envelope.from, holds.below);
         assert!(
             older >= Some(below),
@@ -56,8 +56,8 @@ impl Holdings {
     /// Checks the trims among the records that a witness has written.
     pub(crate) fn written(
         &self,
-        roster: &Roster,
-        (disk, shelf): (&Disk, &SimArchive),
+        membership: &Membership,
+        (disk, archive): (&Disk, &SimArchive),
         written: &[Record],
     ) {
         if !self.witnesses.contains(&disk.node()) {
@@ -67,10 +67,10 @@ impl Holdings {
         // A trim may be just before the change of members in the same commit.
         let has_entered = written.iter().any(|record| matches!(record, Record::Members { .. }));
         let before = known - u32::from(has_entered && known > 0);
-        let quorum = roster.quorum(known).min(roster.quorum(before));
+        let quorum = membership.quorum(known).min(membership.quorum(before));
         for (nth, record) in written.iter().enumerate() {
             if let Record::Trimmed { below, .. } = record {
-                self.may_trim((disk, shelf), quorum, *below, &written[nth..]);
+                self.may_trim((disk, archive), quorum, *below, &written[nth..]);
             }
         }
     }
@@ -79,12 +79,12 @@ impl Holdings {
     /// count as known to the witness.
     fn may_trim(
         &self,
-        (witness, shelf): (&Disk, &SimArchive),
+        (witness, archive): (&Disk, &SimArchive),
         quorum: usize,
         below: Slot,
         after: &[Record],
     ) {
-        let (me, copies) = (witness.node(), shelf.kept().unwrap_or_default());
+        let (me, copies) = (witness.node(), archive.kept().unwrap_or_default());
         let has_copy = copies.first().is_some_and(|(slot, _)| *slot >= below);
         let is_newest = |(node, store): &Store| {
             let newest = witness.inspect(|image| image.incarnation(*node));

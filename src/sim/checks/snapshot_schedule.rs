@@ -7,21 +7,27 @@ use crate::sim::faults::scenario::Scenario;
 
 /// The slots at which a snapshot is due, as far as the log was examined.
 #[derive(Debug, Default)]
-pub(crate) struct Dues {
+pub(crate) struct SnapshotSchedule {
     slots: Vec<Slot>,
     reached: Slot,
     /// The size of the commands since the last due snapshot, in bytes.
     bytes: u64,
 }
 
-impl Dues {
+impl SnapshotSchedule {
     /// Checks that a snapshot, which a node took itself or received, is at a slot where one is due.
-    pub(crate) fn check(&mut self, node: NodeId, taken: Slot, checks: &Checks, weather: &Scenario) {
+    pub(crate) fn check(
+        &mut self,
+        node: NodeId,
+        taken: Slot,
+        checks: &Checks,
+        scenario: &Scenario,
+    ) {
         for (slot, command) in checks.log_from(self.reached).take_while(|(slot, _)| *slot < taken) {
             self.reached = slot.next();
             self.bytes += command.weight() as u64;
-            let is_multiple = self.reached.0.is_multiple_of(weather.snapshot_slots);
-            if is_multiple || self.bytes >= weather.log_bytes / 4 {
+            let is_multiple = self.reached.0.is_multiple_of(scenario.snapshot_slots);
+            if is_multiple || self.bytes >= scenario.log_bytes / 4 {
                 self.slots.push(self.reached);
                 self.bytes = 0;
             }

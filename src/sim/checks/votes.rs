@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::membership::Roster;
+use super::membership::Membership;
 use crate::paxos::invariants::{Broken, Verdict};
 use crate::paxos::{Ballot, Command, Incarnation, NodeId, Run, Slot};
 
@@ -56,11 +56,11 @@ impl Votes {
     /// if an earlier ballot decided another command, or if this vote completes a decision and a
     /// later ballot has another command. Fails if the voter is no member in the ballot's
     /// configuration, or if the vote decides a slot of other members.
-    pub(crate) fn accepted(&mut self, roster: &Roster, store: Store, run: &Run) -> Verdict {
+    pub(crate) fn accepted(&mut self, membership: &Membership, store: Store, run: &Run) -> Verdict {
         let ballot = run.ballot;
-        let is_voter = roster.voters(ballot.configuration()).contains(&store.0);
+        let is_voter = membership.voters(ballot.configuration()).contains(&store.0);
         hold(is_voter, "members", || format!("{} votes in {ballot}, and is no member", store.0))?;
-        let quorum = roster.quorum(ballot.configuration());
+        let quorum = membership.quorum(ballot.configuration());
         for (slot, command) in run.iter() {
             self.not_against("A5", ballot, slot, command)?;
             let cast = self.cast.entry((slot, ballot));
@@ -75,7 +75,7 @@ impl Votes {
             cast.votes.push((store, table));
             if is_quorum(&cast.votes, quorum) {
                 self.decide(ballot, slot, command)?;
-                self.belongs(roster, slot)?;
+                self.belongs(membership, slot)?;
             }
         }
         Ok(())
@@ -94,14 +94,14 @@ impl Votes {
     }
 
     /// Checks that new members decide no slot before their first, and earlier ones none after it.
-    pub(crate) fn enter(&self, roster: &Roster, since: Slot) -> Verdict {
-        self.decided.range(since..).try_for_each(|(slot, _)| self.belongs(roster, *slot))
+    pub(crate) fn enter(&self, membership: &Membership, since: Slot) -> Verdict {
+        self.decided.range(since..).try_for_each(|(slot, _)| self.belongs(membership, *slot))
     }
 
     /// Checks that a slot was decided by its own members.
-    fn belongs(&self, roster: &Roster, slot: Slot) -> Verdict {
+    fn belongs(&self, membership: &Membership, slot: Slot) -> Verdict {
         let Some((ballot, command)) = self.decided.get(&slot) else { return Ok(()) };
-        let due = roster.configuration_of(slot);
+        let due = membership.configuration_of(slot);
         let detail = || format!("{ballot} decides {command} in {slot}, a slot of {due}");
         hold(ballot.configuration() == due, "members", detail)
     }
@@ -168,8 +168,8 @@ mod tests {
     use super::*;
     use crate::paxos::testing::{ballot, command};
 
-    fn roster(members: u16) -> Roster {
-        Roster::new(&crate::sim::faults::scenario::Scenario::calm(members, 64))
+    fn membership(members: u16) -> Membership {
+        Membership::new(&crate::sim::faults::scenario::Scenario::calm(members, 64))
     }
 
     fn run(round: u64, number: u64) -> Run {
@@ -187,19 +187,19 @@ mod tests {
 
     #[test]
     fn what_a_quorum_accepted_binds_all_later_ballots_for_ever() {
-        let (mut votes, roster) = (Votes::new(), roster(3));
+        let (mut votes, membership) = (Votes::new(), membership(3));
         let (mine, other) = (command(1), command(2));
-        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
-        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()), "twice is no quorum");
+        assert_eq!(votes.accepted(&membership, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&membership, store(0), &run(1, 1)), Ok(()), "twice is no quorum");
         assert_eq!(broken(votes.rests_on_a_quorum(Slot(0), &mine)), "R1");
         assert_eq!(votes.proposed(&run(2, 2)), Ok(()), "nothing is decided");
-        assert_eq!(votes.accepted(&roster, store(1), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&membership, store(1), &run(1, 1)), Ok(()));
         assert_eq!(votes.rests_on_a_quorum(Slot(0), &mine), Ok(()));
         assert_eq!(broken(votes.rests_on_a_quorum(Slot(0), &other)), "R1");
         assert_eq!(broken(votes.proposed(&run(2, 2))), "L2");
-        assert_eq!(broken(votes.accepted(&roster, store(2), &run(2, 2))), "A5");
+        assert_eq!(broken(votes.accepted(&membership, store(2), &run(2, 2))), "A5");
         assert_eq!(
-            votes.accepted(&roster, store(2), &run(0, 2)),
+            votes.accepted(&membership, store(2), &run(0, 2)),
             Ok(()),
             "a minority below may differ"
         );
@@ -207,35 +207,35 @@ mod tests {
 
     #[test]
     fn one_ballot_has_one_command() {
-        let (mut votes, roster) = (Votes::new(), roster(5));
-        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
-        assert_eq!(broken(votes.accepted(&roster, store(1), &run(1, 2))), "A4");
+        let (mut votes, membership) = (Votes::new(), membership(5));
+        assert_eq!(votes.accepted(&membership, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(broken(votes.accepted(&membership, store(1), &run(1, 2))), "A4");
     }
 
     #[test]
     fn a_late_quorum_below_another_vote_is_noticed() {
-        let (mut votes, roster) = (Votes::new(), roster(3));
-        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
-        assert_eq!(votes.accepted(&roster, store(2), &run(2, 2)), Ok(()));
-        assert_eq!(broken(votes.accepted(&roster, store(1), &run(1, 1))), "A5");
+        let (mut votes, membership) = (Votes::new(), membership(3));
+        assert_eq!(votes.accepted(&membership, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&membership, store(2), &run(2, 2)), Ok(()));
+        assert_eq!(broken(votes.accepted(&membership, store(1), &run(1, 1))), "A5");
     }
 
     /// Fails if votes are counted without regard to the stores that the voter knew, or with regard
     /// to stores that it learnt of only later.
     #[test]
     fn a_lost_stores_vote_counts_only_beside_those_that_knew_no_newer_one() {
-        let (newer, roster) = (Incarnation(2), roster(3));
+        let (newer, membership) = (Incarnation(2), membership(3));
         let mut votes = Votes::new();
-        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&membership, store(0), &run(1, 1)), Ok(()));
         votes.met(store(1), NodeId(0), newer);
-        assert_eq!(votes.accepted(&roster, store(1), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&membership, store(1), &run(1, 1)), Ok(()));
         assert_eq!(votes.proposed(&run(2, 2)), Ok(()), "nothing is decided");
-        assert_eq!(votes.accepted(&roster, (NodeId(0), newer), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&membership, (NodeId(0), newer), &run(1, 1)), Ok(()));
         assert_eq!(broken(votes.proposed(&run(2, 2))), "L2", "the newer store counts");
         let mut votes = Votes::new();
-        assert_eq!(votes.accepted(&roster, store(1), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&membership, store(1), &run(1, 1)), Ok(()));
         votes.met(store(1), NodeId(0), newer);
-        assert_eq!(votes.accepted(&roster, store(0), &run(1, 1)), Ok(()));
+        assert_eq!(votes.accepted(&membership, store(0), &run(1, 1)), Ok(()));
         assert_eq!(broken(votes.proposed(&run(2, 2))), "L2", "it voted before it knew");
     }
 }

@@ -1,10 +1,11 @@
-//! Laws that must hold in every state of a small world, in addition to the invariants of PMMC.
+//! Invariants that must hold in every state of a small world, in addition to the invariants of
+//! PMMC.
 
 use crate::paxos::invariants::{Broken, Verdict};
 use crate::paxos::{AcceptorState, Ballot, Command, Envelope, Message, Slot};
 
 /// Checks that each campaign uses a ballot above every promise of its node, and so a new ballot.
-/// The rules for dropping spent messages depend on this law.
+/// The rules for dropping spent messages depend on this invariant.
 pub(super) fn fresh_ballot(
     promised: Option<Ballot>,
     before: Option<Ballot>,
@@ -65,7 +66,7 @@ pub(super) fn is_sign_of_life(message: &Message) -> bool {
     )
 }
 
-/// Returns an error that names the law and the details if `holds` is false.
+/// Returns an error that names the invariant and the details if `holds` is false.
 pub(super) fn hold(
     holds: bool,
     invariant: &'static str,

@@ -1,34 +1,33 @@
 //! All states of single nodes and all messages that the search has met, by number, with the
 //! transitions between node states.
 //!
-//! A small world has few distinct node states (*moments*) and few distinct messages (*letters*),
-//! but very many combinations of them. So a state of the world is a handful of numbers. The real
-//! node runs only once for each pair of a moment and an input (*cue*): nodes are deterministic, so
-//! the outcome is always the same. Two nodes are at the same moment if their search keys
-//! (`Replica::search_key`) are equal.
+//! A small world has few distinct node states and few distinct messages, but very many combinations
+//! of them. A state of the world is therefore a handful of numbers. The real node runs only once
+//! for each pair of a node state and an input: nodes are deterministic, so the outcome is always
+//! the same. Two node states are equal if their search keys (`Replica::search_key`) are.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-use super::node_state::{After, Cue, Moment, request};
-use super::{Trial, global_invariants};
+use super::node_state::{After, NodeInput, NodeState, request};
+use super::{SearchOptions, global_invariants};
 use crate::paxos::invariants::Broken;
 use crate::paxos::{AcceptorState, Ballot, Command, Envelope, Message, NodeId, Run, Slot};
 use crate::wire::codec;
 
-/// The number of a node state (moment).
-pub(super) type MomentId = u32;
+/// The number of a node state.
+pub(super) type NodeStateId = u32;
 
-/// The number of a message (letter).
-pub(super) type LetterId = u32;
+/// The number of a message.
+pub(super) type MessageId = u32;
 
 /// A possible result of an input to a node. Numbers stand for the node state and the messages.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Outcome {
-    pub(super) to: MomentId,
-    /// The letters that the node sends, in ascending order.
-    pub(super) sends: Vec<LetterId>,
+    pub(super) to: NodeStateId,
+    /// The messages that the node sends, in ascending order.
+    pub(super) sends: Vec<MessageId>,
     pub(super) is_crash: bool,
 }
 
@@ -38,7 +37,7 @@ pub(super) type Yes = (NodeId, Option<Ballot>, Slot);
 /// An input to a node, in which a number stands for the message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Call {
-    Deliver(LetterId),
+    Deliver(MessageId),
     /// These peers answer a canvass with yes, and the node campaigns.
     Campaign(Vec<Yes>),
     Propose(u8),
@@ -51,9 +50,9 @@ pub(super) enum Call {
 /// The facts about a node state that the search needs often.
 #[derive(Debug)]
 pub(super) struct Facts {
-    moment: Moment,
+    node_state: NodeState,
     /// The same node state reached in another way, if the search keeps all. Both must behave alike.
-    twin: Option<Moment>,
+    twin: Option<NodeState>,
     promised: Option<Ballot>,
     /// The number of the configuration that the node knows.
     configuration: u32,
@@ -69,7 +68,7 @@ pub(super) struct Facts {
 }
 
 #[derive(Debug)]
-pub(super) struct Letter {
+pub(super) struct InternedMessage {
     pub(super) envelope: Envelope,
     /// The index of the receiving node.
     pub(super) to: usize,
@@ -77,56 +76,56 @@ pub(super) struct Letter {
 
 /// All node states and messages that the search has met.
 #[derive(Debug)]
-pub(super) struct Atlas {
-    trial: Trial,
-    moments: Vec<Facts>,
-    by_key: BTreeMap<String, MomentId>,
-    letters: Vec<Letter>,
-    by_bytes: BTreeMap<Vec<u8>, LetterId>,
+pub(super) struct Interner {
+    options: SearchOptions,
+    node_states: Vec<Facts>,
+    by_key: BTreeMap<String, NodeStateId>,
+    messages: Vec<InternedMessage>,
+    by_bytes: BTreeMap<Vec<u8>, MessageId>,
 }
 
-impl Atlas {
-    pub(super) fn new(trial: Trial) -> Atlas {
-        Atlas {
-            trial,
-            moments: Vec::new(),
+impl Interner {
+    pub(super) fn new(options: SearchOptions) -> Interner {
+        Interner {
+            options,
+            node_states: Vec::new(),
             by_key: BTreeMap::new(),
-            letters: Vec::new(),
+            messages: Vec::new(),
             by_bytes: BTreeMap::new(),
         }
     }
 
-    pub(super) fn first(&mut self, node: NodeId) -> MomentId {
-        self.note_moment(Moment::first(node, &self.trial))
+    pub(super) fn first(&mut self, node: NodeId) -> NodeStateId {
+        self.note_moment(NodeState::first(node, &self.options))
     }
 
-    pub(super) fn facts(&self, id: MomentId) -> &Facts {
-        &self.moments[id as usize]
+    pub(super) fn facts(&self, id: NodeStateId) -> &Facts {
+        &self.node_states[id as usize]
     }
 
-    pub(super) fn letter(&self, id: LetterId) -> &Letter {
-        &self.letters[id as usize]
+    pub(super) fn message(&self, id: MessageId) -> &InternedMessage {
+        &self.messages[id as usize]
     }
 
-    /// Returns the acceptor state on the node's disk at this moment.
-    pub(super) fn disk(&self, id: MomentId) -> &AcceptorState {
-        self.facts(id).moment.state()
+    /// Returns the acceptor state on the node's disk in this state.
+    pub(super) fn disk(&self, id: NodeStateId) -> &AcceptorState {
+        self.facts(id).node_state.state()
     }
 
-    /// Returns the answer with which this node would support a canvass at this moment.
-    pub(super) fn yes(&self, node: NodeId, id: MomentId) -> Yes {
+    /// Returns the answer with which this node would support a canvass in this state.
+    pub(super) fn yes(&self, node: NodeId, id: NodeStateId) -> Yes {
         let facts = self.facts(id);
         (node, facts.promised, Slot(facts.decided.len() as u64))
     }
 
     /// Returns the numbers of known node states and messages.
     pub(super) fn len(&self) -> (usize, usize) {
-        (self.moments.len(), self.letters.len())
+        (self.node_states.len(), self.messages.len())
     }
 
     /// Returns the run that a message proposes, if the message is an Accept.
-    pub(super) fn proposal(&self, id: LetterId) -> Option<&Run> {
-        if let Message::Accept(accept) = &self.letter(id).envelope.message {
+    pub(super) fn proposal(&self, id: MessageId) -> Option<&Run> {
+        if let Message::Accept(accept) = &self.message(id).envelope.message {
             Some(&accept.run)
         } else {
             None
@@ -139,34 +138,34 @@ impl Atlas {
     /// # Errors
     ///
     /// Fails if the node breaks one of its own invariants, or panics.
-    pub(super) fn follow(&mut self, id: MomentId, call: &Call) -> Result<Rc<[Outcome]>, Broken> {
+    pub(super) fn follow(&mut self, id: NodeStateId, call: &Call) -> Result<Rc<[Outcome]>, Broken> {
         if let Some(known) = self.facts(id).known.get(call) {
             return Ok(Rc::clone(known));
         }
-        let cue = self.cue(call);
-        let outcomes = self.ask(id, &self.facts(id).moment.clone(), &cue)?;
+        let input = self.input(call);
+        let outcomes = self.ask(id, &self.facts(id).node_state.clone(), &input)?;
         if let Some(twin) = self.facts(id).twin.clone() {
-            let same = self.ask(id, &twin, &cue)? == outcomes;
+            let same = self.ask(id, &twin, &input)? == outcomes;
             global_invariants::hold(same, "search_key", || {
-                format!("twins differ after {cue:?}: {twin:?}")
+                format!("twins differ after {input:?}: {twin:?}")
             })?;
         }
         let outcomes: Rc<[Outcome]> = outcomes.into();
-        self.moments[id as usize].known.insert(call.clone(), Rc::clone(&outcomes));
+        self.node_states[id as usize].known.insert(call.clone(), Rc::clone(&outcomes));
         Ok(outcomes)
     }
 
     /// Whether a message can change nothing any more, neither now nor later, and so can be dropped.
     /// The head of `explore` explains the rules.
-    pub(super) fn is_spent(&self, id: LetterId, nodes: &[MomentId]) -> bool {
-        let Letter { envelope, to } = self.letter(id);
+    pub(super) fn is_spent(&self, id: MessageId, nodes: &[NodeStateId]) -> bool {
+        let InternedMessage { envelope, to } = self.message(id);
         let to = self.facts(nodes[*to]);
         let is_over =
             |ballot: Ballot| self.facts(nodes[usize::from(ballot.node.0)]).office != Some(ballot);
         // Others learn of later members from a refusal.
         let knows_all = |ballot: Ballot| {
             let owner = self.facts(nodes[usize::from(ballot.node.0)]);
-            owner.configuration >= u32::from(self.trial.changes)
+            owner.configuration >= u32::from(self.options.changes)
         };
         let is_over = |ballot| is_over(ballot) && knows_all(ballot);
         match &envelope.message {
@@ -186,18 +185,25 @@ impl Atlas {
         }
     }
 
-    fn cue(&self, call: &Call) -> Cue {
+    fn input(&self, call: &Call) -> NodeInput {
         match call {
-            Call::Deliver(letter) => Cue::Deliver(self.letter(*letter).envelope.clone()),
-            Call::Campaign(answers) => Cue::Campaign(answers.clone()),
-            Call::Propose(client) => Cue::Propose(request(u64::from(*client))),
-            Call::Change => Cue::Change,
-            Call::Restart => Cue::Restart,
+            Call::Deliver(message_id) => {
+                NodeInput::Deliver(self.message(*message_id).envelope.clone())
+            }
+            Call::Campaign(answers) => NodeInput::Campaign(answers.clone()),
+            Call::Propose(client) => NodeInput::Propose(request(u64::from(*client))),
+            Call::Change => NodeInput::Change,
+            Call::Restart => NodeInput::Restart,
         }
     }
 
-    fn ask(&mut self, id: MomentId, moment: &Moment, cue: &Cue) -> Result<Vec<Outcome>, Broken> {
-        let all = catch_unwind(AssertUnwindSafe(|| moment.follow(cue)));
+    fn ask(
+        &mut self,
+        id: NodeStateId,
+        node_state: &NodeState,
+        input: &NodeInput,
+    ) -> Result<Vec<Outcome>, Broken> {
+        let all = catch_unwind(AssertUnwindSafe(|| node_state.follow(input)));
         let all = all.unwrap_or_else(|panic| {
             let detail = panic.downcast_ref::<String>().cloned();
             let detail = detail.or(panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
@@ -205,7 +211,7 @@ impl Atlas {
         })?;
         let mut outcomes: Vec<_> = all.into_iter().map(|after| self.note(after)).collect();
         // A result that changes nothing is not an event: the message can always wait instead.
-        let keeps_all = self.trial.keeps_all;
+        let keeps_all = self.options.keeps_all;
         outcomes.retain(|it| keeps_all || it.to != id || !it.sends.is_empty());
         outcomes.sort();
         outcomes.dedup();
@@ -215,51 +221,51 @@ impl Atlas {
     fn note(&mut self, after: After) -> Outcome {
         let heard =
             after.sent.into_iter().filter(|it| !global_invariants::is_sign_of_life(&it.message));
-        let mut sends: Vec<LetterId> = heard.map(|envelope| self.note_letter(envelope)).collect();
+        let mut sends: Vec<MessageId> = heard.map(|envelope| self.note_letter(envelope)).collect();
         sends.sort_unstable();
-        let to = self.note_moment(after.moment);
+        let to = self.note_moment(after.node_state);
         Outcome { to, sends, is_crash: after.is_crash }
     }
 
-    fn note_moment(&mut self, moment: Moment) -> MomentId {
-        let search_key = moment.node().replica().search_key();
-        let next = self.moments.len() as MomentId;
+    fn note_moment(&mut self, node_state: NodeState) -> NodeStateId {
+        let search_key = node_state.node().replica().search_key();
+        let next = self.node_states.len() as NodeStateId;
         let id = *self.by_key.entry(search_key).or_insert(next);
         if id == next {
-            self.moments.push(Facts::of(moment));
-        } else if self.trial.keeps_all {
-            self.moments[id as usize].twin = Some(moment);
+            self.node_states.push(Facts::of(node_state));
+        } else if self.options.keeps_all {
+            self.node_states[id as usize].twin = Some(node_state);
         }
         id
     }
 
-    fn note_letter(&mut self, envelope: Envelope) -> LetterId {
+    fn note_letter(&mut self, envelope: Envelope) -> MessageId {
         let bytes = codec::encode(&envelope);
-        let next = self.letters.len() as LetterId;
+        let next = self.messages.len() as MessageId;
         let id = *self.by_bytes.entry(bytes).or_insert(next);
         if id == next {
-            self.letters.push(Letter { to: usize::from(envelope.to.0), envelope });
+            self.messages.push(InternedMessage { to: usize::from(envelope.to.0), envelope });
         }
         id
     }
 }
 
 impl Facts {
-    fn of(moment: Moment) -> Facts {
-        let replica = moment.node().replica();
+    fn of(node_state: NodeState) -> Facts {
+        let replica = node_state.node().replica();
         let state = replica.state();
         let end = replica.decided();
         let below = state.votes(Slot(0)).take_while(|(slot, _)| *slot < end);
         Facts {
             promised: state.promised(),
             configuration: replica.config().configuration(),
-            office: moment.office(),
+            office: node_state.office(),
             is_ready: replica.is_ready(),
             decided: below.map(|(_, vote)| vote.command.clone()).collect(),
             votes: state.votes(state.mark()).map(|(_, vote)| vote.ballot).collect(),
             known: BTreeMap::new(),
             twin: None,
-            moment,
+            node_state,
         }
     }
 
@@ -270,6 +276,6 @@ impl Facts {
     /// Whether a watermark of this ballot can decide nothing at this node, now or later.
     fn has_no_use_of(&self, ballot: Ballot, watermark: Slot) -> bool {
         let accepts_no_more = self.refuses(ballot) && !self.votes.contains(&Some(ballot));
-        watermark <= self.moment.state().mark() || accepts_no_more
+        watermark <= self.node_state.state().mark() || accepts_no_more
     }
 }

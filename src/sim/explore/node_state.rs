@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::Trial;
+use super::SearchOptions;
 use super::global_invariants;
 use super::interner::Yes;
 use crate::node::{self, Event, Node, RecoveredFiles};
@@ -35,7 +35,7 @@ const ELECTION_TICKS: u64 = 16;
 
 /// An input to a node.
 #[derive(Clone, Debug)]
-pub(super) enum Cue {
+pub(super) enum NodeInput {
     Deliver(Envelope),
     /// The node's timers run out, it canvasses, these peers answer yes, and it campaigns.
     Campaign(Vec<Yes>),
@@ -49,7 +49,7 @@ pub(super) enum Cue {
 /// The state of a node after an event, and the messages that it sent during the event.
 #[derive(Debug)]
 pub(super) struct After {
-    pub(super) moment: Moment,
+    pub(super) node_state: NodeState,
     pub(super) sent: Vec<Envelope>,
     /// Whether the power failed during the event and the node has restarted.
     pub(super) is_crash: bool,
@@ -57,12 +57,12 @@ pub(super) struct After {
 
 /// The state of a node between two events, and the settings with which it restarts.
 #[derive(Clone, Debug)]
-pub(super) struct Moment(Node<Disk, Echo>, Config);
+pub(super) struct NodeState(Node<Disk, Echo>, Config);
 
-impl Moment {
+impl NodeState {
     /// Creates a node that knows its peers' stores and nothing else.
-    pub(super) fn first(node: NodeId, trial: &Trial) -> Moment {
-        let world = trial.world;
+    pub(super) fn first(node: NodeId, options: &SearchOptions) -> NodeState {
+        let world = options.world;
         let others = (0..world.members).map(NodeId).filter(|other| *other != node);
         let met = others.map(|node| Record::Incarnation { node, incarnation: STORE });
         let timing = Timing::from_election(ELECTION_TICKS);
@@ -70,12 +70,12 @@ impl Moment {
         config.limits.window_runs = usize::from(world.window);
         // Disks never lose acknowledged data here, so the search for rolled-back stores is off.
         config.recalls = false;
-        Moment::start(config, Disk::holding(AcceptorState::replay(met), trial.is_lying))
+        NodeState::start(config, Disk::holding(AcceptorState::replay(met), options.is_lying))
     }
 
-    fn start(config: Config, disk: Disk) -> Moment {
+    fn start(config: Config, disk: Disk) -> NodeState {
         let opened = Node::open(config.clone(), disk, RecoveredFiles::default(), Echo);
-        Moment(opened.expect("a disk whose power is on"), config)
+        NodeState(opened.expect("a disk whose power is on"), config)
     }
 
     pub(super) fn node(&self) -> &Node<Disk, Echo> {
@@ -100,17 +100,17 @@ impl Moment {
     /// # Errors
     ///
     /// Fails if the node broke one of its own invariants, or sent a claim that was not yet on disk.
-    pub(super) fn follow(&self, cue: &Cue) -> Result<Vec<After>, invariants::Broken> {
-        if matches!(cue, Cue::Restart) {
-            let moment = self.restarted();
-            self.lawful(&moment, true)?;
-            return Ok(vec![After { moment, sent: Vec::new(), is_crash: true }]);
+    pub(super) fn follow(&self, input: &NodeInput) -> Result<Vec<After>, invariants::Broken> {
+        if matches!(input, NodeInput::Restart) {
+            let node_state = self.restarted();
+            self.lawful(&node_state, true)?;
+            return Ok(vec![After { node_state, sent: Vec::new(), is_crash: true }]);
         }
-        let (whole, commits) = self.play(cue, None)?;
+        let (whole, commits) = self.play(input, None)?;
         let mut all = vec![whole];
         for (commit, records) in commits.into_iter().enumerate() {
             for written in 0..records {
-                all.push(self.play(cue, Some(Doom { commit, written }))?.0);
+                all.push(self.play(input, Some(PlannedPowerCut { commit, written }))?.0);
             }
         }
         Ok(all)
@@ -119,30 +119,30 @@ impl Moment {
     /// Runs the node on an input, perhaps with a power cut. Also returns the size of each commit.
     fn play(
         &self,
-        cue: &Cue,
-        doom: Option<Doom>,
+        input: &NodeInput,
+        power_cut: Option<PlannedPowerCut>,
     ) -> Result<(After, Vec<usize>), invariants::Broken> {
-        let Moment(mut node, config) = self.clone();
+        let NodeState(mut node, config) = self.clone();
         let disk = node.wal().same();
-        disk.prepare(doom);
+        disk.prepare(power_cut);
         let mut wire = Wire { disk: disk.same(), sent: Vec::new(), verdict: Ok(()) };
-        let played = perform(&mut node, cue, &mut wire);
+        let played = perform(&mut node, input, &mut wire);
         wire.verdict?;
         let is_crash = played.is_err();
-        let moment = match played {
-            Ok(()) => Moment(node, config),
-            Err(_) => Moment(node, config).restarted(),
+        let node_state = match played {
+            Ok(()) => NodeState(node, config),
+            Err(_) => NodeState(node, config).restarted(),
         };
-        self.lawful(&moment, is_crash)?;
-        Ok((After { moment, sent: wire.sent, is_crash }, disk.commits()))
+        self.lawful(&node_state, is_crash)?;
+        Ok((After { node_state, sent: wire.sent, is_crash }, disk.commits()))
     }
 
-    fn restarted(&self) -> Moment {
-        Moment::start(self.1.clone(), self.0.wal().clone())
+    fn restarted(&self) -> NodeState {
+        NodeState::start(self.1.clone(), self.0.wal().clone())
     }
 
-    /// Checks the laws that a single node must keep, whatever the other nodes do.
-    fn lawful(&self, after: &Moment, is_crash: bool) -> Verdict {
+    /// Checks the invariants that a single node must keep, whatever the other nodes do.
+    fn lawful(&self, after: &NodeState, is_crash: bool) -> Verdict {
         let (before, now) = (self.state(), after.state());
         invariants::a1(before.promised(), now.promised())?;
         invariants::a2(now, Slot(0))?;
@@ -169,21 +169,23 @@ pub(super) fn request(client: u64) -> Request {
 
 fn perform(
     node: &mut Node<Disk, Echo>,
-    cue: &Cue,
+    input: &NodeInput,
     wire: &mut Wire,
 ) -> Result<(), node::Error<PowerCut>> {
-    match cue {
-        Cue::Deliver(envelope) => drop(node.handle([Event::Message(envelope.clone())], wire)?),
-        Cue::Propose(request) => drop(node.handle([Event::Request(request.clone())], wire)?),
-        Cue::Campaign(answers) => campaign(node, answers, wire)?,
-        Cue::Change => {
+    match input {
+        NodeInput::Deliver(envelope) => {
+            drop(node.handle([Event::Message(envelope.clone())], wire)?)
+        }
+        NodeInput::Propose(request) => drop(node.handle([Event::Request(request.clone())], wire)?),
+        NodeInput::Campaign(answers) => campaign(node, answers, wire)?,
+        NodeInput::Change => {
             let replica = node.replica();
             let last = replica.config().nodes().last().expect("a cluster has members");
             if let Ok(members) = replica.members_after(&Change::Remove(last)) {
                 node.handle([Event::Change(members)], wire)?;
             }
         }
-        Cue::Restart => unreachable!("a restart is no event of a node that runs"),
+        NodeInput::Restart => unreachable!("a restart is no event of a node that runs"),
     }
     Ok(())
 }
@@ -258,7 +260,7 @@ struct DiskState {
     image: AcceptorState,
     /// The number of records in each commit of the current event.
     commits: Vec<usize>,
-    doom: Option<Doom>,
+    power_cut: Option<PlannedPowerCut>,
     /// Whether the disk acknowledges records without keeping them. The search must detect this.
     is_lying: bool,
 }
@@ -266,7 +268,7 @@ struct DiskState {
 /// A planned power cut: the commit during which the power fails, and the number of records that are
 /// already written.
 #[derive(Clone, Copy, Debug)]
-struct Doom {
+struct PlannedPowerCut {
     commit: usize,
     written: usize,
 }
@@ -285,10 +287,10 @@ impl Disk {
         Disk(Rc::clone(&self.0))
     }
 
-    fn prepare(&self, doom: Option<Doom>) {
-        let mut platter = self.0.borrow_mut();
-        platter.commits.clear();
-        platter.doom = doom;
+    fn prepare(&self, power_cut: Option<PlannedPowerCut>) {
+        let mut inner = self.0.borrow_mut();
+        inner.commits.clear();
+        inner.power_cut = power_cut;
     }
 
     fn image(&self) -> AcceptorState {
@@ -310,15 +312,15 @@ impl Wal for Disk {
     type Error = PowerCut;
 
     fn commit(&mut self, records: &[Record]) -> Result<(), PowerCut> {
-        let mut platter = self.0.borrow_mut();
-        let commit = platter.commits.len();
-        platter.commits.push(records.len());
-        let doom = platter.doom.filter(|doom| doom.commit == commit);
-        let kept = if platter.is_lying { 0 } else { records.len() };
-        let written = doom.map_or(kept, |doom| doom.written);
-        let image = std::mem::take(&mut platter.image);
-        platter.image = image.then(records[..written].iter().cloned());
-        if doom.is_some() { Err(PowerCut) } else { Ok(()) }
+        let mut inner = self.0.borrow_mut();
+        let commit = inner.commits.len();
+        inner.commits.push(records.len());
+        let power_cut = inner.power_cut.filter(|power_cut| power_cut.commit == commit);
+        let kept = if inner.is_lying { 0 } else { records.len() };
+        let written = power_cut.map_or(kept, |power_cut| power_cut.written);
+        let image = std::mem::take(&mut inner.image);
+        inner.image = image.then(records[..written].iter().cloned());
+        if power_cut.is_some() { Err(PowerCut) } else { Ok(()) }
     }
 
     fn load(&mut self) -> Result<AcceptorState, PowerCut> {

@@ -1,12 +1,12 @@
-//! Depth-first search that visits each state once and checks every law on the way.
+//! Depth-first search that visits each state once and checks every invariant on the way.
 
 use std::collections::BTreeMap;
 
 use super::global_invariants;
-use super::interner::{Atlas, Call, LetterId, MomentId};
-use super::seen::{Seen, fingerprint};
+use super::interner::{Call, Interner, MessageId, NodeStateId};
+use super::seen::{VisitedSet, fingerprint};
 use super::state::{Event, Left, State};
-use super::{Counts, NODES_MAX, Trial, World};
+use super::{Counts, NODES_MAX, SearchOptions, World};
 use crate::paxos::invariants::{self, Broken, Proposed, Verdict};
 use crate::paxos::{AcceptorState, Command, NodeId, Slot};
 use crate::wire::codec;
@@ -20,9 +20,9 @@ pub(super) struct Search {
     changes: u8,
     /// Whether to try also the events that the reductions leave out.
     keeps_all: bool,
-    atlas: Atlas,
-    seen: Seen,
-    constellations: Seen,
+    interner: Interner,
+    seen: VisitedSet,
+    constellations: VisitedSet,
     decisions: Decisions,
     path: Vec<Branch>,
     counts: Counts,
@@ -43,22 +43,22 @@ struct Decisions {
 }
 
 impl Search {
-    pub(super) fn new(trial: Trial) -> Search {
+    pub(super) fn new(options: SearchOptions) -> Search {
         Search {
-            atlas: Atlas::new(trial),
-            seen: Seen::new(),
-            constellations: Seen::new(),
+            interner: Interner::new(options),
+            seen: VisitedSet::new(),
+            constellations: VisitedSet::new(),
             decisions: Decisions { all: Vec::new(), by_bytes: BTreeMap::new() },
             path: Vec::new(),
             counts: Counts::default(),
-            world: trial.world,
-            changes: trial.changes,
-            keeps_all: trial.keeps_all,
+            world: options.world,
+            changes: options.changes,
+            keeps_all: options.keeps_all,
         }
     }
 
     pub(super) fn counts(&self) -> Counts {
-        let (moments, letters) = self.atlas.len();
+        let (moments, letters) = self.interner.len();
         Counts {
             states: self.seen.len() as u64,
             moments: moments as u64,
@@ -73,7 +73,7 @@ impl Search {
     /// # Errors
     ///
     /// Stops at the first broken invariant. The search path then shows the events that led there.
-    pub(super) fn all(&mut self, tell: &mut impl FnMut(&Counts)) -> Result<(), Broken> {
+    pub(super) fn all(&mut self, on_progress: &mut impl FnMut(&Counts)) -> Result<(), Broken> {
         let first = self.first();
         self.visit(&first)?;
         let todo = vec![];
@@ -89,10 +89,10 @@ impl Search {
             self.expand(&state)?;
             if self.seen.len() as u64 >= next_tale {
                 next_tale += STATES_BETWEEN;
-                tell(&self.counts());
+                on_progress(&self.counts());
             }
         }
-        tell(&self.counts());
+        on_progress(&self.counts());
         Ok(())
     }
 
@@ -105,7 +105,7 @@ impl Search {
         let World { members, campaigns, commands, crashes, losses, .. } = self.world;
         let mut nodes = [0; NODES_MAX];
         for node in 0..members {
-            nodes[usize::from(node)] = self.atlas.first(NodeId(node));
+            nodes[usize::from(node)] = self.interner.first(NodeId(node));
         }
         let left = Left { campaigns, commands, crashes, losses, changes: self.changes };
         State { nodes, mail: Vec::new(), left, decided: self.decisions.number(Vec::new()) }
@@ -114,9 +114,9 @@ impl Search {
     /// Adds all new successors of a state to the states that the search must still visit.
     fn expand(&mut self, state: &State) -> Result<(), Broken> {
         self.counts.depth = self.counts.depth.max(self.path.len() as u64 - 1);
-        for event in state.events(&self.world, &self.atlas) {
+        for event in state.events(&self.world, &self.interner) {
             match &event {
-                Event::Lose(letter) => self.arrive(state.without(*letter), &event, None)?,
+                Event::Lose(message_id) => self.arrive(state.without(*message_id), &event, None)?,
                 Event::At(node, call) | Event::Cut(node, call) => {
                     self.call(state, *node, call, &event)?;
                 }
@@ -126,7 +126,7 @@ impl Search {
     }
 
     fn call(&mut self, s: &State, node: usize, call: &Call, event: &Event) -> Result<(), Broken> {
-        let outcomes = self.atlas.follow(s.nodes[node], call);
+        let outcomes = self.interner.follow(s.nodes[node], call);
         let outcomes = outcomes.inspect_err(|_| self.blame(event))?;
         for outcome in outcomes.iter() {
             if let Some(next) = s.after(&self.world, node, call, outcome) {
@@ -138,12 +138,12 @@ impl Search {
         Ok(())
     }
 
-    /// Handles a successor state: checks its laws, and keeps it for expansion if it is new.
+    /// Handles a successor state: checks its invariants, and keeps it for expansion if it is new.
     fn arrive(
         &mut self,
         mut state: State,
         event: &Event,
-        moved: Option<(usize, &[LetterId])>,
+        moved: Option<(usize, &[MessageId])>,
     ) -> Result<(), Broken> {
         self.counts.transitions += 1;
         if let Some((node, sends)) = moved {
@@ -151,7 +151,7 @@ impl Search {
             checked.inspect_err(|_| self.blame(event))?;
         }
         if !self.keeps_all {
-            state.drop_spent(&self.atlas);
+            state.drop_spent(&self.interner);
         }
         let checked = self.visit(&state);
         if checked.inspect_err(|_| self.blame(event))? {
@@ -161,15 +161,17 @@ impl Search {
         Ok(())
     }
 
-    /// Checks the laws that concern a node's step: each slot has one command for ever, and no
+    /// Checks the invariants that concern a node's step: each slot has one command for ever, and no
     /// proposal contradicts it.
-    fn check(&mut self, state: &mut State, node: usize, sends: &[LetterId]) -> Verdict {
+    fn check(&mut self, state: &mut State, node: usize, sends: &[MessageId]) -> Verdict {
         state.decided = self.decide(state, node)?;
-        for run in sends.iter().filter_map(|letter| self.atlas.proposal(*letter)) {
-            let images = images(&self.atlas, &self.world, &state.nodes);
+        for run in sends.iter().filter_map(|message_id| self.interner.proposal(*message_id)) {
+            let images = images(&self.interner, &self.world, &state.nodes);
             invariants::l2(&images, self.quorum(), run)?;
             let mut proposed = Proposed::new();
-            for other in state.mail.iter().filter_map(|letter| self.atlas.proposal(*letter)) {
+            for other in
+                state.mail.iter().filter_map(|message_id| self.interner.proposal(*message_id))
+            {
                 invariants::l1(&mut proposed, other)?;
             }
         }
@@ -180,7 +182,7 @@ impl Search {
     /// quorum of disks and that no request is decided twice.
     fn decide(&mut self, state: &State, node: usize) -> Result<u32, Broken> {
         let known = &self.decisions.all[state.decided as usize];
-        let told = &self.atlas.facts(state.nodes[node]).decided;
+        let told = &self.interner.facts(state.nodes[node]).decided;
         for (slot, (known, told)) in known.iter().zip(told).enumerate() {
             let detail = || format!("n{node} has {told} in slot {slot}, where {known} was decided");
             global_invariants::hold(known == told, "R1", detail)?;
@@ -188,7 +190,7 @@ impl Search {
         if told.len() <= known.len() {
             return Ok(state.decided);
         }
-        let images = images(&self.atlas, &self.world, &state.nodes);
+        let images = images(&self.interner, &self.world, &state.nodes);
         let closing = told.iter().position(|command| command.members().is_some());
         for (slot, command) in told.iter().enumerate().skip(known.len()) {
             // The last node leaves with the change, and has no vote in later slots.
@@ -212,7 +214,7 @@ impl Search {
         }
         let nodes = state.nodes[..members].iter().copied().map(u64::from);
         if self.constellations.insert(fingerprint(nodes)) {
-            let images = images(&self.atlas, &self.world, &state.nodes);
+            let images = images(&self.interner, &self.world, &state.nodes);
             global_invariants::no_vote_after_leaving(images[members - 1])?;
             invariants::a4(&images, Slot(0))?;
             invariants::a5(&images, self.quorum(), Slot(0))?;
@@ -224,7 +226,7 @@ impl Search {
         usize::from(self.world.members) / 2 + 1
     }
 
-    /// Appends the event that broke a law to the path.
+    /// Appends the event that broke an invariant to the path.
     fn blame(&mut self, event: &Event) {
         self.path.push(Branch { event: Some(event.clone()), todo: Vec::new() });
     }
@@ -233,14 +235,16 @@ impl Search {
         match event {
             Event::At(node, call) => format!("n{node} {}", self.words(call)),
             Event::Cut(node, call) => format!("n{node} loses power while {}", self.words(call)),
-            Event::Lose(letter) => format!("lost: {:?}", self.atlas.letter(*letter).envelope),
+            Event::Lose(message_id) => {
+                format!("lost: {:?}", self.interner.message(*message_id).envelope)
+            }
         }
     }
 
     fn words(&self, call: &Call) -> String {
         match call {
-            Call::Deliver(letter) => {
-                let envelope = &self.atlas.letter(*letter).envelope;
+            Call::Deliver(message_id) => {
+                let envelope = &self.interner.message(*message_id).envelope;
                 format!("hearing from {}: {:?}", envelope.from, envelope.message)
             }
             Call::Campaign(answers) => format!("campaigning after a yes of {answers:?}"),
@@ -262,6 +266,10 @@ impl Decisions {
     }
 }
 
-fn images<'a>(atlas: &'a Atlas, world: &World, nodes: &[MomentId]) -> Vec<&'a AcceptorState> {
-    nodes[..usize::from(world.members)].iter().map(|id| atlas.disk(*id)).collect()
+fn images<'a>(
+    interner: &'a Interner,
+    world: &World,
+    nodes: &[NodeStateId],
+) -> Vec<&'a AcceptorState> {
+    nodes[..usize::from(world.members)].iter().map(|id| interner.disk(*id)).collect()
 }

@@ -9,7 +9,7 @@
 //! Deliberately absent: iteration, because the order would have no meaning.
 
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct VisitedSet {
     /// The places of the table. The table's length is a power of two, and 0 marks an empty place.
     table: Vec<u128>,
     len: usize,
@@ -17,9 +17,9 @@ pub(super) struct Seen {
 
 const PLACES_FIRST: usize = 1 << 10;
 
-impl Seen {
-    pub(super) fn new() -> Seen {
-        Seen { table: vec![0; PLACES_FIRST], len: 0 }
+impl VisitedSet {
+    pub(super) fn new() -> VisitedSet {
+        VisitedSet { table: vec![0; PLACES_FIRST], len: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn each_counts_once_also_when_the_table_grows() {
-        let mut seen = Seen::new();
+        let mut seen = VisitedSet::new();
         let words = |n: u64| [n % 7, n / 7];
         assert!((0..5000).all(|n| seen.insert(fingerprint(words(n)))), "all differ");
         assert!((0..5000).all(|n| !seen.insert(fingerprint(words(n)))), "and are remembered");

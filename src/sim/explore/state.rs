@@ -1,6 +1,6 @@
 //! A state of a small world, and the events that can follow it.
 
-use super::interner::{Atlas, Call, LetterId, MomentId, Outcome, Yes};
+use super::interner::{Call, Interner, MessageId, NodeStateId, Outcome, Yes};
 use super::seen::fingerprint;
 use super::{NODES_MAX, World};
 use crate::paxos::{NodeId, Slot};
@@ -8,9 +8,9 @@ use crate::paxos::{NodeId, Slot};
 /// The states of all nodes, the messages in flight, and the remaining budget of events.
 #[derive(Clone, Debug)]
 pub(super) struct State {
-    pub(super) nodes: [MomentId; NODES_MAX],
+    pub(super) nodes: [NodeStateId; NODES_MAX],
     /// The numbers of the messages in flight, in ascending order. Any of them may arrive next.
-    pub(super) mail: Vec<LetterId>,
+    pub(super) mail: Vec<MessageId>,
     pub(super) left: Left,
     /// The number that stands for the list of all decided commands.
     pub(super) decided: u32,
@@ -32,7 +32,7 @@ pub(super) enum Event {
     At(usize, Call),
     /// The power fails while a node handles an input.
     Cut(usize, Call),
-    Lose(LetterId),
+    Lose(MessageId),
 }
 
 impl State {
@@ -48,24 +48,24 @@ impl State {
     }
 
     /// Returns all events that can happen next, without those that would change nothing.
-    pub(super) fn events(&self, world: &World, atlas: &Atlas) -> Vec<Event> {
+    pub(super) fn events(&self, world: &World, interner: &Interner) -> Vec<Event> {
         let mut events = Vec::with_capacity(self.mail.len() + 8);
         let mut last = None;
-        for letter in self.mail.iter().copied() {
-            if last.replace(letter) == Some(letter) {
+        for message_id in self.mail.iter().copied() {
+            if last.replace(message_id) == Some(message_id) {
                 continue;
             }
-            events.push(Event::At(atlas.letter(letter).to, Call::Deliver(letter)));
+            events.push(Event::At(interner.message(message_id).to, Call::Deliver(message_id)));
             if self.left.losses > 0 {
-                events.push(Event::Lose(letter));
+                events.push(Event::Lose(message_id));
             }
         }
         for node in 0..usize::from(world.members) {
             if self.left.campaigns > 0 {
-                let calls = self.campaigns(world, atlas, node);
+                let calls = self.campaigns(world, interner, node);
                 events.extend(calls.into_iter().map(|call| Event::At(node, call)));
             }
-            if atlas.facts(self.nodes[node]).is_ready {
+            if interner.facts(self.nodes[node]).is_ready {
                 let calls = self.requests(world).map(Call::Propose);
                 events.extend(calls.map(|call| Event::At(node, call)));
                 if self.left.changes > 0 {
@@ -94,45 +94,45 @@ impl State {
             next.left.crashes = next.left.crashes.checked_sub(1)?;
         }
         match call {
-            Call::Deliver(letter) if !world.duplicates => next.take(*letter),
+            Call::Deliver(message_id) if !world.duplicates => next.take(*message_id),
             Call::Deliver(_) | Call::Restart => (),
             Call::Campaign(_) => next.left.campaigns = next.left.campaigns.checked_sub(1)?,
             Call::Propose(_) => next.left.commands = next.left.commands.checked_sub(1)?,
             Call::Change => next.left.changes = next.left.changes.checked_sub(1)?,
         }
-        for letter in outcome.sends.iter().copied() {
-            let at = next.mail.partition_point(|other| *other < letter);
-            if !world.duplicates || next.mail.get(at) != Some(&letter) {
-                next.mail.insert(at, letter);
+        for message_id in outcome.sends.iter().copied() {
+            let at = next.mail.partition_point(|other| *other < message_id);
+            if !world.duplicates || next.mail.get(at) != Some(&message_id) {
+                next.mail.insert(at, message_id);
             }
         }
         Some(next)
     }
 
-    pub(super) fn without(&self, letter: LetterId) -> State {
+    pub(super) fn without(&self, message_id: MessageId) -> State {
         let mut next = self.clone();
         next.left.losses -= 1;
-        next.take(letter);
+        next.take(message_id);
         next
     }
 
-    pub(super) fn drop_spent(&mut self, atlas: &Atlas) {
+    pub(super) fn drop_spent(&mut self, interner: &Interner) {
         let nodes = self.nodes;
-        self.mail.retain(|letter| !atlas.is_spent(*letter, &nodes));
+        self.mail.retain(|message_id| !interner.is_spent(*message_id, &nodes));
     }
 
-    fn take(&mut self, letter: LetterId) {
-        if let Ok(at) = self.mail.binary_search(&letter) {
+    fn take(&mut self, message_id: MessageId) {
+        if let Ok(at) = self.mail.binary_search(&message_id) {
             self.mail.remove(at);
         }
     }
 
     /// Returns the ways in which a node can start a campaign. A quorum answers its canvass with yes
     /// and reports either its current promises or, in a late answer, that nothing was promised yet.
-    fn campaigns(&self, world: &World, atlas: &Atlas, node: usize) -> Vec<Call> {
+    fn campaigns(&self, world: &World, interner: &Interner, node: usize) -> Vec<Call> {
         let members = usize::from(world.members);
         let peers: Vec<usize> = (1..members).map(|step| (node + step) % members).collect();
-        let now = |peer: &usize| atlas.yes(NodeId(*peer as u16), self.nodes[*peer]);
+        let now = |peer: &usize| interner.yes(NodeId(*peer as u16), self.nodes[*peer]);
         let early = |peer: &usize| -> Yes { (NodeId(*peer as u16), None, Slot(0)) };
         let answers = members / 2;
         let mut calls = vec![Call::Campaign(peers.iter().take(answers).map(early).collect())];

@@ -19,8 +19,8 @@ impl World {
     ///
     /// Panics if the survivors do not elect a leader and decide.
     pub(crate) fn end_with_bare_majority(&mut self) -> bool {
-        let one_in = if self.weather.joiners > 0 { 2 } else { 4 };
-        if self.weather.process.restart_ticks == 0 || self.rng.u8(0..one_in) > 0 {
+        let one_in = if self.scenario.joiners > 0 { 2 } else { 4 };
+        if self.scenario.process.restart_ticks == 0 || self.rng.u8(0..one_in) > 0 {
             return false;
         }
         let Some(survivors) = self.choose_survivors() else { return false };
@@ -48,7 +48,7 @@ impl World {
             }
         }
         let is_damaged = |node: &NodeId| {
-            self.disk(*node).is_rotten() || self.machines[usize::from(node.0)].shelf.is_rotten()
+            self.disk(*node).is_rotten() || self.machines[usize::from(node.0)].archive.is_rotten()
         };
         let was_changing = !is_complete || self.present().number != number;
         let is_excused = was_changing || survivors.iter().any(is_damaged);
@@ -61,7 +61,7 @@ impl World {
     /// are the member that has missed the most, and those that have joined last.
     fn choose_survivors(&mut self) -> Option<Vec<NodeId>> {
         let mut sound = self.able_voters();
-        sound.retain(|node| !self.astray.may_go_astray(*node));
+        sound.retain(|node| !self.divergence.may_go_astray(*node));
         self.rng.shuffle(&mut sound);
         let mark = |node: &NodeId| self.disk(*node).inspect(AcceptorState::mark);
         let stalest = sound.iter().copied().min_by_key(mark)?;

@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 /// Damage to stored values.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rot {
+pub(crate) struct BitRot {
     /// The lowest number of a damaged value.
     pub(crate) lowest: u64,
     /// Whether the damage looks like an interrupted commit: the last value is damaged, or all
@@ -22,7 +22,7 @@ pub(crate) fn strike(
     values: &mut BTreeMap<u64, Vec<u8>>,
     (foreign, may_be_torn): (&BTreeMap<u64, Vec<u8>>, bool),
     acknowledged: u64,
-) -> Option<(&'static str, Rot)> {
+) -> Option<(&'static str, BitRot)> {
     let numbers: Vec<u64> = values.keys().copied().collect();
     let victim = *rng.choice(&numbers)?;
     let other = *rng.choice(&numbers)?;
@@ -63,5 +63,5 @@ pub(crate) fn strike(
             ("the log is empty", 0, true)
         }
     };
-    Some((what, Rot { lowest, is_like_a_torn_tail }))
+    Some((what, BitRot { lowest, is_like_a_torn_tail }))
 }

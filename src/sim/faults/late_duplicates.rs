@@ -4,7 +4,7 @@
 //! Examples are a Promise to an earlier campaign, a vote for the same slots in an earlier ballot,
 //! an echo of the same round of an earlier leader, and a chunk of slots that was requested before a
 //! crash. By chance alone, such answers almost never meet a node that asks the same peer the same
-//! question again. This module makes it happen with the probability that the weather gives.
+//! question again. This module makes it happen with the probability that the scenario gives.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::paxos::{Ballot, Envelope, Message, NodeId, Slot};
 
 /// The latest answer of each kind between each pair of nodes.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct LateDuplicates {
     share: f64,
     answers: BTreeMap<Key, (About, Envelope)>,
 }
@@ -64,9 +64,9 @@ enum Part {
     Neither,
 }
 
-impl Kept {
-    pub(crate) fn new(share: f64) -> Kept {
-        Kept { share, answers: BTreeMap::new() }
+impl LateDuplicates {
+    pub(crate) fn new(share: f64) -> LateDuplicates {
+        LateDuplicates { share, answers: BTreeMap::new() }
     }
 
     /// Stops the delivery of old answers.

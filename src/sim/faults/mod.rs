@@ -1,4 +1,11 @@
-//! Random faults of a run: each kind strikes independently, at its own rate.
+//! The faults of a run. The [`scenario`] of a seed gives their kinds and rates, and this file
+//! injects each kind independently, at its own rate.
+//!
+//! - `restart` starts a node again after a crash, perhaps on a disk that `bit_rot` has damaged.
+//! - `stores` replaces lost stores, while their old machines may run on.
+//! - `reconfiguration` adds and removes members, in every fourth seed.
+//! - `late_duplicates` delivers an old reply again when it could pass for a new one.
+//! - `bare_majority` ends some runs with all but a majority of the machines dead.
 
 pub(super) mod bare_majority;
 pub(super) mod bit_rot;
@@ -15,7 +22,7 @@ use super::world::queue::SimEvent;
 use crate::node::Event;
 use crate::paxos::NodeId;
 
-/// A fault that strikes at random times. The module `disk` handles faults of commits.
+/// A fault that strikes at random times. `world::disk` handles faults of commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     /// One node crashes, or all nodes do.
@@ -71,26 +78,26 @@ impl Fault {
 }
 
 impl World {
-    /// Plans the next time at which this fault strikes, if the weather includes it.
+    /// Plans the next time at which this fault strikes, if the scenario includes it.
     pub(super) fn plan_fault(&mut self, fault: Fault) {
-        let weather = &self.weather;
+        let scenario = &self.scenario;
         let mean = match fault {
-            Fault::Crash => weather.process.crash_ticks,
-            Fault::Away => weather.process.away_ticks,
-            Fault::Cut => weather.network.cut_ticks,
-            Fault::Clog => weather.network.clog_ticks,
-            Fault::Pause => weather.process.pause_ticks,
-            Fault::Jump => weather.process.jump_ticks,
-            Fault::Stop => weather.process.stop_ticks,
-            Fault::Depose => weather.network.depose_ticks,
-            Fault::Client => weather.load.crash_ticks,
-            Fault::Skip => weather.load.skip_ticks,
-            Fault::Handover => weather.load.handover_ticks,
-            Fault::Wipe => weather.process.wipe_ticks,
-            Fault::Forsake => weather.process.forsake_ticks,
-            Fault::RollBack => weather.process.roll_back_ticks,
-            Fault::Reformat => weather.process.reformat_ticks,
-            Fault::Change => weather.load.change_ticks,
+            Fault::Crash => scenario.process.crash_ticks,
+            Fault::Away => scenario.process.away_ticks,
+            Fault::Cut => scenario.network.cut_ticks,
+            Fault::Clog => scenario.network.clog_ticks,
+            Fault::Pause => scenario.process.pause_ticks,
+            Fault::Jump => scenario.process.jump_ticks,
+            Fault::Stop => scenario.process.stop_ticks,
+            Fault::Depose => scenario.network.depose_ticks,
+            Fault::Client => scenario.load.crash_ticks,
+            Fault::Skip => scenario.load.skip_ticks,
+            Fault::Handover => scenario.load.handover_ticks,
+            Fault::Wipe => scenario.process.wipe_ticks,
+            Fault::Forsake => scenario.process.forsake_ticks,
+            Fault::RollBack => scenario.process.roll_back_ticks,
+            Fault::Reformat => scenario.process.reformat_ticks,
+            Fault::Change => scenario.load.change_ticks,
         };
         if mean > 0 {
             let after = 1 + self.rng.u64(0..mean * 2);
@@ -102,37 +109,37 @@ impl World {
     pub(super) fn strike(&mut self, fault: Fault) {
         let node = NodeId(self.rng.u16(0..self.count()));
         match fault {
-            Fault::Crash if self.rng.f64() < self.weather.process.all => {
+            Fault::Crash if self.rng.f64() < self.scenario.process.all => {
                 self.members().for_each(|node| self.crash(node, "all crash"));
             }
             Fault::Crash => self.crash(node, "crashes"),
             Fault::Away => {
                 let elections = self.rng.u64(2..16);
-                self.crash_for(node, "stays away", elections * self.weather.election_ticks);
+                self.crash_for(node, "stays away", elections * self.scenario.election_ticks);
             }
             Fault::Cut => {
-                let until = self.now + 1 + self.rng.u64(0..self.weather.network.heal_ticks);
+                let until = self.now + 1 + self.rng.u64(0..self.scenario.network.heal_ticks);
                 let what = self.net.cut(&mut self.rng, node, until);
                 self.note(node, "cut", || format!("{what} until {until}"));
             }
             Fault::Clog => {
-                let until = self.now + 1 + self.rng.u64(0..self.weather.network.heal_ticks);
+                let until = self.now + 1 + self.rng.u64(0..self.scenario.network.heal_ticks);
                 self.net.clog(&mut self.rng, until);
                 self.note(node, "clog", || format!("until {until}"));
             }
             Fault::Pause => {
-                let ticks = 1 + self.rng.u64(0..self.weather.process.paused_ticks);
+                let ticks = 1 + self.rng.u64(0..self.scenario.process.paused_ticks);
                 self.note(node, "pauses", || format!("for {ticks}"));
                 self.pause(node, ticks);
             }
             Fault::Jump => {
-                let ticks = self.rng.u64(0..self.weather.election_ticks * 10);
+                let ticks = self.rng.u64(0..self.scenario.election_ticks * 10);
                 self.note(node, "clock jumps", || format!("by {ticks}"));
                 self.leapt += ticks;
                 self.machine(node).jump(ticks);
             }
             Fault::Stop => {
-                let (now, ticks) = (self.now, self.rng.u64(0..self.weather.election_ticks * 10));
+                let (now, ticks) = (self.now, self.rng.u64(0..self.scenario.election_ticks * 10));
                 self.note(node, "clock stops", || format!("for {ticks}"));
                 self.machine(node).stop_clock(now, now + ticks);
             }
@@ -159,7 +166,7 @@ impl World {
     /// takes over, and the old leader's clock may stop, so that it notices late.
     pub(super) fn depose(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let elections = self.weather.election_ticks * (2 + self.rng.u64(0..8));
+        let elections = self.scenario.election_ticks * (2 + self.rng.u64(0..8));
         let (now, until) = (self.now, self.now + elections);
         self.note(leader, "deposed", || format!("cut off until {until}"));
         if self.rng.bool() {
@@ -171,7 +178,7 @@ impl World {
             // An empty slot that the old leader must fill after the cut may make it campaign again
             // before it learns of the new leader.
             self.arrive(leader, Event::Skip(1));
-            let ends = elections + self.rng.u64(0..self.weather.election_ticks);
+            let ends = elections + self.rng.u64(0..self.scenario.election_ticks);
             self.plan(ends, SimEvent::Ask(leader, Box::new(Event::Heal)));
         }
         let stops = self.rng.u64(0..elections);
@@ -197,10 +204,10 @@ impl World {
     /// missed. When that replica returns, another replica, which has those slots, loses its store.
     fn forsake(&mut self) {
         let mut replicas: Vec<NodeId> =
-            self.members().filter(|node| !self.weather.is_witness(*node)).collect();
+            self.members().filter(|node| !self.scenario.is_witness(*node)).collect();
         self.rng.shuffle(&mut replicas);
         if let [away, lost, ..] = replicas[..] {
-            let ticks = self.weather.election_ticks * self.rng.u64(4..16);
+            let ticks = self.scenario.election_ticks * self.rng.u64(4..16);
             self.plan(ticks, SimEvent::Lose(lost));
             self.crash_for(away, "is forsaken", ticks);
         }
@@ -237,7 +244,7 @@ impl World {
 
     /// Crashes a node for a random time, in the middle of its work.
     pub(super) fn crash(&mut self, node: NodeId, why: &'static str) {
-        let away = 1 + self.rng.u64(0..self.weather.process.restart_ticks.max(1));
+        let away = 1 + self.rng.u64(0..self.scenario.process.restart_ticks.max(1));
         self.crash_for(node, why, away);
     }
 
@@ -250,11 +257,11 @@ impl World {
         }
         self.note(node, "ends", || why.to_owned());
         self.report.crashes += 1;
-        if self.faults && self.rng.f64() < self.weather.disk.rot {
+        if self.faults && self.rng.f64() < self.scenario.disk.rot {
             let other = self.rng.usize(0..self.disks.len());
-            let shelf = self.machine(node).shelf.clone();
+            let archive = self.machine(node).archive.clone();
             let rot = match self.rng.u8(0..4) {
-                0 => shelf.rot(),
+                0 => archive.rot(),
                 _ => self.disk(node).rot(&self.disks[other].clone()),
             };
             if let Some(what) = rot {
@@ -273,7 +280,7 @@ impl World {
     /// Creates a dangerous situation on purpose: sometimes crashes a node right after it has sent a
     /// Prepare, has asked for decided slots or a transfer, or has made a snapshot durable.
     pub(super) fn after_question(&mut self, node: NodeId) {
-        let share = self.weather.process.crash_after_question;
+        let share = self.scenario.process.crash_after_question;
         if self.faults && share > 0.0 && self.rng.f64() < share {
             self.plan(0, SimEvent::End(node));
         }

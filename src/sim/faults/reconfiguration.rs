@@ -25,7 +25,7 @@ impl World {
         if self.rng.bool() {
             self.switch_off();
         }
-        if let Some(node) = self.rng.choice(self.weather.process.released.clone()) {
+        if let Some(node) = self.rng.choice(self.scenario.process.released.clone()) {
             self.upgrade(NodeId(node));
         }
         let (older, Some(leader)) = self.leaders() else { return };
@@ -35,7 +35,7 @@ impl World {
         let Some(node) = self.machines[usize::from(leader.0)].node.as_ref() else { return };
         let present = node.replica().config().present();
         let learner = present.seats.iter().find(|seat| !seat.votes).map(|seat| seat.id);
-        let places = self.weather.members + self.weather.joiners;
+        let places = self.scenario.members + self.scenario.joiners;
         let has_room = present.next_id.0 < places;
         let change = match learner {
             Some(learner) if self.rng.u8(0..8) > 0 => Change::Vote(learner),
@@ -43,7 +43,7 @@ impl World {
                 id: present.next_id,
                 address: bytes::Bytes::new(),
                 is_witness: match present.next_id.0 < self.count() {
-                    true => self.weather.is_witness(present.next_id),
+                    true => self.scenario.is_witness(present.next_id),
                     false => self.rng.u8(0..4) == 0,
                 },
                 votes: false,
@@ -60,14 +60,14 @@ impl World {
         };
         let node = self.machines[usize::from(leader.0)].node.as_ref();
         let Some(Ok(members)) = node.map(|node| node.members_after(&change)) else { return };
-        if !self.astray.is_outvoted_among(&members) {
+        if !self.divergence.is_outvoted_among(&members) {
             return;
         }
         self.note(leader, "changes members", || format!("{change:?}"));
         if let Change::Learn(seat) = change {
             self.set_up(&seat);
         }
-        if self.weather.process.restart_ticks > 0 && self.rng.u32(0..2 * members.number) == 0 {
+        if self.scenario.process.restart_ticks > 0 && self.rng.u32(0..2 * members.number) == 0 {
             self.miss_changes(leader, &present);
         }
         self.arrive(leader, Event::Change(members));
@@ -87,7 +87,7 @@ impl World {
         if others.len() >= self.quorum()
             && let Some(node) = self.rng.choice(others)
         {
-            let rest = self.weather.storm_ticks.saturating_sub(self.now);
+            let rest = self.scenario.storm_ticks.saturating_sub(self.now);
             self.crash_for(node, "misses the changes", rest + 1);
         }
     }
@@ -112,12 +112,12 @@ impl World {
             running.map_or(Slot(0), |it| it.replica().end())
         };
         let lacks = end(leader).since(end(earlier));
-        let until = self.now + self.weather.election_ticks * 4;
+        let until = self.now + self.scenario.election_ticks * 4;
         self.net.isolate(leader, until);
         self.net.rejoin(earlier);
         self.note(earlier, "fills slots", || format!("instead of {leader}"));
         self.arrive(earlier, Event::Skip(lacks + 2));
-        let soon = self.rng.u64(0..=self.weather.network.delay_ticks);
+        let soon = self.rng.u64(0..=self.scenario.network.delay_ticks);
         self.plan(soon, SimEvent::Ask(earlier, Box::new(Event::Heal)));
     }
 
@@ -128,15 +128,15 @@ impl World {
             return;
         }
         if seat.is_witness {
-            self.weather.witnesses.push(id.0);
+            self.scenario.witnesses.push(id.0);
             self.checks.note_witness(id);
         }
         let seed = self.rng.u64(..);
-        let disk = Disk::joining(id, seed, self.weather.disk.clone());
+        let disk = Disk::joining(id, seed, self.scenario.disk.clone());
         self.stores.add(disk.clone());
         self.disks.push(disk);
-        let shelf = SimArchive::new(seed, self.weather.disk.flips);
-        self.machines.push(Machine::new(id, TRUE_RATE, shelf));
+        let archive = SimArchive::new(seed, self.scenario.disk.flips);
+        self.machines.push(Machine::new(id, TRUE_RATE, archive));
         self.restart(id);
         self.plan(1, SimEvent::Tick(id));
     }
@@ -156,10 +156,11 @@ impl World {
     /// Gives a store that does not vote yet the present members, as the commands `join` and
     /// `replace` do. While faults happen, some stores get only the old cluster file.
     pub(crate) fn inform(&mut self, node: NodeId) {
-        if self.weather.joiners == 0 || self.is_earlier_release(node) || !self.needs_members(node) {
+        if self.scenario.joiners == 0 || self.is_earlier_release(node) || !self.needs_members(node)
+        {
             return;
         }
-        let is_in_file = node.0 < self.weather.members;
+        let is_in_file = node.0 < self.scenario.members;
         if self.faults && is_in_file && self.rng.bool() {
             return;
         }
@@ -195,28 +196,28 @@ impl World {
     }
 
     fn config(&self) -> Config {
-        let timing = Timing::from_election(self.weather.election_ticks);
-        let mut config = Config::new(NodeId(0), Incarnation(1), self.weather.members, timing);
-        config.witnesses = self.weather.witnesses.iter().copied().map(NodeId).collect();
+        let timing = Timing::from_election(self.scenario.election_ticks);
+        let mut config = Config::new(NodeId(0), Incarnation(1), self.scenario.members, timing);
+        config.witnesses = self.scenario.witnesses.iter().copied().map(NodeId).collect();
         config
     }
 
     /// Returns the size of a majority of the present members.
     pub(crate) fn quorum(&self) -> usize {
-        match self.weather.joiners {
-            0 => usize::from(self.weather.members) / 2 + 1,
+        match self.scenario.joiners {
+            0 => usize::from(self.scenario.members) / 2 + 1,
             _ => self.present().voters().count() / 2 + 1,
         }
     }
 
     /// Whether a node is a member at present.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
-        self.weather.joiners == 0 || self.present().voters().any(|voter| voter == node)
+        self.scenario.joiners == 0 || self.present().voters().any(|voter| voter == node)
     }
 
     /// Whether a node follows the log at present, as a member or as a learner.
     pub(crate) fn is_present(&self, node: NodeId) -> bool {
-        self.weather.joiners == 0 || self.present().seat(node).is_some()
+        self.scenario.joiners == 0 || self.present().seat(node).is_some()
     }
 
     /// Returns the node that a client asks if its own is gone for good: a client that cannot
@@ -241,7 +242,7 @@ impl World {
 
     /// Whether all nodes that have left have ended, and all others know the present members.
     pub(crate) fn members_are_well(&self) -> bool {
-        if self.weather.joiners == 0 {
+        if self.scenario.joiners == 0 {
             return true;
         }
         let present = self.present();
@@ -268,11 +269,11 @@ mod tests {
     #[test]
     fn members_come_and_go_in_a_calm_world() {
         for seed in 0..8 {
-            let mut weather = Scenario::calm(1 + seed as u16 % 4, 64);
-            (weather.joiners, weather.load.change_ticks) = (4, 64);
+            let mut scenario = Scenario::calm(1 + seed as u16 % 4, 64);
+            (scenario.joiners, scenario.load.change_ticks) = (4, 64);
             // A witness beside a single member gets no vote, and most orders are in vain then.
-            weather.storm_ticks *= 4;
-            let report = run_in(seed, weather);
+            scenario.storm_ticks *= 4;
+            let report = run_in(seed, scenario);
             assert!(report.changes > 4, "seed {seed}: {report:?}");
         }
     }
@@ -283,9 +284,9 @@ mod tests {
     fn when_a_leader_is_removed_the_next_one_leads_before_a_heartbeat() {
         const ELECTION: u64 = 1 << 14;
         for seed in 0..20 {
-            let mut weather = Scenario::calm(4, ELECTION);
-            (weather.joiners, weather.network.delay_ticks) = (1, 16);
-            let mut world = World::new(seed, weather, Sinks::default());
+            let mut scenario = Scenario::calm(4, ELECTION);
+            (scenario.joiners, scenario.network.delay_ticks) = (1, 16);
+            let mut world = World::new(seed, scenario, Sinks::default());
             let old = leader(&mut world);
             let replica = |world: &World, node: NodeId| {
                 let machine = &world.machines[usize::from(node.0)];

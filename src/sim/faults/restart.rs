@@ -15,19 +15,19 @@ impl World {
         if self.machines[index].node.is_some() || self.machines[index].gone.is_some() {
             return;
         }
-        let timing = Timing::from_election(self.weather.election_ticks);
+        let timing = Timing::from_election(self.scenario.election_ticks);
         let (_, incarnation) = self.disks[index].store();
-        let mut config = Config::new(node, incarnation, self.weather.members, timing);
+        let mut config = Config::new(node, incarnation, self.scenario.members, timing);
         config.seed = self.rng.u64(..);
-        config.limits.window_runs = self.weather.load.window_runs;
-        config.witnesses = self.weather.witnesses.iter().copied().map(NodeId).collect();
+        config.limits.window_runs = self.scenario.load.window_runs;
+        config.witnesses = self.scenario.witnesses.iter().copied().map(NodeId).collect();
         if self.faults {
-            config.skip_slots = self.weather.load.skip_slots.iter().copied().map(Slot).collect();
+            config.skip_slots = self.scenario.load.skip_slots.iter().copied().map(Slot).collect();
         }
         let beside = self.beside(node);
-        let room = self.astray.machine(node, self.checks.decided());
+        let machine = self.divergence.machine(node, self.checks.decided());
         let disk = &self.disks[index];
-        let opened = Node::open(config, disk.clone(), beside, room);
+        let opened = Node::open(config, disk.clone(), beside, machine);
         let verdict = match &opened {
             Ok(opened) => {
                 let found = opened.replica().state();
@@ -43,16 +43,16 @@ impl World {
                 if let Some(observer) = self.trace.observer(disk.store()) {
                     opened.listen(observer);
                 }
-                if self.weather.snapshot_slots > 0 {
-                    opened.keep_log_within(self.weather.log_bytes);
+                if self.scenario.snapshot_slots > 0 {
+                    opened.keep_log_within(self.scenario.log_bytes);
                 }
                 self.note(node, "starts", String::new);
                 self.checks.on_restart(node, &self.disks[index], opened.replica().state());
                 self.checks.after(&opened);
-                self.astray.on_restart(&opened, &self.checks);
+                self.divergence.on_restart(&opened, &self.checks);
                 self.machines[index].start(opened, self.now);
-                for late in self.kept.late(&mut self.rng, node) {
-                    let delay = 1 + self.rng.u64(0..self.weather.election_ticks);
+                for late in self.late_duplicates.late(&mut self.rng, node) {
+                    let delay = 1 + self.rng.u64(0..self.scenario.election_ticks);
                     self.plan(delay, SimEvent::Deliver(Box::new(late)));
                 }
                 self.inform(node);
@@ -60,7 +60,7 @@ impl World {
             (opened, verdict) => {
                 let why = verdict.unwrap_or_default();
                 let (refused, disk) = (opened.is_err(), &self.disks[index]);
-                let is_rotten = disk.is_rotten() || self.machines[index].shelf.is_rotten();
+                let is_rotten = disk.is_rotten() || self.machines[index].archive.is_rotten();
                 assert!(is_rotten, "{node} refuses a disk that only crashed: {why}");
                 let noticed = refused || disk.is_beyond_notice();
                 assert!(noticed, "{node} votes from a disk that has lost something: {why}");
@@ -73,19 +73,19 @@ impl World {
 
     /// Returns the archive and snapshots of a node, and its settings for snapshots.
     fn beside(&mut self, node: NodeId) -> RecoveredFiles {
-        let pace = match self.weather.snapshot_slots {
+        let pace = match self.scenario.snapshot_slots {
             0 => Pace::NEVER,
             snapshot_slots => Pace {
                 snapshot_slots,
-                margin_slots: self.rng.u64(0..=self.weather.margin_slots),
-                chunk_bytes: self.weather.chunk_bytes as usize,
+                margin_slots: self.rng.u64(0..=self.scenario.margin_slots),
+                chunk_bytes: self.scenario.chunk_bytes as usize,
                 ..Pace::NEVER
             },
         };
-        let Scenario { checkpoint_slots, witness_log_slots, .. } = self.weather;
+        let Scenario { checkpoint_slots, witness_log_slots, .. } = self.scenario;
         let pace = Pace { checkpoint_slots, witness_log_slots, ..pace };
-        let shelf = &self.machine(node).shelf;
-        let snapshots = shelf.kept().expect("a simulated shelf can be read");
-        RecoveredFiles { shelf: shelf.clone_box(), snapshots, pace }
+        let archive = &self.machine(node).archive;
+        let snapshots = archive.kept().expect("a simulated archive can be read");
+        RecoveredFiles { shelf: archive.clone_box(), snapshots, pace }
     }
 }

@@ -1,4 +1,4 @@
-//! The weather of a run: the kinds of faults and their rates, drawn from the seed.
+//! The scenario of a run: the kinds of faults and their rates, drawn from the seed.
 //!
 //! The draw follows *swarm testing* (Groce et al. 2012): each seed has its own subset of the
 //! faults, and the rate of each fault varies over two orders of magnitude. Uniform rates find few
@@ -180,7 +180,7 @@ const LONG_TIMES: u64 = 20;
 const SIZES: [u16; 16] = [1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9];
 
 impl Scenario {
-    /// Draws the weather of a seed, for a cluster of `members` nodes if that number is given.
+    /// Draws the scenario of a seed, for a cluster of `members` nodes if that number is given.
     #[must_use]
     pub fn draw(seed: u64, members: Option<u16>) -> Scenario {
         let mut rng = Rng::with_seed(seed);
@@ -192,7 +192,7 @@ impl Scenario {
         let watch = &mut Rng::with_seed(seed ^ 0x0077_1725);
         let members = members.unwrap_or(drawn);
         let rng = &mut rng;
-        let mut weather = Scenario {
+        let mut scenario = Scenario {
             members,
             joiners: 0,
             witnesses: witnesses(watch, members),
@@ -211,28 +211,28 @@ impl Scenario {
             witness_log_slots: length(watch, 100),
             log_bytes: log_bytes(&mut Rng::with_seed(seed ^ 0x00B1_7E50)),
         };
-        if !weather.witnesses.is_empty() {
-            weather.process.forsake_ticks = mean(watch, election_ticks * 8);
+        if !scenario.witnesses.is_empty() {
+            scenario.process.forsake_ticks = mean(watch, election_ticks * 8);
         }
-        // New settings are drawn last, so that seeds that once found a bug keep their weather.
-        weather.disk.flips = share(rng, 0.3);
+        // New settings are drawn last, so that seeds that once found a bug keep their scenario.
+        scenario.disk.flips = share(rng, 0.3);
         let anew = &mut Rng::with_seed(seed ^ 0xF0_4A7);
         if anew.u8(0..4) == 0 {
-            weather.process.reformat_ticks = mean(anew, election_ticks * 4);
+            scenario.process.reformat_ticks = mean(anew, election_ticks * 4);
             let released = anew.usize(0..=usize::from(members));
-            weather.process.released = anew.choose_multiple(0..members, released);
+            scenario.process.released = anew.choose_multiple(0..members, released);
         }
         // With this number, the seeds that tests name have no hand-overs, and run as before.
-        weather.load.handover_ticks =
+        scenario.load.handover_ticks =
             mean(&mut Rng::with_seed(seed ^ 0x004A_0DE9), election_ticks * 4);
-        weather.tenancy = LockWorkload::draw(seed, &weather);
-        weather.polling = PollWorkload::draw(seed, &weather);
+        scenario.tenancy = LockWorkload::draw(seed, &scenario);
+        scenario.polling = PollWorkload::draw(seed, &scenario);
         // With this number, the members never change in the seeds that tests name.
         let comings = &mut Rng::with_seed(seed ^ 0x00C0_3E8E);
         if comings.u8(0..4) == 0 {
-            weather.change_members(comings);
+            scenario.change_members(comings);
         }
-        weather
+        scenario
     }
 
     /// Lets the members change.
@@ -259,7 +259,7 @@ impl Scenario {
         self.members - self.witnesses.len() as u16
     }
 
-    /// Returns weather without faults, in which messages have short delays.
+    /// Returns a scenario without faults, in which messages have short delays.
     #[must_use]
     pub fn calm(members: u16, election_ticks: u64) -> Scenario {
         Scenario {

@@ -31,12 +31,12 @@ pub(crate) struct Ghost {
     pub(crate) disk: Disk,
     /// The time at which the ghost becomes the only node that a leader can reach, if planned.
     secluded_at: Option<u64>,
-    company: Option<Company>,
+    isolated: Option<IsolatedLeader>,
 }
 
 /// A leader that only one ghost can reach.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Company {
+pub(crate) struct IsolatedLeader {
     partner: NodeId,
     until: u64,
 }
@@ -49,14 +49,14 @@ impl Ghost {
     /// Passes the ghost an event for its node, unless the ghost is in another part of the network.
     /// Events about snapshots are left out, since the ghost has its own snapshots.
     pub(crate) fn overhear(&mut self, node: NodeId, event: &Event, now: u64) {
-        let is_apart = self.company.is_some_and(|company| now < company.until);
+        let is_apart = self.isolated.is_some_and(|isolated| now < isolated.until);
         if self.machine.id == node && !is_apart && !matches!(event, Event::Kept(..)) {
             self.machine.keep(event.clone());
         }
     }
 }
 
-impl Company {
+impl IsolatedLeader {
     /// Whether this message goes from the ghost to the isolated leader.
     fn hears(self, envelope: &Envelope, now: u64) -> bool {
         envelope.to == self.partner && now < self.until
@@ -91,7 +91,7 @@ impl World {
         let victim = self.members().find(|node| is_gone(node) && self.is_member(*node));
         let node = victim.unwrap_or(node);
         if self.may_lose(node) {
-            let runs_on = self.rng.bool() && !self.astray.may_go_astray(node);
+            let runs_on = self.rng.bool() && !self.divergence.may_go_astray(node);
             self.replace(node, runs_on);
         }
     }
@@ -133,7 +133,7 @@ impl World {
     /// know the lost store. The old machine may go on as a ghost.
     pub(crate) fn reformat(&mut self, node: NodeId) {
         let newest = self.stores.newest(node).1;
-        let is_in_file = node.0 < self.weather.members;
+        let is_in_file = node.0 < self.scenario.members;
         let is_known = is_in_file
             && !self.checks.had_one_member_since(0)
             && self.others(node).all(|other| {
@@ -141,7 +141,7 @@ impl World {
                 !disk.is_reformatted() && disk.inspect(|it| it.incarnation(node) == Some(newest))
             });
         let is_whole = self.machines[usize::from(node.0)].gone.is_none();
-        if is_known && is_whole && self.may_lose(node) && !self.astray.may_go_astray(node) {
+        if is_known && is_whole && self.may_lose(node) && !self.divergence.may_go_astray(node) {
             let (seed, runs_on) = (self.rng.u64(..), self.rng.bool());
             let disk = Disk::reformatted(self.disk(node), seed);
             self.put(node, disk, seed, runs_on);
@@ -157,21 +157,22 @@ impl World {
     /// Gives a node another disk. The node's old machine may go on as a ghost.
     fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
         let index = usize::from(node.0);
-        let machine = Machine::new(node, TRUE_RATE, SimArchive::new(seed, self.weather.disk.flips));
+        let machine =
+            Machine::new(node, TRUE_RATE, SimArchive::new(seed, self.scenario.disk.flips));
         self.note(node, "loses its store", || format!("now {:?}, ghost {runs_on}", disk.store()));
         self.stores.add(disk.clone());
         let disk = std::mem::replace(&mut self.disks[index], disk);
         let machine = std::mem::replace(&mut self.machines[index], machine);
         if runs_on && machine.node.is_some() {
             let mut rng = Rng::with_seed(seed);
-            let soon = self.now + rng.u64(0..self.weather.election_ticks * SECLUDED_ELECTIONS);
+            let soon = self.now + rng.u64(0..self.scenario.election_ticks * SECLUDED_ELECTIONS);
             let secluded_at = rng.bool().then_some(soon);
-            self.ghosts.push(Ghost { machine, disk, secluded_at, company: None });
+            self.ghosts.push(Ghost { machine, disk, secluded_at, isolated: None });
             if self.ghosts.len() == 1 {
                 self.plan(1, SimEvent::Haunt);
             }
         }
-        let away = 1 + self.rng.u64(0..self.weather.process.restart_ticks.max(1));
+        let away = 1 + self.rng.u64(0..self.scenario.process.restart_ticks.max(1));
         self.plan(away, SimEvent::Restart(node));
     }
 
@@ -188,7 +189,7 @@ impl World {
             std::mem::swap(&mut self.disks[index], &mut ghost.disk);
             let mut events = self.machines[index].take_inbox();
             events.extend(self.tick_of(node));
-            self.haunting = ghost.company;
+            self.haunting = ghost.isolated;
             self.handle(node, events);
             self.haunting = None;
             std::mem::swap(&mut self.machines[index], &mut ghost.machine);
@@ -197,7 +198,7 @@ impl World {
         ghosts.retain(|ghost| ghost.machine.node.is_some());
         self.ghosts = ghosts;
         if !self.ghosts.is_empty() {
-            let soon = 1 + self.rng.u64(0..1 + self.weather.election_ticks / 8);
+            let soon = 1 + self.rng.u64(0..1 + self.scenario.election_ticks / 8);
             self.plan(soon, SimEvent::Haunt);
         }
     }
@@ -210,10 +211,10 @@ impl World {
             *id != ghost.machine.id && node.is_some_and(|node| node.replica().tenure().is_some())
         };
         if is_due && let Some(partner) = self.members().find(leads) {
-            let until = self.now + self.weather.election_ticks * SECLUDED_ELECTIONS;
+            let until = self.now + self.scenario.election_ticks * SECLUDED_ELECTIONS;
             self.net.isolate(partner, until);
             self.note(partner, "is left alone with", || format!("a ghost of {}", ghost.machine.id));
-            (ghost.secluded_at, ghost.company) = (None, Some(Company { partner, until }));
+            (ghost.secluded_at, ghost.isolated) = (None, Some(IsolatedLeader { partner, until }));
         }
     }
 
@@ -221,12 +222,12 @@ impl World {
     /// from the ghost to that leader.
     pub(crate) fn goes_apart(&mut self, envelope: &Envelope) -> bool {
         let now = self.now;
-        if self.haunting.is_some_and(|company| company.hears(envelope, now)) {
+        if self.haunting.is_some_and(|isolated| isolated.hears(envelope, now)) {
             return true;
         }
         for ghost in &mut self.ghosts {
-            let hears = |it: Company| it.partner == envelope.from && now < it.until;
-            if ghost.machine.id == envelope.to && ghost.company.is_some_and(hears) {
+            let hears = |it: IsolatedLeader| it.partner == envelope.from && now < it.until;
+            if ghost.machine.id == envelope.to && ghost.isolated.is_some_and(hears) {
                 ghost.machine.keep(Event::Message(envelope.clone()));
             }
         }
@@ -246,7 +247,7 @@ impl World {
             && self.rng.bool()
         {
             self.restore_backup(second);
-            let until = self.now + self.weather.election_ticks * SECLUDED_ELECTIONS;
+            let until = self.now + self.scenario.election_ticks * SECLUDED_ELECTIONS;
             self.net.isolate_pair([node, second], until);
         }
     }

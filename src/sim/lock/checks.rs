@@ -1,4 +1,4 @@
-//! Laws of lock sessions and the locks they hold, checked against the log, slot by slot.
+//! Invariants of lock sessions and the locks they hold, checked against the log, slot by slot.
 //!
 //! An executor that no fault touches applies the log a second time (`divergence`). This module
 //! compares the result of each slot with a table of its own. The table has no queue and no graph:
@@ -6,7 +6,8 @@
 //! not judge itself.
 //!
 //! - *Mutual exclusion*, in slot order: no session is granted a lock that another holds. The module
-//!   `locked` checks this law in simulated time, where it knows what clients believe.
+//!   The parent module checks this invariant in simulated time, where it knows what clients
+//!   believe.
 //! - *Tokens* of a lock grow strictly, and each token is the slot of its grant.
 //! - *At most once*: a session that has ended applies no request and never begins again.
 //! - *No lost waiter*: a session that has ended holds nothing, blocks nobody and is granted
@@ -24,7 +25,7 @@ use crate::sim::world::state_machine;
 
 /// The result of applying a slot.
 #[derive(Debug)]
-pub(crate) struct News {
+pub(crate) struct AppliedSlot {
     pub(crate) slot: Slot,
     pub(crate) command: Command,
     pub(crate) applied: Applied,
@@ -40,7 +41,7 @@ pub(crate) enum Change {
 
 /// The sessions and lock holders that follow from the replies and notices.
 #[derive(Debug, Default)]
-pub(crate) struct Tenants {
+pub(crate) struct LockChecker {
     open: BTreeSet<ClientId>,
     over: BTreeSet<ClientId>,
     held: BTreeMap<Bytes, (ClientId, Slot)>,
@@ -55,10 +56,10 @@ pub(crate) struct Tenants {
     pub(crate) deadlocks: u64,
 }
 
-impl Tenants {
+impl LockChecker {
     /// Checks the result of a slot. Returns the changes that concern what clients believe.
-    pub(crate) fn learn(&mut self, news: &News) -> Vec<Change> {
-        let News { slot, command, applied } = news;
+    pub(crate) fn learn(&mut self, news: &AppliedSlot) -> Vec<Change> {
+        let AppliedSlot { slot, command, applied } = news;
         match (command, &applied.fate) {
             (
                 Command::Request(request) | Command::RequestAfter(_, request),
@@ -241,20 +242,20 @@ impl Tenants {
     }
 
     fn is_a_cycle(&self, slot: Slot, session: ClientId, names: &[Bytes], cycle: &[Edge]) {
-        let law = || format!("no false deadlock: slot {slot} tells {session} of {cycle:?}");
+        let invariant = || format!("no false deadlock: slot {slot} tells {session} of {cycle:?}");
         let mut next = session;
         for edge in cycle {
-            assert!(edge.session == next && edge.holder != edge.session, "{}", law());
+            assert!(edge.session == next && edge.holder != edge.session, "{}", invariant());
             let wanted = match self.waiting.get(&edge.session) {
                 _ if edge.session == session => names,
                 Some((_, names)) => names,
                 None => &[],
             };
-            assert!(wanted.contains(&edge.name), "{}", law());
+            assert!(wanted.contains(&edge.name), "{}", invariant());
             let holder = self.holder(&edge.name).map(|(holder, _)| holder);
-            assert_eq!(holder, Some(edge.holder), "{}", law());
+            assert_eq!(holder, Some(edge.holder), "{}", invariant());
             next = edge.holder;
         }
-        assert!(next == session && !cycle.is_empty(), "{}", law());
+        assert!(next == session && !cycle.is_empty(), "{}", invariant());
     }
 }

@@ -23,7 +23,7 @@ use crate::client::{Notice, Reply};
 use crate::node::{Event, Output};
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
 use crate::services::lock::{Ask, Line, Mode, Question, Said, ServiceMessage};
-use crate::sim::world::connection::{Connection, Occasion, Party, Sent};
+use crate::sim::world::connection::{Connection, Party, Sent, TurnContext};
 use crate::sim::world::state_machine;
 use belief::{Belief, Waits};
 use promise::Promise;
@@ -152,35 +152,35 @@ impl Holder {
     }
 
     /// Runs one turn of the holder, and returns the messages that it sends.
-    pub(crate) fn turn(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
-        let now = occasion.now;
-        if now < self.stopped_until && occasion.faults {
+    pub(crate) fn turn(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
+        let now = context.now;
+        if now < self.stopped_until && context.faults {
             return Vec::new();
         }
         let is_blind = rng.bool();
         if !is_blind {
-            self.catch_up(occasion);
+            self.catch_up(context);
         }
-        if occasion.faults && !occasion.is_hushed {
-            self.fare(occasion, rng);
+        if context.faults && !context.is_hushed {
+            self.fare(context, rng);
         }
         let mut sent = Vec::new();
         if self.living().is_some() && now >= self.stopped_until {
-            self.connection.wake(occasion, rng);
-            if !occasion.is_hushed && !self.connection.is_ending() {
-                self.plan(occasion, rng);
-                self.read(occasion, rng);
+            self.connection.wake(context, rng);
+            if !context.is_hushed && !self.connection.is_ending() {
+                self.plan(context, rng);
+                self.read(context, rng);
             }
-            sent = self.flush(occasion, rng);
+            sent = self.flush(context, rng);
         }
         if is_blind && now >= self.stopped_until {
-            self.catch_up(occasion);
+            self.catch_up(context);
         }
         sent
     }
 
     /// Picks a random event in the holder's life: a new session, its end, a stop, or death.
-    fn fare(&mut self, occasion: &Occasion, rng: &mut Rng) {
+    fn fare(&mut self, context: &TurnContext, rng: &mut Rng) {
         let happens = |rng: &mut Rng, share: f64| share > 0.0 && rng.f64() < share;
         if self.living().is_none() {
             self.begin(rng);
@@ -188,22 +188,22 @@ impl Holder {
             self.die();
         } else if happens(rng, self.tenancy.ends) {
             if self.connection.is_begun() {
-                self.connection.end(occasion);
+                self.connection.end(context);
             }
         } else if happens(rng, self.tenancy.stops) {
-            self.stopped_until = occasion.now + rng.u64(0..self.ttl_ticks * 2);
+            self.stopped_until = context.now + rng.u64(0..self.ttl_ticks * 2);
         }
     }
 
     /// Submits a new request, if the holder has one and may send it.
-    fn plan(&mut self, occasion: &Occasion, rng: &mut Rng) {
+    fn plan(&mut self, context: &TurnContext, rng: &mut Rng) {
         if self.calls.len() >= IN_FLIGHT {
             return;
         }
-        let ask = if occasion.faults { self.wish(rng) } else { self.wind_up(rng) };
+        let ask = if context.faults { self.wish(rng) } else { self.wind_up(rng) };
         let Some(ask) = ask else { return };
-        let number = self.connection.submit(state_machine::of_locks(&ask), occasion);
-        self.promise.note_request(number, occasion.clock);
+        let number = self.connection.submit(state_machine::of_locks(&ask), context);
+        self.promise.note_request(number, context.clock);
         self.belief.on_asked(&ask);
         self.calls.insert(number, ask);
         self.has_nothing = false;
@@ -243,50 +243,50 @@ impl Holder {
     }
 
     /// Sometimes starts a read of the session's locks, because notices can be lost.
-    fn read(&mut self, occasion: &Occasion, rng: &mut Rng) {
-        let is_curious = match occasion.faults {
+    fn read(&mut self, context: &TurnContext, rng: &mut Rng) {
+        let is_curious = match context.faults {
             true => self.belief.waits.is_some() && rng.u8(0..4) == 0,
             false => !self.has_nothing,
         };
         if is_curious && self.reading.is_none() && self.connection.lease().is_some() {
             self.reading = Some(!self.calls.is_empty());
             let body = Question::Mine { session: self.session(), after: None }.encode();
-            self.connection.query(body, occasion);
+            self.connection.query(body, context);
         }
     }
 
     /// Returns the session's messages, and tells the oracle when each keep-alive is sent.
-    fn flush(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
-        let mut sent = self.connection.flush(occasion, rng);
+    fn flush(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
+        let mut sent = self.connection.flush(context, rng);
         sent.retain(|(_, event)| match event {
             Event::KeepAlive { id, .. } => {
-                self.promise.note_keep_alive(*id, occasion.clock);
+                self.promise.note_keep_alive(*id, context.clock);
                 true
             }
-            _ => !occasion.is_hushed,
+            _ => !context.is_hushed,
         });
         sent
     }
 
     /// Receives a message, which waits if the holder is stopped.
-    pub(crate) fn take(&mut self, output: Output, occasion: &Occasion) {
-        if occasion.now < self.stopped_until {
+    pub(crate) fn take(&mut self, output: Output, context: &TurnContext) {
+        if context.now < self.stopped_until {
             self.waiting.push(output);
         } else {
-            self.hear(output, occasion);
+            self.hear(output, context);
         }
     }
 
     /// Reads the messages that arrived while the holder was stopped.
-    fn catch_up(&mut self, occasion: &Occasion) {
+    fn catch_up(&mut self, context: &TurnContext) {
         for output in std::mem::take(&mut self.waiting) {
-            self.hear(output, occasion);
+            self.hear(output, context);
         }
     }
 
-    fn hear(&mut self, output: Output, occasion: &Occasion) {
+    fn hear(&mut self, output: Output, context: &TurnContext) {
         let Some(session) = self.living() else { return };
-        for delivery in self.connection.hear(output, occasion) {
+        for delivery in self.connection.hear(output, context) {
             match delivery {
                 Delivery::Reply(number, reply) => self.on_reply(number, reply),
                 Delivery::Answer(body) => {

@@ -9,6 +9,9 @@
 //! - *At most once*: every copy of a request gets the first reply.
 //! - *No lost waiter*: after the faults have stopped, the sessions of dead holders end, and every
 //!   waiting holder is granted its locks.
+//!
+//! The `workload` configures each `holder`. `checks` verifies the service's replies against a table
+//! that follows from the replies alone. `orphaned_expiry` is a fault aimed at leases.
 
 pub(super) mod checks;
 pub(super) mod holder;
@@ -24,7 +27,7 @@ use crate::paxos::{ClientId, NodeId};
 use crate::rsm::StateMachine;
 use crate::services::lock::{Answer, Question, ServiceMessage};
 use crate::wire::client::Outcome;
-use checks::{Change, News};
+use checks::{AppliedSlot, Change};
 use holder::{Holder, NAMES};
 
 /// The maximum delay of duplicate messages from holders and voters, in election timeouts.
@@ -33,13 +36,13 @@ pub(super) const LATE_ELECTIONS: u64 = 40;
 impl World {
     /// Creates the lock holders.
     pub(super) fn let_in(&mut self) {
-        for index in 0..usize::from(self.weather.tenancy.holders) {
-            let (tenancy, election_ticks) = (self.weather.tenancy, self.weather.election_ticks);
+        for index in 0..usize::from(self.scenario.tenancy.holders) {
+            let (tenancy, election_ticks) = (self.scenario.tenancy, self.scenario.election_ticks);
             let party =
                 Party { index: self.clients.len() + index, election_ticks, posts: tenancy.posts };
             let holder = Holder::new(index, party, tenancy, &mut self.rng);
             self.holders.push(holder);
-            let late = 1 + self.rng.u64(0..self.weather.election_ticks * 4);
+            let late = 1 + self.rng.u64(0..self.scenario.election_ticks * 4);
             self.plan(late, SimEvent::Turn(party.index));
         }
     }
@@ -52,8 +55,8 @@ impl World {
 
     /// Lets a holder act and sends its messages.
     pub(super) fn act(&mut self, index: usize) {
-        let occasion = self.occasion();
-        let said = self.holders[index].turn(&occasion, &mut self.rng);
+        let context = self.context();
+        let said = self.holders[index].turn(&context, &mut self.rng);
         for (node, event) in said {
             self.carry(node, event);
         }
@@ -62,9 +65,9 @@ impl World {
     /// Sends a message from a holder or voter to a node. The message may be lost, and a duplicate
     /// may arrive much later.
     pub(super) fn carry(&mut self, node: NodeId, event: Event) {
-        let duplicates = self.weather.network.duplicates;
+        let duplicates = self.scenario.network.duplicates;
         if self.faults && duplicates > 0.0 && self.rng.f64() < duplicates {
-            let most = (self.weather.election_ticks * LATE_ELECTIONS) as f64;
+            let most = (self.scenario.election_ticks * LATE_ELECTIONS) as f64;
             let late = 1 + (most * 10f64.powf(-2.0 * self.rng.f64())) as u64;
             self.plan(late, SimEvent::Ask(node, Box::new(event.clone())));
         }
@@ -82,7 +85,7 @@ impl World {
                 holder.promise.on_alive(*id)
             }
             Output::Reply { client, number, slot, outcome: Outcome::Applied(reply) } => {
-                let first = self.tenants.reply(*client, *number);
+                let first = self.lock_checker.reply(*client, *number);
                 let same = first.is_some_and(|(at, first)| at == slot && first == reply);
                 assert!(
                     same,
@@ -95,16 +98,16 @@ impl World {
     }
 
     pub(super) fn answer_holder(&mut self, index: usize, output: Output) {
-        let occasion = self.occasion();
+        let context = self.context();
         if let Some(holder) = self.holders.get_mut(index) {
-            holder.take(output, &occasion);
+            holder.take(output, &context);
         }
     }
 
     /// Compares a new decision with what the holders believe.
-    pub(super) fn judge_beliefs(&mut self, news: &News) {
-        let clock = self.occasion().clock;
-        for change in self.tenants.learn(news) {
+    pub(super) fn judge_beliefs(&mut self, news: &AppliedSlot) {
+        let clock = self.context().clock;
+        for change in self.lock_checker.learn(news) {
             self.judge_change(&change, clock);
         }
     }
@@ -115,10 +118,10 @@ impl World {
                 let holder =
                     state_machine::holder(*session).and_then(|at| self.holders.get_mut(at));
                 let Some(holder) = holder else { return };
-                let law = "is applied after its client was told of the session's end";
+                let invariant = "is applied after its client was told of the session's end";
                 assert!(
                     !holder.has_seen_end(*session),
-                    "lease: request {number} of {session} {law}"
+                    "lease: request {number} of {session} {invariant}"
                 );
                 if holder.session() == *session {
                     holder.promise.on_applied(*number);
@@ -126,8 +129,8 @@ impl World {
             }
             Change::Ended(session) => {
                 for holder in self.holders.iter().filter(|it| it.session() == *session) {
-                    let law = "is ended while its time to live runs";
-                    assert!(!holder.is_promised(clock), "lease: {session} {law}");
+                    let invariant = "is ended while its time to live runs";
+                    assert!(!holder.is_promised(clock), "lease: {session} {invariant}");
                 }
             }
             Change::Granted(session, name) => {
@@ -145,7 +148,7 @@ impl World {
     /// Ends some holders for ever when the faults stop. The others then finish their work.
     pub(super) fn calm_holders(&mut self) {
         for holder in &mut self.holders {
-            if self.rng.f64() < self.weather.tenancy.left_behind {
+            if self.rng.f64() < self.scenario.tenancy.left_behind {
                 holder.die();
             }
         }
@@ -160,13 +163,13 @@ impl World {
         }
         let living: Vec<ClientId> = self.holders.iter().filter_map(Holder::living).collect();
         self.holders.iter().all(Holder::is_done)
-            && self.tenants.open().iter().all(|session| living.contains(session))
-            && self.tenants.waiting().is_empty()
+            && self.lock_checker.open().iter().all(|session| living.contains(session))
+            && self.lock_checker.waiting().is_empty()
     }
 
     /// Describes the holders and sessions that are not finished, for a panic message.
     pub(super) fn tenants_standing(&self) -> Vec<String> {
-        let tenants = &self.tenants;
+        let lock_checker = &self.lock_checker;
         let mut lines: Vec<String> = (self.holders.iter())
             .filter(|holder| !holder.is_done())
             .map(|holder| format!("no lost waiter: {holder:?}"))
@@ -174,8 +177,8 @@ impl World {
         if !self.is_vacant() {
             lines.push(format!(
                 "no lost waiter: open {:?}, waiting {:?}",
-                tenants.open(),
-                tenants.waiting()
+                lock_checker.open(),
+                lock_checker.waiting()
             ));
         }
         lines
@@ -183,18 +186,18 @@ impl World {
 
     /// Checks at the end of a run that the lock service names the holders and waiters that follow
     /// from its earlier replies.
-    pub(super) fn locks_are_as_told(&self) {
+    pub(super) fn check_lock_holders(&self) {
         for name in NAMES {
             let question = Question::Show { name: bytes::Bytes::from_static(name) }.encode();
-            let truth = self.astray.truth();
+            let truth = self.divergence.truth();
             let answer = truth.machine().query(&question, truth.archive());
             let Some(Answer::Show { holder, waiting, .. }) = Answer::decode(&answer) else {
                 panic!("the locks' own words");
             };
             let told = holder.map(|hold| (hold.session, hold.token));
-            let held = self.tenants.holder(name);
+            let held = self.lock_checker.holder(name);
             assert_eq!(told, held, "no lost waiter: who holds {name:?} at the end");
-            let known = self.tenants.waiting();
+            let known = self.lock_checker.waiting();
             let lost = waiting.iter().find(|waiter| !known.contains_key(&waiter.session));
             assert_eq!(lost, None, "no lost waiter: who waits for {name:?} at the end");
         }

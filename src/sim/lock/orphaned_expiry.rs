@@ -31,7 +31,7 @@ pub(crate) enum Stage {
 impl World {
     /// Cuts off the leader, with some probability, when it proposes the end of a live session.
     pub(crate) fn note_end(&mut self, envelope: &Envelope) {
-        let share = self.weather.tenancy.orphans;
+        let share = self.scenario.tenancy.orphans;
         let Message::Accept(accept) = &envelope.message else { return };
         if share == 0.0 || !self.faults || self.is_hushed() {
             return;
@@ -43,7 +43,7 @@ impl World {
         if !accept.run.commands.iter().any(is_end) || self.rng.f64() >= share {
             return;
         }
-        let (now, election, leader) = (self.now, self.weather.election_ticks, envelope.from);
+        let (now, election, leader) = (self.now, self.scenario.election_ticks, envelope.from);
         self.hushed_until = now + election * HUSH_ELECTIONS;
         self.net.isolate(leader, self.hushed_until);
         self.note(leader, "orphans an end", String::new);
@@ -56,7 +56,7 @@ impl World {
 
     /// Carries out a step of the situation, after the first leader was cut off.
     pub(crate) fn orphan(&mut self, first: NodeId, stage: Stage) {
-        let election = self.weather.election_ticks;
+        let election = self.scenario.election_ticks;
         let leads = |node: &NodeId| {
             let running = self.machines[usize::from(node.0)].node.as_ref();
             running.is_some_and(|it| it.replica().is_leading())

@@ -1,4 +1,4 @@
-//! The number and behaviour of lock holders in a run: a part of its weather.
+//! The number and behaviour of lock holders in a run: a part of its scenario.
 
 use fastrand::Rng;
 
@@ -52,18 +52,18 @@ impl LockWorkload {
 
     /// Draws the workload of a seed; every second seed has none. A separate random generator keeps
     /// all other draws of the seed unchanged.
-    pub(crate) fn draw(seed: u64, weather: &Scenario) -> LockWorkload {
+    pub(crate) fn draw(seed: u64, scenario: &Scenario) -> LockWorkload {
         let rng = &mut Rng::with_seed(seed ^ 0x7E4A);
         if rng.bool() {
             return LockWorkload::NONE;
         }
-        let election_ticks = weather.election_ticks;
+        let election_ticks = scenario.election_ticks;
         let ttl_ticks_min = election_ticks * 2;
         let tenancy = LockWorkload {
             holders: rng.u16(1..=4),
             ttl_ticks_min,
             ttl_ticks_max: ttl_ticks_min + length(rng, election_ticks * 28),
-            fastest: if weather.process.drift { DRIFT_MAX } else { 1 },
+            fastest: if scenario.process.drift { DRIFT_MAX } else { 1 },
             // Without client requests nothing is decided, unless a leader proposes something.
             busy: if rng.bool() { 1.0 } else { share(rng, 0.3) },
             posts: share(rng, 1.0),

@@ -1,4 +1,4 @@
-//! The poll service's own view of the room's archive, in which the entries of polls are mixed with
+//! The poll service's own view of the shared archive, in which the entries of polls are mixed with
 //! chat messages.
 //!
 //! The poll service expects that every entry of its archive is its own, which is true in a real
@@ -18,14 +18,14 @@ const MARK: u8 = 0xFE;
 /// The size of the mark and the checksum of the rest.
 const HEAD_BYTES: usize = 5;
 
-/// The size of the pages in which the room's archive is searched.
+/// The size of the pages in which the shared archive is searched.
 const PIECE_BYTES: usize = 2 << 10;
 
 /// A read-only view of the archive that contains only poll entries.
 #[derive(Clone, Debug)]
 struct PollArchive(Archive);
 
-/// Runs a step of the poll service within a turn of the room.
+/// Runs a step of the poll service within a step of the combined state machine.
 pub(crate) fn turn<T>(context: &mut Context<'_>, step: impl FnOnce(&mut Context<'_>) -> T) -> T {
     let mut own = Archive::default();
     let mut inner = Context::new(context.at, &mut own);
@@ -125,15 +125,15 @@ mod tests {
                 _ => archive.append(Slot(slot), Bytes::from(vec![1; 10])),
             }
         }
-        let drawer = of(&archive);
-        assert_eq!(slots(&drawer, 0, usize::MAX), [7, 107, 207, 307, 407]);
-        assert_eq!(slots(&drawer, 108, 1), [207]);
-        assert_eq!(drawer.page(Slot(407), 1), [(Slot(407), Bytes::from(vec![151; 10]))]);
+        let view = of(&archive);
+        assert_eq!(slots(&view, 0, usize::MAX), [7, 107, 207, 307, 407]);
+        assert_eq!(slots(&view, 108, 1), [207]);
+        assert_eq!(view.page(Slot(407), 1), [(Slot(407), Bytes::from(vec![151; 10]))]);
         let mut bad = marked(b"a poll").to_vec();
         bad.pop();
         archive.append(Slot(500), Bytes::from(bad));
-        let mut drawer = of(&archive);
-        assert_eq!(slots(&drawer, 0, usize::MAX), [0; 0]);
-        drawer.check().expect_err("it is told");
+        let mut view = of(&archive);
+        assert_eq!(slots(&view, 0, usize::MAX), [0; 0]);
+        view.check().expect_err("it is told");
     }
 }

@@ -1,4 +1,5 @@
-//! Laws of polls, checked against the log, slot by slot, and against the answers of the service.
+//! Invariants of polls, checked against the log, slot by slot, and against the answers of the
+//! service.
 //!
 //! An executor that no fault touches applies the log a second time (`divergence`). This module
 //! compares the result of each slot with its own list of all polls. The list follows from the
@@ -25,16 +26,16 @@ use crate::services::poll::messages::UNSETTLED_MAX;
 use crate::services::poll::{
     Ask, Closed, Member, Poll, PollId, Refusal, Row, Said, ServiceMessage, Tally, Told, Why,
 };
-use crate::sim::lock::checks::News;
+use crate::sim::lock::checks::AppliedSlot;
 use crate::sim::world::state_machine;
 
 /// All polls of a run, and the members who are joined now.
 #[derive(Debug, Default)]
-pub(crate) struct Returns {
+pub(crate) struct PollChecker {
     /// The log time, in milliseconds.
     time_ms: u64,
     joined: BTreeMap<Bytes, Member>,
-    polls: Vec<Held>,
+    polls: Vec<PollRecord>,
     replies: BTreeMap<(ClientId, RequestNumber), (Slot, Bytes)>,
     /// The earliest deadline that any poll ever had.
     earliest: Option<u64>,
@@ -44,13 +45,13 @@ pub(crate) struct Returns {
 
 /// A poll. The poll's index in the list follows from its id.
 #[derive(Debug)]
-struct Held {
+struct PollRecord {
     answers: BTreeMap<Bytes, Option<bool>>,
     closes_ms: Option<u64>,
     closed: Option<Closed>,
 }
 
-impl Held {
+impl PollRecord {
     fn tally(&self, poll: PollId) -> Tally {
         let count = |what| self.answers.values().filter(|it| **it == what).count() as u64;
         Tally { poll, yes: count(Some(true)), no: count(Some(false)), abstained: count(None) }
@@ -61,10 +62,10 @@ impl Held {
     }
 }
 
-impl Returns {
+impl PollChecker {
     /// Checks the result of a slot. `is_sound` means that no node's state has ever diverged.
-    pub(crate) fn learn(&mut self, news: &News, is_sound: bool) {
-        let News { slot, command, applied } = news;
+    pub(crate) fn learn(&mut self, news: &AppliedSlot, is_sound: bool) {
+        let AppliedSlot { slot, command, applied } = news;
         self.told.clear();
         match (command, &applied.fate) {
             (Command::Request(request) | Command::RequestAfter(_, request), fate) => {
@@ -89,7 +90,7 @@ impl Returns {
         assert_eq!(first, None, "at most once: request {number} of {session} was applied before");
         let ask = state_machine::as_of_polls(&request.body).expect("a voter's own words");
         let said = Said::decode(reply).expect("the polls' own words");
-        let (law, due) = self.due(session, &ask);
+        let (invariant, due) = self.due(session, &ask);
         let is_due = match (&said, &due) {
             // The reply for a poll that closed long ago lacks the result, since commands do not
             // search the archive.
@@ -98,10 +99,13 @@ impl Returns {
             }
             (said, due) => said == due,
         };
-        assert!(is_due, "{law}: slot {slot}, {session}: {ask:?} is answered {said:?}, not {due:?}");
+        assert!(
+            is_due,
+            "{invariant}: slot {slot}, {session}: {ask:?} is answered {said:?}, not {due:?}"
+        );
     }
 
-    /// Returns the reply that the service must give, and the law that demands it.
+    /// Returns the reply that the service must give, and the invariant that demands it.
     fn due(&mut self, session: ClientId, ask: &Ask) -> (&'static str, Said) {
         match ask {
             Ask::Join { name } => ("joined", self.join(session, name)),
@@ -142,9 +146,9 @@ impl Returns {
         }
         let closes_ms = for_ms.map(|for_ms| self.time_ms + for_ms);
         let answers = self.joined.keys().map(|name| (name.clone(), None)).collect();
-        self.polls.push(Held { answers, closes_ms, closed: None });
+        self.polls.push(PollRecord { answers, closes_ms, closed: None });
         let (poll, asked) = (PollId(self.polls.len() as u64), self.joined.len() as u64);
-        self.tell_all(&Told::Asked { poll, question: question.clone(), asked, closes_ms });
+        self.notify_all(&Told::Asked { poll, question: question.clone(), asked, closes_ms });
         self.earliest = self.earliest.into_iter().chain(closes_ms).min();
         self.close_if_complete(poll);
         Said::Opened { poll, asked, closes_ms }
@@ -199,7 +203,7 @@ impl Returns {
             "no wake without a cause: at {at_ms} in slot {slot}, and the first deadline is {:?}",
             self.earliest
         );
-        let is_due = |held: &Held| {
+        let is_due = |held: &PollRecord| {
             held.closed.is_none() && held.closes_ms.is_some_and(|closes| closes <= self.time_ms)
         };
         let due: Vec<PollId> =
@@ -208,7 +212,7 @@ impl Returns {
     }
 
     fn close_if_complete(&mut self, poll: PollId) {
-        if self.held(poll).is_some_and(Held::is_complete) {
+        if self.held(poll).is_some_and(PollRecord::is_complete) {
             self.close(poll, Why::Answered);
         }
     }
@@ -218,10 +222,10 @@ impl Returns {
         let Some(held) = at(poll).and_then(|at| self.polls.get_mut(at)) else { return };
         held.closed = Some(Closed { at_ms, why });
         let told = Told::Result(held.tally(poll));
-        self.tell_all(&told);
+        self.notify_all(&told);
     }
 
-    fn tell_all(&mut self, told: &Told) {
+    fn notify_all(&mut self, told: &Told) {
         self.told.extend(self.joined.values().map(|member| (member.session, told.clone())));
     }
 
@@ -247,7 +251,7 @@ impl Returns {
         );
     }
 
-    fn held(&self, poll: PollId) -> Option<&Held> {
+    fn held(&self, poll: PollId) -> Option<&PollRecord> {
         self.polls.get(at(poll)?)
     }
 
@@ -289,7 +293,7 @@ impl Returns {
         self.open().next().is_none()
     }
 
-    fn open(&self) -> impl Iterator<Item = &Held> {
+    fn open(&self) -> impl Iterator<Item = &PollRecord> {
         self.polls.iter().filter(|held| held.closed.is_none())
     }
 
@@ -347,7 +351,7 @@ mod tests {
 
     use super::*;
     use crate::rsm::Executor;
-    use crate::sim::world::state_machine::Room;
+    use crate::sim::world::state_machine::SimStateMachine;
 
     fn request(voter: usize, number: u64, time_ms: u64, ask: &Ask) -> Command {
         Command::Request(Request {
@@ -373,7 +377,7 @@ mod tests {
     }
 
     /// Returns a short correct history that contains an example of every kind of command.
-    fn lawful() -> Vec<News> {
+    fn lawful() -> Vec<AppliedSlot> {
         let join = |name| Ask::Join { name };
         let close = || Ask::Close { poll: PollId(3) };
         let commands = [
@@ -391,22 +395,22 @@ mod tests {
             request(2, 3, 0, &close()),
             request(2, 4, 0, &close()),
         ];
-        let mut executor = Executor::new(Room::default());
+        let mut executor = Executor::new(SimStateMachine::default());
         let apply = |(slot, command): (u64, Command)| {
             let (slot, applied) = (Slot(slot), executor.apply(Slot(slot), &command));
-            News { slot, command, applied }
+            AppliedSlot { slot, command, applied }
         };
         (0..).zip(commands).map(apply).collect()
     }
 
-    fn judged(history: &[News]) -> Returns {
-        let mut returns = Returns::default();
-        history.iter().for_each(|news| returns.learn(news, true));
-        returns
+    fn judged(history: &[AppliedSlot]) -> PollChecker {
+        let mut poll_checker = PollChecker::default();
+        history.iter().for_each(|news| poll_checker.learn(news, true));
+        poll_checker
     }
 
     /// Replaces the reply in a slot.
-    fn say(news: &mut News, said: &Said) {
+    fn say(news: &mut AppliedSlot, said: &Said) {
         let SlotEffect::Request { outcome: Outcome::Applied(_, reply), .. } =
             &mut news.applied.fate
         else {
@@ -417,17 +421,17 @@ mod tests {
 
     #[test]
     fn what_is_lawful_is_not_blamed() {
-        let returns = judged(&lawful());
-        let results: Vec<_> = returns.results(&name("ann")).collect();
+        let poll_checker = judged(&lawful());
+        let results: Vec<_> = poll_checker.results(&name("ann")).collect();
         let tally = |poll, yes, no, abstained| Tally { poll: PollId(poll), yes, no, abstained };
         assert_eq!(results, [tally(1, 1, 1, 0), tally(2, 0, 0, 2), tally(3, 0, 0, 1)]);
-        assert_eq!(returns.joined().len(), 1);
+        assert_eq!(poll_checker.joined().len(), 1);
     }
 
-    /// Fails if any of the laws is not checked.
+    /// Fails if any of the invariants is not checked.
     #[test]
     fn each_law_can_be_broken() {
-        type Break = fn(&mut Vec<News>);
+        type Break = fn(&mut Vec<AppliedSlot>);
         let cases: [(&str, Break); 9] = [
             ("ids", |it| {
                 say(&mut it[2], &Said::Opened { poll: PollId(2), asked: 2, closes_ms: None });
@@ -457,12 +461,12 @@ mod tests {
                 it.push(again);
             }),
         ];
-        for (law, break_it) in cases {
+        for (invariant, break_it) in cases {
             let mut history = lawful();
             break_it(&mut history);
-            let blamed = catch_unwind(AssertUnwindSafe(|| judged(&history))).expect_err(law);
+            let blamed = catch_unwind(AssertUnwindSafe(|| judged(&history))).expect_err(invariant);
             let why = blamed.downcast::<String>().expect("in words");
-            assert!(why.contains(law), "{law}: {why}");
+            assert!(why.contains(invariant), "{invariant}: {why}");
         }
     }
 }

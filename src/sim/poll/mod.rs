@@ -4,6 +4,9 @@
 //!   gaps. After the faults have stopped, the files of all living voters are complete up to the
 //!   first open poll, and the cluster has their confirmation.
 //! - *Deadlines*: after the faults have stopped, every poll with a deadline closes.
+//!
+//! The `workload` configures each `voter` and the errors of the nodes' clocks. `checks` computes
+//! each poll's result from the log. `archive` shows the service only its own entries.
 
 pub(super) mod archive;
 pub(super) mod checks;
@@ -29,23 +32,23 @@ const SHOWN: usize = 16;
 
 impl World {
     pub(super) fn let_voters_in(&mut self) {
-        for index in 0..usize::from(self.weather.polling.voters) {
-            let (polling, election_ticks) = (self.weather.polling, self.weather.election_ticks);
+        for index in 0..usize::from(self.scenario.polling.voters) {
+            let (polling, election_ticks) = (self.scenario.polling, self.scenario.election_ticks);
             let party =
                 Party { index: self.place_of_voter(index), election_ticks, posts: polling.posts };
             self.voters.push(Voter::new(index, party, polling));
-            let late = 1 + self.rng.u64(0..self.weather.election_ticks * 4);
+            let late = 1 + self.rng.u64(0..self.scenario.election_ticks * 4);
             self.plan(late, SimEvent::Turn(party.index));
         }
     }
 
     pub(super) fn turn_voter(&mut self, index: usize) {
         if !self.is_hushed() {
-            let occasion = self.occasion();
-            let said = self.voters[index].turn(&occasion, &mut self.rng);
+            let context = self.context();
+            let said = self.voters[index].turn(&context, &mut self.rng);
             self.carry_all(said);
         }
-        let wait = 1 + self.rng.u64(0..self.weather.polling.turn_ticks * 2);
+        let wait = 1 + self.rng.u64(0..self.scenario.polling.turn_ticks * 2);
         self.plan(wait, SimEvent::Turn(self.place_of_voter(index)));
     }
 
@@ -60,7 +63,7 @@ impl World {
         if let Output::Reply { client, number, slot, outcome: Outcome::Applied(reply) } = output
             && super::world::state_machine::voter(*client).is_some()
         {
-            let first = self.returns.reply(*client, *number);
+            let first = self.poll_checker.reply(*client, *number);
             let same = first.is_some_and(|(at, first)| at == slot && first == reply);
             assert!(
                 same,
@@ -78,12 +81,12 @@ impl World {
         if let Output::Answer { result: Ok(body), .. } = &output {
             self.judge_answer(index, body);
         }
-        let (occasion, voter) = (self.occasion(), &mut self.voters[index]);
+        let (context, voter) = (self.context(), &mut self.voters[index]);
         let written = voter.file.len();
-        voter.hear(output, &occasion, &mut self.rng);
+        voter.hear(output, &context, &mut self.rng);
         self.judge_file(index, written);
         if !self.is_hushed() {
-            let said = self.voters[index].go_on(&occasion, &mut self.rng);
+            let said = self.voters[index].go_on(&context, &mut self.rng);
             self.carry_all(said);
         }
     }
@@ -92,12 +95,12 @@ impl World {
         let name = &self.voters[index].name;
         match Answer::decode(body).expect("the polls' own words") {
             Answer::Page { rows, .. } => {
-                rows.iter().for_each(|row| self.returns.judge_row(Some(name), row));
+                rows.iter().for_each(|row| self.poll_checker.judge_row(Some(name), row));
             }
             // The service lists the polls that ask this member, or all open polls.
             Answer::Open(rows) => {
                 for row in rows {
-                    self.returns.judge_row(row.own.map(|_| name), &row);
+                    self.poll_checker.judge_row(row.own.map(|_| name), &row);
                 }
             }
             Answer::Show(_) | Answer::Joined(_) | Answer::Office(_) | Answer::Unreadable => {
@@ -110,7 +113,7 @@ impl World {
     fn judge_file(&mut self, index: usize, written: usize) {
         let voter = &self.voters[index];
         let lines = voter.file.iter().skip(written);
-        let mut due = self.returns.results(&voter.name).skip(written);
+        let mut due = self.poll_checker.results(&voter.name).skip(written);
         for line in lines {
             let due = due.next();
             assert_eq!(Some(*line), due, "results: what {:?} writes, and is to write", voter.name);
@@ -124,7 +127,7 @@ impl World {
         for voter in &mut self.voters {
             voter.come_back();
             voter.speak_up();
-            if self.rng.f64() < self.weather.polling.left_behind {
+            if self.rng.f64() < self.scenario.polling.left_behind {
                 voter.die();
             }
         }
@@ -133,11 +136,11 @@ impl World {
     /// Returns the time until the last poll with a deadline has closed and all voters know its
     /// result.
     pub(super) fn polls_take(&self) -> u64 {
-        let polling = &self.weather.polling;
+        let polling = &self.scenario.polling;
         if polling.voters == 0 {
             return 0;
         }
-        let late = self.weather.election_ticks * LATE_ELECTIONS;
+        let late = self.scenario.election_ticks * LATE_ELECTIONS;
         let lasts = self.clocks.was_ahead(self.now) + polling.for_ticks;
         late + lasts + polling.ttl_ticks * 2 + polling.turn_ticks * 2 * TURNS
     }
@@ -152,17 +155,17 @@ impl World {
         if self.voters.is_empty() || self.is_led_astray() {
             return true;
         }
-        let is_left_open = !self.weather.polling.tidies || self.living_voters().next().is_none();
-        (is_left_open || self.returns.are_complete())
-            && !self.returns.waits_for_a_deadline()
+        let is_left_open = !self.scenario.polling.tidies || self.living_voters().next().is_none();
+        (is_left_open || self.poll_checker.are_complete())
+            && !self.poll_checker.waits_for_a_deadline()
             && self.living_voters().all(|voter| self.is_up_to_date(voter))
     }
 
     fn is_up_to_date(&self, voter: &Voter) -> bool {
         let has = Member { session: voter.session(), confirmed: voter.last() };
-        self.returns.joined().get(&voter.name) == Some(&has)
-            && !self.returns.waits_for(&voter.name)
-            && self.returns.results(&voter.name).count() == voter.file.len()
+        self.poll_checker.joined().get(&voter.name) == Some(&has)
+            && !self.poll_checker.waits_for(&voter.name)
+            && self.poll_checker.results(&voter.name).count() == voter.file.len()
     }
 
     /// Describes the voters and polls that are not finished, for a panic message.
@@ -173,36 +176,36 @@ impl World {
         let late = self.living_voters().filter(|voter| !self.is_up_to_date(voter));
         let mut lines: Vec<String> = late.map(|voter| format!("results: {voter:?}")).collect();
         let hour = Clocks::right(self.now);
-        lines.push(format!("deadlines: it is {hour}, and there are {:?}", self.returns));
+        lines.push(format!("deadlines: it is {hour}, and there are {:?}", self.poll_checker));
         lines
     }
 
     /// Checks at the end of a run that the poll service returns what follows from the log.
-    pub(super) fn polls_are_as_told(&self) {
+    pub(super) fn check_poll_results(&self) {
         if self.voters.is_empty() {
             return;
         }
         let ask = |question: &Question| {
-            let truth = self.astray.truth();
+            let truth = self.divergence.truth();
             let body = super::world::state_machine::about_polls(question);
             Answer::decode(&truth.machine().query(&body, truth.archive()))
         };
-        let ids: Vec<PollId> = self.returns.ids_and_next().collect();
+        let ids: Vec<PollId> = self.poll_checker.ids_and_next().collect();
         for id in ids.iter().rev().step_by(1 + ids.len() / SHOWN) {
             let Some(Answer::Show(shown)) = ask(&Question::Show { poll: *id }) else {
                 panic!("the polls' own words");
             };
-            self.returns.judge_poll(*id, shown.as_ref());
+            self.poll_checker.judge_poll(*id, shown.as_ref());
         }
         let Some(Answer::Page { rows, .. }) = ask(&Question::List { after: PollId(0) }) else {
             panic!("the polls' own words");
         };
         let listed = rows.iter().map(|row| row.poll);
         assert!(listed.eq(ids[1..ids.len() - 1].iter().copied()), "ids: {rows:?}");
-        rows.iter().for_each(|row| self.returns.judge_row(None, row));
+        rows.iter().for_each(|row| self.poll_checker.judge_row(None, row));
         let Some(Answer::Joined(joined)) = ask(&Question::Joined) else {
             panic!("the polls' own words");
         };
-        assert_eq!(&joined, self.returns.joined(), "joined, and what each has confirmed");
+        assert_eq!(&joined, self.poll_checker.joined(), "joined, and what each has confirmed");
     }
 }

@@ -20,7 +20,7 @@ use fastrand::Rng;
 use super::workload::PollWorkload;
 use crate::paxos::{ClientId, NodeId, RequestNumber};
 use crate::services::poll::{Ask, PollId, Question, Tally};
-use crate::sim::world::connection::{Connection, Occasion, Party, Sent};
+use crate::sim::world::connection::{Connection, Party, Sent, TurnContext};
 use crate::sim::world::state_machine;
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) struct Voter {
     /// The number of sessions that the voter has begun.
     begun: u64,
     connection: Connection,
-    mind: Mind,
+    memory: VoterMemory,
     /// The time until which the voter is not running.
     away_until: u64,
     pub(crate) is_dead: bool,
@@ -41,12 +41,12 @@ pub(crate) struct Voter {
 
 /// The memory of a running voter, which a crash clears.
 #[derive(Debug, Default)]
-struct Mind {
+struct VoterMemory {
     /// The request that is waiting for its reply (`call`), and the query that is waiting for its
     /// answer (`reading`).
     call: Option<(RequestNumber, Ask)>,
-    reading: Option<Look>,
-    next: Option<Look>,
+    reading: Option<PendingQuery>,
+    next: Option<PendingQuery>,
     is_joined: bool,
     /// The last poll whose result the voter need not request again.
     seen: PollId,
@@ -62,7 +62,7 @@ struct Mind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Look {
+enum PendingQuery {
     /// Asks for the results of the polls that asked this voter.
     Results,
     /// Asks for the open polls that ask this voter.
@@ -86,7 +86,7 @@ impl Voter {
             file: Vec::new(),
             begun: 0,
             connection: Connection::new(party, state_machine::attendance(index, 0), 0),
-            mind: Mind::default(),
+            memory: VoterMemory::default(),
             away_until: 0,
             is_dead: false,
         };
@@ -105,7 +105,7 @@ impl Voter {
 
     /// Starts the voter's process, which knows only the contents of its file.
     pub(crate) fn start(&mut self) {
-        self.mind = Mind { seen: self.last(), ..Mind::default() };
+        self.memory = VoterMemory { seen: self.last(), ..VoterMemory::default() };
         self.begin();
     }
 
@@ -113,8 +113,14 @@ impl Voter {
         self.connection
             .reopen(state_machine::attendance(self.index, self.begun), self.polling.ttl_ticks);
         self.begun += 1;
-        let Mind { seen, open, last, .. } = std::mem::take(&mut self.mind);
-        self.mind = Mind { seen, open, last, next: Some(Look::Results), ..Mind::default() };
+        let VoterMemory { seen, open, last, .. } = std::mem::take(&mut self.memory);
+        self.memory = VoterMemory {
+            seen,
+            open,
+            last,
+            next: Some(PendingQuery::Results),
+            ..VoterMemory::default()
+        };
     }
 
     /// Kills the voter, and restarts it at the given time.
@@ -137,123 +143,125 @@ impl Voter {
     }
 
     /// Runs one turn of the voter, and returns the messages that it sends.
-    pub(crate) fn turn(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
-        if self.is_dead || occasion.now < self.away_until {
+    pub(crate) fn turn(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
+        if self.is_dead || context.now < self.away_until {
             return Vec::new();
         }
-        if occasion.faults {
-            self.fare(occasion, rng);
+        if context.faults {
+            self.fare(context, rng);
         }
-        if occasion.now < self.away_until {
+        if context.now < self.away_until {
             return Vec::new();
         }
-        if self.connection.is_over() || (self.connection.is_ending() && !occasion.faults) {
+        if self.connection.is_over() || (self.connection.is_ending() && !context.faults) {
             self.begin();
         }
-        self.connection.wake(occasion, rng);
+        self.connection.wake(context, rng);
         if self.connection.is_ending() {
-            return self.connection.flush(occasion, rng);
+            return self.connection.flush(context, rng);
         }
         if self.waits()
             && rng.u8(0..8) == 0
             && self.connection.unanswered().count() < UNANSWERED_MAX
         {
             // The voter stops waiting for an answer and starts again.
-            (self.mind.call, self.mind.reading) = (None, None);
+            (self.memory.call, self.memory.reading) = (None, None);
             self.connection.cancel_query();
-            self.mind.next = Some(Look::Results);
+            self.memory.next = Some(PendingQuery::Results);
         }
         if !self.waits() {
-            if self.mind.next.is_none() && rng.bool() {
-                self.mind.next = Some(Look::Results);
+            if self.memory.next.is_none() && rng.bool() {
+                self.memory.next = Some(PendingQuery::Results);
             }
-            self.wish(occasion.faults, rng);
+            self.wish(context.faults, rng);
         }
-        self.go_on(occasion, rng)
+        self.go_on(context, rng)
     }
 
     /// Picks a random event in the voter's life: a crash, or the end of its session.
-    fn fare(&mut self, occasion: &Occasion, rng: &mut Rng) {
+    fn fare(&mut self, context: &TurnContext, rng: &mut Rng) {
         let happens = |rng: &mut Rng, share: f64| share > 0.0 && rng.f64() < share;
         if happens(rng, self.polling.crashes) {
             let away = match rng.bool() {
                 true => self.polling.turn_ticks * 2,
                 false => self.polling.ttl_ticks * 2,
             };
-            self.crash(occasion.now + rng.u64(0..away));
+            self.crash(context.now + rng.u64(0..away));
         } else if happens(rng, self.polling.ends) && self.connection.is_begun() {
-            self.connection.end(occasion);
+            self.connection.end(context);
         }
     }
 
     fn waits(&self) -> bool {
-        self.mind.call.is_some() || self.mind.reading.is_some()
+        self.memory.call.is_some() || self.memory.reading.is_some()
     }
 
     /// Chooses a request that the voter makes of its own accord, perhaps.
     fn wish(&mut self, faults: bool, rng: &mut Rng) {
         let PollWorkload { opens, timed, for_ticks, closes, changes, tidies, .. } = self.polling;
-        let mind = &mut self.mind;
+        let memory = &mut self.memory;
         if !faults {
-            let looks = tidies && mind.next.is_none() && rng.bool();
-            mind.next = if looks { Some(Look::All) } else { mind.next };
-        } else if mind.open.len() < OPEN_MAX && rng.f64() < opens {
+            let looks = tidies && memory.next.is_none() && rng.bool();
+            memory.next = if looks { Some(PendingQuery::All) } else { memory.next };
+        } else if memory.open.len() < OPEN_MAX && rng.f64() < opens {
             let for_ms = (rng.f64() < timed).then(|| rng.u64(0..=for_ticks));
-            mind.wish = Some(Ask::Open { question: Bytes::from_static(b"?"), for_ms });
+            memory.wish = Some(Ask::Open { question: Bytes::from_static(b"?"), for_ms });
         } else if closes > 0.0 && rng.f64() < closes {
-            let poll = PollId(rng.u64(0..=mind.last.0 + 1));
-            mind.wish = Some(Ask::Close { poll });
+            let poll = PollId(rng.u64(0..=memory.last.0 + 1));
+            memory.wish = Some(Ask::Close { poll });
         } else if changes > 0.0 && rng.f64() < changes {
-            let poll = PollId(rng.u64(0..=mind.last.0 + 1));
-            mind.wish = Some(Ask::Vote { poll, yes: rng.bool() });
+            let poll = PollId(rng.u64(0..=memory.last.0 + 1));
+            memory.wish = Some(Ask::Vote { poll, yes: rng.bool() });
         }
     }
 
     /// Makes the next call if the voter is free, and returns the messages that it sends.
-    pub(crate) fn go_on(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
-        let is_running = !self.is_dead && occasion.now >= self.away_until;
+    pub(crate) fn go_on(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
+        let is_running = !self.is_dead && context.now >= self.away_until;
         if is_running && !self.waits() && !self.connection.is_over() {
-            self.call(occasion);
+            self.call(context);
         }
-        self.connection.flush(occasion, rng)
+        self.connection.flush(context, rng)
     }
 
     /// Makes the next call, if there is something to do.
-    fn call(&mut self, occasion: &Occasion) {
-        let (last, mind) = (self.last(), &mut self.mind);
-        let answer = mind.open.iter().find_map(|(poll, answer)| Some((*poll, (*answer)?)));
-        if let Some(wish) = mind.wish.take() {
-            self.ask(wish, occasion);
-        } else if !mind.is_joined {
-            self.ask(Ask::Join { name: self.name.clone() }, occasion);
-        } else if mind.next == Some(Look::Results) {
-            self.look(Look::Results, occasion);
-        } else if last > mind.confirmed {
-            self.ask(Ask::Confirm { name: self.name.clone(), up_to: last }, occasion);
-        } else if let Some(look) = mind.next {
-            self.look(look, occasion);
+    fn call(&mut self, context: &TurnContext) {
+        let (last, memory) = (self.last(), &mut self.memory);
+        let answer = memory.open.iter().find_map(|(poll, answer)| Some((*poll, (*answer)?)));
+        if let Some(wish) = memory.wish.take() {
+            self.ask(wish, context);
+        } else if !memory.is_joined {
+            self.ask(Ask::Join { name: self.name.clone() }, context);
+        } else if memory.next == Some(PendingQuery::Results) {
+            self.look(PendingQuery::Results, context);
+        } else if last > memory.confirmed {
+            self.ask(Ask::Confirm { name: self.name.clone(), up_to: last }, context);
+        } else if let Some(look) = memory.next {
+            self.look(look, context);
         } else if let Some((poll, yes)) = answer {
-            self.ask(Ask::Vote { poll, yes }, occasion);
-        } else if let Some(poll) = self.mind.to_close.pop() {
-            self.ask(Ask::Close { poll }, occasion);
+            self.ask(Ask::Vote { poll, yes }, context);
+        } else if let Some(poll) = self.memory.to_close.pop() {
+            self.ask(Ask::Close { poll }, context);
         }
     }
 
-    fn ask(&mut self, ask: Ask, occasion: &Occasion) {
-        let number = self.connection.submit(state_machine::of_polls(&ask), occasion);
-        self.mind.call = Some((number, ask));
+    fn ask(&mut self, ask: Ask, context: &TurnContext) {
+        let number = self.connection.submit(state_machine::of_polls(&ask), context);
+        self.memory.call = Some((number, ask));
     }
 
-    fn look(&mut self, look: Look, occasion: &Occasion) {
-        self.connection.query(state_machine::about_polls(&self.question(look)), occasion);
-        (self.mind.reading, self.mind.next) = (Some(look), None);
+    fn look(&mut self, look: PendingQuery, context: &TurnContext) {
+        self.connection.query(state_machine::about_polls(&self.question(look)), context);
+        (self.memory.reading, self.memory.next) = (Some(look), None);
     }
 
-    fn question(&self, look: Look) -> Question {
+    fn question(&self, look: PendingQuery) -> Question {
         match look {
-            Look::Results => Question::Results { name: self.name.clone(), after: self.mind.seen },
-            Look::Open => Question::Open { name: Some(self.name.clone()) },
-            Look::All => Question::Open { name: None },
+            PendingQuery::Results => {
+                Question::Results { name: self.name.clone(), after: self.memory.seen }
+            }
+            PendingQuery::Open => Question::Open { name: Some(self.name.clone()) },
+            PendingQuery::All => Question::Open { name: None },
         }
     }
 

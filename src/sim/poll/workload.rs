@@ -1,4 +1,4 @@
-//! The workload of voters in a run, and the errors of nodes' clocks: a part of its weather.
+//! The workload of voters in a run, and the errors of nodes' clocks: a part of its scenario.
 
 use fastrand::Rng;
 
@@ -90,12 +90,12 @@ impl PollWorkload {
     }
 
     /// Draws the workload of a seed. A separate random generator keeps all other draws unchanged.
-    pub(crate) fn draw(seed: u64, weather: &Scenario) -> PollWorkload {
+    pub(crate) fn draw(seed: u64, scenario: &Scenario) -> PollWorkload {
         let rng = &mut Rng::with_seed(seed ^ 0x0B0A_2D5A);
         if rng.u8(0..EVERY) > 0 {
             return PollWorkload::NONE;
         }
-        let election_ticks = weather.election_ticks;
+        let election_ticks = scenario.election_ticks;
         let turn_ticks = election_ticks / 8 + length(rng, election_ticks);
         PollWorkload {
             voters: rng.u16(1..=4),

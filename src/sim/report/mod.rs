@@ -1,4 +1,5 @@
-//! The counts of a simulated run.
+//! The output of a run: its counts (this file and `transfer_stats`), its `trace` with a line for
+//! each event, and the `observer` from which `indelible replay` builds a page.
 
 pub(super) mod observer;
 pub(super) mod trace;

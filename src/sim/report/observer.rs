@@ -33,9 +33,9 @@ pub(crate) fn shoot(camera: &Camera, shot: Shot<'_>) {
 }
 
 /// Shows a camera what one node does.
-pub(crate) struct Lens(pub(crate) Camera);
+pub(crate) struct CameraObserver(pub(crate) Camera);
 
-impl Observer for Lens {
+impl Observer for CameraObserver {
     fn hear(&mut self, observed: Observed<'_>) {
         shoot(&self.0, Shot::Observed(observed));
     }

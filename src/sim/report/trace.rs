@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::observer::{Camera, Lens};
+use super::observer::{Camera, CameraObserver};
 use crate::node::Event;
 use crate::node::trace::Teller;
 use crate::paxos::{Ballot, Incarnation, Message, NodeId, Observed, Observer, Slot};
@@ -28,32 +28,32 @@ pub struct Sinks {
     pub tracer: Option<Tracer>,
 }
 
-/// The receiver of a run: ears, or a camera.
-pub(crate) enum Audience {
+/// The receiver of a trace: sinks, or a camera.
+pub(crate) enum TraceOutput {
     Sinks(Sinks),
     Camera(Camera),
 }
 
-impl From<Sinks> for Audience {
-    fn from(ears: Sinks) -> Audience {
-        Audience::Sinks(ears)
+impl From<Sinks> for TraceOutput {
+    fn from(sinks: Sinks) -> TraceOutput {
+        TraceOutput::Sinks(sinks)
     }
 }
 
-impl From<Camera> for Audience {
-    fn from(camera: Camera) -> Audience {
-        Audience::Camera(camera)
+impl From<Camera> for TraceOutput {
+    fn from(camera: Camera) -> TraceOutput {
+        TraceOutput::Camera(camera)
     }
 }
 
 /// Forwards the events of one node to a tracer.
-struct Tape {
+struct TracerObserver {
     store: Store,
     teller: Teller,
     tracer: Tracer,
 }
 
-impl Observer for Tape {
+impl Observer for TracerObserver {
     fn hear(&mut self, heard: Observed<'_>) {
         let line = self.teller.line(heard);
         let mut tracer = self.tracer.lock().unwrap_or_else(PoisonError::into_inner);
@@ -102,29 +102,29 @@ pub const HEADING: &str = "    time  at what               ballot   slot   disk"
 
 pub(crate) struct Trace {
     hash: u64,
-    audience: Audience,
+    trace_output: TraceOutput,
 }
 
 impl Trace {
-    pub(crate) fn new(seed: u64, audience: Audience) -> Trace {
-        Trace { hash: seed ^ 0xcbf2_9ce4_8422_2325, audience }
+    pub(crate) fn new(seed: u64, trace_output: TraceOutput) -> Trace {
+        Trace { hash: seed ^ 0xcbf2_9ce4_8422_2325, trace_output }
     }
 
     /// Returns an observer for a node that starts on this store, if somebody watches the nodes.
     pub(crate) fn observer(&self, store: Store) -> Option<Box<dyn Observer + Send>> {
-        match &self.audience {
-            Audience::Camera(camera) => Some(Box::new(Lens(camera.clone()))),
-            Audience::Sinks(ears) => {
-                let tracer = ears.tracer.clone()?;
-                Some(Box::new(Tape { store, teller: Teller::default(), tracer }))
+        match &self.trace_output {
+            TraceOutput::Camera(camera) => Some(Box::new(CameraObserver(camera.clone()))),
+            TraceOutput::Sinks(sinks) => {
+                let tracer = sinks.tracer.clone()?;
+                Some(Box::new(TracerObserver { store, teller: Teller::default(), tracer }))
             }
         }
     }
 
     pub(crate) fn camera(&self) -> Option<&Camera> {
-        match &self.audience {
-            Audience::Camera(camera) => Some(camera),
-            Audience::Sinks(_) => None,
+        match &self.trace_output {
+            TraceOutput::Camera(camera) => Some(camera),
+            TraceOutput::Sinks(_) => None,
         }
     }
 
@@ -141,16 +141,16 @@ impl Trace {
         self.mix(what);
         self.mix(ballot);
         self.mix(line.slot.map_or(u64::MAX, |slot| slot.0));
-        if let Audience::Sinks(Sinks { sink: Some(sink), .. }) = &mut self.audience {
+        if let TraceOutput::Sinks(Sinks { sink: Some(sink), .. }) = &mut self.trace_output {
             sink(line);
         }
     }
 
     /// Whether somebody reads the lines.
     pub(crate) fn is_read(&self) -> bool {
-        match &self.audience {
-            Audience::Sinks(ears) => ears.sink.is_some(),
-            Audience::Camera(_) => true,
+        match &self.trace_output {
+            TraceOutput::Sinks(sinks) => sinks.sink.is_some(),
+            TraceOutput::Camera(_) => true,
         }
     }
 

@@ -5,20 +5,20 @@ use crate::paxos::Slot;
 use crate::sim::world::machine::Running;
 
 /// The progress of a node's transfer before an event, if a transfer is under way.
-pub(crate) struct Brought(Option<Now>);
+pub(crate) struct TransferProgress(Option<Progress>);
 
-struct Now {
+struct Progress {
     /// The number of archive entries, and the number kept from before a restart.
     entries: u64,
     regained: u64,
     applied: Slot,
 }
 
-impl Brought {
-    pub(crate) fn by(node: &Running) -> Brought {
+impl TransferProgress {
+    pub(crate) fn by(node: &Running) -> TransferProgress {
         let entries = node.executor().archive().extent().entries;
-        let now = |regained| Now { entries, regained, applied: node.applied() };
-        Brought(node.transfer().map(|transfer| now(transfer.regained)))
+        let now = |regained| Progress { entries, regained, applied: node.applied() };
+        TransferProgress(node.transfer().map(|transfer| now(transfer.regained)))
     }
 
     /// Adds the entries that have arrived to the report. If the node has applied commands

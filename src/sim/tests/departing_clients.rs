@@ -49,10 +49,10 @@ fn pass(world: &mut World, slots: u64) {
 
 /// Runs a world with visitors. Returns the maximum number of sessions that a node keeps at the end.
 fn visited(seed: u64) -> usize {
-    let mut weather = Scenario::calm(3, 64);
-    weather.load.request_ticks = 4;
-    (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 10, 4096);
-    let mut world = World::new(seed, weather, Sinks::default());
+    let mut scenario = Scenario::calm(3, 64);
+    scenario.load.request_ticks = 4;
+    (scenario.snapshot_slots, scenario.margin_slots, scenario.chunk_bytes) = (20, 10, 4096);
+    let mut world = World::new(seed, scenario, Sinks::default());
     for visitor in FIRST..FIRST + VISITORS {
         let leader = leader(&mut world);
         world.arrive(leader, Event::Request(request(visitor)));

@@ -77,10 +77,10 @@ impl Trial {
     /// Creates a cluster in which `first` leads and a command is decided, then cuts all links
     /// outside `graph`.
     fn new(graph: Graph, first: NodeId, loss: f64) -> Trial {
-        let mut weather = Scenario::calm(graph.members, ELECTION);
-        weather.load.reads = 0.0;
-        weather.network.delay_ticks = 2;
-        let mut world = World::new(u64::from(first.0), weather, Sinks::default());
+        let mut scenario = Scenario::calm(graph.members, ELECTION);
+        scenario.load.reads = 0.0;
+        scenario.network.delay_ticks = 2;
+        let mut world = World::new(u64::from(first.0), scenario, Sinks::default());
         // Only `first` is connected to the others, so only `first` can become leader.
         world.net.keep_only(|from, to| from == first.0 || to == first.0);
         let mut trial =

@@ -34,11 +34,11 @@ struct Story {
 /// Runs three nodes without faults until the other nodes have trimmed the slots that the receiver
 /// still needs.
 fn stranded(seed: u64, flips: f64) -> World {
-    let mut weather = Scenario::calm(3, 64);
-    weather.disk.flips = flips;
-    weather.load.request_ticks = 4;
-    (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 20, 200);
-    let mut world = World::new(seed, weather, Sinks::default());
+    let mut scenario = Scenario::calm(3, 64);
+    scenario.disk.flips = flips;
+    scenario.load.request_ticks = 4;
+    (scenario.snapshot_slots, scenario.margin_slots, scenario.chunk_bytes) = (20, 20, 200);
+    let mut world = World::new(seed, scenario, Sinks::default());
     while world.checks.decided() < 30 {
         world.next();
     }
@@ -47,7 +47,7 @@ fn stranded(seed: u64, flips: f64) -> World {
         world.next();
     }
     // Requests now arrive more slowly than a transfer proceeds.
-    world.weather.load.request_ticks = 1000;
+    world.scenario.load.request_ticks = 1000;
     world.restart(RECEIVER);
     world
 }
@@ -77,7 +77,7 @@ impl Story {
         }
         if transfer.done >= transfer.regained + CRASH_AFTER {
             self.world.crash_for(RECEIVER, "has got some", 1);
-            let found = self.world.machine(RECEIVER).shelf.found();
+            let found = self.world.machine(RECEIVER).archive.found();
             self.crashes += 1;
             // Entries of a failed transfer may still be stored above the end of the archive.
             self.lost += held.saturating_sub(found.max(self.own));

@@ -39,12 +39,12 @@ fn well(seed: u64) -> World {
 }
 
 fn begun(seed: u64, log_slots: u64) -> World {
-    let mut weather = Scenario::calm(3, 64);
-    weather.witnesses = vec![WITNESS.0];
-    weather.load.request_ticks = 4;
-    (weather.snapshot_slots, weather.margin_slots, weather.chunk_bytes) = (20, 10, 4096);
-    weather.witness_log_slots = log_slots;
-    decided(World::new(seed, weather, Sinks::default()), 30)
+    let mut scenario = Scenario::calm(3, 64);
+    scenario.witnesses = vec![WITNESS.0];
+    scenario.load.request_ticks = 4;
+    (scenario.snapshot_slots, scenario.margin_slots, scenario.chunk_bytes) = (20, 10, 4096);
+    scenario.witness_log_slots = log_slots;
+    decided(World::new(seed, scenario, Sinks::default()), 30)
 }
 
 /// Runs the world until `slots` slots are decided.
@@ -110,7 +110,7 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
         let (trimmed, mark) = held(&world);
         assert!(mark.since(trimmed) < HELD_MAX, "seed {seed}: the log holds {trimmed}..{mark}");
         let witness = world.machine(WITNESS);
-        let kept = witness.shelf.kept().expect("a simulated shelf can be read");
+        let kept = witness.archive.kept().expect("a simulated shelf can be read");
         let applied = witness.node.as_ref().map(crate::sim::world::machine::Running::applied);
         assert_eq!((kept.len(), applied), (0, Some(Slot(0))), "seed {seed}");
         let report = world.judge();
@@ -126,11 +126,11 @@ fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
         let mut world = well(seed);
         // The clients finish, and the last snapshots become durable.
         world.calm();
-        let until = world.now + world.weather.election_ticks * 4;
+        let until = world.now + world.scenario.election_ticks * 4;
         while world.now < until {
             world.next();
         }
-        let older = [LOST, AWAY].map(|node| world.machine(node).shelf.kept().expect("read")[1].0);
+        let older = [LOST, AWAY].map(|node| world.machine(node).archive.kept().expect("read")[1].0);
         world.replace(WITNESS, false);
         world.calm();
         let (trimmed, mark) = held(&world);

@@ -1,7 +1,7 @@
 //! A simulated archive and snapshot store. A power cut shortens or tears the unsynced end of the
 //! archive. Snapshots are renamed into place, so each one is either complete or absent. As in the
-//! real store (`shelf`), checksums detect damage whenever data is read, but do not protect an entry
-//! afterwards.
+//! real store (`storage::archive`), checksums detect damage whenever data is read, but do not
+//! protect an entry afterwards.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,10 +15,10 @@ use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
 /// The archive and snapshots of one node, which survive its crashes. Clones share the contents.
 #[derive(Clone, Debug)]
-pub(crate) struct SimArchive(Arc<Mutex<Boards>>);
+pub(crate) struct SimArchive(Arc<Mutex<ArchiveState>>);
 
 #[derive(Debug)]
-struct Boards {
+struct ArchiveState {
     rng: Rng,
     /// All stored entries, including those above the point where the archive was cut.
     entries: Vec<(Slot, Bytes)>,
@@ -48,7 +48,7 @@ const PIECE: usize = 3;
 
 impl SimArchive {
     pub(crate) fn new(seed: u64, flips: f64) -> SimArchive {
-        SimArchive(Arc::new(Mutex::new(Boards {
+        SimArchive(Arc::new(Mutex::new(ArchiveState {
             rng: Rng::with_seed(seed),
             entries: Vec::new(),
             extents: vec![Extent::default()],
@@ -61,68 +61,68 @@ impl SimArchive {
         })))
     }
 
-    fn boards(&self) -> MutexGuard<'_, Boards> {
+    fn state(&self) -> MutexGuard<'_, ArchiveState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Simulates the end of the process. In half of the cases the power fails as well, which
     /// shortens or tears the unsynced end of the archive.
     pub(crate) fn crash(&self) {
-        let mut boards = self.boards();
-        let synced = boards.synced;
-        if boards.rng.bool() {
-            let all = boards.entries.len();
-            let left = boards.rng.usize(synced..=all);
-            boards.shorten(left);
-            if left > synced && boards.rng.bool() {
-                boards.torn = Some(boards.rng.usize(synced..left));
+        let mut state = self.state();
+        let synced = state.synced;
+        if state.rng.bool() {
+            let all = state.entries.len();
+            let left = state.rng.usize(synced..=all);
+            state.shorten(left);
+            if left > synced && state.rng.bool() {
+                state.torn = Some(state.rng.usize(synced..left));
             }
         }
-        boards.end = boards.entries.len();
+        state.end = state.entries.len();
     }
 
     /// Returns the number of readable entries, including those above the end of the archive.
     #[cfg(test)]
     pub(crate) fn found(&self) -> u64 {
-        let boards = self.boards();
-        let bad = [boards.rotten, boards.torn].into_iter().flatten().min();
-        bad.unwrap_or(usize::MAX).min(boards.entries.len()) as u64
+        let state = self.state();
+        let bad = [state.rotten, state.torn].into_iter().flatten().min();
+        bad.unwrap_or(usize::MAX).min(state.entries.len()) as u64
     }
 
     /// Ends the bit flips in pages for the rest of the run.
     pub(crate) fn spare(&self) {
-        self.boards().flips = 0.0;
+        self.state().flips = 0.0;
     }
 
     /// Damages a snapshot or an archive entry while the node is down. Returns a description.
     pub(crate) fn rot(&self) -> Option<&'static str> {
-        let mut boards = self.boards();
-        let at = boards.rng.usize(0..2);
+        let mut state = self.state();
+        let at = state.rng.usize(0..2);
         if at == 0 {
             // Damages the newest snapshot most of the time, because it matters most.
-            let slots: Vec<Slot> = boards.snapshots.keys().rev().copied().collect();
-            let older = slots.len() > 1 && boards.rng.u8(0..4) == 0;
+            let slots: Vec<Slot> = state.snapshots.keys().rev().copied().collect();
+            let older = slots.len() > 1 && state.rng.u8(0..4) == 0;
             let victim = *slots.get(usize::from(older))?;
-            boards.snapshots.get_mut(&victim)?.is_whole = false;
+            state.snapshots.get_mut(&victim)?.is_whole = false;
             return Some("a bit of a snapshot flips");
         }
-        let synced = boards.synced;
+        let synced = state.synced;
         if synced == 0 {
             return None;
         }
-        let victim = boards.rng.usize(0..synced);
-        boards.rotten = Some(victim);
+        let victim = state.rng.usize(0..synced);
+        state.rotten = Some(victim);
         Some("a bit of the archive flips")
     }
 
     /// Whether the store has damage that a log cannot repair.
     pub(crate) fn is_rotten(&self) -> bool {
-        let boards = self.boards();
-        boards.rotten.is_some() || boards.snapshots.values().any(|saved| !saved.is_whole)
+        let state = self.state();
+        state.rotten.is_some() || state.snapshots.values().any(|saved| !saved.is_whole)
     }
 }
 
-impl Boards {
+impl ArchiveState {
     fn shorten(&mut self, entries: usize) {
         self.entries.truncate(entries);
         self.extents.truncate(entries + 1);
@@ -157,27 +157,27 @@ fn damaged(what: &str) -> ArchiveError {
 
 impl ArchiveStore for SimArchive {
     fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
-        let mut boards = self.boards();
+        let mut state = self.state();
         if !entries.is_empty() {
-            let end = boards.end;
-            boards.shorten(end);
+            let end = state.end;
+            state.shorten(end);
         }
-        boards.end += entries.len();
+        state.end += entries.len();
         for (slot, body) in entries {
-            let extent = boards.extents[boards.entries.len()].then(*slot, body);
-            boards.entries.push((*slot, body.clone()));
-            boards.extents.push(extent);
+            let extent = state.extents[state.entries.len()].then(*slot, body);
+            state.entries.push((*slot, body.clone()));
+            state.extents.push(extent);
         }
         Ok(())
     }
 
     fn extent(&self) -> Extent {
-        self.boards().extent()
+        self.state().extent()
     }
 
     fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
-        let mut boards = self.boards();
-        let archive = &boards.entries[..boards.end];
+        let mut state = self.state();
+        let archive = &state.entries[..state.end];
         let first = archive.partition_point(|(slot, _)| *slot < from);
         let mut bytes = 0_usize;
         let fits = archive[first..].iter().take_while(|(_, body)| {
@@ -185,10 +185,10 @@ impl ArchiveStore for SimArchive {
             bytes <= bytes_max
         });
         let count = fits.count().max(1).min(archive.len() - first);
-        boards.whole(first, first + count)?;
-        let mut page = boards.entries[first..first + count].to_vec();
-        if count > 0 && boards.flips > 0.0 && boards.rng.f64() < boards.flips {
-            let (_, body) = &mut page[boards.rng.usize(0..count)];
+        state.whole(first, first + count)?;
+        let mut page = state.entries[first..first + count].to_vec();
+        if count > 0 && state.flips > 0.0 && state.rng.f64() < state.flips {
+            let (_, body) = &mut page[state.rng.usize(0..count)];
             let flipped = body.iter().rev().enumerate().map(|(at, byte)| byte ^ u8::from(at == 0));
             *body = flipped.rev().collect();
         }
@@ -196,23 +196,23 @@ impl ArchiveStore for SimArchive {
     }
 
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
-        let mut boards = self.boards();
-        let place = boards.place(to).ok_or_else(|| damaged("it does not go so far"))?;
-        boards.whole(0, place)?;
-        boards.end = place;
+        let mut state = self.state();
+        let place = state.place(to).ok_or_else(|| damaged("it does not go so far"))?;
+        state.whole(0, place)?;
+        state.end = place;
         let gone = |saved: &Saved| saved.archive.entries > to.entries;
-        boards.snapshots.retain(|_, saved| !gone(saved));
+        state.snapshots.retain(|_, saved| !gone(saved));
         Ok(())
     }
 
     fn regain(&mut self) -> Result<bool, ArchiveError> {
-        let mut boards = self.boards();
-        let from = boards.end;
-        let all = boards.entries.len().min(from + PIECE);
-        let bad = [boards.rotten, boards.torn].into_iter().flatten().filter(|at| *at >= from).min();
-        boards.end = all.min(bad.unwrap_or(all));
-        boards.synced = boards.synced.max(boards.end);
-        Ok(boards.end > from)
+        let mut state = self.state();
+        let from = state.end;
+        let all = state.entries.len().min(from + PIECE);
+        let bad = [state.rotten, state.torn].into_iter().flatten().filter(|at| *at >= from).min();
+        state.end = all.min(bad.unwrap_or(all));
+        state.synced = state.synced.max(state.end);
+        Ok(state.end > from)
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {
@@ -222,22 +222,22 @@ impl ArchiveStore for SimArchive {
 
 impl SnapshotStore for SimArchive {
     fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
-        let mut boards = self.boards();
-        let place = boards.place(archive).expect("what a snapshot names is appended before");
-        boards.synced = boards.synced.max(place);
+        let mut state = self.state();
+        let place = state.place(archive).expect("what a snapshot names is appended before");
+        state.synced = state.synced.max(place);
         let saved = Saved { archive, bytes: Bytes::copy_from_slice(snapshot), is_whole: true };
-        boards.snapshots.split_off(&slot.next());
-        boards.snapshots.insert(slot, saved);
-        while boards.snapshots.len() > 2 {
-            boards.snapshots.pop_first();
+        state.snapshots.split_off(&slot.next());
+        state.snapshots.insert(slot, saved);
+        while state.snapshots.len() > 2 {
+            state.snapshots.pop_first();
         }
         Ok(())
     }
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
-        let boards = self.boards();
-        let usable = |saved: &&Saved| saved.is_whole && boards.place(saved.archive).is_some();
-        let kept = boards.snapshots.iter().rev().filter(|(_, saved)| usable(saved));
+        let state = self.state();
+        let usable = |saved: &&Saved| saved.is_whole && state.place(saved.archive).is_some();
+        let kept = state.snapshots.iter().rev().filter(|(_, saved)| usable(saved));
         Ok(kept.map(|(slot, saved)| (*slot, saved.bytes.clone())).collect())
     }
 }
@@ -249,11 +249,11 @@ mod tests {
 
     #[test]
     fn it_keeps_the_contract_of_every_shelf() {
-        let shelf = SimArchive::new(7, 0.0);
+        let archive = SimArchive::new(7, 0.0);
         let tear = || {
-            let mut boards = shelf.boards();
-            boards.torn = boards.entries.len().checked_sub(1);
+            let mut state = archive.state();
+            state.torn = state.entries.len().checked_sub(1);
         };
-        contract::run(|| shelf.clone(), tear);
+        contract::run(|| archive.clone(), tear);
     }
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::connection::{Connection, Occasion, Party, Sent};
-use super::state_machine::{self, Asked, Seen};
+use super::connection::{Connection, Party, Sent, TurnContext};
+use super::state_machine::{self, ChatInput, ChatSummary};
 use crate::client::Reply;
 use crate::client::stepped::Delivery;
 use crate::node::Output;
@@ -38,9 +38,9 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(index: u16, weather: &Scenario) -> Client {
-        let (id, election_ticks) = (ClientId(index.into()), weather.election_ticks);
-        let party = Party { index: index.into(), election_ticks, posts: weather.tenancy.posts };
+    pub(crate) fn new(index: u16, scenario: &Scenario) -> Client {
+        let (id, election_ticks) = (ClientId(index.into()), scenario.election_ticks);
+        let party = Party { index: index.into(), election_ticks, posts: scenario.tenancy.posts };
         Client {
             id,
             connection: Connection::new(party, id, 0),
@@ -56,33 +56,33 @@ impl Client {
     /// Runs one turn of the client, and returns the messages that it sends.
     pub(crate) fn turn(
         &mut self,
-        occasion: &Occasion,
-        weather: &Scenario,
-        history: &mut History<Seen>,
+        context: &TurnContext,
+        scenario: &Scenario,
+        history: &mut History<ChatSummary>,
         rng: &mut Rng,
     ) -> Sent {
-        self.connection.wake(occasion, rng);
-        let busy = weather.tenancy.busy;
-        if occasion.faults && (busy >= 1.0 || rng.f64() < busy) {
-            if (self.requests.len() as u64) < self.answered + weather.load.in_flight {
-                self.issue(occasion.now, history);
+        self.connection.wake(context, rng);
+        let busy = scenario.tenancy.busy;
+        if context.faults && (busy >= 1.0 || rng.f64() < busy) {
+            if (self.requests.len() as u64) < self.answered + scenario.load.in_flight {
+                self.issue(context.now, history);
             }
-            if self.reading.is_none() && rng.f64() < weather.load.reads {
-                self.reading = Some(history.invoke(self.id, occasion.now, Asked::Read));
-                self.connection.query(Bytes::new(), occasion);
+            if self.reading.is_none() && rng.f64() < scenario.load.reads {
+                self.reading = Some(history.invoke(self.id, context.now, ChatInput::Read));
+                self.connection.query(Bytes::new(), context);
             }
         }
         while self.submitted < self.requests.len() as u64 {
             self.submitted += 1;
             let body = state_machine::message(self.id, RequestNumber(self.submitted));
-            self.connection.submit(body.into(), occasion);
+            self.connection.submit(body.into(), context);
         }
-        self.connection.flush(occasion, rng)
+        self.connection.flush(context, rng)
     }
 
     /// Creates a request, which the next turn submits.
-    pub(crate) fn issue(&mut self, now: u64, history: &mut History<Seen>) {
-        let asked = Asked::Say(self.id, RequestNumber(self.requests.len() as u64 + 1));
+    pub(crate) fn issue(&mut self, now: u64, history: &mut History<ChatSummary>) {
+        let asked = ChatInput::Say(self.id, RequestNumber(self.requests.len() as u64 + 1));
         self.requests.push(history.invoke(self.id, now, asked));
     }
 
@@ -121,14 +121,14 @@ impl Client {
     pub(crate) fn on_output(
         &mut self,
         output: Output,
-        occasion: &Occasion,
-        mut history: Option<&mut History<Seen>>,
+        context: &TurnContext,
+        mut history: Option<&mut History<ChatSummary>>,
     ) {
         let mut record = |op: Option<OpId>, slot: Option<_>, body: &[u8]| {
             let Some(history) = &mut history else { return };
-            let seen = Seen::decode(body).expect("the room's own words");
+            let seen = ChatSummary::decode(body).expect("a reply of the state machine");
             let op = op.expect("an answer to an operation never invoked");
-            history.answer(op, occasion.now, slot.unwrap_or(seen.slots), seen);
+            history.answer(op, context.now, slot.unwrap_or(seen.slots), seen);
         };
         // The session drops all copies of a reply but the first, so the copies are checked here.
         if let Output::Reply { number, slot, outcome, .. } = &output {
@@ -141,7 +141,7 @@ impl Client {
                 }
             }
         }
-        for delivery in self.connection.hear(output, occasion) {
+        for delivery in self.connection.hear(output, context) {
             match delivery {
                 Delivery::Reply(number, Reply { slot, body }) => {
                     if let Some(body) = body {

@@ -1,7 +1,7 @@
 //! Messages between the nodes and their clients, lock holders and voters (together: *parties*).
 
 use super::World;
-use super::connection::{self, Occasion};
+use super::connection::{self, TurnContext};
 use super::queue::SimEvent;
 use super::state_machine;
 use crate::node::Output;
@@ -19,11 +19,11 @@ impl World {
     ///
     /// A lease is safe only if no node's clock runs faster than the client's. So the parties' clock
     /// runs as fast as the fastest clock of a node may run, and jumps whenever any of them jumps.
-    pub(crate) fn occasion(&self) -> Occasion {
-        let drift = if self.weather.process.drift { DRIFT_MAX } else { 1 };
-        Occasion {
+    pub(crate) fn context(&self) -> TurnContext {
+        let drift = if self.scenario.process.drift { DRIFT_MAX } else { 1 };
+        TurnContext {
             now: self.now,
-            clock: self.now * drift.max(self.weather.tenancy.fastest) + self.leapt,
+            clock: self.now * drift.max(self.scenario.tenancy.fastest) + self.leapt,
             members: self.count(),
             faults: self.faults,
             is_hushed: self.is_hushed(),
@@ -42,17 +42,17 @@ impl World {
         self.clients.len() + self.holders.len() + voter
     }
 
-    /// Checks all new decisions against the laws of locks and polls.
+    /// Checks all new decisions against the invariants of locks and polls.
     pub(crate) fn judge_news(&mut self) {
         if self.holders.is_empty() && self.voters.is_empty() {
             return;
         }
-        for news in self.astray.news(&self.checks) {
+        for news in self.divergence.news(&self.checks) {
             if !self.holders.is_empty() {
                 self.judge_beliefs(&news);
             }
             if !self.voters.is_empty() {
-                self.returns.learn(&news, !self.astray.ever());
+                self.poll_checker.learn(&news, !self.divergence.ever());
             }
         }
     }
@@ -61,7 +61,7 @@ impl World {
     pub(crate) fn is_led_astray(&self) -> bool {
         self.machines.iter().any(|machine| {
             let leads = machine.node.as_ref().is_some_and(|node| node.replica().is_leading());
-            leads && self.astray.is_wrong(machine.id)
+            leads && self.divergence.is_wrong(machine.id)
         })
     }
 
@@ -69,8 +69,8 @@ impl World {
     pub(crate) fn reply(&mut self, node: NodeId, busy: u64, outputs: Vec<Output>) {
         for output in outputs {
             if let Output::Draft(draft) = output {
-                self.dues.check(node, draft.slot, &self.checks, &self.weather);
-                let takes = 1 + self.rng.u64(0..self.weather.election_ticks);
+                self.snapshot_schedule.check(node, draft.slot, &self.checks, &self.scenario);
+                let takes = 1 + self.rng.u64(0..self.scenario.election_ticks);
                 self.machine(node).drafts.push_back(draft);
                 self.plan(busy + takes, SimEvent::Keep(node));
                 continue;
@@ -82,7 +82,7 @@ impl World {
                 }
                 (_, None) => continue,
             };
-            let is_told = !self.astray.is_wrong(node) || !divergence::tells_a_state(&output);
+            let is_told = !self.divergence.is_wrong(node) || !divergence::reveals_state(&output);
             if is_told && let Some(holder) = party.checked_sub(self.clients.len()) {
                 self.note_promise(holder, &output);
                 self.note_reply(&output);
@@ -98,9 +98,9 @@ impl World {
 
     pub(crate) fn answered(&mut self, party: usize, output: Output) {
         self.report.reads += u64::from(matches!(output, Output::Answer { result: Ok(_), .. }));
-        let (first_voter, occasion) = (self.place_of_voter(0), self.occasion());
+        let (first_voter, context) = (self.place_of_voter(0), self.context());
         match self.clients.get_mut(party) {
-            Some(client) => client.on_output(output, &occasion, Some(&mut self.history)),
+            Some(client) => client.on_output(output, &context, Some(&mut self.history)),
             None if party < first_voter => {
                 self.answer_holder(party - self.clients.len(), output);
             }
@@ -111,9 +111,9 @@ impl World {
     /// Delivers an answer that may be wrong. Only ordinary clients receive it; for holders and
     /// voters it is lost.
     pub(crate) fn misled(&mut self, party: usize, output: Output) {
-        let occasion = self.occasion();
+        let context = self.context();
         if let Some(client) = self.clients.get_mut(party) {
-            client.on_output(output, &occasion, None);
+            client.on_output(output, &context, None);
         }
     }
 
@@ -126,12 +126,12 @@ impl World {
     }
 
     fn turn_client(&mut self, index: usize) {
-        let wait = 1 + self.rng.u64(0..self.weather.load.request_ticks * 2);
+        let wait = 1 + self.rng.u64(0..self.scenario.load.request_ticks * 2);
         if self.is_hushed() {
             return self.plan(wait, SimEvent::Turn(index));
         }
-        let (occasion, client) = (self.occasion(), &mut self.clients[index]);
-        let events = client.turn(&occasion, &self.weather, &mut self.history, &mut self.rng);
+        let (context, client) = (self.context(), &mut self.clients[index]);
+        let events = client.turn(&context, &self.scenario, &mut self.history, &mut self.rng);
         // The messages travel together, as over one connection, or separately and out of order.
         let is_scattered = self.rng.u8(0..4) == 0;
         let mut delay = self.net.client_delay(&mut self.rng);

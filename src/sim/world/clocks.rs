@@ -2,7 +2,7 @@
 //! elapsed between two ticks (`machine`).
 //!
 //! Each clock has an offset, runs too fast or too slow, and is sometimes set to another time, as
-//! the weather configures. When the faults stop, all clocks are right.
+//! the scenario configures. When the faults stop, all clocks are right.
 
 use fastrand::Rng;
 
@@ -16,7 +16,7 @@ use crate::sim::poll::workload::PollWorkload;
 pub(crate) struct Clocks {
     rng: Rng,
     polling: PollWorkload,
-    hands: Vec<Hand>,
+    errors: Vec<ClockError>,
     are_right: bool,
     /// The latest time that any clock has ever shown.
     latest: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Clocks {
 
 /// The errors of a node's clock: its offset and its speed.
 #[derive(Clone, Copy, Debug)]
-struct Hand {
+struct ClockError {
     /// How far the clock is ahead, in ticks, plus `skew_ticks`, so that the sum is never negative.
     ahead: u64,
     /// How far the clock advances in one tick, in sixteenths of a tick.
@@ -41,10 +41,12 @@ impl Clocks {
     pub(crate) fn new(seed: u64, members: u16, polling: PollWorkload) -> Clocks {
         let mut rng = Rng::with_seed(seed ^ 0x0000_C10C);
         let (slow, fast) = (TRUE_RATE - polling.drift, TRUE_RATE + polling.drift);
-        let hand =
-            |_| Hand { ahead: rng.u64(0..=polling.skew_ticks * 2), rate: rng.u64(slow..=fast) };
-        let hands = (0..members).map(hand).collect();
-        Clocks { rng, polling, hands, are_right: false, latest: 0 }
+        let error = |_| ClockError {
+            ahead: rng.u64(0..=polling.skew_ticks * 2),
+            rate: rng.u64(slow..=fast),
+        };
+        let errors = (0..members).map(error).collect();
+        Clocks { rng, polling, errors, are_right: false, latest: 0 }
     }
 
     pub(crate) fn right(now: u64) -> u64 {
@@ -56,11 +58,11 @@ impl Clocks {
             return Clocks::right(now);
         }
         let PollWorkload { skew_ticks, steps, .. } = self.polling;
-        let hand = &mut self.hands[usize::from(node.0)];
+        let error = &mut self.errors[usize::from(node.0)];
         if steps > 0.0 && self.rng.f64() < steps {
-            hand.ahead = self.rng.u64(0..=skew_ticks * 2);
+            error.ahead = self.rng.u64(0..=skew_ticks * 2);
         }
-        let shown = BEGIN + now * hand.rate / TRUE_RATE + hand.ahead - skew_ticks;
+        let shown = BEGIN + now * error.rate / TRUE_RATE + error.ahead - skew_ticks;
         self.latest = self.latest.max(shown);
         shown
     }

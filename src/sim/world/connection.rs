@@ -28,7 +28,7 @@ pub(crate) type Sent = Vec<(NodeId, Event)>;
 
 /// The circumstances in which a party acts.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Occasion {
+pub(crate) struct TurnContext {
     /// The simulated time.
     pub(crate) now: u64,
     /// The time on the parties' clock, in ticks.
@@ -158,11 +158,11 @@ impl Connection {
     }
 
     /// Runs the session's timers. Sometimes first connects to a random node, as after a timeout.
-    pub(crate) fn wake(&mut self, occasion: &Occasion, rng: &mut Rng) {
+    pub(crate) fn wake(&mut self, context: &TurnContext, rng: &mut Rng) {
         if rng.u8(0..8) == 0 {
-            self.turn_to(NodeId(rng.u16(0..occasion.members)));
+            self.turn_to(NodeId(rng.u16(0..context.members)));
         }
-        let now_ms = occasion.clock * self.tick_ms;
+        let now_ms = context.clock * self.tick_ms;
         if self.is_new {
             self.outbox.extend(self.session.introduction(now_ms));
         } else if self.is_refused {
@@ -172,37 +172,37 @@ impl Connection {
         self.outbox.extend(self.session.overdue(now_ms));
     }
 
-    pub(crate) fn submit(&mut self, body: Bytes, occasion: &Occasion) -> RequestNumber {
-        let (number, message) = self.session.submit(body, occasion.clock * self.tick_ms);
+    pub(crate) fn submit(&mut self, body: Bytes, context: &TurnContext) -> RequestNumber {
+        let (number, message) = self.session.submit(body, context.clock * self.tick_ms);
         self.highest = self.highest.max(number);
         self.outbox.extend(message);
         number
     }
 
     /// Starts a query in place of the previous one.
-    pub(crate) fn query(&mut self, body: Bytes, occasion: &Occasion) {
+    pub(crate) fn query(&mut self, body: Bytes, context: &TurnContext) {
         self.queries.clear();
-        self.outbox.push(self.session.query(body, occasion.clock * self.tick_ms));
+        self.outbox.push(self.session.query(body, context.clock * self.tick_ms));
     }
 
     pub(crate) fn cancel_query(&mut self) {
         self.session.cancel_query();
     }
 
-    pub(crate) fn end(&mut self, occasion: &Occasion) {
+    pub(crate) fn end(&mut self, context: &TurnContext) {
         self.is_ending = true;
-        self.outbox.extend(self.session.end(occasion.clock * self.tick_ms));
+        self.outbox.extend(self.session.end(context.clock * self.tick_ms));
     }
 
     /// Returns the messages that the session has produced since the last call.
-    pub(crate) fn flush(&mut self, occasion: &Occasion, rng: &mut Rng) -> Sent {
+    pub(crate) fn flush(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
         let posts = self.party.posts;
         let by_any = !self.outbox.is_empty() && posts > 0.0 && rng.f64() < posts;
         let (client, target) = (self.id, self.target);
         let messages = std::mem::take(&mut self.outbox).into_iter();
         let event = |message| match message {
             ToNode::Request(request) if by_any => {
-                (NodeId(rng.u16(0..occasion.members)), Event::Post(self.in_ticks(request)))
+                (NodeId(rng.u16(0..context.members)), Event::Post(self.in_ticks(request)))
             }
             ToNode::Request(request) => (target, Event::Request(self.in_ticks(request))),
             ToNode::KeepAlive { id } => (target, Event::KeepAlive { client, id }),
@@ -222,12 +222,12 @@ impl Connection {
     }
 
     /// Passes a node's output to the session, and returns the session's results for its callers.
-    pub(crate) fn hear(&mut self, output: Output, occasion: &Occasion) -> Vec<Delivery> {
+    pub(crate) fn hear(&mut self, output: Output, context: &TurnContext) -> Vec<Delivery> {
         let Some(message) = self.message(output) else { return Vec::new() };
-        let had_lease = self.has_lease(occasion.clock);
-        let (advice, deliveries) = self.session.hear(message, occasion.clock * self.tick_ms);
-        let law = "is over, and was not to end yet";
-        assert!(!(had_lease && self.is_over()), "lease: session {} {law}", self.id);
+        let had_lease = self.has_lease(context.clock);
+        let (advice, deliveries) = self.session.hear(message, context.clock * self.tick_ms);
+        let invariant = "is over, and was not to end yet";
+        assert!(!(had_lease && self.is_over()), "lease: session {} {invariant}", self.id);
         match advice {
             Advice::Refused(Some(leader)) if leader != self.target => self.turn_to(leader),
             Advice::Refused(_) | Advice::Again => self.is_refused = true,

@@ -16,7 +16,7 @@ use fastrand::Rng;
 
 use crate::paxos::{AcceptorState, Incarnation, NodeId, Record, Wal};
 use crate::sim::checks::votes::Store;
-use crate::sim::faults::bit_rot::{self, Rot};
+use crate::sim::faults::bit_rot::{self, BitRot};
 use crate::sim::faults::scenario;
 use crate::storage::wal::Identity;
 use crate::storage::wal::log_codec::{self, DecodedLog, Fault, LogEncoder, Mark};
@@ -29,7 +29,7 @@ pub(crate) struct Disk(Rc<RefCell<DiskState>>);
 struct DiskState {
     node: NodeId,
     rng: Rng,
-    weather: scenario::Disk,
+    scenario: scenario::Disk,
     faults: bool,
     incarnation: Incarnation,
     fingerprint: u32,
@@ -43,7 +43,7 @@ struct DiskState {
     failed: bool,
     /// How long the commits of the current turn took, in ticks.
     busy_ticks: u64,
-    rot: Option<Rot>,
+    rot: Option<BitRot>,
     /// A copy of the whole store, taken at some earlier time.
     backup: Option<Box<Backup>>,
     /// Whether the store was rolled back to its backup. Other nodes remember later votes, so this
@@ -78,16 +78,16 @@ const WATER_EVERY: u32 = 32;
 const BACKUP_EVERY: u32 = 64;
 
 impl Disk {
-    pub(crate) fn new(node: NodeId, seed: u64, weather: scenario::Disk) -> Disk {
-        Disk::of((node, Incarnation(1)), seed, weather)
+    pub(crate) fn new(node: NodeId, seed: u64, scenario: scenario::Disk) -> Disk {
+        Disk::of((node, Incarnation(1)), seed, scenario)
     }
 
     /// Creates the disk of a store that replaces a lost one.
     pub(crate) fn in_place_of(lost: &Disk, seed: u64) -> Disk {
-        let platter = lost.0.borrow();
-        let store = (platter.node, Incarnation(platter.incarnation.0 + 1));
-        let disk = Disk::of(store, seed, platter.weather.clone()).without_vote();
-        disk.0.borrow_mut().faults = platter.faults;
+        let inner = lost.0.borrow();
+        let store = (inner.node, Incarnation(inner.incarnation.0 + 1));
+        let disk = Disk::of(store, seed, inner.scenario.clone()).without_vote();
+        disk.0.borrow_mut().faults = inner.faults;
         disk
     }
 
@@ -104,30 +104,30 @@ impl Disk {
     }
 
     /// Creates the disk of a machine that joins the cluster, and does not vote yet.
-    pub(crate) fn joining(node: NodeId, seed: u64, weather: scenario::Disk) -> Disk {
-        Disk::of((node, Incarnation(1)), seed, weather).without_vote()
+    pub(crate) fn joining(node: NodeId, seed: u64, scenario: scenario::Disk) -> Disk {
+        Disk::of((node, Incarnation(1)), seed, scenario).without_vote()
     }
 
     /// Creates the disk of a store that was formatted as new, although it should have been created
     /// as the replacement of a lost store.
     pub(crate) fn reformatted(lost: &Disk, seed: u64) -> Disk {
-        let platter = lost.0.borrow();
-        let store = (platter.node, Incarnation(platter.incarnation.0 + 1));
-        let disk = Disk::of(store, seed, platter.weather.clone());
+        let inner = lost.0.borrow();
+        let store = (inner.node, Incarnation(inner.incarnation.0 + 1));
+        let disk = Disk::of(store, seed, inner.scenario.clone());
         {
             let mut new = disk.0.borrow_mut();
-            (new.faults, new.is_reformatted) = (platter.faults, true);
+            (new.faults, new.is_reformatted) = (inner.faults, true);
         }
         disk
     }
 
-    fn of((node, incarnation): Store, seed: u64, weather: scenario::Disk) -> Disk {
+    fn of((node, incarnation): Store, seed: u64, scenario: scenario::Disk) -> Disk {
         let fingerprint = Identity::new("sim", node, incarnation).fingerprint();
         Disk(Rc::new(RefCell::new(DiskState {
             node,
             incarnation,
             rng: Rng::with_seed(seed),
-            weather,
+            scenario,
             faults: true,
             fingerprint,
             values: BTreeMap::new(),
@@ -178,8 +178,8 @@ impl Disk {
     }
 
     pub(crate) fn store(&self) -> Store {
-        let platter = self.0.borrow();
-        (platter.node, platter.incarnation)
+        let inner = self.0.borrow();
+        (inner.node, inner.incarnation)
     }
 
     /// Checks that this store may send messages that count towards a quorum.
@@ -189,10 +189,10 @@ impl Disk {
     /// Panics if the store was rolled back, or is empty in place of a lost store that others
     /// remember.
     pub(crate) fn may_be_counted(&self) {
-        let platter = self.0.borrow();
-        let store = (platter.node, platter.incarnation);
-        assert!(!platter.is_rolled_back, "{store:?} was rolled back, and is counted");
-        assert!(!platter.is_reformatted, "{store:?} was never admitted, and is counted");
+        let inner = self.0.borrow();
+        let store = (inner.node, inner.incarnation);
+        assert!(!inner.is_rolled_back, "{store:?} was rolled back, and is counted");
+        assert!(!inner.is_reformatted, "{store:?} was never admitted, and is counted");
     }
 
     /// Returns an independent copy of this disk.
@@ -207,11 +207,11 @@ impl Disk {
 
     /// Replaces the contents with the backup, although other nodes remember later votes.
     pub(crate) fn roll_back(&self) {
-        let platter = &mut *self.0.borrow_mut();
-        if let Some(backup) = platter.backup.take() {
+        let inner = &mut *self.0.borrow_mut();
+        if let Some(backup) = inner.backup.take() {
             let Backup { values, water, image } = *backup;
-            (platter.values, platter.water, platter.image) = (values, water, image);
-            platter.is_rolled_back = true;
+            (inner.values, inner.water, inner.image) = (values, water, image);
+            inner.is_rolled_back = true;
         }
     }
 
@@ -236,10 +236,10 @@ impl Disk {
     /// Whether a recovered state lacks only data that the node can learn again from others. If so,
     /// the recovered state becomes the image of this disk.
     pub(crate) fn is_mended(&self, found: &AcceptorState) -> bool {
-        let platter = &mut *self.0.borrow_mut();
-        let is_mended = found.is_mended(&platter.image);
+        let inner = &mut *self.0.borrow_mut();
+        let is_mended = found.is_mended(&inner.image);
         if is_mended {
-            platter.image = found.clone();
+            inner.image = found.clone();
         }
         is_mended
     }
@@ -250,8 +250,7 @@ impl Disk {
         look: impl FnOnce(&[(NodeId, &AcceptorState)]) -> T,
     ) -> T {
         let platters: Vec<_> = disks.iter().map(|disk| disk.0.borrow()).collect();
-        let images: Vec<_> =
-            platters.iter().map(|platter| (platter.node, &platter.image)).collect();
+        let images: Vec<_> = platters.iter().map(|inner| (inner.node, &inner.image)).collect();
         look(&images)
     }
 
@@ -265,8 +264,8 @@ impl Disk {
     /// Whether a loss that the node did not notice was *impossible* to notice. Such a loss looks
     /// like the end of an unacknowledged commit, and is not covered by the high-water mark.
     pub(crate) fn is_beyond_notice(&self) -> bool {
-        let platter = self.0.borrow();
-        platter.rot.is_some_and(|rot| rot.is_like_a_torn_tail && rot.lowest >= platter.water.next)
+        let inner = self.0.borrow();
+        inner.rot.is_some_and(|rot| rot.is_like_a_torn_tail && rot.lowest >= inner.water.next)
     }
 
     /// Whether the stored values were ever damaged other than by crashes.
@@ -283,11 +282,11 @@ impl DiskState {
     fn write(&mut self, records: &[Record]) -> Result<(), DiskError> {
         assert!(!self.failed, "an error of the disk is final");
         self.wait();
-        if self.happens(self.weather.lies) {
+        if self.happens(self.scenario.lies) {
             return Ok(());
         }
         let writing = self.ledger.write(records);
-        let (power, failing) = (self.weather.power, self.weather.failing);
+        let (power, failing) = (self.scenario.power, self.scenario.failing);
         if self.happens(power) || self.happens(failing) {
             self.failed = true;
             return self.cut_off(writing.first, &writing.values, records);
@@ -314,11 +313,11 @@ impl DiskState {
     }
 
     fn wait(&mut self) {
-        let (commit, stall) = (self.weather.commit_ticks, self.weather.stalled_ticks);
+        let (commit, stall) = (self.scenario.commit_ticks, self.scenario.stalled_ticks);
         if self.faults && commit > 0 {
             self.busy_ticks += self.rng.u64(0..=commit);
         }
-        if self.happens(self.weather.stalls) {
+        if self.happens(self.scenario.stalls) {
             self.busy_ticks += self.rng.u64(0..=stall);
         }
     }

@@ -6,20 +6,20 @@ use fastrand::Rng;
 
 use super::archive::SimArchive;
 use super::disk::Disk;
-use super::state_machine::Room;
+use super::state_machine::SimStateMachine;
 use crate::node::{Draft, Event, Node};
 use crate::paxos::NodeId;
 use crate::rsm::{Flipped, SnapshotStore};
 
 /// A node as it runs in the simulation.
-pub(crate) type Running = Node<Disk, Flipped<Room>>;
+pub(crate) type Running = Node<Disk, Flipped<SimStateMachine>>;
 
 /// The machine of one member, which survives the crashes of its node.
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) id: NodeId,
     pub(crate) node: Option<Running>,
-    pub(crate) shelf: SimArchive,
+    pub(crate) archive: SimArchive,
     /// Snapshots that are being written and are not durable yet.
     pub(crate) drafts: VecDeque<Draft>,
     /// The events that arrived while the node was busy. The node handles all of them in one turn.
@@ -42,11 +42,11 @@ pub(crate) struct Machine {
 pub(crate) const TRUE_RATE: u64 = 16;
 
 impl Machine {
-    pub(crate) fn new(id: NodeId, rate: u64, shelf: SimArchive) -> Machine {
+    pub(crate) fn new(id: NodeId, rate: u64, archive: SimArchive) -> Machine {
         Machine {
             id,
             node: None,
-            shelf,
+            archive,
             drafts: VecDeque::new(),
             inbox: Vec::new(),
             busy_until: 0,
@@ -74,19 +74,19 @@ impl Machine {
         // The oldest unfinished snapshot may have become durable just before the crash, without
         // notice to the node.
         if let Some(draft) = self.drafts.pop_front().filter(|_| rng.bool()) {
-            let kept = self.shelf.store(draft.slot, draft.archive, &draft.bytes);
-            kept.expect("a simulated shelf takes all");
+            let kept = self.archive.store(draft.slot, draft.archive, &draft.bytes);
+            kept.expect("a simulated archive never fails");
         }
         self.drafts.clear();
-        self.shelf.crash();
+        self.archive.crash();
         true
     }
 
     /// Makes the oldest unfinished snapshot durable, and returns the event for the node.
     pub(crate) fn keep_draft(&mut self) -> Option<Event> {
         let draft = self.drafts.pop_front()?;
-        let older = self.shelf.keep(draft.slot, draft.archive, &draft.bytes);
-        Some(Event::Kept(draft.slot, older.expect("a simulated shelf takes all")))
+        let older = self.archive.keep(draft.slot, draft.archive, &draft.bytes);
+        Some(Event::Kept(draft.slot, older.expect("a simulated archive never fails")))
     }
 
     pub(crate) fn is_busy(&self, now: u64) -> bool {

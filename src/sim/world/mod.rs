@@ -1,4 +1,11 @@
-//! The simulated world: machines, links and clients, driven by one queue of events.
+//! The simulated world: machines, links and clients, driven by one `queue` of events.
+//!
+//! - A `machine` runs a real node with a `state_machine` of three services. Its `disk`, `archive`
+//!   and `clocks` are simulated, and it may speak the protocol of earlier `releases`.
+//! - The `network` connects the nodes. In every fourth seed, one node has `slow_links`.
+//! - Each chat `client`, lock holder and voter has a `connection`: the real session of
+//!   [`client`](crate::client), with its retries, low-water mark and lease. The `client_network`
+//!   carries its messages.
 
 pub(super) mod archive;
 pub(super) mod client;
@@ -18,19 +25,19 @@ use fastrand::Rng;
 use super::checks::Checks;
 use super::checks::divergence::Divergence;
 use super::checks::history::History;
-use super::checks::snapshot_schedule::Dues;
+use super::checks::snapshot_schedule::SnapshotSchedule;
 use super::faults::Fault;
-use super::faults::late_duplicates::Kept;
+use super::faults::late_duplicates::LateDuplicates;
 use super::faults::scenario::Scenario;
-use super::faults::stores::{Company, Ghost, Stores};
-use super::lock::checks::Tenants;
+use super::faults::stores::{Ghost, IsolatedLeader, Stores};
+use super::lock::checks::LockChecker;
 use super::lock::holder::Holder;
-use super::poll::checks::Returns;
+use super::poll::checks::PollChecker;
 use super::poll::voter::Voter;
 use super::report::Report;
 use super::report::observer::{self, Shot};
-use super::report::trace::{self, Audience, Line, Trace};
-use super::report::transfer_stats::Brought;
+use super::report::trace::{self, Line, Trace, TraceOutput};
+use super::report::transfer_stats::TransferProgress;
 use crate::node::{self, Event, Output};
 use crate::paxos::{Envelope, Message, Network, NodeId, Pledged, Released};
 use crate::wire::codec;
@@ -41,10 +48,10 @@ use disk::Disk;
 use machine::{Machine, TRUE_RATE};
 use network::Net;
 use queue::{Queue, SimEvent};
-use state_machine::Seen;
+use state_machine::ChatSummary;
 
 pub(super) struct World {
-    pub(super) weather: Scenario,
+    pub(super) scenario: Scenario,
     pub(super) rng: Rng,
     pub(super) now: u64,
     /// The sum of all jumps ahead of the nodes' clocks.
@@ -57,19 +64,19 @@ pub(super) struct World {
     pub(super) stores: Stores,
     pub(super) ghosts: Vec<Ghost>,
     /// The leader that the ghost can reach, while a ghost runs in place of its node.
-    pub(super) haunting: Option<Company>,
+    pub(super) haunting: Option<IsolatedLeader>,
     pub(super) clients: Vec<Client>,
     pub(super) holders: Vec<Holder>,
-    pub(super) tenants: Tenants,
+    pub(super) lock_checker: LockChecker,
     pub(super) voters: Vec<Voter>,
-    pub(super) returns: Returns,
+    pub(super) poll_checker: PollChecker,
     pub(super) clocks: Clocks,
     pub(super) net: Net,
-    pub(super) kept: Kept,
-    pub(super) history: History<Seen>,
+    pub(super) late_duplicates: LateDuplicates,
+    pub(super) history: History<ChatSummary>,
     pub(super) checks: Checks,
-    pub(super) dues: Dues,
-    pub(super) astray: Divergence,
+    pub(super) snapshot_schedule: SnapshotSchedule,
+    pub(super) divergence: Divergence,
     pub(super) trace: Trace,
     pub(super) faults: bool,
     pub(super) report: Report,
@@ -79,7 +86,7 @@ pub(super) struct World {
 struct Gate<'a> {
     now: u64,
     from: &'a Disk,
-    shelf: &'a SimArchive,
+    archive: &'a SimArchive,
     stores: &'a Stores,
     checks: &'a mut Checks,
     passed: Vec<(u64, Envelope)>,
@@ -88,30 +95,34 @@ struct Gate<'a> {
 impl Network for Gate<'_> {
     fn send(&mut self, released: Released) {
         let departs = self.now + self.from.busy();
-        self.checks.committed(self.from, self.shelf);
+        self.checks.committed(self.from, self.archive);
         for envelope in released.into_messages() {
-            self.checks.released((self.from, self.shelf), self.stores, &envelope);
+            self.checks.released((self.from, self.archive), self.stores, &envelope);
             self.passed.push((departs, envelope));
         }
     }
 }
 
 impl World {
-    pub(super) fn new(seed: u64, weather: Scenario, audience: impl Into<Audience>) -> World {
-        let (members, clients) = (weather.members, weather.load.clients);
-        let machines_max = weather.machines();
+    pub(super) fn new(
+        seed: u64,
+        scenario: Scenario,
+        trace_output: impl Into<TraceOutput>,
+    ) -> World {
+        let (members, clients) = (scenario.members, scenario.load.clients);
+        let machines_max = scenario.machines();
         let mut rng = Rng::with_seed(seed ^ 0x5EED);
-        let rate = |rng: &mut Rng| match weather.process.drift {
+        let rate = |rng: &mut Rng| match scenario.process.drift {
             true => rng.u64(TRUE_RATE / 4..=TRUE_RATE * 4),
             false => TRUE_RATE,
         };
         let machine = |id| {
-            let shelf = SimArchive::new(seed ^ u64::from(id) << 32, weather.disk.flips);
-            Machine::new(NodeId(id), rate(&mut rng), shelf)
+            let archive = SimArchive::new(seed ^ u64::from(id) << 32, scenario.disk.flips);
+            Machine::new(NodeId(id), rate(&mut rng), archive)
         };
         let machines = (0..members).map(machine).collect();
         let disk = |id: u16| {
-            let mut own = weather.disk.clone();
+            let mut own = scenario.disk.clone();
             own.commit_ticks *= if own.uneven { rng.u64(1..=10) } else { 1 };
             Disk::new(NodeId(id), rng.u64(..), own)
         };
@@ -122,28 +133,28 @@ impl World {
             haunting: None,
             disks,
             machines,
-            clients: (0..clients).map(|id| Client::new(id, &weather)).collect(),
+            clients: (0..clients).map(|id| Client::new(id, &scenario)).collect(),
             holders: Vec::new(),
-            tenants: Tenants::default(),
+            lock_checker: LockChecker::default(),
             voters: Vec::new(),
-            returns: Returns::default(),
-            clocks: Clocks::new(seed, machines_max, weather.polling),
-            net: Net::new(machines_max, weather.election_ticks, weather.network.clone())
+            poll_checker: PollChecker::default(),
+            clocks: Clocks::new(seed, machines_max, scenario.polling),
+            net: Net::new(machines_max, scenario.election_ticks, scenario.network.clone())
                 .with_bandwidth(seed),
-            kept: Kept::new(weather.network.kept),
+            late_duplicates: LateDuplicates::new(scenario.network.kept),
             rng: Rng::with_seed(seed ^ 0xC0FFEE),
             now: 0,
             leapt: 0,
             hushed_until: 0,
             queue: Queue::default(),
             history: History::new(),
-            checks: Checks::new(&weather),
-            dues: Dues::default(),
-            astray: Divergence::new(seed, &weather),
-            trace: Trace::new(seed, audience.into()),
+            checks: Checks::new(&scenario),
+            snapshot_schedule: SnapshotSchedule::default(),
+            divergence: Divergence::new(seed, &scenario),
+            trace: Trace::new(seed, trace_output.into()),
             faults: true,
             report: Report::default(),
-            weather,
+            scenario,
         };
         for node in world.members() {
             world.restart(node);
@@ -152,7 +163,7 @@ impl World {
         for client in 0..world.clients.len() {
             // Some clients begin late, after the leader has changed.
             let late =
-                if world.rng.bool() { world.rng.u64(0..world.weather.storm_ticks) } else { 0 };
+                if world.rng.bool() { world.rng.u64(0..world.scenario.storm_ticks) } else { 0 };
             world.plan(1 + late, SimEvent::Turn(client));
         }
         Fault::ALL.into_iter().for_each(|fault| world.plan_fault(fault));
@@ -174,15 +185,15 @@ impl World {
         &self.disks[usize::from(node.0)]
     }
 
-    pub(super) fn plan(&mut self, after: u64, happening: SimEvent) {
-        self.queue.push(self.now + after, happening);
+    pub(super) fn plan(&mut self, after: u64, event: SimEvent) {
+        self.queue.push(self.now + after, event);
     }
 
     pub(super) fn next(&mut self) {
-        let (at, happening) = self.queue.pop().expect("ticks never end");
+        let (at, event) = self.queue.pop().expect("ticks never end");
         self.now = at;
         self.report.events += 1;
-        match happening {
+        match event {
             SimEvent::Deliver(envelope) => self.deliver(*envelope),
             SimEvent::Receiving { from, to } => self.receiving(from, to),
             SimEvent::Ask(node, event) => self.asked(self.in_place_of(node), *event),
@@ -192,7 +203,7 @@ impl World {
             SimEvent::Wake(node) => self.wake(node),
             SimEvent::Keep(node) => {
                 if let Some(event) = self.machine(node).keep_draft() {
-                    self.report.copies += u64::from(self.weather.is_witness(node));
+                    self.report.copies += u64::from(self.scenario.is_witness(node));
                     self.after_question(node);
                     self.arrive(node, event);
                 }
@@ -214,7 +225,7 @@ impl World {
     }
 
     fn tick(&mut self, node: NodeId) {
-        self.plan(1 + self.weather.election_ticks / 16, SimEvent::Tick(node));
+        self.plan(1 + self.scenario.election_ticks / 16, SimEvent::Tick(node));
         let now = self.now;
         let machine = self.machine(node);
         if machine.node.is_some() && !machine.is_busy(now) {
@@ -250,7 +261,7 @@ impl World {
     fn deliver(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from, envelope.to);
         if let Message::Recall(recall) = &envelope.message
-            && self.weather.process.released.contains(&to.0)
+            && self.scenario.process.released.contains(&to.0)
         {
             let (incarnation, others) = (recall.incarnation, Vec::new());
             let message = Pledged { incarnation, pledges: 0, others }.into();
@@ -308,13 +319,13 @@ impl World {
             observer::shoot(camera, Shot::Turn(self.now, node, &events));
         }
         let events = self.with_protocols(node, events);
-        let Machine { node: running, shelf, .. } = &mut self.machines[index];
+        let Machine { node: running, archive, .. } = &mut self.machines[index];
         let Some(running) = running.as_mut() else { return };
-        let brought = Brought::by(running);
-        let told = (!is_ghost).then(|| self.astray.overhear(running, &events));
+        let progress = TransferProgress::by(running);
+        let told = (!is_ghost).then(|| self.divergence.overhear(running, &events));
         let (checks, stores) = (&mut self.checks, &self.stores);
         let (from, passed) = (&self.disks[index], Vec::new());
-        let mut gate = Gate { now: self.now, from, shelf, stores, checks, passed };
+        let mut gate = Gate { now: self.now, from, archive, stores, checks, passed };
         let outcome = running.handle(events, &mut gate);
         let passed = gate.passed;
         if let Some(camera) = &camera {
@@ -322,15 +333,15 @@ impl World {
             self.disks[index]
                 .inspect(|disk| observer::shoot(camera, Shot::Done(node, replica, disk)));
         }
-        self.checks.committed(&self.disks[index], shelf);
+        self.checks.committed(&self.disks[index], archive);
         let busy = self.disks[index].take_busy();
         let failed = match outcome {
             Ok(outputs) => {
                 self.checks.after(running);
-                brought.count(running, &mut self.report);
+                progress.count(running, &mut self.report);
                 if let Some(told) = &told {
-                    self.astray.after(running, &self.checks);
-                    self.astray.goes_on(running, told);
+                    self.divergence.after(running, &self.checks);
+                    self.divergence.goes_on(running, told);
                 }
                 let applied = running.applied();
                 for output in &outputs {
@@ -365,8 +376,8 @@ impl World {
             return self.show_lost([&Event::Message(envelope)]);
         }
         self.note_end(&envelope);
-        if let Some(old) = self.kept.pass(&mut self.rng, &envelope) {
-            let delay = 1 + self.rng.u64(0..self.weather.network.delay_ticks * 2);
+        if let Some(old) = self.late_duplicates.pass(&mut self.rng, &envelope) {
+            let delay = 1 + self.rng.u64(0..self.scenario.network.delay_ticks * 2);
             self.plan(departs - self.now + delay, SimEvent::Deliver(Box::new(old)));
         }
         if self.goes_apart(&envelope) {
@@ -380,7 +391,7 @@ impl World {
         // A wrong snapshot would make its receivers wrong, and no node could detect it, so the
         // message is dropped.
         let is_snapshot = matches!(envelope.message, Message::Transfer(_));
-        if is_snapshot && self.astray.is_wrong(envelope.from) {
+        if is_snapshot && self.divergence.is_wrong(envelope.from) {
             return;
         }
         let (kind, from) = (&envelope.message, envelope.from);

@@ -16,7 +16,7 @@ use crate::wire::codec;
 #[derive(Debug)]
 pub(crate) struct Net {
     members: u16,
-    weather: scenario::Network,
+    scenario: scenario::Network,
     election_ticks: u64,
     links: Vec<Link>,
     pub(crate) chunks: Chunks,
@@ -47,7 +47,7 @@ struct Link {
 #[derive(Clone, Copy, Debug)]
 struct Throttle {
     bytes_per_tick: f64,
-    /// The delay that the link adds to that of the weather.
+    /// The delay that the link adds to that of the scenario.
     delay_ticks: u64,
     /// The time at which the link has transmitted its queue.
     idle_at: f64,
@@ -60,17 +60,17 @@ const QUEUE_ELECTIONS: u64 = 16;
 const HELD_ELECTIONS: u64 = 40;
 
 impl Net {
-    pub(crate) fn new(members: u16, election_ticks: u64, weather: scenario::Network) -> Net {
+    pub(crate) fn new(members: u16, election_ticks: u64, scenario: scenario::Network) -> Net {
         let links = vec![Link::default(); usize::from(members) * usize::from(members)];
-        Net { members, weather, election_ticks, links, chunks: Chunks::default() }
+        Net { members, scenario, election_ticks, links, chunks: Chunks::default() }
     }
 
     /// Draws the bandwidth of a seed. In every fourth seed, the links of one node carry 4 to 64 kB
     /// in an election timeout. A network without faults has no such limit.
     pub(crate) fn with_bandwidth(mut self, seed: u64) -> Net {
         let rng = &mut Rng::with_seed(seed ^ 0xBA2D_71D7);
-        // Each drawn weather has a duration for cuts, even if it has no cuts.
-        let is_drawn = self.weather.heal_ticks > 0;
+        // Each drawn scenario has a duration for cuts, even if it has no cuts.
+        let is_drawn = self.scenario.heal_ticks > 0;
         if is_drawn && rng.u8(0..4) == 0 {
             let bytes_per_tick = 4000.0 * 16f64.powf(rng.f64()) / self.election_ticks as f64;
             self.throttle(NodeId(rng.u16(0..self.members)), bytes_per_tick, 0);
@@ -132,8 +132,8 @@ impl Net {
 
     /// Returns the delay of a message between a client and a node, or `None` if it is lost.
     pub(crate) fn client_delay(&self, rng: &mut Rng) -> Option<u64> {
-        let lost = self.weather.loss > 0.0 && rng.f64() < self.weather.loss;
-        (!lost).then(|| 1 + rng.u64(0..self.weather.delay_ticks))
+        let lost = self.scenario.loss > 0.0 && rng.f64() < self.scenario.loss;
+        (!lost).then(|| 1 + rng.u64(0..self.scenario.delay_ticks))
     }
 
     /// Cuts a node off from all others until the given time.
@@ -163,7 +163,7 @@ impl Net {
 
     /// Cuts some links for a while: a node, a group, or single directions. Returns a description.
     pub(crate) fn cut(&mut self, rng: &mut Rng, lone: NodeId, until: u64) -> &'static str {
-        let one_way = self.weather.one_way;
+        let one_way = self.scenario.one_way;
         match rng.u8(0..4) {
             0 => {
                 let lone = lone.0;
@@ -217,7 +217,7 @@ impl Net {
 
     #[cfg(test)]
     pub(crate) fn set_loss(&mut self, share: f64) {
-        self.weather.loss = share;
+        self.scenario.loss = share;
     }
 
     /// Ends all faults of the network, and limits its delays.
@@ -227,14 +227,14 @@ impl Net {
             link.clogged_until = 0;
             link.throttle = None;
         }
-        self.weather.loss = 0.0;
-        self.weather.duplicates = 0.0;
-        self.weather.held = 0.0;
-        self.weather.delay_ticks = self.weather.delay_ticks.min(1 + election_ticks / 16);
+        self.scenario.loss = 0.0;
+        self.scenario.duplicates = 0.0;
+        self.scenario.held = 0.0;
+        self.scenario.delay_ticks = self.scenario.delay_ticks.min(1 + election_ticks / 16);
     }
 
     fn now(&self) -> Network {
-        let scenario::Network { loss, duplicates, held, delay_ticks, .. } = self.weather;
+        let scenario::Network { loss, duplicates, held, delay_ticks, .. } = self.scenario;
         Network { loss, duplicates, held, delay_ticks }
     }
 
@@ -255,7 +255,7 @@ impl Net {
 
 impl Link {
     /// Returns the arrival times of the first and the last byte of a message, without the delay of
-    /// the weather. Returns `None` if the queue is full.
+    /// the scenario. Returns `None` if the queue is full.
     fn transmit(&mut self, departs: u64, envelope: &Envelope, election: u64) -> Option<(u64, u64)> {
         let Some(throttle) = &mut self.throttle else { return Some((departs, departs)) };
         let begins = throttle.idle_at.max(departs as f64);

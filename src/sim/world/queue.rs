@@ -51,13 +51,13 @@ pub(crate) struct Queue {
 
 impl Queue {
     /// Plans an event at the given time, after all earlier plans for the same time.
-    pub(crate) fn push(&mut self, at: u64, happening: SimEvent) {
+    pub(crate) fn push(&mut self, at: u64, event: SimEvent) {
         self.order += 1;
-        self.planned.push(Reverse(Planned { at, order: self.order, happening }));
+        self.planned.push(Reverse(Planned { at, order: self.order, event }));
     }
 
     pub(crate) fn pop(&mut self) -> Option<(u64, SimEvent)> {
-        self.planned.pop().map(|Reverse(planned)| (planned.at, planned.happening))
+        self.planned.pop().map(|Reverse(planned)| (planned.at, planned.event))
     }
 }
 
@@ -65,7 +65,7 @@ impl Queue {
 struct Planned {
     at: u64,
     order: u64,
-    happening: SimEvent,
+    event: SimEvent,
 }
 
 impl PartialEq for Planned {

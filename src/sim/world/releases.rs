@@ -8,7 +8,7 @@ use crate::wire::protocol::{CHANGING, NEWEST, OLDEST, Since};
 
 impl World {
     fn protocol(&self, node: NodeId) -> u16 {
-        if self.weather.process.released.contains(&node.0) { OLDEST } else { NEWEST }
+        if self.scenario.process.released.contains(&node.0) { OLDEST } else { NEWEST }
     }
 
     /// Whether the receiver knows this kind of message. Older releases are not sent newer kinds,
@@ -30,7 +30,7 @@ impl World {
     /// Restarts a node with today's release, unless it runs that already.
     pub(crate) fn upgrade(&mut self, node: NodeId) {
         if self.is_earlier_release(node) {
-            self.weather.process.released.retain(|it| *it != node.0);
+            self.scenario.process.released.retain(|it| *it != node.0);
             self.crash(node, "is upgraded");
         }
     }

@@ -72,7 +72,7 @@ impl World {
     pub(crate) fn route(&mut self, departs: u64, envelope: &Envelope) -> Vec<u64> {
         let (from, to) = (envelope.from, envelope.to);
         // A ghost asks and answers beside its successor. Chunks of a wrong state are dropped later.
-        if !self.ghosts.is_empty() || self.is_ghost(from) || self.astray.is_wrong(from) {
+        if !self.ghosts.is_empty() || self.is_ghost(from) || self.divergence.is_wrong(from) {
             self.net.chunks.exempt(envelope);
         }
         let route = self.net.route(&mut self.rng, departs, envelope);

@@ -19,9 +19,9 @@ use crate::sim::poll::archive;
 use crate::wire::codec;
 
 #[derive(Debug, Default)]
-pub(crate) struct Room {
+pub(crate) struct SimStateMachine {
     chat: Chat,
-    seen: Seen,
+    seen: ChatSummary,
     locks: Locks,
     polls: Polls,
 }
@@ -38,7 +38,7 @@ const OF_POLLS: u8 = 0xFE;
 const SEAL: u8 = 0;
 
 /// The first session id of lock holders, and the number of ids for each. Clients have smaller ids.
-const TENANT: u128 = 1 << 32;
+const HOLDERS: u128 = 1 << 32;
 
 /// The first session id of voters. Each voter has as many ids as a lock holder.
 const VOTERS: u128 = 1 << 60;
@@ -56,7 +56,7 @@ const VOTERS: u128 = 1 << 60;
     serde::Serialize,
     serde::Deserialize,
 )]
-pub(crate) struct Seen {
+pub(crate) struct ChatSummary {
     /// The slot after the last message.
     pub(crate) slots: Slot,
     pub(crate) count: u64,
@@ -84,12 +84,12 @@ pub(crate) fn as_of_locks(command: &[u8]) -> Option<Ask> {
 
 /// Returns the id of a holder's session. `begun` counts the holder's earlier sessions.
 pub(crate) fn tenant(holder: usize, begun: u64) -> ClientId {
-    ClientId(TENANT * (holder as u128 + 1) + u128::from(begun))
+    ClientId(HOLDERS * (holder as u128 + 1) + u128::from(begun))
 }
 
 /// Returns the index of the lock holder that owns this session, if any.
 pub(crate) fn holder(session: ClientId) -> Option<usize> {
-    ((session.0 / TENANT) as usize).checked_sub(1).filter(|_| session.0 < VOTERS)
+    ((session.0 / HOLDERS) as usize).checked_sub(1).filter(|_| session.0 < VOTERS)
 }
 
 /// Returns the command that sends this request to the poll service.
@@ -110,12 +110,12 @@ pub(crate) fn as_of_polls(command: &[u8]) -> Option<poll::Ask> {
 
 /// Returns the id of a voter's session. `begun` counts the voter's earlier sessions.
 pub(crate) fn attendance(voter: usize, begun: u64) -> ClientId {
-    ClientId(VOTERS + TENANT * voter as u128 + u128::from(begun))
+    ClientId(VOTERS + HOLDERS * voter as u128 + u128::from(begun))
 }
 
 /// Returns the index of the voter that owns this session, if any.
 pub(crate) fn voter(session: ClientId) -> Option<usize> {
-    session.0.checked_sub(VOTERS).map(|above| (above / TENANT) as usize)
+    session.0.checked_sub(VOTERS).map(|above| (above / HOLDERS) as usize)
 }
 
 /// Returns the session that this output concerns, or `None` for answers to queries.
@@ -131,11 +131,11 @@ pub(crate) fn whose(output: &Output) -> Option<ClientId> {
     }
 }
 
-impl Seen {
+impl ChatSummary {
     /// Returns the summary after one more message.
-    pub(crate) fn then(self, at: Option<Slot>, command: &[u8]) -> Seen {
+    pub(crate) fn then(self, at: Option<Slot>, command: &[u8]) -> ChatSummary {
         let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-        Seen {
+        ChatSummary {
             slots: at.map_or(self.slots, Slot::next),
             count: self.count + 1,
             hash: command.iter().fold(self.hash.rotate_left(1), mix),
@@ -143,12 +143,12 @@ impl Seen {
     }
 
     /// Decodes the summary from a reply.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Seen> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<ChatSummary> {
         codec::decode(bytes).ok()
     }
 }
 
-impl StateMachine for Room {
+impl StateMachine for SimStateMachine {
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
         match command.split_first() {
             Some((&OF_LOCKS, ask)) => return self.locks.apply(context, ask),
@@ -200,7 +200,7 @@ impl StateMachine for Room {
 
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         let without_polls = |(seen, locks)| (seen, locks, Polls::default().snapshot());
-        let (seen, locks, polls): (Seen, Vec<u8>, Vec<u8>) = codec::decode(snapshot)
+        let (seen, locks, polls): (ChatSummary, Vec<u8>, Vec<u8>) = codec::decode(snapshot)
             .or_else(|_| codec::decode(snapshot).map(without_polls))
             .map_err(|error| error.to_string())?;
         self.seen = seen;
@@ -210,7 +210,7 @@ impl StateMachine for Room {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum ChatInput {
     /// Sends a chat message.
     Say(ClientId, RequestNumber),
     /// Reads the summary of all messages.
@@ -218,23 +218,23 @@ pub(crate) enum Asked {
 }
 
 /// The sequential model of the chat room, for the linearizability checkers.
-impl Model for Seen {
-    type Input = Asked;
-    type Output = Seen;
+impl Model for ChatSummary {
+    type Input = ChatInput;
+    type Output = ChatSummary;
 
-    fn apply(&mut self, at: Option<Slot>, asked: &Asked) -> Seen {
-        if let Asked::Say(client, number) = asked {
+    fn apply(&mut self, at: Option<Slot>, asked: &ChatInput) -> ChatSummary {
+        if let ChatInput::Say(client, number) = asked {
             *self = self.then(at, &message(*client, *number));
         }
         *self
     }
 
-    fn is_read(asked: &Asked) -> bool {
-        matches!(asked, Asked::Read)
+    fn is_read(asked: &ChatInput) -> bool {
+        matches!(asked, ChatInput::Read)
     }
 
     /// Ignores the slots, because the search does not know them.
-    fn agrees(computed: &Seen, told: &Seen) -> bool {
+    fn agrees(computed: &ChatSummary, told: &ChatSummary) -> bool {
         (computed.count, computed.hash) == (told.count, told.hash)
     }
 }

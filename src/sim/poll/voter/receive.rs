@@ -2,24 +2,24 @@
 
 use fastrand::Rng;
 
-use super::{Look, Voter};
+use super::{PendingQuery, Voter};
 use crate::client::stepped::Delivery;
 use crate::node::Output;
 use crate::paxos::RequestNumber;
 use crate::services::poll::{Answer, Ask, PollId, Row, Said, ServiceMessage, Told};
-use crate::sim::world::connection::Occasion;
+use crate::sim::world::connection::TurnContext;
 
 impl Voter {
-    pub(in crate::sim) fn hear(&mut self, output: Output, occasion: &Occasion, rng: &mut Rng) {
-        let now = occasion.now;
+    pub(in crate::sim) fn hear(&mut self, output: Output, context: &TurnContext, rng: &mut Rng) {
+        let now = context.now;
         if self.is_dead || now < self.away_until {
             return;
         }
-        for delivery in self.connection.hear(output, occasion) {
+        for delivery in self.connection.hear(output, context) {
             match delivery {
                 Delivery::Reply(number, reply) => self.on_reply(number, reply.body.as_deref(), now),
                 Delivery::Answer(body) => {
-                    let look = self.mind.reading.take().expect("one answer for each query");
+                    let look = self.memory.reading.take().expect("one answer for each query");
                     self.on_answer(look, &body, now, rng);
                 }
                 Delivery::Notice(notice) => self.on_told(&notice.body, now, rng),
@@ -32,19 +32,20 @@ impl Voter {
         }
     }
 
-    fn on_answer(&mut self, look: Look, body: &[u8], now: u64, rng: &mut Rng) {
+    fn on_answer(&mut self, look: PendingQuery, body: &[u8], now: u64, rng: &mut Rng) {
         match (look, Answer::decode(body).expect("the polls' own words")) {
-            (Look::Results, Answer::Page { rows, next }) => {
-                self.mind.next = Some(if next.is_some() { Look::Results } else { Look::Open });
+            (PendingQuery::Results, Answer::Page { rows, next }) => {
+                self.memory.next =
+                    Some(if next.is_some() { PendingQuery::Results } else { PendingQuery::Open });
                 self.write(&rows, next, now, rng);
             }
-            (Look::Open, Answer::Open(rows)) => {
-                self.mind.open.retain(|poll, _| rows.iter().any(|row| row.poll == *poll));
+            (PendingQuery::Open, Answer::Open(rows)) => {
+                self.memory.open.retain(|poll, _| rows.iter().any(|row| row.poll == *poll));
                 rows.iter().for_each(|row| self.on_open(row.poll, row.own, rng));
             }
-            (Look::All, Answer::Open(rows)) => {
+            (PendingQuery::All, Answer::Open(rows)) => {
                 let for_ever = rows.iter().filter(|row| row.closes_ms.is_none());
-                self.mind.to_close = for_ever.map(|row| row.poll).collect();
+                self.memory.to_close = for_ever.map(|row| row.poll).collect();
             }
             (_, answer) => panic!("{look:?} is answered with {answer:?}"),
         }
@@ -63,22 +64,22 @@ impl Voter {
             if tally.poll > self.last() {
                 self.file.push(tally);
             }
-            self.mind.seen = row.poll;
-            self.mind.open.remove(&row.poll);
+            self.memory.seen = row.poll;
+            self.memory.open.remove(&row.poll);
         }
-        self.mind.seen = next.unwrap_or(self.mind.seen);
+        self.memory.seen = next.unwrap_or(self.memory.seen);
     }
 
     /// Handles an open poll that asks this voter. `own` is the voter's recorded answer, if any.
     fn on_open(&mut self, poll: PollId, own: Option<bool>, rng: &mut Rng) {
-        self.mind.last = self.mind.last.max(poll);
+        self.memory.last = self.memory.last.max(poll);
         if own.is_some() {
-            self.mind.open.insert(poll, None);
+            self.memory.open.insert(poll, None);
             return;
         }
         let is_silent = self.polling.silent > 0.0 && rng.f64() < self.polling.silent;
         let answer = (!is_silent).then(|| rng.bool());
-        let given = self.mind.open.entry(poll).or_insert(answer);
+        let given = self.memory.open.entry(poll).or_insert(answer);
         *given = given.or(answer);
     }
 
@@ -87,24 +88,24 @@ impl Voter {
             panic!("request {number} is forgotten, and its reply never came");
         };
         let said = Said::decode(body).expect("the polls' own words");
-        if let Some((_, ask)) = self.mind.call.take_if(|(call, _)| *call == number) {
+        if let Some((_, ask)) = self.memory.call.take_if(|(call, _)| *call == number) {
             self.on_said(ask, &said, now);
         }
     }
 
     fn on_said(&mut self, ask: Ask, said: &Said, now: u64) {
         match (ask, said) {
-            (Ask::Join { .. }, Said::Joined) => self.mind.is_joined = true,
+            (Ask::Join { .. }, Said::Joined) => self.memory.is_joined = true,
             (Ask::Vote { poll, .. }, Said::Recorded { .. }) => {
-                self.mind.open.insert(poll, None);
+                self.memory.open.insert(poll, None);
             }
             (Ask::Vote { poll, .. }, Said::Closed { .. }) => {
-                self.mind.open.remove(&poll);
-                self.mind.next = Some(Look::Results);
+                self.memory.open.remove(&poll);
+                self.memory.next = Some(PendingQuery::Results);
             }
-            (Ask::Confirm { up_to, .. }, Said::Confirmed) => self.mind.confirmed = up_to,
-            (_, Said::Opened { poll, .. }) => self.mind.last = self.mind.last.max(*poll),
-            (Ask::Vote { .. } | Ask::Confirm { .. }, Said::NotJoined) if self.mind.is_joined => {
+            (Ask::Confirm { up_to, .. }, Said::Confirmed) => self.memory.confirmed = up_to,
+            (_, Said::Opened { poll, .. }) => self.memory.last = self.memory.last.max(*poll),
+            (Ask::Vote { .. } | Ask::Confirm { .. }, Said::NotJoined) if self.memory.is_joined => {
                 self.crash(now);
             }
             (ask @ (Ask::Join { .. } | Ask::Confirm { .. }), said) => {
@@ -130,9 +131,9 @@ impl Voter {
         match Told::decode(body).expect("the polls' own words") {
             Told::Asked { poll, .. } => {
                 self.on_open(poll, None, rng);
-                self.mind.next = Some(Look::Results);
+                self.memory.next = Some(PendingQuery::Results);
             }
-            Told::Result(_) => self.mind.next = Some(Look::Results),
+            Told::Result(_) => self.memory.next = Some(PendingQuery::Results),
             Told::Voted { .. } | Told::Office(_) => (),
             Told::TakenOver => self.crash(now),
         }

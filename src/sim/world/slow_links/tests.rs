@@ -76,18 +76,18 @@ impl Cluster {
         let open = |id| {
             let timing = Timing::from_election(ELECTION);
             let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
-            let shelf = SimArchive::new(0, 0.0);
-            let files = RecoveredFiles { shelf: shelf.clone_box(), snapshots: Vec::new(), pace };
+            let archive = SimArchive::new(0, 0.0);
+            let files = RecoveredFiles { shelf: archive.clone_box(), snapshots: Vec::new(), pace };
             let node = Node::open(config, MemoryWal::default(), files, Padded(state_bytes));
-            (node.expect("an empty store"), shelf)
+            (node.expect("an empty store"), archive)
         };
-        let mut weather = Scenario::calm(3, ELECTION).network;
-        weather.delay_ticks = 1;
+        let mut scenario = Scenario::calm(3, ELECTION).network;
+        scenario.delay_ticks = 1;
         let mut cluster = Cluster {
             now: 0,
             nodes: (0..3).map(open).collect(),
             away: None,
-            net: Net::new(3, ELECTION, weather),
+            net: Net::new(3, ELECTION, scenario),
             rng: Rng::with_seed(0),
             arrivals: BTreeMap::new(),
             parts: BTreeMap::new(),
@@ -111,12 +111,12 @@ impl Cluster {
             }
             return;
         }
-        let ((node, shelf), mut sent) = (&mut self.nodes[usize::from(id.0)], Sent::default());
+        let ((node, archive), mut sent) = (&mut self.nodes[usize::from(id.0)], Sent::default());
         let mut events = vec![event];
         while !events.is_empty() {
             for output in node.handle(std::mem::take(&mut events), &mut sent).expect("no fault") {
                 if let Output::Draft(draft) = output {
-                    let older = shelf.keep(draft.slot, draft.archive, &draft.bytes);
+                    let older = archive.keep(draft.slot, draft.archive, &draft.bytes);
                     events.push(Event::Kept(draft.slot, older.expect("no fault")));
                 }
             }

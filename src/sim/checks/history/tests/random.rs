@@ -12,7 +12,7 @@ enum Stage {
 
 /// A ledger that several clients use at once. Each operation takes effect at a random moment
 /// between its invocation and its answer. Now and then a client disappears for ever.
-struct Room {
+struct ConcurrentLedger {
     rng: Rng,
     history: History<Ledger>,
     ledger: Ledger,
@@ -23,9 +23,9 @@ struct Room {
     crashes_left: usize,
 }
 
-impl Room {
+impl ConcurrentLedger {
     fn fill(seed: u64, operations: usize, clients: usize) -> History<Ledger> {
-        let mut room = Room {
+        let mut concurrent = ConcurrentLedger {
             rng: Rng::with_seed(seed),
             history: History::new(),
             ledger: Ledger::default(),
@@ -36,12 +36,12 @@ impl Room {
             crashes_left: WIDTH_MAX - clients,
         };
         let mut now = 0;
-        while room.history.operations().len() < operations {
-            now += room.rng.u64(0..3);
-            let client = room.rng.usize(0..clients);
-            room.step(now, client);
+        while concurrent.history.operations().len() < operations {
+            now += concurrent.rng.u64(0..3);
+            let client = concurrent.rng.usize(0..clients);
+            concurrent.step(now, client);
         }
-        room.history
+        concurrent.history
     }
 
     fn step(&mut self, now: u64, client: usize) {
@@ -86,7 +86,7 @@ impl Room {
 #[test]
 fn whatever_a_real_object_did_passes_at_the_first_attempt() {
     for seed in 0..500 {
-        let history = Room::fill(seed, 200, 1 + (seed % 6) as usize);
+        let history = ConcurrentLedger::fill(seed, 200, 1 + (seed % 6) as usize);
         let witness = history.check_witness(Ledger::default());
         assert_eq!(witness, Ok(()), "seed {seed}");
         let telling = |one: &&Operation<Ledger>| one.at().is_some();
@@ -102,7 +102,7 @@ fn whatever_a_real_object_did_passes_at_the_first_attempt() {
 fn the_search_needs_no_slots() {
     let mut judged = 0;
     for seed in 0..100 {
-        let mut history = Room::fill(seed, 60, 3);
+        let mut history = ConcurrentLedger::fill(seed, 60, 3);
         for operation in &mut history.operations {
             operation.decided.clear();
             operation.answer.iter_mut().for_each(|answer| answer.at = Slot(0));
@@ -139,7 +139,7 @@ fn refused(damage: impl Fn(&mut Rng, &mut History<Ledger>) -> bool) -> (u32, u32
     let (mut damaged, mut witness, mut search, mut unjudged) = (0, 0, 0, 0);
     for seed in 0.. {
         let mut rng = Rng::with_seed(seed);
-        let mut history = Room::fill(seed, 60, 3);
+        let mut history = ConcurrentLedger::fill(seed, 60, 3);
         if !damage(&mut rng, &mut history) {
             continue;
         }
@@ -215,7 +215,7 @@ fn the_search_agrees_with_a_trial_of_all_orders() {
     let mut verdicts = [0; 2];
     for seed in 0..2_000 {
         let mut rng = Rng::with_seed(seed);
-        let mut history = Room::fill(seed, 7, 3);
+        let mut history = ConcurrentLedger::fill(seed, 7, 3);
         if let Some(pair) = a_pair(&mut rng, &history, true) {
             swap_answers(&mut history, pair);
         }
