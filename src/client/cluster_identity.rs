@@ -3,8 +3,8 @@
 //! Many users call their cluster `room` and use the ports of the README. So another cluster may
 //! answer at a known address, and writing to it would be worse than waiting.
 
-use crate::wire::hello::ANOTHER_CLUSTER;
 use crate::wire::introduction::{Introduction, Stores};
+use crate::wire::reason::Reason;
 
 /// The facts that nodes have reported to this session.
 #[derive(Debug)]
@@ -41,13 +41,15 @@ impl ClusterIdentity {
                 "" => "a service of its own".to_owned(),
                 other => format!("the service {other:?}"),
             };
-            return Err(format!("{ANOTHER_CLUSTER}{cluster:?} with {runs}, not with {wanted:?}"));
+            let difference = format!("{cluster:?} with {runs}, not with {wanted:?}");
+            return Err(Reason::OtherCluster.format(&[&difference]));
         }
         if node.stores.are_foreign_to(&self.stores, self.members) {
-            return Err(format!(
-                "{ANOTHER_CLUSTER}{cluster:?} on other stores than those that this session began \
-                 with: another one of the same name"
-            ));
+            let difference = format!(
+                "{cluster:?} on other stores than those that this session began with: another one \
+                 of the same name"
+            );
+            return Err(Reason::OtherCluster.format(&[&difference]));
         }
         self.stores.learn(&node.stores);
         Ok(())

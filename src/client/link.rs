@@ -20,6 +20,7 @@ use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, is_lasting, speaks_only};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
+use crate::wire::reason::{BY_CLIENT, with_address};
 
 /// The reason why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,19 +29,11 @@ pub enum LinkError {
     #[error("{0} does not answer: {1}")]
     Unreachable(String, String),
     /// A node answers, and one end refuses the other.
-    #[error("{}", refusal(.0, .1))]
+    #[error("{}", with_address(.0, .1))]
     Refused(String, String),
     /// The connection broke, or carried invalid data.
     #[error("the connection to {0} broke: {1}")]
     Broken(String, String),
-}
-
-/// The beginning of the reason if the client refuses the node.
-const BY_CLIENT: &str = "this client refuses the node: ";
-
-fn refusal(address: &str, why: &str) -> String {
-    let refuses = if why.starts_with(BY_CLIENT) { "" } else { " refuses" };
-    format!("{address}{refuses}: {why}")
 }
 
 impl LinkError {
@@ -49,7 +42,7 @@ impl LinkError {
         LinkError::Refused(address.to_owned(), format!("{BY_CLIENT}{why}"))
     }
 
-    /// Whether calling again is useless.
+    /// Whether a retry is useless.
     pub(super) fn is_lasting(&self) -> bool {
         matches!(self, LinkError::Refused(_, why) if is_lasting(why))
     }

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::protocol::{INTRODUCED, OLDEST};
+use super::reason::{Kind, Reason};
 use crate::paxos::{ClientId, Incarnation, NodeId};
 
 /// The first bytes of every hello, which reveal a stray connection at once.
@@ -85,7 +86,7 @@ impl Hello {
 /// reason. Release 0.1.0 gives its reasons only as text, and this text never changes.
 #[must_use]
 pub fn speaks_only(refused: &str) -> Option<u16> {
-    let spoken = refused.strip_prefix("this node speaks protocol ")?.split_once(", not ")?.0;
+    let spoken = *Reason::OtherProtocol.fields(refused)?.first()?;
     spoken.parse().ok().filter(|spoken| (OLDEST..INTRODUCED).contains(spoken))
 }
 
@@ -95,32 +96,35 @@ pub const ANOTHER_CLUSTER: &str = "this is cluster ";
 /// Whether the reason for a refusal is that the node belongs to another cluster.
 #[must_use]
 pub fn names_another_cluster(cause: &str) -> bool {
-    cause.contains(ANOTHER_CLUSTER)
+    is_of_kind(cause, Kind::Cluster)
 }
 
-/// Whether the reason for a refusal stays, so that calling again is useless.
+/// Whether the reason for a refusal is permanent, so that a retry is useless.
 #[must_use]
 pub fn is_lasting(cause: &str) -> bool {
-    let is_about_tls = names_wrong_setting(cause) || names_plain_node(cause);
-    names_another_cluster(cause) || names_missing_right(cause) || is_about_tls
+    Reason::parse(cause).is_some_and(Reason::is_permanent)
 }
 
 /// Whether the reason for a refusal is that only the caller speaks TLS.
 #[must_use]
 pub fn names_plain_node(cause: &str) -> bool {
-    cause.contains("does not speak TLS")
+    is_of_kind(cause, Kind::Plaintext)
 }
 
 /// Whether the reason for a refusal is that the caller lacks a right.
 #[must_use]
 pub fn names_missing_right(cause: &str) -> bool {
-    cause.contains("only admins may ") || cause.contains(" is denied")
+    is_of_kind(cause, Kind::Permission)
 }
 
 /// Whether the reason for a refusal is the certificate of one end, or that the caller has none.
 #[must_use]
 pub fn names_wrong_setting(cause: &str) -> bool {
-    cause.contains("certificate") || cause.contains("requires TLS")
+    is_of_kind(cause, Kind::Certificate)
+}
+
+fn is_of_kind(cause: &str, kind: Kind) -> bool {
+    Reason::parse(cause).is_some_and(|reason| reason.kind() == kind)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub mod frame;
 pub mod hello;
 pub mod introduction;
 pub mod protocol;
+pub(crate) mod reason;
 pub mod service_message;
 
 #[cfg(test)]

@@ -252,7 +252,7 @@ impl From<backup::Error> for Failure {
                 return unanswered::by_members(&errors, &what);
             }
             backup::Error::Refused(refusal) => {
-                return unanswered::by_reason(&refusal.to_string());
+                return unanswered::by_link(refusal);
             }
             backup::Error::Io { ref error, .. } if error.kind() == std::io::ErrorKind::NotFound => {
                 Status::Missing

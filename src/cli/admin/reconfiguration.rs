@@ -1,4 +1,4 @@
-//! Changes of members by command: asks the leader, and adds to a refusal what helps.
+//! Reconfiguration by command: asks the leader, and adds advice to a refusal.
 
 use std::time::Duration;
 
@@ -10,32 +10,33 @@ use crate::cluster::Cluster;
 use crate::paxos::members::Impossible;
 use crate::paxos::{Change, Members, NodeId, Slot};
 use crate::server::{self, ChangeError, JoinError};
+use crate::wire::reason::Reason;
 
 /// The time in which a change must be decided, also if the leader changes meanwhile.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The remedies for refusals. Each stands beside a part of the reason that it helps against.
-const REMEDIES: [(&str, &str); 10] = [
-    (
-        "is a member already",
-        "If its disk is lost, `indelible replace ID -f FILE --store DIR` brings it back",
-    ),
-    ("the next id is", "Ids are never used again"),
-    ("is the only member that can lead", "Let another one join first"),
-    ("a majority needs a replica", "Let a replica join first, or remove a witness"),
-    ("another change is under way", "Wait a moment, and try again"),
-    ("rejoins: wait for it", "Its new store votes once a majority of all members has answered it"),
-    ("fetches a snapshot", "`indelible status -f FILE` shows how far it is"),
-    ("are left empty", "`indelible handover -f FILE` lets a new leader fill them"),
-    (
-        "does not answer",
-        "Start it first, or bring it back with `indelible replace ID -f FILE --store DIR`",
-    ),
-    (
-        "do not answer",
-        "Start them first, or bring them back with `indelible replace ID -f FILE --store DIR`",
-    ),
-];
+/// Returns the advice for a reconfiguration that is refused for this reason.
+fn remedy(reason: Reason) -> Option<&'static str> {
+    Some(match reason {
+        Reason::AlreadyMember => {
+            "If its disk is lost, `indelible replace ID -f FILE --store DIR` brings it back"
+        }
+        Reason::OtherId => "Ids are never used again",
+        Reason::LastReplica => "Let another one join first",
+        Reason::TooManyWitnesses => "Let a replica join first, or remove a witness",
+        Reason::Busy => "Wait a moment, and try again",
+        Reason::Rejoining => "Its new store votes once a majority of all members has answered it",
+        Reason::FetchingSnapshot => "`indelible status -f FILE` shows how far it is",
+        Reason::Holes => "`indelible handover -f FILE` lets a new leader fill them",
+        Reason::LearnerSilent | Reason::MemberSilent => {
+            "Start it first, or bring it back with `indelible replace ID -f FILE --store DIR`"
+        }
+        Reason::MembersSilent => {
+            "Start them first, or bring them back with `indelible replace ID -f FILE --store DIR`"
+        }
+        _ => return None,
+    })
+}
 
 /// Returns the failure of a change that makes no sense for the present members.
 pub(crate) fn impossible(why: &Impossible) -> Failure {
@@ -51,23 +52,32 @@ pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     unanswered::no_quorum(&line)
 }
 
-fn with_remedy(reason: &str) -> String {
-    match REMEDIES.iter().find(|(part, _)| reason.contains(part)) {
-        Some((_, remedy)) => format!("{reason}. {remedy}"),
-        None => reason.to_owned(),
+fn with_remedy(sentence: &str) -> String {
+    match Reason::parse(sentence).and_then(remedy) {
+        Some(remedy) => format!("{sentence}. {remedy}"),
+        None => sentence.to_owned(),
     }
 }
 
 /// Asks the leader for a change. Returns the first slot of the new members, and them.
 pub(crate) async fn make(cluster: &Cluster, change: &Change) -> Result<(Slot, Members), Failure> {
-    Ok(server::change_members(cluster, change, PATIENCE).await?)
+    Ok(server::change_members(cluster, change, TIMEOUT).await?)
 }
 
 impl From<ChangeError> for Failure {
     fn from(error: ChangeError) -> Failure {
-        match error {
-            ChangeError::Refused(reason) => unanswered::by_reason(&with_remedy(&reason)),
-            ChangeError::NoAnswer(_) => unanswered::by_silence(&error.to_string()),
+        match &error {
+            ChangeError::Refused(why) => {
+                unanswered::with_reason(Reason::parse(why), &with_remedy(why))
+            }
+            ChangeError::NoAnswer(cause) => {
+                // The cause may be that a member refuses the connection.
+                let failure = unanswered::with_reason(Reason::parse(cause), &error.to_string());
+                match failure.is(Status::Unavailable) {
+                    true => unanswered::no_quorum(&failure.to_string()),
+                    false => failure,
+                }
+            }
         }
     }
 }
@@ -105,40 +115,49 @@ pub(crate) fn voter(present: &Present, id: u16) -> Result<NodeId, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Unchanged;
+    use crate::cluster::LOST_MAJORITY;
+    use crate::node::{Obstacle, Unchanged};
 
-    /// Fails if the text of a refusal changes, so that nobody reads any more what to do.
+    /// Fails if the text of a refusal changes, so that it gets no advice or the wrong one.
     #[test]
     fn a_refusal_says_what_helps() {
         let [one, two] = [NodeId(1), NodeId(2)];
-        let impossible = [
-            Impossible::Member(one),
-            Impossible::OtherId { next: two, given: one },
-            Impossible::Last(one),
-            Impossible::Witnesses { witnesses: 1, members: 2 },
+        let witnesses = |witnesses| Impossible::Witnesses { witnesses, members: 2 * witnesses };
+        let cases = [
+            (Impossible::Member(one).into(), Reason::AlreadyMember),
+            (Impossible::OtherId { next: two, given: one }.into(), Reason::OtherId),
+            (Impossible::Last(one).into(), Reason::LastReplica),
+            (witnesses(1).into(), Reason::TooManyWitnesses),
+            (witnesses(2).into(), Reason::TooManyWitnesses),
+            (Unchanged::Busy, Reason::Busy),
+            (Unchanged::Rejoins(one), Reason::Rejoining),
+            (Unchanged::Behind(one), Reason::FetchingSnapshot),
+            (Unchanged::Holes(Slot(5), Slot(7)), Reason::Holes),
+            (Unchanged::NotReady(one, Obstacle::Silent), Reason::LearnerSilent),
+            (Unchanged::NoMajority(vec![one, two], vec![two]), Reason::MemberSilent),
+            (Unchanged::NoMajority(vec![one, two], vec![one, two]), Reason::MembersSilent),
         ];
-        let refused = [
-            Unchanged::Busy,
-            Unchanged::Rejoins(one),
-            Unchanged::Behind(one),
-            Unchanged::Holes(Slot(5), Slot(7)),
-            Unchanged::NoMajority(vec![one, two], vec![two]),
-            Unchanged::NoMajority(vec![one, two], vec![one, two]),
-        ];
-        let all = impossible.into_iter().map(Unchanged::from).chain(refused);
-        let remedies: Vec<String> = all
-            .map(|why| {
-                let (reason, whole) = (why.to_string(), with_remedy(&why.to_string()));
-                whole.strip_prefix(&reason).expect("the reason").to_owned()
-            })
-            .collect();
-        let expected: Vec<String> =
-            REMEDIES.iter().map(|(_, remedy)| format!(". {remedy}")).collect();
-        assert_eq!(remedies, expected);
-        // These name it themselves.
+        for (why, reason) in cases {
+            assert_eq!(Reason::parse(&why.to_string()), Some(reason), "{why}");
+            let failure = Failure::from(ChangeError::Refused(why.to_string()));
+            assert_eq!(failure.to_string(), format!("{why}. {}", remedy(reason).expect("advice")));
+            assert!(failure.is(Status::Unavailable), "{failure:?}");
+        }
+        // These include their advice.
         let other_kind = Impossible::OtherKind(one, true).into();
         for why in [Unchanged::EarlierRelease(one), Unchanged::Unheard(one, two), other_kind] {
             assert_eq!(with_remedy(&why.to_string()), why.to_string());
         }
+    }
+
+    /// Fails if a refused connection is reported as a lost majority, or a timeout is not.
+    #[test]
+    fn a_missing_answer_has_the_status_of_its_cause() {
+        let failure = |cause: &str| Failure::from(ChangeError::NoAnswer(cause.to_owned()));
+        let denied = failure("a:1 refuses: ann is denied");
+        assert_eq!(denied.to_string(), "no leader answers: a:1 refuses: ann is denied");
+        assert!(denied.is(Status::NotOwner));
+        let silent = failure("a:1 does not answer: no greeting in time");
+        assert!(silent.is(Status::Unavailable) && silent.to_string().ends_with(LOST_MAJORITY));
     }
 }

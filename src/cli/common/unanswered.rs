@@ -5,7 +5,7 @@ use super::exit::{Failure, Status};
 use crate::client::{Client, Error, LinkError, Refused};
 use crate::cluster::LOST_MAJORITY;
 use crate::text::terminal::harmless;
-use crate::wire::hello;
+use crate::wire::reason::{Kind, Reason};
 
 /// Returns the failure of a client with unanswered requests, which `what` describes.
 pub(crate) fn by_client(refusal: Option<&Refused>, what: &str) -> Failure {
@@ -32,16 +32,20 @@ pub(crate) fn by_members<'e>(
     }
 }
 
-/// Returns the failure of a command that a member did not obey, for this reason.
-pub(crate) fn by_reason(reason: &str) -> Failure {
-    let refused = Refused { cause: reason.to_owned(), is_final: hello::is_lasting(reason) };
-    Failure::new(status(&refused), harmless(reason.as_bytes()))
+/// Returns the failure of a command whose connection to a member was refused or broke.
+pub(crate) fn by_link(error: LinkError) -> Failure {
+    by_reason(&error.to_string())
 }
 
-/// Returns the failure of a command that found no leader. The reason may be a member's refusal.
-pub(crate) fn by_silence(reason: &str) -> Failure {
-    let failure = by_reason(reason);
-    if failure.is(Status::Unavailable) { no_quorum(&failure.to_string()) } else { failure }
+/// Returns the failure of a command that a member has refused with this sentence.
+pub(crate) fn by_reason(sentence: &str) -> Failure {
+    with_reason(Reason::parse(sentence), sentence)
+}
+
+/// Returns a failure with the exit status for this reason, and this line.
+pub(crate) fn with_reason(reason: Option<Reason>, line: &str) -> Failure {
+    let status = status_of(reason, reason.is_some_and(Reason::is_permanent));
+    Failure::new(status, harmless(line.as_bytes()))
 }
 
 /// Returns the failure of a request that can never succeed. A client is closed if a member denies a
@@ -59,15 +63,18 @@ pub(crate) fn by_error(client: &Client, error: &Error) -> Failure {
 
 /// Returns the exit status for a client that a member refuses.
 pub(crate) fn status(refused: &Refused) -> Status {
-    if hello::names_missing_right(&refused.cause) {
-        Status::NotOwner
-    } else if hello::names_plain_node(&refused.cause) {
-        // The node may also have ended during the handshake.
-        Status::Unavailable
-    } else if refused.is_final || hello::names_wrong_setting(&refused.cause) {
-        Status::Config
-    } else {
-        Status::Unavailable
+    status_of(Reason::parse(&refused.cause), refused.is_final)
+}
+
+/// `is_final` says whether all members refuse permanently.
+fn status_of(reason: Option<Reason>, is_final: bool) -> Status {
+    match reason.map(Reason::kind) {
+        Some(Kind::Permission) => Status::NotOwner,
+        // The node may also have stopped during the handshake.
+        Some(Kind::Plaintext) => Status::Unavailable,
+        Some(Kind::Certificate) => Status::Config,
+        _ if is_final => Status::Config,
+        _ => Status::Unavailable,
     }
 }
 
@@ -78,6 +85,7 @@ fn refused(refused: &Refused, what: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rsm::Caller;
 
     /// Fails if a known cause is reported as a missing quorum, or if the exit status suggests to
     /// wait where that does not help.
@@ -103,20 +111,28 @@ mod tests {
     /// setting or lacks a right, or if a reason that may pass has another status.
     #[test]
     fn the_status_follows_from_the_reason() {
+        let ann = Caller { name: "ann", is_member: false, admins: &Default::default() };
+        let not_admin = ann.must_be_admin_to("hand over").expect_err("no admin");
+        assert_eq!(not_admin, "only admins may hand over; \"ann\" is none (admins: none)");
         let cases = [
-            ("only admins may hand over; \"ann\" is none (admins: none)", Status::NotOwner),
+            (&*not_admin, Status::NotOwner),
             ("a:1 refuses: ann is denied", Status::NotOwner),
             ("a:1 refuses: this node requires TLS: give --certs", Status::Config),
             ("a:1 refuses: it requires a certificate", Status::Config),
             ("a:1 refuses: this is cluster \"hall\", not \"room\"", Status::Config),
-            ("a:1 refuses: it does not speak TLS", Status::Unavailable),
+            ("a:1 refuses: this is cluster \"hall\", not \"only admins may \"", Status::Config),
+            (
+                "a:1 refuses: it does not speak TLS (give --tls prefer while the cluster moves)",
+                Status::Unavailable,
+            ),
+            ("certificates.example:1 does not answer: no greeting in time", Status::Unavailable),
             ("node 1 cannot lead", Status::Unavailable),
         ];
         for (reason, status) in cases {
             let failure = by_reason(reason);
             assert!(failure.is(status) && failure.to_string() == reason, "{failure:?}");
         }
-        let plain = LinkError::Refused("a:1".to_owned(), "this node requires TLS".to_owned());
+        let plain = LinkError::Refused("a:1".to_owned(), Reason::TlsRequired.format(&[]));
         assert!(by_members([&plain], "0 of 2").is(Status::Config));
     }
 }

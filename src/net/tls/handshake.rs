@@ -17,6 +17,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::credentials::AUTHORITIES;
 use super::{Stream, Tls};
 use crate::net::dns;
+use crate::wire::reason::Reason;
 
 /// The first byte of a connection with TLS.
 const HANDSHAKE: u8 = 22;
@@ -31,7 +32,7 @@ pub enum Failed {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The other end hangs up on a handshake.
-    #[error("it does not speak TLS (give --tls prefer while the cluster moves)")]
+    #[error("{}", Reason::NoTls.format(&[]))]
     Plain,
     /// The other end does not accept our certificate. Holds the reason as a sentence.
     #[error("{0}")]
@@ -125,10 +126,7 @@ fn failed(error: io::Error, folder: &Path) -> Failed {
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         )) => {
             let own = folder.join(AUTHORITIES);
-            Failed::Distrusted(format!(
-                "{} does not have the authority of the node's certificate: get the new ca.crt",
-                own.display()
-            ))
+            Failed::Distrusted(Reason::UnknownAuthority.format(&[&own.display()]))
         }
         Some(error) => Failed::Distrusted(fault(error)),
         None => match error.kind() {
@@ -150,36 +148,32 @@ pub fn alert(error: &io::Error) -> Option<String> {
     Some(match alert {
         // The second comes from another authority of the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "none of the authorities that it trusts has signed this certificate".to_owned()
+            Reason::OwnUnsigned.format(&[])
         }
-        AlertDescription::CertificateExpired => {
-            "this certificate has ended, or is not valid yet".to_owned()
-        }
-        AlertDescription::CertificateRequired => "it requires a certificate".to_owned(),
-        alert => format!("it does not accept this certificate: {alert:?}"),
+        AlertDescription::CertificateExpired => Reason::OwnExpired.format(&[]),
+        AlertDescription::CertificateRequired => Reason::OwnAbsent.format(&[]),
+        alert => Reason::OwnInvalid.format(&[&format!("{alert:?}")]),
     })
 }
 
 /// Describes what is wrong with a certificate.
 pub(super) fn fault(error: &Error) -> String {
     match error {
-        Error::NoCertificatesPresented => "it has no certificate".to_owned(),
+        Error::NoCertificatesPresented => Reason::PeerAbsent.format(&[]),
         Error::InvalidCertificate(fault) => match fault {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "no authority in ca.crt has signed the certificate".to_owned()
+                Reason::PeerUnsigned.format(&[])
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "the certificate has ended".to_owned()
+                Reason::PeerExpired.format(&[])
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "the certificate is not valid yet: compare the clocks".to_owned()
+                Reason::PeerNotYetValid.format(&[])
             }
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                "the certificate is for another use: members need one for servers and clients, and \
-                 clients one for clients"
-                    .to_owned()
+                Reason::PeerUsage.format(&[])
             }
-            fault => format!("the certificate is wrong: {fault}"),
+            fault => Reason::PeerInvalid.format(&[fault]),
         },
         error => format!("the handshake failed: {error}"),
     }

@@ -32,6 +32,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::cluster::{Access, Cluster};
 use crate::paxos::{ClientId, NodeId};
+use crate::wire::reason::Reason;
 use credentials::Credentials;
 
 pub use certificate::{Certificate, date};
@@ -205,11 +206,10 @@ impl Tls {
         let name = state.access.name_of(node);
         let found = certificate.names();
         if !found.iter().any(|found| **found == *name) {
-            let (node, found) = (node.0, found.join(", "));
-            return Err(format!("the certificate of node {node} is for {found}, not for {name}"));
+            return Err(Reason::OtherMember.format(&[&node.0, &found.join(", "), &name]));
         }
         if !state.credentials.is_servers(certificate) {
-            return Err(format!("the certificate for {name} is only that of a client"));
+            return Err(Reason::ClientOnly.format(&[&name]));
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use crate::net::tls::{self, Certificate, Stream, Tls};
 use crate::paxos::{Change, NodeId};
 use crate::rsm::{self, Guard};
 use crate::wire::hello::Caller;
+use crate::wire::reason::Reason;
 
 /// A client that has shown its certificate.
 #[derive(Clone, Debug)]
@@ -47,7 +48,7 @@ pub(crate) fn identify(
     let Some(tls) = tls else { return Ok(None) };
     let Some(certificate) = certificate else {
         return match tls.is_required() {
-            true => Err("this node requires TLS: give --certs".to_owned()),
+            true => Err(Reason::TlsRequired.format(&[])),
             false => Ok(None),
         };
     };
@@ -55,21 +56,15 @@ pub(crate) fn identify(
         Caller::Peer { from, .. } => return tls.check_member(certificate, *from).map(|()| None),
         Caller::Client { client } => *client,
     };
-    let name = certificate.name().ok_or("the certificate has no host name")?;
+    let name = certificate.name().ok_or_else(|| Reason::NoHostName.format(&[]))?;
     if tls.with_access(|access| access.denied.contains(&name)) {
-        return Err(is_denied(&name));
+        return Err(Reason::Denied.format(&[&name]));
     }
     if !tls::owns(&name, client) {
-        return Err(format!(
-            "{name} did not begin this session: the certificate of its client is needed"
-        ));
+        return Err(Reason::OtherSession.format(&[&name]));
     }
     let node = tls.node_of(certificate);
     Ok(Some(Speaker { name, node, tls: tls.clone() }))
-}
-
-fn is_denied(name: &str) -> String {
-    format!("{name} is denied")
 }
 
 impl Speaker {
@@ -121,7 +116,7 @@ impl Speaker {
         match speaker {
             Some(Speaker { name, tls, .. }) => {
                 tls.denies(&name).await;
-                is_denied(&name)
+                Reason::Denied.format(&[&name])
             }
             None => std::future::pending().await,
         }

@@ -22,9 +22,10 @@ use crate::cluster::is_address;
 use crate::node::Event;
 use crate::paxos::{ClientId, Envelope, Incarnation, NodeId};
 use crate::wire::frame;
-use crate::wire::hello::{ANOTHER_CLUSTER, Caller, Greeting, Hello, MAGIC};
+use crate::wire::hello::{Caller, Greeting, Hello, MAGIC};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, OLDEST};
+use crate::wire::reason::Reason;
 
 #[doc(hidden)]
 pub use crate::compat::incoming::*;
@@ -113,7 +114,7 @@ pub async fn greet<P>(
     leader: Option<NodeId>,
     seat: impl FnOnce() -> Option<P>,
 ) -> Result<Incoming<P>, Refused> {
-    let seat = || seat().ok_or_else(|| "too many clients are connected".to_owned());
+    let seat = || seat().ok_or_else(|| Reason::Full.format(&[&""]));
     Ok(meet(stream, me, book, leader, |_| Ok(()), seat).await?.0)
 }
 
@@ -327,11 +328,11 @@ fn is_no_member(node: NodeId, me: &Identity) -> String {
 
 fn judge(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), String> {
     if hello.magic != MAGIC || hello.protocol < OLDEST {
-        return Err(format!("this node speaks protocol {NEWEST}, not {}", hello.protocol));
+        return Err(Reason::OtherProtocol.format(&[&NEWEST, &hello.protocol]));
     }
     if hello.cluster != me.cluster {
         let (theirs, ours) = (described(&hello.cluster), described(&me.cluster));
-        return Err(format!("{ANOTHER_CLUSTER}{ours}, not {theirs}"));
+        return Err(Reason::OtherCluster.format(&[&format!("{ours}, not {theirs}")]));
     }
     match &hello.caller {
         Caller::Client { .. } => Ok(()),

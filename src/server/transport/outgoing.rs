@@ -27,6 +27,7 @@ use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, speaks_only};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
+use crate::wire::reason::{BY_PEER, NOT_CONNECTED};
 
 const LOG_TARGET: &str = "indelible::transport::outgoing";
 
@@ -388,7 +389,7 @@ pub(crate) async fn dial(
                     book.note_protocol(peer.id, older);
                     protocol = older;
                 }
-                _ => return Err(format!("refused: {reason}")),
+                _ => return Err(format!("{BY_PEER}{reason}")),
             },
             Greeting::Replaced(by) => return Ok(Answer::Replaced(by)),
         }
@@ -405,8 +406,8 @@ async fn call(
     let connect = timeout(DIAL_PATIENCE, tls::connect(&peer.address, book.tls())).await;
     let stream = match connect {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return Err(format!("not connected: {error}")),
-        Err(_) => return Err("not connected: no answer".to_owned()),
+        Ok(Err(error)) => return Err(format!("{NOT_CONNECTED}{error}")),
+        Err(_) => return Err(format!("{NOT_CONNECTED}no answer")),
     };
     prepare(stream.socket()).map_err(|error| error.to_string())?;
     if let (Some(tls), Some(certificate)) = (book.tls(), stream.certificate()) {

@@ -1,0 +1,180 @@
+//! The reasons for refusals that programs act on: each has one text, which is formatted and parsed
+//! here.
+//!
+//! A refusal travels as a sentence, because releases 0.1.0 and 0.2.0 send and expect one. The
+//! receiver chooses retries, exit statuses and advice by it. These texts are therefore part of the
+//! protocol, and never change.
+//!
+//! A sentence must match a text as a whole. Names, addresses and paths appear only in its fields,
+//! so they cannot choose the reason.
+//!
+//! Three released types format their own texts: `rsm::Caller`, `paxos::members::Impossible` and
+//! `node::Unchanged`. Tests check that these parse as the right reason.
+
+use std::fmt::Display;
+
+/// The kinds of reasons. If members refuse for different reasons, the first kind counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    /// The client lacks a permission.
+    Permission,
+    /// Only the caller uses TLS, or the node has stopped during the handshake.
+    Plaintext,
+    /// The certificate of one end is missing or not accepted.
+    Certificate,
+    /// The node belongs to another cluster.
+    Cluster,
+    /// The node does not accept this connection, but may accept another one.
+    Connection,
+    /// The leader does not allow this reconfiguration.
+    Reconfiguration,
+}
+
+/// Defines [`Reason`] from the text of each variant, grouped by [`Kind`].
+macro_rules! reasons {
+    ($($kind:ident { $($name:ident = $text:literal,)* })*) => {
+        /// The reason for a refusal.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Reason { $($($name,)*)* }
+
+        /// The reasons in the order of their variants, which is also the order of matching.
+        const REASONS: &[(Reason, Kind, &str)] = &[$($((Reason::$name, Kind::$kind, $text),)*)*];
+    };
+}
+
+// A field `{name}` is one word, and a field `{name..}` is any text.
+reasons! {
+    Certificate {
+        // This text must be the first, because it begins with a path, which may be any text.
+        UnknownAuthority =
+            "{file..} does not have the authority of the node's certificate: get the new ca.crt",
+        TlsRequired = "this node requires TLS: give --certs",
+        OtherMember = "the certificate of node {node} is for {found..}, not for {name}",
+        ClientOnly = "the certificate for {name} is only that of a client",
+        NoHostName = "the certificate has no host name",
+        OtherSession = "{name} did not begin this session: the certificate of its client is needed",
+        // The faults that we find in the certificate of the other end.
+        PeerAbsent = "it has no certificate",
+        PeerUnsigned = "no authority in ca.crt has signed the certificate",
+        PeerExpired = "the certificate has ended",
+        PeerNotYetValid = "the certificate is not valid yet: compare the clocks",
+        PeerUsage = "the certificate is for another use: members need one for servers and clients, \
+                     and clients one for clients",
+        PeerInvalid = "the certificate is wrong: {fault..}",
+        // The TLS alerts that the other end sends about our certificate.
+        OwnAbsent = "it requires a certificate",
+        OwnUnsigned = "none of the authorities that it trusts has signed this certificate",
+        OwnExpired = "this certificate has ended, or is not valid yet",
+        OwnInvalid = "it does not accept this certificate: {alert..}",
+    }
+    Permission {
+        NotAdmin = "only admins may {what..}",
+        Denied = "{name} is denied",
+    }
+    Plaintext {
+        NoTls = "it does not speak TLS (give --tls prefer while the cluster moves)",
+    }
+    Cluster {
+        OtherCluster = "this is cluster {difference..}",
+    }
+    Connection {
+        OtherProtocol = "this node speaks protocol {supported}, not {requested}",
+        Full = "too many clients are connected{limit..}",
+        NotJoined = "this node has not joined yet",
+    }
+    Reconfiguration {
+        AlreadyMember = "node {node} is a member already",
+        OtherId = "the next id is {next}, not {given}",
+        LastReplica = "node {node} is the only member that can lead",
+        TooManyWitnesses = "{some} of {all} members would be {noun..}: a majority needs a replica",
+        Busy = "another change is under way",
+        Rejoining = "node {node} rejoins: wait for it",
+        FetchingSnapshot = "node {node} still fetches a snapshot: wait for it",
+        Holes = "slots {range} are left empty: heal them first",
+        LearnerSilent = "node {node} cannot vote yet: it does not answer",
+        MemberSilent =
+            "nothing has changed: {all..} would be the members, and node {node} does not answer",
+        MembersSilent =
+            "nothing has changed: {all..} would be the members, and nodes {nodes..} do not answer",
+    }
+}
+
+/// The prefix of a reason if the client refuses the node.
+pub(crate) const BY_CLIENT: &str = "this client refuses the node: ";
+
+/// The prefix of a reason if a peer refuses a node's hello.
+pub(crate) const BY_PEER: &str = "refused: ";
+
+/// The prefix of a reason if a node cannot open a connection to a peer.
+pub(crate) const NOT_CONNECTED: &str = "not connected: ";
+
+impl Reason {
+    /// Returns the reason that a sentence gives, with or without a prefix of this module or the
+    /// address of [`with_address`]. Returns `None` for any other sentence.
+    pub(crate) fn parse(sentence: &str) -> Option<Reason> {
+        let sentence = without_prefix(sentence);
+        REASONS.iter().map(|(reason, ..)| *reason).find(|reason| reason.fields(sentence).is_some())
+    }
+
+    /// Returns the sentence for this reason, with a value for each field.
+    pub(crate) fn format(self, fields: &[&dyn Display]) -> String {
+        let mut literals = self.parts().step_by(2);
+        debug_assert_eq!(literals.clone().count(), fields.len() + 1, "the fields of {self:?}");
+        let first = literals.next().unwrap_or_default().to_owned();
+        fields.iter().zip(literals).fold(first, |all, (field, next)| format!("{all}{field}{next}"))
+    }
+
+    /// Returns the values of the fields, if the whole sentence is the text of this reason.
+    pub(crate) fn fields(self, sentence: &str) -> Option<Vec<&str>> {
+        let mut parts = self.parts().peekable();
+        let (mut rest, mut fields) = (sentence.strip_prefix(parts.next()?)?, Vec::new());
+        while let (Some(name), Some(literal)) = (parts.next(), parts.next()) {
+            let (field, after) = match parts.peek() {
+                Some(_) => rest.split_once(literal)?,
+                None => (rest.strip_suffix(literal)?, ""),
+            };
+            if field.contains(' ') && !name.ends_with("..") {
+                return None;
+            }
+            fields.push(field);
+            rest = after;
+        }
+        rest.is_empty().then_some(fields)
+    }
+
+    pub(crate) fn kind(self) -> Kind {
+        REASONS[self as usize].1
+    }
+
+    /// Whether only a change of settings removes this reason, so that a retry is useless.
+    pub(crate) fn is_permanent(self) -> bool {
+        match self.kind() {
+            Kind::Permission | Kind::Plaintext | Kind::Certificate | Kind::Cluster => true,
+            Kind::Connection | Kind::Reconfiguration => false,
+        }
+    }
+
+    /// Splits the text into literals and names of fields, which alternate.
+    fn parts(self) -> impl Iterator<Item = &'static str> + Clone {
+        REASONS[self as usize].2.split(['{', '}'])
+    }
+}
+
+/// Returns a refusal as clients report it: after the address of the node.
+pub(crate) fn with_address(address: &str, sentence: &str) -> String {
+    let refuses = if sentence.starts_with(BY_CLIENT) { "" } else { " refuses" };
+    format!("{address}{refuses}: {sentence}")
+}
+
+fn without_prefix(sentence: &str) -> &str {
+    let after_address = sentence.split_once(' ').and_then(|(address, rest)| {
+        let by_client = rest.strip_prefix(BY_CLIENT).filter(|_| address.ends_with(':'));
+        by_client.or_else(|| rest.strip_prefix("refuses: "))
+    });
+    let after = |prefix| sentence.strip_prefix(prefix);
+    let after_prefix = [BY_CLIENT, BY_PEER, NOT_CONNECTED].into_iter().find_map(after);
+    after_prefix.or(after_address).unwrap_or(sentence)
+}
+
+#[cfg(test)]
+mod tests;
