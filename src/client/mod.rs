@@ -8,10 +8,11 @@
 //! applies each request at most once (Ongaro 6.3), so repeated requests are harmless.
 //!
 //! The parts: `session` keeps the unanswered requests and chooses the messages to send, without a
-//! socket. `feed` does the same for the archive. `repeat` decides when to send again, and `lease`
+//! socket. `feed` does the same for the archive. `retry` decides when to send again, and `lease`
 //! until when the session lives. `route` chooses the node, `driver` holds the connection, and
 //! `relay` sends requests through other nodes. `holdback` keeps needless retries off a slow link.
 //! [`Probe`] queries one given node, and [`Present`] finds the members since their last change.
+//! `admin` queries all members for operators.
 //!
 //! Clients follow changes of members. All clients of a process share what they learn (`directory`).
 //! So while one of them is open, a new one also works with a [`Cluster`] whose members have all
@@ -23,6 +24,7 @@
 //!
 //! **Architecture invariant:** this module depends on no ballot, disk or service.
 
+pub(crate) mod admin;
 mod cluster_identity;
 mod directory;
 mod discovery;

@@ -3,6 +3,8 @@
 pub mod audit;
 pub mod backup;
 #[cfg(feature = "cli")]
+pub(crate) mod cluster_file;
+#[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod load;
 pub mod local;

@@ -1,18 +1,15 @@
-//! `indelible handover`: makes another member the leader.
+//! `indelible handover`: leadership transfer.
 
-use std::time::{Duration, Instant};
-
-use futures_util::future::select_all;
-use tokio::time::{sleep, timeout};
+use std::time::Instant;
 
 use crate::cli::common::exit::Failure;
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
 use crate::cli::node::member;
-use crate::client::{Present, Probe};
-use crate::cluster::{Cluster, Member};
-use crate::paxos::Ballot;
-use crate::wire::client::{NodeStatus, Role};
+use crate::client::Probe;
+use crate::client::admin::{self, wait_for_leader};
+use crate::cluster::Cluster;
+use crate::wire::client::NodeStatus;
 
 /// Make another member the leader.
 ///
@@ -35,70 +32,32 @@ pub(crate) struct HandoverArgs {
     to: Option<u16>,
 }
 
-/// The minimum time that the members may take for an answer. It is longer if the election timeout
-/// is.
-const PATIENCE: Duration = Duration::from_secs(2);
-
-/// The pause between two questions to a member that does not lead yet, or does not answer.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
-
 pub(crate) fn run(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    crate::cli::write_line(&crate::cli::runtime()?.block_on(hand_over(&cluster, args.to))?)
+    crate::cli::write_line(
+        &crate::cli::runtime()?.block_on(transfer_leadership(&cluster, args.to))?,
+    )
 }
 
-async fn hand_over(cluster: &Cluster, to: Option<u16>) -> Result<String, Failure> {
-    let refused = |reason: &str| unanswered::by_reason(reason);
-    let admitted = Probe::check_admission(cluster).await;
-    admitted.map_err(|error| refused(&error.to_string()))?;
-    let cluster = &Present::ask(cluster, PATIENCE).await.cluster;
+async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<String, Failure> {
+    let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let to = to.map(|id| member(cluster, id)).transpose()?;
-    let (mut leader, before) = leader_above(cluster, None).await?;
+    let no_leader = || unanswered::no_quorum("no member leads (see `indelible status -f FILE`)");
+    let (mut leader, before) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
     if to == Some(before.node) {
         return Ok(format!("{} already", leads(&mut leader, &before).await));
     }
     let start = Instant::now();
-    let outcome = leader.hand_over(to).await.map_err(|error| refused(&error.to_string()))?;
-    outcome.map_err(|reason| refused(&reason))?;
-    let (mut leader, after) = leader_above(cluster, before.ballot).await?;
+    let outcome = leader.hand_over(to).await.map_err(unanswered::by_link)?;
+    outcome.map_err(|why| unanswered::by_reason(&why))?;
+    let (mut leader, after) =
+        wait_for_leader(cluster, before.ballot).await.ok_or_else(no_leader)?;
     let took = start.elapsed().as_millis();
     Ok(format!("{}, after {took} ms", leads(&mut leader, &after).await))
 }
 
 /// Describes the leader with this status.
-pub(crate) async fn leads(leader: &mut Probe, status: &NodeStatus) -> String {
+pub(super) async fn leads(leader: &mut Probe, status: &NodeStatus) -> String {
     let view = leader.view(status).await.map_or("?".to_owned(), |view| view.to_string());
     format!("node {} leads in view {view}", status.node.0)
-}
-
-/// Waits for a member that leads in a higher ballot than this one.
-pub(crate) async fn leader_above(
-    cluster: &Cluster,
-    ballot: Option<Ballot>,
-) -> Result<(Probe, NodeStatus), Failure> {
-    let patience = PATIENCE.max(cluster.election);
-    let watch = |member| Box::pin(until_it_leads(cluster, member, ballot, patience));
-    match timeout(patience, select_all(cluster.nodes.iter().map(watch))).await {
-        Ok((leader, ..)) => Ok(leader),
-        Err(_) => Err(unanswered::no_quorum("no member leads (see `indelible status -f FILE`)")),
-    }
-}
-
-async fn until_it_leads(
-    cluster: &Cluster,
-    member: &Member,
-    above: Option<Ballot>,
-    patience: Duration,
-) -> (Probe, NodeStatus) {
-    loop {
-        if let Ok(mut probe) = Probe::find(cluster, member, patience).await {
-            while let Ok(status) = probe.status().await {
-                if status.role == Role::Leader && status.ballot > above {
-                    return (probe, status);
-                }
-                sleep(PAUSE.0).await;
-            }
-        }
-        sleep(PAUSE.1).await;
-    }
 }

@@ -1,24 +1,18 @@
 //! `indelible members`: the present members of a cluster, and its file as it should be.
 
-use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
-use crate::client::{LinkError, Present, Probe};
-use crate::cluster::{self, Cluster, Member};
+use crate::client::{Present, admin};
+use crate::cluster::{Cluster, Member};
 use crate::paxos::Members;
-use crate::storage::disk;
-use crate::text;
+use crate::tools::cluster_file;
 
 /// Show the present members of a cluster, and bring its file up to date.
 ///
@@ -50,12 +44,11 @@ pub(crate) struct MembersArgs {
     json: bool,
 }
 
-/// The time that a member may take for an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
-
 pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    let (present, silent) = crate::cli::runtime()?.block_on(look(&cluster))?;
+    let runtime = crate::cli::runtime()?;
+    let mut present = runtime.block_on(admin::discover(&cluster)).map_err(unanswered::by_link)?;
+    let silent = runtime.block_on(admin::update_addresses(&mut present));
     let (members, answered) =
         (present.cluster.nodes.len(), present.cluster.nodes.len() - silent.len());
     let failure = (answered < present.cluster.quorum()).then(|| {
@@ -75,32 +68,6 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
             failure.map_or(Ok(()), Err)
         }
     }
-}
-
-/// Returns the present members at the addresses where they answer, and why others do not.
-async fn look(cluster: &Cluster) -> Result<(Present, Vec<LinkError>), Failure> {
-    let admitted = Probe::check_admission(cluster).await;
-    admitted.map_err(|error| unanswered::by_reason(&error.to_string()))?;
-    let mut present = Present::ask(cluster, PATIENCE).await;
-    let known = present.cluster.clone();
-    let find = |member| Probe::find(&known, member, PATIENCE);
-    let (voters, learners) = tokio::join!(
-        join_all(known.nodes.iter().map(find)),
-        join_all(present.learners.iter().map(find))
-    );
-    let mut silent = Vec::new();
-    for (member, found) in present.cluster.nodes.iter_mut().zip(voters) {
-        match found {
-            Ok(probe) => probe.address().clone_into(&mut member.address),
-            Err(error) => silent.push(error),
-        }
-    }
-    for (member, found) in present.learners.iter_mut().zip(learners) {
-        if let Ok(probe) = found {
-            probe.address().clone_into(&mut member.address);
-        }
-    }
-    Ok((present, silent))
 }
 
 fn role(present: &Present, member: &Member) -> &'static str {
@@ -155,61 +122,26 @@ fn difference(file: Option<&Path>, present: &Present) -> String {
     }
 }
 
-/// Writes the present members into a cluster file. A new file begins as a copy of `source`. Returns
-/// what has happened.
+/// Writes the present members into a cluster file. Returns the line to print.
 fn write(path: &Path, source: Option<&Path>, present: &Present) -> Result<String, Failure> {
-    let failed = |error| Failure::from(cluster::Error::Io { path: path.to_owned(), error });
-    let config = |line| Failure::new(Status::Config, line);
-    let shown = path.display();
-    let bytes = match if path.exists() { Some(path) } else { source } {
-        Some(old) => {
-            let (found, wanted) = (Cluster::read(old)?.identity(), present.cluster.identity());
-            if found != wanted {
-                let old = old.display();
-                let line =
-                    format!("{old} describes {found:?}, not {wanted:?}: choose another file");
-                return Err(config(line));
-            }
-            fs::read(old).map_err(failed)?
+    let has_changed = cluster_file::update(path, source, present).map_err(|error| match error {
+        cluster_file::Error::File(error) => Failure::from(error),
+        cluster_file::Error::OtherCluster { .. } | cluster_file::Error::Unrevisable { .. } => {
+            Failure::new(Status::Config, error)
         }
-        None => present.cluster.to_toml().into(),
-    };
-    let before = text::decode(&bytes).map_err(|error| config(format!("{shown}: {error}")))?;
-    let after = cluster::revise(&before, &present.cluster, present.configuration());
-    let mut after = after.map_err(|reason| config(format!("{shown}: {reason}")))?;
+    })?;
     let ids: Vec<_> = present.cluster.nodes.iter().map(|member| member.id.0.to_string()).collect();
-    let members = format!("members {}", ids.join(", "));
-    if path.exists() && before == after {
-        return Ok(format!("{shown} is up to date: {members}"));
-    }
-    if bytes.windows(2).any(|pair| pair == b"\r\n") {
-        after = after.replace('\n', "\r\n");
-    }
-    replace(path, &after).map_err(failed)?;
-    Ok(format!("{shown} has the {members} now"))
-}
-
-/// Replaces the content of a file. Whoever could read the old file can read the new one, and a link
-/// stays a link.
-fn replace(path: &Path, content: &str) -> io::Result<()> {
-    let Ok(old) = fs::metadata(path) else {
-        disk::sync::replace(path, content.as_bytes())?;
-        return fs::set_permissions(path, Permissions::from_mode(0o644));
-    };
-    let path = fs::canonicalize(path)?;
-    if old.permissions().readonly() {
-        return Err(io::ErrorKind::PermissionDenied.into());
-    }
-    disk::sync::replace(&path, content.as_bytes())?;
-    let new = fs::metadata(&path)?;
-    if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-        chown(&path, Some(old.uid()), Some(old.gid()))?;
-    }
-    fs::set_permissions(&path, old.permissions())
+    let (path, ids) = (path.display(), ids.join(", "));
+    Ok(match has_changed {
+        true => format!("{path} has the members {ids} now"),
+        false => format!("{path} is up to date: members {ids}"),
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::paxos::{Config, Incarnation, NodeId, Seat, Slot, Timing};
 

@@ -1,14 +1,12 @@
-//! `indelible remove`: takes a member out of its cluster for ever.
+//! `indelible remove`: removes a member from its cluster permanently.
 
-use std::time::Duration;
-
-use super::handover::{leader_above, leads};
+use super::handover::leads;
 use super::reconfiguration;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
 use crate::cli::write_line;
-use crate::client::{Present, Probe};
+use crate::client::admin;
 use crate::cluster::Cluster;
 use crate::paxos::{Ballot, Change, Members, NodeId, Slot};
 
@@ -40,18 +38,13 @@ pub(crate) struct RemoveArgs {
     id: u16,
 }
 
-/// The time that a member may take for an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
-
 pub(crate) fn run(args: &RemoveArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     crate::cli::runtime()?.block_on(remove(&cluster, NodeId(args.id)))
 }
 
 async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
-    let admitted = Probe::check_admission(cluster).await;
-    admitted.map_err(|error| unanswered::by_reason(&error.to_string()))?;
-    let present = Present::ask(cluster, PATIENCE).await;
+    let present = admin::discover(cluster).await.map_err(unanswered::by_link)?;
     let Some((_, members)) = &present.log else {
         return Err(reconfiguration::no_answer(cluster));
     };
@@ -67,8 +60,8 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
     };
     // Phase 1 of the new leader shows that a majority of the others has everything on disk.
     let lowest = Ballot::lowest(members.number);
-    match leader_above(&present.after(&members), Some(lowest)).await {
-        Ok((mut leader, status)) => {
+    match admin::wait_for_leader(&present.after(&members), Some(lowest)).await {
+        Some((mut leader, status)) => {
             let leads = leads(&mut leader, &status).await;
             write_line(&format!("{leads}. Machine {} may be switched off", node.0))?;
             // Scripts read the last line of stdout.
@@ -79,7 +72,7 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
             ));
             Ok(())
         }
-        Err(_) => {
+        None => {
             let line = format!(
                 "the others have no leader yet: leave machine {} on, and type the command again",
                 node.0

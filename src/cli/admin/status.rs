@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::cli::common::exit::Failure;
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
-use crate::client::{LinkError, Present, Probe, View};
-use crate::cluster::{Cluster, Member};
+use crate::client::View;
+use crate::client::admin::{self, MemberReport};
+use crate::cluster::Member;
 use crate::net::tls::{NOTICE, date};
 use crate::paxos::Slot;
 use crate::wire::client::{NodeStatus, Role};
@@ -60,82 +60,39 @@ pub(crate) struct StatusArgs {
     json: bool,
 }
 
-/// A member or learner, and what it has answered.
-struct Asked {
-    /// The member, with the address where it was asked.
-    member: Member,
-    status: Result<NodeStatus, LinkError>,
-    view: Option<View>,
-    /// The connections. A member that does not answer has none. One that answers but reports none,
-    /// as release 0.1.0, has plain ones from all others.
-    connections: Connections,
-}
-
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    let (cluster, asked) = crate::cli::runtime()?.block_on(ask_all(&cluster, *args.timeout));
-    let is_voter = |asked: &&Asked| cluster.member(asked.member.id).is_some();
-    let answered = asked.iter().filter(is_voter).filter(|asked| asked.status.is_ok()).count();
+    let (cluster, reports) =
+        crate::cli::runtime()?.block_on(admin::reports(&cluster, *args.timeout));
+    let is_voter = |report: &&MemberReport| cluster.member(report.member.id).is_some();
+    let answered = reports.iter().filter(is_voter).filter(|report| report.status.is_ok()).count();
     let text = match (args.json, args.holes) {
-        (true, _) => to_json(&asked),
-        (false, true) => to_lacks(&asked),
-        (false, false) => to_table(&asked) + &transfers(&asked) + &encryption(&asked),
+        (true, _) => to_json(&reports),
+        (false, true) => to_lacks(&reports),
+        (false, false) => to_table(&reports) + &transfers(&reports) + &encryption(&reports),
     };
     writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
     if answered < cluster.quorum() {
         let what = format!("{answered} of {} members answered", cluster.members());
-        let errors = asked.iter().filter_map(|asked| asked.status.as_ref().err());
+        let errors = reports.iter().filter_map(|report| report.status.as_ref().err());
         return Err(unanswered::by_members(errors, &what));
     }
     Ok(())
 }
 
-/// Returns the cluster with its present members, and the answers of all members and learners.
-async fn ask_all(cluster: &Cluster, patience: Duration) -> (Cluster, Vec<Asked>) {
-    // Both questions at once: each takes its whole time if a member is silent.
-    let listed = join_all(cluster.nodes.iter().map(|member| ask(cluster, member, patience)));
-    let (present, mut asked) = tokio::join!(Present::ask(cluster, patience), listed);
-    let all = present.all();
-    let others = all.iter().filter(|member| cluster.member(member.id).is_none());
-    asked.extend(join_all(others.map(|member| ask(&present.cluster, member, patience))).await);
-    asked.retain(|asked| all.iter().any(|member| member.id == asked.member.id));
-    asked.sort_by_key(|asked| asked.member.id);
-    (present.cluster, asked)
-}
-
-async fn ask(cluster: &Cluster, member: &Member, patience: Duration) -> Asked {
-    let (mut member, mut view) = (member.clone(), None);
-    let mut connections = Connections::default();
-    let status = match Probe::find(cluster, &member, patience).await {
-        Ok(mut probe) => {
-            probe.address().clone_into(&mut member.address);
-            let links = (u32::from(cluster.members()) - 1, 0);
-            let plain = Connections { links, ..Connections::default() };
-            connections = probe.connections().unwrap_or(plain);
-            let status = probe.status().await;
-            if let Ok(status) = &status {
-                view = probe.view(status).await;
-            }
-            status
-        }
-        Err(error) => Err(error),
-    };
-    Asked { member, status, view, connections }
-}
-
 /// Returns a line with the number of encrypted connections, and one for each certificate that ends
 /// soon. Without certificates there is nothing to report.
-fn encryption(asked: &[Asked]) -> String {
-    if asked.iter().all(|it| it.connections.certificate_ends.is_none()) {
+fn encryption(reports: &[MemberReport]) -> String {
+    if reports.iter().all(|it| it.connections.certificate_ends.is_none()) {
         return String::new();
     }
     let sum = |of: fn(&Connections) -> (u32, u32)| {
-        let all = asked.iter().map(|it| of(&it.connections));
+        let all = reports.iter().map(|it| of(&it.connections));
         let (all, encrypted) = all.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         format!("{encrypted} of {all}")
     };
     let mut lines = String::new();
-    for Asked { member, connections, .. } in asked {
+    for MemberReport { member, connections, .. } in reports {
         let (node, Some(ends)) = (member.id.0, connections.certificate_ends) else { continue };
         let ends = UNIX_EPOCH + Duration::from_secs(ends);
         if ends <= SystemTime::now() + NOTICE {
@@ -146,14 +103,14 @@ fn encryption(asked: &[Asked]) -> String {
     format!("{lines}\nlinks: {links} encrypted, clients: {clients}")
 }
 
-fn to_table(asked: &[Asked]) -> String {
+fn to_table(reports: &[MemberReport]) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING);
     table.set_header([
         "NODE", "ADDRESS", "ROLE", "VIEW", "PRIMARY", "BALLOT", "LEADER", "DECIDED", "APPLIED",
         "HOLES", "STATE",
     ]);
-    for Asked { member, status, view, .. } in asked {
+    for MemberReport { member, status, view, .. } in reports {
         let id = member.id.0.to_string();
         match status {
             Ok(it) => table.add_row(row(id, member, it, *view)),
@@ -184,8 +141,8 @@ fn row(id: String, member: &Member, status: &NodeStatus, view: Option<View>) -> 
 }
 
 /// Returns a line for each member that gets a snapshot from another.
-fn transfers(asked: &[Asked]) -> String {
-    let lines = asked.iter().filter_map(|Asked { member, status, .. }| {
+fn transfers(reports: &[MemberReport]) -> String {
+    let lines = reports.iter().filter_map(|MemberReport { member, status, .. }| {
         let it = status.as_ref().ok()?.transfer?;
         let (done, all, rate) = (it.done, it.done + it.to_come, it.rate());
         let left = it.seconds_left().map_or("?".to_owned(), |left| format!("{left:.1}"));
@@ -197,15 +154,16 @@ fn transfers(asked: &[Asked]) -> String {
 }
 
 /// Returns a table of the slots that each member lacks, as ranges `from..to`.
-fn to_lacks(asked: &[Asked]) -> String {
+fn to_lacks(reports: &[MemberReport]) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING);
     table.set_header(["NODE", "DECIDED", "TRIMMED", "LACKS"]);
-    for Asked { member, status, .. } in asked {
+    for MemberReport { member, status, .. } in reports {
         let id = member.id.0.to_string();
         match status {
             Ok(it) => {
-                let ranges = lacks(it, asked).into_iter().map(|(from, to)| format!("{from}..{to}"));
+                let ranges =
+                    lacks(it, reports).into_iter().map(|(from, to)| format!("{from}..{to}"));
                 let ranges = ranges.collect::<Vec<_>>().join(" ");
                 let lacks = if ranges.is_empty() { "-".to_owned() } else { ranges };
                 table.add_row([id, it.decided.to_string(), it.trimmed.to_string(), lacks]);
@@ -220,8 +178,8 @@ fn to_lacks(asked: &[Asked]) -> String {
 
 /// Returns the holes that a member knows of, and the slots that the others have decided above its
 /// end.
-fn lacks(status: &NodeStatus, asked: &[Asked]) -> Vec<(Slot, Slot)> {
-    let answers = asked.iter().filter_map(|asked| asked.status.as_ref().ok());
+fn lacks(status: &NodeStatus, reports: &[MemberReport]) -> Vec<(Slot, Slot)> {
+    let answers = reports.iter().filter_map(|report| report.status.as_ref().ok());
     let decided = answers.map(|status| status.decided).max().unwrap_or_default();
     let mut lacks = status.holes.clone();
     if status.end < decided {
@@ -257,8 +215,8 @@ fn pairs(ranges: &[(Slot, Slot)]) -> Vec<[u64; 2]> {
     ranges.iter().map(|(from, to)| [from.0, to.0]).collect()
 }
 
-fn to_json(asked: &[Asked]) -> String {
-    let one = |Asked { member, status, view, connections }: &Asked| -> Value {
+fn to_json(reports: &[MemberReport]) -> String {
+    let one = |MemberReport { member, status, view, connections }: &MemberReport| -> Value {
         let (id, address) = (member.id.0, &member.address);
         match status {
             Err(error) => json!({ "node": id, "address": address, "error": error.to_string() }),
@@ -281,7 +239,7 @@ fn to_json(asked: &[Asked]) -> String {
                 "outstanding": it.outstanding,
                 "state": format!("{:016x}", it.digest.hash),
                 "trimmed": it.trimmed.0,
-                "lacks": pairs(&lacks(it, asked)),
+                "lacks": pairs(&lacks(it, reports)),
                 "transfer": it.transfer.map(|it| json!({
                     "from": it.from.0,
                     "done": it.done,
@@ -299,5 +257,5 @@ fn to_json(asked: &[Asked]) -> String {
             }),
         }
     };
-    Value::from(asked.iter().map(one).collect::<Vec<_>>()).to_string()
+    Value::from(reports.iter().map(one).collect::<Vec<_>>()).to_string()
 }

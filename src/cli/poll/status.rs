@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::TalkArgs;
@@ -15,7 +14,7 @@ use super::output::{row_line, row_object};
 use crate::cli::common::exit::Failure;
 use crate::cli::lock::text;
 use crate::cli::write_line;
-use crate::client::{LinkError, Present, Probe};
+use crate::client::{LinkError, Present, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::ClientId;
 use crate::services::poll::client::{Error, PollClient};
@@ -38,17 +37,14 @@ pub(super) struct StatusArgs {
     json: bool,
 }
 
-/// Time that a member may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
-
-/// A member and its own report.
-struct Seen {
+/// A member with the status and the connected sessions that it reports.
+struct MemberClients {
     member: Member,
     status: Result<(NodeStatus, Vec<ClientId>), LinkError>,
 }
 
-/// The answers of a quorum.
-struct Told {
+/// The state of the poll service, from linearizable reads.
+struct PollStatus {
     office: Office,
     open: Vec<Row>,
     names: BTreeMap<ClientId, Bytes>,
@@ -57,48 +53,44 @@ struct Told {
 pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let cluster = args.talk.cluster()?;
     args.talk.talk(async |poller| {
-        let (told, seen) = tokio::join!(ask(poller), look(&cluster));
-        let (told, failed) = match told {
-            Ok(told) => (Some(told), None),
+        let (polls, members) = tokio::join!(ask_quorum(poller), ask_members(&cluster));
+        let (polls, failed) = match polls {
+            Ok(polls) => (Some(polls), None),
             Err(error) => (None, Some(error)),
         };
         let lines = if args.json {
-            object(&cluster, told.as_ref(), &seen).to_string()
+            object(&cluster, polls.as_ref(), &members).to_string()
         } else {
-            lines(&cluster, told.as_ref(), &seen)
+            lines(&cluster, polls.as_ref(), &members)
         };
         write_line(&lines)?;
         failed.map_or(Ok(()), |error| Err(error.into()))
     })
 }
 
-async fn ask(poller: &PollClient) -> Result<Told, Error> {
+async fn ask_quorum(poller: &PollClient) -> Result<PollStatus, Error> {
     let office = poller.office().await?;
     let open = poller.all_open().await?;
     let joined = poller.joined().await?;
     let names = joined.into_iter().map(|(name, member)| (member.session, name)).collect();
-    Ok(Told { office, open, names })
+    Ok(PollStatus { office, open, names })
 }
 
-async fn look(cluster: &Cluster) -> Vec<Seen> {
-    let present = Present::ask(cluster, PATIENCE).await;
-    let ask = async |member: Member| {
-        let asked = async {
-            let mut probe = Probe::find(&present.cluster, &member, PATIENCE).await?;
-            Ok((probe.status().await?, probe.guests().await?))
-        };
-        let status = asked.await;
-        Seen { member, status }
-    };
-    join_all(present.all().into_iter().map(ask)).await
+async fn ask_members(cluster: &Cluster) -> Vec<MemberClients> {
+    let present = Present::ask(cluster, admin::TIMEOUT).await;
+    let query = async |mut probe: Probe| Ok((probe.status().await?, probe.guests().await?));
+    let members = present.all();
+    let answers = admin::ask_all(&present.cluster, &members, admin::TIMEOUT, query).await;
+    let pair = |(member, status)| MemberClients { member, status };
+    members.into_iter().zip(answers).map(pair).collect()
 }
 
 /// Describes since when there is no quorum, by the reports of the members; `None` if none reports
 /// that.
 pub(super) async fn no_quorum(cluster: &Cluster) -> Option<String> {
-    let seen = look(cluster).await;
-    let silence = |seen: &Seen| seen.status.as_ref().ok().and_then(|(it, _)| it.leaderless);
-    let longest = seen.iter().filter_map(|seen| Some((silence(seen)?, seen.member.id.0)));
+    let members = ask_members(cluster).await;
+    let silence = |it: &MemberClients| it.status.as_ref().ok().and_then(|(it, _)| it.leaderless);
+    let longest = members.iter().filter_map(|it| Some((silence(it)?, it.member.id.0)));
     let (silence, node) = longest.max()?;
     let since = clock(Duration::from_millis(silence));
     Some(format!("no quorum since {since}, reports node {node}"))
@@ -107,14 +99,14 @@ pub(super) async fn no_quorum(cluster: &Cluster) -> Option<String> {
 /// Returns the role of a member, and since when it is suspended.
 fn role(
     cluster: &Cluster,
-    told: Option<&Told>,
+    polls: Option<&PollStatus>,
     status: &NodeStatus,
 ) -> (&'static str, Option<String>) {
     let silence = status.leaderless.map(Duration::from_millis);
     if let Some(silence) = silence.filter(|silence| *silence > heartbeat(cluster) * MISSED) {
         return ("suspended", Some(clock(silence)));
     }
-    let office = told.map(|told| &told.office);
+    let office = polls.map(|polls| &polls.office);
     let presides = |office: &Office| office.primary.as_ref().map(|it| it.id) == Some(status.node.0);
     let attends = |office: &Office| office.backups.contains_key(&status.node.0);
     let role = match status.role {
@@ -129,24 +121,25 @@ fn role(
     (role, None)
 }
 
-fn names(told: Option<&Told>, guests: &[ClientId]) -> Vec<Bytes> {
-    let names = told.map(|told| &told.names);
-    let name = |guest: &ClientId| names.and_then(|names| names.get(guest)).cloned();
-    let mut names: Vec<Bytes> = guests.iter().filter_map(name).collect();
+fn names(polls: Option<&PollStatus>, sessions: &[ClientId]) -> Vec<Bytes> {
+    let names = polls.map(|polls| &polls.names);
+    let name = |session: &ClientId| names.and_then(|names| names.get(session)).cloned();
+    let mut names: Vec<Bytes> = sessions.iter().filter_map(name).collect();
     names.sort();
     names
 }
 
-fn lines(cluster: &Cluster, told: Option<&Told>, seen: &[Seen]) -> String {
+fn lines(cluster: &Cluster, polls: Option<&PollStatus>, members: &[MemberClients]) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING);
     table.set_header(["NODE", "ADDRESS", "ROLE", "CLIENTS"]);
-    for Seen { member, status } in seen {
+    for MemberClients { member, status } in members {
         let (role, clients) = match status {
-            Ok((status, guests)) => {
-                let (role, since) = role(cluster, told, status);
+            Ok((status, sessions)) => {
+                let (role, since) = role(cluster, polls, status);
                 let since = since.map_or_else(String::new, |since| format!(" since {since}"));
-                let names = names(told, guests).into_iter().map(|name| harmless(&name).to_string());
+                let names =
+                    names(polls, sessions).into_iter().map(|name| harmless(&name).to_string());
                 (format!("{role}{since}"), names.collect::<Vec<_>>().join(" "))
             }
             Err(error) => ("no answer".to_owned(), format!("({error})")),
@@ -154,30 +147,30 @@ fn lines(cluster: &Cluster, told: Option<&Told>, seen: &[Seen]) -> String {
         let clients = if clients.is_empty() { "-".to_owned() } else { clients };
         table.add_row([member.id.0.to_string(), member.address.clone(), role, clients]);
     }
-    let Some(told) = told else { return table.trim_fmt() };
-    let mut lines = format!("{}\n{}", told.office, table.trim_fmt());
-    for row in &told.open {
+    let Some(polls) = polls else { return table.trim_fmt() };
+    let mut lines = format!("{}\n{}", polls.office, table.trim_fmt());
+    for row in &polls.open {
         lines.push_str(&format!("\nopen: {}", row_line(row)));
     }
     lines
 }
 
-fn object(cluster: &Cluster, told: Option<&Told>, seen: &[Seen]) -> Value {
-    let one = |Seen { member, status }: &Seen| {
+fn object(cluster: &Cluster, polls: Option<&PollStatus>, members: &[MemberClients]) -> Value {
+    let one = |MemberClients { member, status }: &MemberClients| {
         let (id, address) = (member.id.0, &member.address);
         match status {
-            Ok((status, guests)) => {
-                let (role, since) = role(cluster, told, status);
+            Ok((status, sessions)) => {
+                let (role, since) = role(cluster, polls, status);
                 let clients: Vec<String> =
-                    names(told, guests).iter().map(|name| text(name)).collect();
+                    names(polls, sessions).iter().map(|name| text(name)).collect();
                 json!({ "node": id, "address": address, "role": role, "since": since,
                     "clients": clients })
             }
             Err(error) => json!({ "node": id, "address": address, "error": error.to_string() }),
         }
     };
-    let nodes: Vec<Value> = seen.iter().map(one).collect();
-    let Some(Told { office, open, .. }) = told else { return json!({ "nodes": nodes }) };
+    let nodes: Vec<Value> = members.iter().map(one).collect();
+    let Some(PollStatus { office, open, .. }) = polls else { return json!({ "nodes": nodes }) };
     let backups = office
         .backups
         .iter()

@@ -1,0 +1,131 @@
+//! Queries to all members of a cluster, for the commands and tools of operators.
+//!
+//! All members are asked at the same time, so members that are down cost one timeout together.
+
+#![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the library needs only a part"))]
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_all};
+use tokio::time::sleep;
+
+use super::{LinkError, Present, Probe, View};
+use crate::cluster::{Cluster, Member};
+use crate::paxos::Ballot;
+use crate::wire::client::{NodeStatus, Role};
+use crate::wire::introduction::Connections;
+
+/// The default time that a member may take to answer.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The interval at which a member is asked whether it leads.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The delay before another attempt to connect to a member.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+
+/// Connects to each of `members` and runs `query` on the connection. Returns the results in the
+/// order of `members`. `timeout` applies to each step, as in [`Probe::find`].
+pub(crate) async fn ask_all<T, F: Future<Output = Result<T, LinkError>>>(
+    cluster: &Cluster,
+    members: &[Member],
+    timeout: Duration,
+    query: impl Fn(Probe) -> F,
+) -> Vec<Result<T, LinkError>> {
+    let query = &query;
+    let ask = |member| async move { query(Probe::find(cluster, member, timeout).await?).await };
+    join_all(members.iter().map(ask)).await
+}
+
+/// A query for [`ask_all`]: returns the status of the member, and the open connection.
+pub(crate) async fn status(mut probe: Probe) -> Result<(Probe, NodeStatus), LinkError> {
+    let status = probe.status().await?;
+    Ok((probe, status))
+}
+
+/// Returns the present members, or an error if the cluster refuses this client permanently.
+pub(crate) async fn discover(cluster: &Cluster) -> Result<Present, LinkError> {
+    Probe::check_admission(cluster).await?;
+    Ok(Present::ask(cluster, TIMEOUT).await)
+}
+
+/// Sets the address of each member and learner to the one at which it answers. Returns the errors
+/// of the voting members that do not answer.
+pub(crate) async fn update_addresses(present: &mut Present) -> Vec<LinkError> {
+    let Present { cluster, learners, .. } = present;
+    let (all, voters) = ([&cluster.nodes[..], learners].concat(), cluster.nodes.len());
+    let found = ask_all(cluster, &all, TIMEOUT, async |probe| Ok(probe.address().to_owned())).await;
+    for (member, found) in cluster.nodes.iter_mut().chain(learners).zip(&found) {
+        if let Ok(address) = found {
+            member.address.clone_from(address);
+        }
+    }
+    found.into_iter().take(voters).filter_map(Result::err).collect()
+}
+
+/// Waits for a member that leads with a ballot above `above`. Returns `None` after [`TIMEOUT`], or
+/// after the election timeout if that is longer.
+pub(crate) async fn wait_for_leader(
+    cluster: &Cluster,
+    above: Option<Ballot>,
+) -> Option<(Probe, NodeStatus)> {
+    let timeout = TIMEOUT.max(cluster.election);
+    let until_it_leads = async |member| loop {
+        if let Ok(mut probe) = Probe::find(cluster, member, timeout).await {
+            while let Ok(status) = probe.status().await {
+                if status.role == Role::Leader && status.ballot > above {
+                    return (probe, status);
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        sleep(RECONNECT_DELAY).await;
+    };
+    let first = select_all(cluster.nodes.iter().map(|member| Box::pin(until_it_leads(member))));
+    tokio::time::timeout(timeout, first).await.ok().map(|(leader, ..)| leader)
+}
+
+/// The report of a member or learner about itself.
+pub(crate) struct MemberReport {
+    /// The member, with the address at which it was asked.
+    pub(crate) member: Member,
+    pub(crate) status: Result<NodeStatus, LinkError>,
+    pub(crate) view: Option<View>,
+    /// The connections. A member that does not answer has none. One that answers but reports none,
+    /// as release 0.1.0, has unencrypted ones from all others.
+    pub(crate) connections: Connections,
+}
+
+/// Returns the cluster with its present members, and the reports of all members and learners in the
+/// order of their ids.
+pub(crate) async fn reports(cluster: &Cluster, timeout: Duration) -> (Cluster, Vec<MemberReport>) {
+    // Both run concurrently, because each takes the whole timeout if a member is silent.
+    let listed = reports_of(cluster, &cluster.nodes, timeout);
+    let (present, mut reports) = tokio::join!(Present::ask(cluster, timeout), listed);
+    let mut all = present.all();
+    reports.retain(|report| all.iter().any(|member| member.id == report.member.id));
+    all.retain(|member| cluster.member(member.id).is_none());
+    reports.extend(reports_of(&present.cluster, &all, timeout).await);
+    reports.sort_by_key(|report| report.member.id);
+    (present.cluster, reports)
+}
+
+async fn reports_of(cluster: &Cluster, members: &[Member], timeout: Duration) -> Vec<MemberReport> {
+    let query = async |mut probe: Probe| {
+        let status = probe.status().await;
+        let view = if let Ok(status) = &status { probe.view(status).await } else { None };
+        Ok((probe, status, view))
+    };
+    let plain = Connections { links: (u32::from(cluster.members()) - 1, 0), ..Default::default() };
+    let report = |(mut member, answer): (Member, Result<(Probe, _, _), _>)| match answer {
+        Ok((probe, status, view)) => {
+            probe.address().clone_into(&mut member.address);
+            MemberReport { member, status, view, connections: probe.connections().unwrap_or(plain) }
+        }
+        Err(error) => {
+            MemberReport { member, status: Err(error), view: None, connections: Default::default() }
+        }
+    };
+    let answers = ask_all(cluster, members, timeout, query).await;
+    members.iter().cloned().zip(answers).map(report).collect()
+}

@@ -1,0 +1,71 @@
+//! Updates a cluster file after a reconfiguration, and keeps its comments, line ends and owner.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use crate::client::Present;
+use crate::cluster::{self, Cluster};
+use crate::storage::disk;
+use crate::text;
+
+/// The reason why a cluster file was not updated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// The file cannot be read or written, or describes no cluster.
+    #[error(transparent)]
+    File(#[from] cluster::Error),
+    #[error("{} describes {found:?}, not {wanted:?}: choose another file", path.display())]
+    OtherCluster { path: PathBuf, found: String, wanted: String },
+    /// The members in the text cannot be replaced.
+    #[error("{}: {reason}", path.display())]
+    Unrevisable { path: PathBuf, reason: String },
+}
+
+/// Writes the present members into the file at `path`. A new file begins as a copy of `source`.
+/// Returns `false` if the file was up to date.
+pub(crate) fn update(path: &Path, source: Option<&Path>, present: &Present) -> Result<bool, Error> {
+    let failed = |error| cluster::Error::Io { path: path.to_owned(), error };
+    let unrevisable = |reason| Error::Unrevisable { path: path.to_owned(), reason };
+    let bytes = match if path.exists() { Some(path) } else { source } {
+        Some(old) => {
+            let (found, wanted) = (Cluster::read(old)?.identity(), present.cluster.identity());
+            if found != wanted {
+                return Err(Error::OtherCluster { path: old.to_owned(), found, wanted });
+            }
+            fs::read(old).map_err(failed)?
+        }
+        None => present.cluster.to_toml().into(),
+    };
+    let before = text::decode(&bytes).map_err(|error| unrevisable(error.to_string()))?;
+    let after = cluster::revise(&before, &present.cluster, present.configuration());
+    let mut after = after.map_err(unrevisable)?;
+    if path.exists() && before == after {
+        return Ok(false);
+    }
+    if bytes.windows(2).any(|pair| pair == b"\r\n") {
+        after = after.replace('\n', "\r\n");
+    }
+    replace(path, &after).map_err(failed)?;
+    Ok(true)
+}
+
+/// Replaces the content of a file. Whoever could read the old file can read the new one, and a link
+/// stays a link.
+fn replace(path: &Path, content: &str) -> io::Result<()> {
+    let Ok(old) = fs::metadata(path) else {
+        disk::sync::replace(path, content.as_bytes())?;
+        return fs::set_permissions(path, Permissions::from_mode(0o644));
+    };
+    let path = fs::canonicalize(path)?;
+    if old.permissions().readonly() {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    disk::sync::replace(&path, content.as_bytes())?;
+    let new = fs::metadata(&path)?;
+    if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
+        chown(&path, Some(old.uid()), Some(old.gid()))?;
+    }
+    fs::set_permissions(&path, old.permissions())
+}
