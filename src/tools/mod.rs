@@ -3,8 +3,12 @@
 pub mod audit;
 pub mod backup;
 #[cfg(feature = "cli")]
+pub(crate) mod certs;
+#[cfg(feature = "cli")]
 pub(crate) mod cluster_file;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod load;
 pub mod local;
+#[cfg(feature = "cli")]
+pub(crate) mod verify;

@@ -1,10 +1,5 @@
 //! `indelible certs`: makes the certificates of members and clients.
-//!
-//! Each certificate has a folder of its own, which is all that its owner needs. The authority's key
-//! stays in the folder `ca`.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -12,9 +7,9 @@ use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::write_line;
 use crate::cluster::{Access, is_name};
-use crate::net::tls::authority::{Authority, Owner, Pair, read_certificate};
 use crate::net::tls::{Certificate, date};
-use crate::storage::disk;
+use crate::paxos::NodeId;
+use crate::tools::certs::{self, Error, Folder, Issued, Renewal};
 
 /// Make the certificates of members and clients.
 ///
@@ -121,11 +116,6 @@ struct OutArgs {
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// The life of an authority, of other certificates, and the rest of it at which they are renewed.
-const AUTHORITY: Duration = Duration::from_hours(24 * 3652);
-const LIFE: Duration = Duration::from_hours(24 * 730);
-const RENEWAL: Duration = Duration::from_hours(24 * 90);
-
 pub(crate) fn run(args: &CertsArgs) -> Result<(), Failure> {
     match &args.command {
         Command::Make(args) => make(args),
@@ -148,32 +138,14 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     }
     // With names of their own, the members do not need that of the cluster.
     let name = if is_name(&cluster.name) { &cluster.name } else { "cluster" };
-    let folder = out.join("ca");
-    let is_kept = folder.join("ca.crt").exists();
-    let authority = if is_kept {
-        read(out)?
-    } else {
-        let authority = Authority::create(name, SystemTime::now() + AUTHORITY)?;
-        write_pair(&folder, "ca", authority.pair())?;
-        authority
-    };
-    if authority.cluster() != name {
-        let (folder, other) = (folder.display(), authority.cluster());
-        let line =
-            format!("{folder} belongs to cluster \"{other}\": give another folder with --out");
-        return Err(Failure::new(Status::Config, line));
-    }
-    let mut rows = Vec::new();
-    let until = date(read_certificate(&folder.join("ca.crt"))?.ends());
-    let state = if is_kept { "kept" } else { "new" };
-    let line =
-        format!("signs the others until {until} ({state}). Keep ca.key away from the members");
-    rows.push((folder, line));
+    let (folder, authority) = Folder::open_or_create(out, name)?;
+    let until = until(&authority);
+    let line = format!("signs the others until {until}. Keep ca.key away from the members");
+    let mut rows = vec![(authority.folder, line)];
     for (member, name) in cluster.nodes.iter().zip(access.members()) {
         let host = member.address.rsplit_once(':').map_or("", |(host, _)| host);
-        let (folder, until) =
-            issue(&authority, out, &member.id.0.to_string(), name, Owner::Member)?;
-        rows.push((folder, format!("for {host}, as {name}, until {until}")));
+        let (path, line) = row(name, folder.issue_member(member.id, name)?);
+        rows.push((path, format!("for {host}, {line}")));
     }
     print(&rows)
 }
@@ -186,107 +158,38 @@ fn clients(args: &ClientArgs) -> Result<(), Failure> {
         );
         return Err(Failure::new(Status::Usage, line));
     }
-    let (out, authority) = (&args.out.out, read(&args.out.out)?);
-    let issue = |name: &String| {
-        let (folder, until) = issue(&authority, out, name, name, Owner::Client)?;
-        Ok((folder, format!("as {name}, until {until}")))
-    };
-    print(&args.names.iter().map(issue).collect::<Result<Vec<_>, Failure>>()?)
+    let folder = Folder::open(&args.out.out)?;
+    let issue = |name: &String| Ok(row(name, folder.issue_client(name)?));
+    print(&args.names.iter().map(issue).collect::<Result<Vec<_>, Error>>()?)
 }
 
 fn nodes(args: &NodeArgs) -> Result<(), Failure> {
-    let (out, authority) = (&args.out.out, read(&args.out.out)?);
+    let folder = Folder::open(&args.out.out)?;
     let issue = |id: &u16| {
-        let name = format!("node-{id}.{}", authority.cluster());
-        let (folder, until) = issue(&authority, out, &id.to_string(), &name, Owner::Member)?;
-        Ok((folder, format!("as {name}, until {until}")))
+        let name = format!("node-{id}.{}", folder.cluster());
+        Ok(row(&name, folder.issue_member(NodeId(*id), &name)?))
     };
-    print(&args.ids.iter().map(issue).collect::<Result<Vec<_>, Failure>>()?)
+    print(&args.ids.iter().map(issue).collect::<Result<Vec<_>, Error>>()?)
 }
 
-fn read(out: &Path) -> Result<Authority, Failure> {
-    let folder = out.join("ca");
-    let (certificate, key) = (folder.join("ca.crt"), folder.join("ca.key"));
-    if !certificate.exists() {
-        let folder = folder.display();
-        let line = format!("{folder} has no authority: `indelible certs make` creates one");
-        return Err(Failure::new(Status::Missing, line));
-    }
-    Ok(Authority::read(&certificate, &key)?)
+fn row(name: &str, issued: Issued) -> (PathBuf, String) {
+    let line = format!("as {name}, until {}", until(&issued));
+    (issued.folder, line)
 }
 
-/// Fills the folder of a member or client, unless its certificate is good for a while. Returns the
-/// folder, and the last day with what is new.
-fn issue(
-    authority: &Authority,
-    out: &Path,
-    id: &str,
-    name: &str,
-    owner: Owner,
-) -> Result<(PathBuf, String), Failure> {
-    let kind = match owner {
-        Owner::Member => "node",
-        Owner::Client => "client",
+/// Returns the expiry date of a certificate, and whether it is new.
+fn until(issued: &Issued) -> String {
+    let state = match issued.renewal {
+        Renewal::New => "new",
+        Renewal::KeptWithNewAuthority => "kept, with a new ca.crt",
+        Renewal::Kept => "kept",
     };
-    let folder = out.join(format!("{kind}-{id}"));
-    let (certificate, key) =
-        (folder.join(format!("{kind}.crt")), folder.join(format!("{kind}.key")));
-    let now = SystemTime::now();
-    let is_good = |found: Certificate| found.names() == [name] && found.ends() > now + RENEWAL;
-    let is_kept = key.exists() && read_certificate(&certificate).is_ok_and(is_good);
-    if !is_kept {
-        write_pair(&folder, kind, &authority.sign(name, owner, now + LIFE)?)?;
-    }
-    let has_new_authority = trust(&folder.join("ca.crt"), &authority.pair().certificate)?;
-    let state = match (is_kept, has_new_authority) {
-        (false, _) => "new",
-        (true, true) => "kept, with a new ca.crt",
-        (true, false) => "kept",
-    };
-    let until = date(read_certificate(&certificate)?.ends());
-    Ok((folder, format!("{until} ({state})")))
-}
-
-/// Writes a certificate, and its key, which only its owner may read.
-fn write_pair(folder: &Path, name: &str, pair: &Pair) -> Result<(), Failure> {
-    fs::create_dir_all(folder).map_err(|error| failed(folder, &error))?;
-    write(&folder.join(format!("{name}.key")), &pair.key, 0o600)?;
-    write(&folder.join(format!("{name}.crt")), &pair.certificate, 0o644)
-}
-
-/// Adds the authority to those that a folder trusts. There may be others, while a cluster moves
-/// from one authority to the next. Returns whether it was missing.
-fn trust(path: &Path, authority: &str) -> Result<bool, Failure> {
-    let trusted = fs::read_to_string(path).unwrap_or_default();
-    if trusted.contains(authority.trim()) {
-        return Ok(false);
-    }
-    write(path, &(trusted + authority), 0o644)?;
-    Ok(true)
-}
-
-fn write(path: &Path, content: &str, mode: u32) -> Result<(), Failure> {
-    // The file begins without any rights for others.
-    disk::sync::replace(path, content.as_bytes())
-        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)))
-        .map_err(|error| failed(path, &error))
-}
-
-fn failed(path: &Path, error: &std::io::Error) -> Failure {
-    let is_missing = error.kind() == std::io::ErrorKind::NotFound;
-    let status = if is_missing { Status::Missing } else { Status::Disk };
-    Failure::new(status, format!("{}: {error}", path.display()))
+    format!("{} ({state})", date(issued.expiry))
 }
 
 fn show(folder: &Path) -> Result<(), Failure> {
-    let mut rows = Vec::new();
-    for path in certificates(folder, true).map_err(|error| failed(folder, &error))? {
-        // What follows in other files is the chain of the first certificate.
-        let shown = if path.ends_with("ca.crt") { usize::MAX } else { 1 };
-        for found in read_certificate(&path)?.each().into_iter().take(shown) {
-            rows.push((path.clone(), describe(&found)));
-        }
-    }
+    let found = certs::list(folder)?.into_iter();
+    let rows: Vec<_> = found.map(|(path, certificate)| (path, describe(&certificate))).collect();
     if rows.is_empty() {
         let line = format!("{} has no certificates", folder.display());
         return Err(Failure::new(Status::Missing, line));
@@ -294,7 +197,7 @@ fn show(folder: &Path) -> Result<(), Failure> {
     print(&rows)
 }
 
-/// Returns the names in a certificate, and its last day.
+/// Returns the names in a certificate, and its expiry date.
 fn describe(certificate: &Certificate) -> String {
     let (names, until, now) =
         (certificate.names().join(", "), certificate.ends(), SystemTime::now());
@@ -303,26 +206,26 @@ fn describe(certificate: &Certificate) -> String {
     format!("{names}, until {} ({end})", date(until))
 }
 
-/// Returns the certificates in a folder, and in those below it if wanted.
-fn certificates(folder: &Path, is_deep: bool) -> std::io::Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path()));
-    let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
-    entries.sort();
-    let mut found = Vec::new();
-    for path in entries {
-        if path.is_dir() && is_deep {
-            found.extend(certificates(&path, false)?);
-        } else if path.extension().is_some_and(|extension| extension == "crt") {
-            found.push(path);
-        }
-    }
-    Ok(found)
-}
-
 /// Prints each path with a line about it.
 fn print(rows: &[(PathBuf, String)]) -> Result<(), Failure> {
     let paths = || rows.iter().map(|(path, _)| path.display().to_string());
     let width = paths().map(|path| path.chars().count()).max().unwrap_or_default();
     let lines = paths().zip(rows).map(|(path, (_, line))| format!("{path:width$}  {line}"));
     write_line(&lines.collect::<Vec<_>>().join("\n"))
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Io { path, error } => Failure::file(&path, &error),
+            Error::Tls(error) => Failure::from(error),
+            Error::NoAuthority(_) => Failure::new(
+                Status::Missing,
+                format!("{error}: `indelible certs make` creates one"),
+            ),
+            Error::OtherCluster { .. } => {
+                Failure::new(Status::Config, format!("{error}: give another folder with --out"))
+            }
+        }
+    }
 }

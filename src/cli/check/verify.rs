@@ -1,30 +1,14 @@
 //! `indelible verify`: compares executed logs.
-//!
-//! Two correct replicas have executed the same commands in the same order, but one may be ahead. So
-//! their logs are identical, or one is a prefix of the other. A log is a file that `--log-file` has
-//! written, or a live replica, which sends what it had executed when it was asked. All logs are
-//! read at the same time, line by line: none is held in memory.
-//!
-//! The hash covers the bytes of all lines, so that people on different hosts can compare by eye.
-//! The verdict compares the content of the lines. Output of `chat`, or a file that an editor has
-//! saved, may have the same content in other bytes, and then has another hash.
 
-mod compare;
 mod report;
-mod source;
 
-use std::io::Write;
 use std::path::PathBuf;
-
-use futures_util::future::join_all;
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
-use crate::client::Present;
-use crate::cluster::Cluster;
-use compare::{Comparison, Log, Verdict, compare};
-use source::{File, Live, Source};
+use crate::cli::write_line;
+use crate::tools::verify::{Error, Verdict, verify};
 
 /// Compare the executed logs of members: files that `node --log-file` wrote, or running members.
 ///
@@ -66,49 +50,25 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         return Err(Failure::new(Status::Usage, line));
     }
     let runtime = crate::cli::runtime()?;
-    let mut sources = Vec::new();
-    for path in &args.logs {
-        let file = File::open(path).map_err(|error| source::missing(path, &error))?;
-        sources.push(Source::File(file));
+    let (found, unread) = verify(&runtime, &args.logs, cluster.as_ref(), *args.timeout)?;
+    write_line(&if args.json { report::json(&found) } else { report::text(&found) })?;
+    // A difference takes precedence over a log that could not be read.
+    match found.verdict() {
+        Verdict::Differ | Verdict::Disorder => {
+            Err(Failure::new(Status::Failed, report::why(&found)))
+        }
+        Verdict::Unknown | Verdict::Identical | Verdict::Prefix => {
+            unread.map_or(Ok(()), |error| Err(error.into()))
+        }
     }
-    let ask = |cluster| runtime.block_on(async { Present::ask(&cluster, *args.timeout).await });
-    let cluster = cluster.map(|cluster| ask(cluster).cluster);
-    if let Some(cluster) = &cluster {
-        let dial = |member| Live::dial(&runtime, member, cluster, *args.timeout);
-        let live = runtime.block_on(join_all(cluster.nodes.iter().map(dial)));
-        let live = live.into_iter().filter(|live| !live.is_witness());
-        sources.extend(live.map(|live| Source::Live(Box::new(live))));
-    }
-    let found = compare(&mut sources);
-    let text = if args.json { report::json(&found) } else { report::text(&found) };
-    writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
-    judge(&found, cluster.as_ref(), &sources)
 }
 
-/// Returns the failure of a comparison. A difference weighs more than a log that could not be read.
-fn judge(
-    found: &Comparison,
-    cluster: Option<&Cluster>,
-    sources: &[Source<'_>],
-) -> Result<(), Failure> {
-    match found.verdict() {
-        Verdict::Unknown | Verdict::Identical | Verdict::Prefix => (),
-        Verdict::Differ | Verdict::Disorder => {
-            return Err(Failure::new(Status::Failed, report::why(found)));
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match &error {
+            Error::Open { path, error } => Failure::file(path, error),
+            Error::Read { .. } => Failure::new(Status::Disk, error),
+            Error::NoQuorum { errors, .. } => unanswered::by_members(errors, &error.to_string()),
         }
     }
-    let failed = |log: &&Log| log.error.is_some();
-    if let Some(log) = found.logs.iter().filter(|log| !log.is_live).find(failed) {
-        let error = log.error.as_deref().unwrap_or_default();
-        return Err(Failure::new(Status::Disk, format!("{}: {error}", log.name)));
-    }
-    if let Some(cluster) = cluster {
-        let silent = found.logs.iter().filter(|log| log.is_live).filter(failed).count();
-        let answered = cluster.nodes.len() - silent;
-        if answered < cluster.quorum() {
-            let what = format!("{answered} of {} members answered", cluster.members());
-            return Err(unanswered::by_members(sources.iter().filter_map(Source::silence), &what));
-        }
-    }
-    Ok(())
 }

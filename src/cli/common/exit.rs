@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 use super::logging;
@@ -114,6 +115,13 @@ impl Failure {
         }
         let is_full = is(&[io::ErrorKind::StorageFull, io::ErrorKind::FileTooLarge]);
         Failure::new(if is_full { Status::Disk } else { Status::Internal }, error)
+    }
+
+    /// Returns the failure for a file that cannot be read or written.
+    pub(crate) fn file(path: &Path, error: &io::Error) -> Failure {
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let status = if is_missing { Status::Missing } else { Status::Disk };
+        Failure::new(status, format!("{}: {error}", path.display()))
     }
 
     pub(crate) fn report(&self) -> ExitCode {

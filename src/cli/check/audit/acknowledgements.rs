@@ -14,11 +14,7 @@ const LOG_TARGET: &str = "indelible::cli::audit::acknowledgements";
 
 /// Reads a list.
 pub(super) fn read(path: &Path) -> Result<Vec<Acknowledged>, Failure> {
-    let failed = |error: io::Error| {
-        let is_missing = error.kind() == io::ErrorKind::NotFound;
-        let status = if is_missing { Status::Missing } else { Status::Disk };
-        Failure::new(status, format!("{}: {error}", path.display()))
-    };
+    let failed = |error| Failure::file(path, &error);
     match parse(File::open(path).map_err(failed)?) {
         Ok(Ok((list, is_torn))) => {
             if is_torn {

@@ -39,11 +39,7 @@ pub(super) fn run(paths: &[PathBuf], is_json: bool) -> Result<(), Failure> {
 
 fn through(path: &Path) -> Result<Gone, Failure> {
     let name = path.display().to_string();
-    let failed = |error: io::Error| {
-        let is_missing = error.kind() == io::ErrorKind::NotFound;
-        let status = if is_missing { Status::Missing } else { Status::Disk };
-        Failure::new(status, format!("{}: {error}", path.display()))
-    };
+    let failed = |error| Failure::file(path, &error);
     let mut reader = BufReader::with_capacity(1 << 20, File::open(path).map_err(failed)?);
     let (mut replay, mut line) = (Replay::default(), Vec::new());
     loop {

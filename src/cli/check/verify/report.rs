@@ -4,8 +4,8 @@ use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use serde_json::{Value, json};
 
-use super::compare::{Comparison, Difference, Log, Verdict};
 use crate::text::terminal::harmless;
+use crate::tools::verify::{Comparison, Difference, Log, Verdict};
 
 /// Number of bytes to show of a line that differs, around the first different byte.
 const SHOWN_BYTES: usize = 160;
@@ -168,6 +168,39 @@ fn first_difference(texts: &[&[u8]]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tools::verify::compare_texts;
+
+    /// Fails if a log that begins later is compared with the first lines of the others, or if it
+    /// hides a difference.
+    #[test]
+    fn a_log_that_begins_later_is_compared_from_there() {
+        let cases: [(&[&str], &str); 5] = [
+            (&["0 a\n3 b\n7 c\n", "3 b\n7 c\n"], "identical: 2 lines from slot 3 on"),
+            (
+                &["3 b\n7 c\n", "0 a\n3 b\n", "0 a\n3 b\n7 c\n"],
+                "is 1 line behind (1 lines in common from slot 3 on",
+            ),
+            (&["0 a\n3 b\n", "7 c\n"], "is 1 line behind (0 lines in common from slot 7 on"),
+            (&["0 a\n3 b\n", "3 c\n"], "differ: the first line that is not the same is line 2 of "),
+            (&["0 a\n3 b\n", "2 b\n3 b\n"], "differ: the first line that is not the same is line "),
+        ];
+        for (logs, expected) in cases {
+            let text = super::why(&compare_texts(logs));
+            assert!(text.contains(expected), "{logs:?}: {text}");
+        }
+        let text = super::text(&compare_texts(cases[0].0));
+        assert!(text.contains("begins at slot 3"), "{text}");
+    }
+
+    /// Fails if a log that could not be read looks like an empty one.
+    #[test]
+    fn an_unread_log_has_no_length_and_no_hash() {
+        let text = super::text(&compare_texts(&["!", "0 a\n!"]));
+        let rows: Vec<Vec<&str>> =
+            text.lines().map(|row| row.split_whitespace().collect()).collect();
+        assert_eq!(rows[1], ["!", "-", "-", "(broken)"]);
+        assert!(rows[2].contains(&"1") && !rows[2].contains(&"-"), "{text}");
+    }
 
     #[test]
     fn the_place_that_differs_is_shown_of_long_lines() {

@@ -24,58 +24,58 @@ pub(super) trait Lines {
 
 /// The result of a comparison.
 #[derive(Debug)]
-pub(super) struct Comparison {
+pub(crate) struct Comparison {
     /// All logs in the given order.
-    pub(super) logs: Vec<Log>,
+    pub(crate) logs: Vec<Log>,
     /// First slot that is compared, if a file begins later than another log.
-    pub(super) from: Option<u64>,
+    pub(crate) from: Option<u64>,
     /// First compared lines that are the same in all logs that could be read.
-    pub(super) common: Stretch,
+    pub(crate) common: Checksum,
     /// First line that differs.
-    pub(super) difference: Option<Difference>,
+    pub(crate) difference: Option<Difference>,
 }
 
 /// A log that was compared.
 #[derive(Debug)]
-pub(super) struct Log {
-    pub(super) name: String,
-    pub(super) is_live: bool,
+pub(crate) struct Log {
+    pub(crate) name: String,
+    pub(crate) is_live: bool,
     /// All its lines.
-    pub(super) whole: Stretch,
+    pub(crate) whole: Checksum,
     /// Length of an unfinished last line in bytes. It does not count.
-    pub(super) torn: u64,
+    pub(crate) torn: u64,
     /// Error that has ended the reading early.
-    pub(super) error: Option<String>,
+    pub(crate) error: Option<String>,
     has_ended: bool,
     /// First line whose slot is not above the previous one: no executed log has such a line.
-    pub(super) disorder: Option<(u64, Vec<u8>)>,
+    pub(crate) disorder: Option<(u64, Vec<u8>)>,
     /// Slot of the first line.
-    pub(super) first_slot: Option<u64>,
+    pub(crate) first_slot: Option<u64>,
     last_slot: Option<u64>,
     /// Number of lines before the first slot that is compared.
     skipped: u64,
 }
 
-/// A number of lines from the first on.
+/// The length and the hash of a prefix of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Stretch {
-    pub(super) lines: u64,
+pub(crate) struct Checksum {
+    pub(crate) lines: u64,
     /// Hash of the lines with their newlines.
-    pub(super) hash: Rolling,
+    pub(crate) hash: Rolling,
 }
 
 /// A line that is not the same in all logs.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Difference {
+pub(crate) struct Difference {
     /// Number of the line, from 1.
-    pub(super) line: u64,
+    pub(crate) line: u64,
     /// Each version of the line, and the logs that have it.
-    pub(super) sides: Vec<(Vec<u8>, Vec<usize>)>,
+    pub(crate) sides: Vec<(Vec<u8>, Vec<usize>)>,
 }
 
 /// The verdict on a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// No log could be read.
     Unknown,
     /// All have the same lines.
@@ -91,7 +91,7 @@ pub(super) enum Verdict {
 /// Reads all logs to their ends.
 pub(super) fn compare(sources: &mut [impl Lines]) -> Comparison {
     let logs = sources.iter().map(Log::of).collect();
-    let mut found = Comparison { logs, from: None, common: Stretch::default(), difference: None };
+    let mut found = Comparison { logs, from: None, common: Checksum::default(), difference: None };
     let mut lines = vec![Vec::new(); sources.len()];
     let mut open: Vec<usize> = (0..sources.len()).collect();
     open.retain(|at| found.logs[*at].read(&mut sources[*at], &mut lines[*at]));
@@ -107,7 +107,7 @@ pub(super) fn compare(sources: &mut [impl Lines]) -> Comparison {
         true
     });
     while let Some(first) = open.first() {
-        let is_same = open.iter().all(|at| say_the_same(&lines[*at], &lines[*first]));
+        let is_same = open.iter().all(|at| have_same_content(&lines[*at], &lines[*first]));
         if found.difference.is_none() && !is_same {
             found.difference = Some(difference(found.logs[*first].whole.lines, &open, &lines));
         }
@@ -131,7 +131,7 @@ fn latest_begin(logs: &[Log]) -> Option<u64> {
 
 impl Comparison {
     /// Returns the verdict. A log that could not be read to its end counts up to there.
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         if self.difference.is_some() {
             Verdict::Differ
         } else if self.logs.iter().any(|log| log.disorder.is_some()) {
@@ -146,19 +146,19 @@ impl Comparison {
     }
 
     /// Returns the number of lines that a log lacks compared with the longest.
-    pub(super) fn behind(&self, log: &Log) -> u64 {
+    pub(crate) fn behind(&self, log: &Log) -> u64 {
         let longest = self.read().map(Log::compared).max();
         longest.unwrap_or(0).saturating_sub(log.compared())
     }
 
     /// Returns the first slot of a log that begins later than another.
-    pub(super) fn late_begin(&self, log: &Log) -> Option<u64> {
+    pub(crate) fn late_begin(&self, log: &Log) -> Option<u64> {
         let first = self.logs.iter().filter_map(|log| log.first_slot).min();
         log.first_slot.filter(|slot| Some(*slot) > first)
     }
 
     /// Returns the logs that could be read to their ends.
-    pub(super) fn read(&self) -> impl Iterator<Item = &Log> {
+    pub(crate) fn read(&self) -> impl Iterator<Item = &Log> {
         self.logs.iter().filter(|log| log.error.is_none())
     }
 }
@@ -168,7 +168,7 @@ impl Log {
         Log {
             name: source.name(),
             is_live: source.is_live(),
-            whole: Stretch::default(),
+            whole: Checksum::default(),
             torn: 0,
             error: None,
             has_ended: false,
@@ -209,7 +209,7 @@ impl Log {
     }
 }
 
-impl Stretch {
+impl Checksum {
     fn take(&mut self, line: &[u8]) {
         self.lines += 1;
         self.hash.mix(line);
@@ -225,7 +225,7 @@ fn slot_of(line: &[u8]) -> Option<u64> {
 
 /// Whether two lines have the same content. `chat` and an executed log print the same message in
 /// different ways, and editors change blanks at the end of a line.
-fn say_the_same(one: &[u8], other: &[u8]) -> bool {
+fn have_same_content(one: &[u8], other: &[u8]) -> bool {
     if one.trim_ascii_end() == other.trim_ascii_end() {
         return true;
     }
@@ -236,7 +236,7 @@ fn say_the_same(one: &[u8], other: &[u8]) -> bool {
 fn difference(line: u64, open: &[usize], lines: &[Vec<u8>]) -> Difference {
     let mut sides: Vec<(Vec<u8>, Vec<usize>)> = Vec::new();
     for at in open {
-        match sides.iter_mut().find(|(text, _)| say_the_same(text, &lines[*at])) {
+        match sides.iter_mut().find(|(text, _)| have_same_content(text, &lines[*at])) {
             Some((_, logs)) => logs.push(*at),
             None => sides.push((lines[*at].clone(), vec![*at])),
         }
@@ -245,7 +245,7 @@ fn difference(line: u64, open: &[usize], lines: &[Vec<u8>]) -> Difference {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     /// Lines from memory; `!` is an error.
@@ -271,7 +271,8 @@ mod tests {
         }
     }
 
-    fn of(logs: &[&'static str]) -> Comparison {
+    /// Compares logs in memory.
+    pub(crate) fn compare_texts(logs: &[&'static str]) -> Comparison {
         let mut logs: Vec<Text> = logs.iter().map(|text| Text(text, text.lines())).collect();
         compare(&mut logs)
     }
@@ -299,58 +300,29 @@ mod tests {
             (&["0 a\n1 b\n", "0 b\n!\n"], Verdict::Differ, 0, Some(1)),
         ];
         for (logs, verdict, common, line) in cases {
-            let found = of(logs);
+            let found = compare_texts(logs);
             assert_eq!(found.verdict(), verdict, "{logs:?}");
             assert_eq!(found.common.lines, common, "{logs:?}");
             assert_eq!(found.difference.as_ref().map(|it| it.line), line, "{logs:?}");
         }
     }
 
-    /// Fails if a log that begins later is compared with the first lines of the others, or if it
-    /// hides a difference.
-    #[test]
-    fn a_log_that_begins_later_is_compared_from_there() {
-        let cases: [(&[&str], &str); 5] = [
-            (&["0 a\n3 b\n7 c\n", "3 b\n7 c\n"], "identical: 2 lines from slot 3 on"),
-            (
-                &["3 b\n7 c\n", "0 a\n3 b\n", "0 a\n3 b\n7 c\n"],
-                "is 1 line behind (1 lines in common from slot 3 on",
-            ),
-            (&["0 a\n3 b\n", "7 c\n"], "is 1 line behind (0 lines in common from slot 7 on"),
-            (&["0 a\n3 b\n", "3 c\n"], "differ: the first line that is not the same is line 2 of "),
-            (&["0 a\n3 b\n", "2 b\n3 b\n"], "differ: the first line that is not the same is line "),
-        ];
-        for (logs, expected) in cases {
-            let text = crate::cli::check::verify::report::why(&of(logs));
-            assert!(text.contains(expected), "{logs:?}: {text}");
-        }
-        let text = crate::cli::check::verify::report::text(&of(cases[0].0));
-        assert!(text.contains("begins at slot 3"), "{text}");
-    }
-
     /// Fails if lines are compared only as text, or so loosely that other messages pass.
     #[test]
     fn a_list_that_chat_printed_is_the_log_that_a_node_wrote() {
         let logged = "0 a\\u{3a}b: C:\\u{5c}x\\u{9}y\n1 a: \n";
-        assert_eq!(of(&[logged, "0 a:b: C:\\x\ty  \n1 a:\n"]).verdict(), Verdict::Identical);
-        assert_eq!(of(&[logged, "0 a:b: C:\\x y\n1 a: \n"]).verdict(), Verdict::Differ);
-        assert_eq!(of(&[logged, "0 a:b: C:\\x\ty\n2 a: \n"]).verdict(), Verdict::Differ);
-        assert_eq!(of(&["0 a\\u{3a} b: c\n", "0 a: b: c\n"]).verdict(), Verdict::Differ);
-    }
-
-    /// Fails if a log that could not be read looks like an empty one.
-    #[test]
-    fn an_unread_log_has_no_length_and_no_hash() {
-        let text = crate::cli::check::verify::report::text(&of(&["!", "0 a\n!"]));
-        let rows: Vec<Vec<&str>> =
-            text.lines().map(|row| row.split_whitespace().collect()).collect();
-        assert_eq!(rows[1], ["!", "-", "-", "(broken)"]);
-        assert!(rows[2].contains(&"1") && !rows[2].contains(&"-"), "{text}");
+        assert_eq!(
+            compare_texts(&[logged, "0 a:b: C:\\x\ty  \n1 a:\n"]).verdict(),
+            Verdict::Identical
+        );
+        assert_eq!(compare_texts(&[logged, "0 a:b: C:\\x y\n1 a: \n"]).verdict(), Verdict::Differ);
+        assert_eq!(compare_texts(&[logged, "0 a:b: C:\\x\ty\n2 a: \n"]).verdict(), Verdict::Differ);
+        assert_eq!(compare_texts(&["0 a\\u{3a} b: c\n", "0 a: b: c\n"]).verdict(), Verdict::Differ);
     }
 
     #[test]
     fn each_log_is_read_to_its_end_and_hashed_and_each_side_is_named() {
-        let found = of(&["0 a\n1 b\n2 x\n", "0 a\n1 c\n", "0 a\n1 b\n"]);
+        let found = compare_texts(&["0 a\n1 b\n2 x\n", "0 a\n1 c\n", "0 a\n1 b\n"]);
         let lines: Vec<u64> = found.logs.iter().map(|log| log.whole.lines).collect();
         assert_eq!(lines, [3, 2, 2]);
         let whole = |bytes: &[u8]| {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 
 use super::compare::Lines;
-use crate::cli::common::exit::{Failure, Status};
 use crate::client::{LinkError, Page, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::Slot;
@@ -34,7 +33,7 @@ pub(super) struct Live<'a> {
     runtime: &'a Runtime,
     member: &'a Member,
     cluster: &'a Cluster,
-    patience: Duration,
+    timeout: Duration,
     /// Connection, or the reason why there is none.
     probe: Result<Probe, LinkError>,
     /// End of the log: what the replica had executed when it was asked first.
@@ -45,16 +44,9 @@ pub(super) struct Live<'a> {
     page: std::vec::IntoIter<Entry>,
 }
 
-/// Returns the failure for a file that cannot be opened.
-pub(super) fn missing(path: &Path, error: &io::Error) -> Failure {
-    let is_missing = error.kind() == io::ErrorKind::NotFound;
-    let status = if is_missing { Status::Missing } else { Status::Disk };
-    Failure::new(status, format!("{}: {error}", path.display()))
-}
-
 impl Source<'_> {
-    /// Returns why a replica does not answer, if it does not.
-    pub(super) fn silence(&self) -> Option<&LinkError> {
+    /// Returns the error of a replica that does not answer.
+    pub(super) fn link_error(&self) -> Option<&LinkError> {
         match self {
             Source::File(_) => None,
             Source::Live(live) => live.probe.as_ref().err(),
@@ -125,18 +117,18 @@ impl<'a> Live<'a> {
         runtime: &'a Runtime,
         member: &'a Member,
         cluster: &'a Cluster,
-        patience: Duration,
+        timeout: Duration,
     ) -> Live<'a> {
         let (mut end, next, mut is_witness) = (Slot(0), Slot(0), false);
         let dialling = async {
-            let mut probe = Probe::find(cluster, member, patience).await?;
+            let mut probe = Probe::find(cluster, member, timeout).await?;
             let status = probe.status().await?;
             (end, is_witness) = (status.applied, status.role == Role::Witness);
             Ok(probe)
         };
         let probe = dialling.await;
         let page = Vec::new().into_iter();
-        Live { runtime, member, cluster, patience, probe, end, is_witness, next, page }
+        Live { runtime, member, cluster, timeout, probe, end, is_witness, next, page }
     }
 
     /// Whether the replica is a witness, which executes nothing.
@@ -175,7 +167,7 @@ impl<'a> Live<'a> {
         {
             return Ok(page);
         }
-        let mut probe = Probe::find(self.cluster, self.member, self.patience).await?;
+        let mut probe = Probe::find(self.cluster, self.member, self.timeout).await?;
         let page = probe.page(self.next).await?;
         self.probe = Ok(probe);
         Ok(page)

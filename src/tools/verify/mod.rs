@@ -1,0 +1,78 @@
+//! Compares the executed logs of files and running replicas.
+//!
+//! Two correct replicas have executed the same commands in the same order, but one may be ahead. So
+//! their logs are identical, or one is a prefix of the other. A log is a file that `--log-file` has
+//! written, or a live replica, which sends what it had executed when it was asked. All logs are
+//! read at the same time, line by line: none is held in memory.
+//!
+//! The hash covers the bytes of all lines, so that people on different hosts can compare by eye.
+//! The verdict compares the content of the lines. Output of `chat`, or a file that an editor has
+//! saved, may have the same content in other bytes, and then has another hash.
+
+mod compare;
+mod source;
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::runtime::Runtime;
+
+use crate::client::{LinkError, Present};
+use crate::cluster::Cluster;
+use source::{File, Live, Source};
+
+#[cfg(test)]
+pub(crate) use compare::tests::compare_texts;
+pub(crate) use compare::{Comparison, Difference, Log, Verdict};
+
+/// The reason why a comparison is impossible or incomplete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{}: {error}", path.display())]
+    Open { path: PathBuf, error: io::Error },
+    /// A file was not read to its end.
+    #[error("{name}: {error}")]
+    Read { name: String, error: String },
+    /// No majority has sent its log. `errors` has the causes for members that were not reached.
+    #[error("{answered} of {members} members answered")]
+    NoQuorum { answered: usize, members: usize, errors: Vec<LinkError> },
+}
+
+/// Compares these files and the logs of the present members of `cluster`. Returns the comparison,
+/// and the reason if it is incomplete. Fails if a file cannot be opened.
+pub(crate) fn verify(
+    runtime: &Runtime,
+    files: &[PathBuf],
+    cluster: Option<&Cluster>,
+    timeout: Duration,
+) -> Result<(Comparison, Option<Error>), Error> {
+    let mut sources = Vec::new();
+    for path in files {
+        let file = File::open(path).map_err(|error| Error::Open { path: path.clone(), error })?;
+        sources.push(Source::File(file));
+    }
+    let cluster = cluster.map(|cluster| runtime.block_on(Present::ask(cluster, timeout)).cluster);
+    if let Some(cluster) = &cluster {
+        let dial = |member| Live::dial(runtime, member, cluster, timeout);
+        let live = runtime.block_on(join_all(cluster.nodes.iter().map(dial)));
+        let live = live.into_iter().filter(|live| !live.is_witness());
+        sources.extend(live.map(|live| Source::Live(Box::new(live))));
+    }
+    let found = compare::compare(&mut sources);
+    let incomplete = unread_file(&found).or_else(|| no_quorum(&found, cluster.as_ref()?, &sources));
+    Ok((found, incomplete))
+}
+
+fn unread_file(found: &Comparison) -> Option<Error> {
+    let mut files = found.logs.iter().filter(|log| !log.is_live);
+    files.find_map(|log| Some(Error::Read { error: log.error.clone()?, name: log.name.clone() }))
+}
+
+fn no_quorum(found: &Comparison, cluster: &Cluster, sources: &[Source<'_>]) -> Option<Error> {
+    let silent = found.logs.iter().filter(|log| log.is_live && log.error.is_some()).count();
+    let (members, answered) = (cluster.nodes.len(), cluster.nodes.len() - silent);
+    let errors = sources.iter().filter_map(Source::link_error).cloned().collect();
+    (answered < cluster.quorum()).then_some(Error::NoQuorum { answered, members, errors })
+}
