@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use serde_json::{Value, json};
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
 use crate::client::{Present, admin};
 use crate::cluster::{Cluster, Member};
@@ -79,20 +78,15 @@ fn role(present: &Present, member: &Member) -> &'static str {
 }
 
 fn to_table(present: &Present) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    table.set_header(["NODE", "ADDRESS", "ROLE"]);
-    for member in present.all() {
-        let role = role(present, &member);
-        table.add_row([&member.id.0.to_string(), &member.address, role]);
-    }
+    let row = |it: Member| [it.id.0.to_string(), it.address.clone(), role(present, &it).to_owned()];
+    let members = table(&["NODE", "ADDRESS", "ROLE"], present.all().into_iter().map(row));
     let since = match &present.log {
         Some((since, Members { number: number @ 1.., .. })) => {
             format!("configuration {number}, from slot {since} on")
         }
         Some(_) | None => "the members have never changed".to_owned(),
     };
-    format!("{}\n{since}", table.trim_fmt())
+    format!("{members}\n{since}")
 }
 
 fn to_json(present: &Present) -> Value {

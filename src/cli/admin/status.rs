@@ -1,14 +1,12 @@
 //! `indelible status`: the state of each member.
 
-use std::io::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use serde_json::{Value, json};
 
 use crate::cli::common::exit::Failure;
 use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
 use crate::client::View;
 use crate::client::admin::{self, MemberReport};
@@ -71,7 +69,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         (false, true) => to_lacks(&reports),
         (false, false) => to_table(&reports) + &transfers(&reports) + &encryption(&reports),
     };
-    writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
+    crate::cli::write_line(&text)?;
     if answered < cluster.quorum() {
         let what = format!("{answered} of {} members answered", cluster.members());
         let errors = reports.iter().filter_map(|report| report.status.as_ref().err());
@@ -104,29 +102,22 @@ fn encryption(reports: &[MemberReport]) -> String {
 }
 
 fn to_table(reports: &[MemberReport]) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    table.set_header([
+    let header = [
         "NODE", "ADDRESS", "ROLE", "VIEW", "PRIMARY", "BALLOT", "LEADER", "DECIDED", "APPLIED",
         "HOLES", "STATE",
-    ]);
-    for MemberReport { member, status, view, .. } in reports {
-        let id = member.id.0.to_string();
-        match status {
-            Ok(it) => table.add_row(row(id, member, it, *view)),
-            Err(error) => table.add_row(silent(id, member, &error.to_string())),
-        };
-    }
-    table.trim_fmt()
+    ];
+    let rows = reports.iter().map(|MemberReport { member, status, view, .. }| match status {
+        Ok(it) => row(member, it, *view),
+        Err(error) => silent(member, &error.to_string()),
+    });
+    table(&header, rows)
 }
 
-fn row(id: String, member: &Member, status: &NodeStatus, view: Option<View>) -> [String; 11] {
+fn row(member: &Member, status: &NodeStatus, view: Option<View>) -> [String; 11] {
     let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    let ranges = status.holes.iter().map(|(from, to)| format!("{from}..{to}"));
-    let holes = ranges.collect::<Vec<_>>().join(" ");
     let applies = status.role != Role::Witness;
     [
-        id,
+        member.id.0.to_string(),
         member.address.clone(),
         role(status).to_owned(),
         or_none(view.map(|view| view.to_string())),
@@ -135,7 +126,7 @@ fn row(id: String, member: &Member, status: &NodeStatus, view: Option<View>) -> 
         or_none(status.leader.map(|leader| leader.0.to_string())),
         status.decided.to_string(),
         or_none(applies.then(|| status.applied.to_string())),
-        or_none(Some(holes).filter(|holes| !holes.is_empty())),
+        ranges(&status.holes),
         or_none(applies.then(|| format!("{:016x}", status.digest.hash))),
     ]
 }
@@ -155,25 +146,22 @@ fn transfers(reports: &[MemberReport]) -> String {
 
 /// Returns a table of the slots that each member lacks, as ranges `from..to`.
 fn to_lacks(reports: &[MemberReport]) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    table.set_header(["NODE", "DECIDED", "TRIMMED", "LACKS"]);
-    for MemberReport { member, status, .. } in reports {
+    let rows = reports.iter().map(|MemberReport { member, status, .. }| {
         let id = member.id.0.to_string();
         match status {
             Ok(it) => {
-                let ranges =
-                    lacks(it, reports).into_iter().map(|(from, to)| format!("{from}..{to}"));
-                let ranges = ranges.collect::<Vec<_>>().join(" ");
-                let lacks = if ranges.is_empty() { "-".to_owned() } else { ranges };
-                table.add_row([id, it.decided.to_string(), it.trimmed.to_string(), lacks]);
+                [id, it.decided.to_string(), it.trimmed.to_string(), ranges(&lacks(it, reports))]
             }
-            Err(error) => {
-                table.add_row([id, "-".to_owned(), "-".to_owned(), format!("({error})")]);
-            }
+            Err(error) => [id, "-".to_owned(), "-".to_owned(), format!("({error})")],
         }
-    }
-    table.trim_fmt()
+    });
+    table(&["NODE", "DECIDED", "TRIMMED", "LACKS"], rows)
+}
+
+/// Formats ranges of slots as `from..to`, and none as `-`.
+fn ranges(ranges: &[(Slot, Slot)]) -> String {
+    let ranges: Vec<String> = ranges.iter().map(|(from, to)| format!("{from}..{to}")).collect();
+    if ranges.is_empty() { "-".to_owned() } else { ranges.join(" ") }
 }
 
 /// Returns the holes that a member knows of, and the slots that the others have decided above its
@@ -190,9 +178,9 @@ fn lacks(status: &NodeStatus, reports: &[MemberReport]) -> Vec<(Slot, Slot)> {
 
 /// Returns the row of a member that does not answer. The reason is in the last column, where it
 /// widens no other.
-fn silent(id: String, member: &Member, error: &str) -> [String; 11] {
+fn silent(member: &Member, error: &str) -> [String; 11] {
     let mut row: [String; 11] = std::array::from_fn(|_| "-".to_owned());
-    row[0] = id;
+    row[0] = member.id.0.to_string();
     row[1].clone_from(&member.address);
     row[2] = "no answer".to_owned();
     row[10] = format!("({error})");

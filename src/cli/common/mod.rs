@@ -9,4 +9,5 @@ pub(super) mod logging;
 pub(super) mod message_loss;
 pub(super) mod remote;
 pub(super) mod row;
+pub(super) mod table;
 pub(super) mod unanswered;

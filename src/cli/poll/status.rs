@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use serde_json::{Value, json};
 
 use super::TalkArgs;
 use super::output::{row_line, row_object};
 use crate::cli::common::exit::Failure;
+use crate::cli::common::table::table;
 use crate::cli::lock::text;
 use crate::cli::write_line;
 use crate::client::{LinkError, Present, Probe, admin};
@@ -130,10 +129,7 @@ fn names(polls: Option<&PollStatus>, sessions: &[ClientId]) -> Vec<Bytes> {
 }
 
 fn lines(cluster: &Cluster, polls: Option<&PollStatus>, members: &[MemberClients]) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    table.set_header(["NODE", "ADDRESS", "ROLE", "CLIENTS"]);
-    for MemberClients { member, status } in members {
+    let rows = members.iter().map(|MemberClients { member, status }| {
         let (role, clients) = match status {
             Ok((status, sessions)) => {
                 let (role, since) = role(cluster, polls, status);
@@ -145,10 +141,11 @@ fn lines(cluster: &Cluster, polls: Option<&PollStatus>, members: &[MemberClients
             Err(error) => ("no answer".to_owned(), format!("({error})")),
         };
         let clients = if clients.is_empty() { "-".to_owned() } else { clients };
-        table.add_row([member.id.0.to_string(), member.address.clone(), role, clients]);
-    }
-    let Some(polls) = polls else { return table.trim_fmt() };
-    let mut lines = format!("{}\n{}", polls.office, table.trim_fmt());
+        [member.id.0.to_string(), member.address.clone(), role, clients]
+    });
+    let table = table(&["NODE", "ADDRESS", "ROLE", "CLIENTS"], rows);
+    let Some(polls) = polls else { return table };
+    let mut lines = format!("{}\n{table}", polls.office);
     for row in &polls.open {
         lines.push_str(&format!("\nopen: {}", row_line(row)));
     }

@@ -1,9 +1,8 @@
 //! Output of an audit.
 
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use serde_json::{Value, json};
 
+use crate::cli::common::table::table;
 use crate::paxos::{Digest, Slot};
 use crate::rsm::Extent;
 use crate::text::terminal::harmless;
@@ -53,15 +52,9 @@ impl Row {
 
 /// Returns a table of the stores, a table of the rules, and the verdict.
 pub(super) fn text(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    table.set_header([
-        "STORE", "NODE", "RECORDS", "PROMISED", "DECIDED", "TRIMMED", "APPLIED", "LINES", "STATE",
-    ]);
-    for row in rows {
-        table.add_row(cells(row));
-    }
-    let stores = table.trim_fmt();
+    let header =
+        ["STORE", "NODE", "RECORDS", "PROMISED", "DECIDED", "TRIMMED", "APPLIED", "LINES", "STATE"];
+    let stores = table(&header, rows.iter().map(cells));
     match outcome {
         Ok(proof) => format!("{stores}\n{}\n{}", proved(proof), verdict(proof)),
         Err(refuted) => {
@@ -91,12 +84,8 @@ fn cells(row: &Row) -> [String; 9] {
 }
 
 fn proved(proof: &Proof) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    for invariant in Invariant::ALL {
-        table.add_row([invariant.name(), invariant.sentence(), &extent(invariant, proof)]);
-    }
-    table.trim_fmt()
+    let row = |it: Invariant| [it.name().to_owned(), it.sentence().to_owned(), extent(it, proof)];
+    table(&[], Invariant::ALL.map(row))
 }
 
 /// Describes how far a rule is proved.

@@ -4,11 +4,10 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use serde_json::{Value, json};
 
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::table::table;
 use crate::node::trace::Line;
 use crate::text::terminal::harmless;
 use crate::tools::audit::trace::{Broken, Replay, Replayed, Rule};
@@ -65,12 +64,9 @@ fn through(path: &Path) -> Result<Gone, Failure> {
 
 /// Returns a table of the traces, a table of the rules, and the verdict.
 fn text(gone: &[Gone]) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    table.set_header([
-        "TRACE", "STARTS", "LINES", "RECORDS", "SENDS", "CLAIMS", "DECIDED", "APPLIED", "",
-    ]);
-    for Gone { name, replayed, torn, .. } in gone {
+    let header =
+        ["TRACE", "STARTS", "LINES", "RECORDS", "SENDS", "CLAIMS", "DECIDED", "APPLIED", ""];
+    let rows = gone.iter().map(|Gone { name, replayed, torn, .. }| {
         let Replayed { lines, starts, records, sends, claims, decided, applied } = replayed;
         let numbers = [starts, lines, records, sends, claims, decided, applied];
         let note = match torn {
@@ -78,10 +74,10 @@ fn text(gone: &[Gone]) -> String {
             bytes => format!("torn last line of {bytes} bytes not counted"),
         };
         let cells = numbers.map(ToString::to_string);
-        table.add_row([harmless(name.as_bytes())].into_iter().chain(cells).chain([note]));
-    }
+        [harmless(name.as_bytes())].into_iter().chain(cells).chain([note])
+    });
     let broken = gone.iter().find_map(|it| Some((&it.name, it.broken.as_ref()?)));
-    let traces = table.trim_fmt();
+    let traces = table(&header, rows);
     match broken {
         Some((name, (broken, line))) => {
             format!("{traces}\nrefuted: {}: {broken}\n  {line}", harmless(name.as_bytes()))
@@ -91,12 +87,10 @@ fn text(gone: &[Gone]) -> String {
 }
 
 fn rules(gone: &[Gone]) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
     let sum = |number: fn(&Replayed) -> u64| -> u64 {
         gone.iter().map(|gone| number(&gone.replayed)).sum()
     };
-    for rule in Rule::ALL {
+    let rows = Rule::ALL.map(|rule| {
         let extent = match rule {
             Rule::PersistBeforeSend => {
                 let (sends, claims) = (sum(|it| it.sends), sum(|it| it.claims));
@@ -107,9 +101,9 @@ fn rules(gone: &[Gone]) -> String {
             Rule::Applications => format!("{} slots", sum(|it| it.applied)),
             Rule::Restarts => format!("{} starts", sum(|it| it.starts)),
         };
-        table.add_row([rule.name(), rule.sentence(), &extent]);
-    }
-    table.trim_fmt()
+        [rule.name().to_owned(), rule.sentence().to_owned(), extent]
+    });
+    table(&[], rows)
 }
 
 /// Returns the result as one JSON object.

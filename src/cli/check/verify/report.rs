@@ -1,9 +1,8 @@
 //! Output of a comparison.
 
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use serde_json::{Value, json};
 
+use crate::cli::common::table::table;
 use crate::text::terminal::harmless;
 use crate::tools::verify::{Comparison, Difference, Log, Verdict};
 
@@ -12,18 +11,15 @@ const SHOWN_BYTES: usize = 160;
 
 /// Returns a table with a row for each log, and the verdict.
 pub(super) fn text(found: &Comparison) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    table.set_header(["LOG", "LINES", "HASH", ""]);
-    for log in &found.logs {
+    let rows = found.logs.iter().map(|log| {
         let is_unread = log.error.is_some() && log.whole.lines == 0;
         let (lines, hash) = match is_unread {
             true => ("-".to_owned(), "-".to_owned()),
             false => (log.whole.lines.to_string(), hash(log)),
         };
-        table.add_row([harmless(log.name.as_bytes()), lines, hash, notes(found, log)]);
-    }
-    let mut text = format!("{}\n{}", table.trim_fmt(), why(found));
+        [harmless(log.name.as_bytes()), lines, hash, notes(found, log)]
+    });
+    let mut text = format!("{}\n{}", table(&["LOG", "LINES", "HASH", ""], rows), why(found));
     for (side, logs) in sides(found) {
         text.push_str(&format!("\n  {}: {side}", harmless(logs.join(", ").as_bytes())));
     }
