@@ -1,4 +1,17 @@
-//! The command line: flags, tables, exit statuses, logs. No protocol and no disk logic here.
+//! The command line: parses flags, calls the modules below, prints, and chooses the exit status.
+//!
+//! | module | content |
+//! |---|---|
+//! | `common` | shared flags, environment variables, logging, tables, exit statuses |
+//! | `node` | commands that create or run members: `format`, `node`, `join`, `replace`, `local` |
+//! | `admin` | `status`, `members`, `remove`, `handover`, `certs`, `backup`, `restore` |
+//! | `check` | `audit`, `verify`, `inspect` |
+//! | `chat`, `lock`, `poll` | the clients of the services, with their terminals and signals |
+//! | `apps` | `web`, `demo`, `master`, `grade`, `replay`, `sim`, `bench` |
+//! | `manual` | `completions` and `man`, generated from the help |
+//!
+//! The doc comment of an argument struct is the `--help` of its command. The tests in `advice`
+//! parse every command line that a help text or a message recommends.
 
 mod admin;
 #[cfg(test)]

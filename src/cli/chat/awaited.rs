@@ -13,7 +13,7 @@ use futures_util::stream::FuturesOrdered;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::ChatArgs;
-use super::piped::tell;
+use super::piped::print_notice;
 use super::status_line::clock;
 use crate::cli::common::exit::Failure;
 use crate::cli::common::unanswered;
@@ -162,14 +162,14 @@ impl Awaited {
     fn on_answer(&mut self, answer: Result<Answer, Error>) -> Result<(), Failure> {
         let answer = answer.map_err(|error| unanswered::by_error(&self.client, &error))?;
         if let Some(over) = self.over {
-            tell(&format!("{over}, after {:.1} s", self.silent.as_secs_f64()));
+            print_notice(&format!("{over}, after {:.1} s", self.silent.as_secs_f64()));
         }
         self.go_on();
         match answer {
             Answer::Decided(number, slot) => {
                 self.through = self.through.max(slot.next());
                 if self.verbose {
-                    tell(&format!("#{number} decided in slot {slot}"));
+                    print_notice(&format!("#{number} decided in slot {slot}"));
                 }
             }
             Answer::End(end) => self.through = self.through.max(end),
@@ -201,7 +201,7 @@ impl Awaited {
                 None => ("a quorum again", format!("no quorum since {at}: {}", self.what(""))),
             };
             self.over = Some(over);
-            tell(&format!("{line}{paused}"));
+            print_notice(&format!("{line}{paused}"));
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::status_line::{Watch, count};
+use super::status_line::{StatusLine, count};
 use super::terminal::{Terminal, Typed};
 use super::views::{self, View};
 use super::{ChatArgs, Start};
@@ -47,23 +47,23 @@ pub(super) async fn run(
     let terminal =
         Terminal::open(format!("{}> ", harmless(args.name.as_bytes()))).map_err(system)?;
     let sources = Sources { pages: start.pages, standing, view, interrupted, terminated };
-    let mut person = Person {
+    let mut chat = Interactive {
         args,
         client,
         terminal,
-        watch: Watch::new(Instant::now()),
+        status_line: StatusLine::new(Instant::now()),
         waiting: VecDeque::new(),
-        asked: None,
+        pending: None,
         own_last: None,
         seen: start.from,
         acknowledged_at: Instant::now(),
         is_leaving: false,
     };
-    let talked = person.talk(sources).await;
-    let open = person.undecided();
-    let left = person.leave().await;
+    let outcome = chat.run(sources).await;
+    let open = chat.undecided();
+    let left = chat.leave().await;
     // An error says more than the number of undecided lines.
-    talked.and(if open == 0 { Ok(()) } else { Err(left) })
+    outcome.and(if open == 0 { Ok(()) } else { Err(left) })
 }
 
 /// Sources of events beside the terminal.
@@ -76,20 +76,21 @@ struct Sources {
 }
 
 /// A message that was sent and is not answered.
-struct Asked {
+struct PendingMessage {
     number: u64,
     at: Instant,
     reply: Pin<Box<dyn Future<Output = Result<Reply, Error>>>>,
 }
 
-struct Person<'a> {
+/// The state of `chat` on a terminal.
+struct Interactive<'a> {
     args: &'a ChatArgs,
     client: Client,
     terminal: Terminal,
-    watch: Watch,
+    status_line: StatusLine,
     /// Lines that were typed and not sent.
     waiting: VecDeque<String>,
-    asked: Option<Asked>,
+    pending: Option<PendingMessage>,
     /// Slot of the last line that this user sent.
     own_last: Option<Slot>,
     /// Every line below this slot was passed to the terminal.
@@ -100,8 +101,8 @@ struct Person<'a> {
     is_leaving: bool,
 }
 
-impl Person<'_> {
-    async fn talk(&mut self, mut from: Sources) -> Result<(), Failure> {
+impl Interactive<'_> {
+    async fn run(&mut self, mut from: Sources) -> Result<(), Failure> {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !self.is_done() {
@@ -110,7 +111,7 @@ impl Person<'_> {
             tokio::select! {
                 typed = self.terminal.next() => match typed {
                     Typed::Line(text) => self.on_line(text).await,
-                    Typed::Garbled => self.terminal.say("-- not taken: it is not UTF-8").await,
+                    Typed::Garbled => self.terminal.print("-- not taken: it is not UTF-8").await,
                     Typed::End => self.on_end().await,
                     Typed::Left => return Ok(()),
                 },
@@ -121,12 +122,14 @@ impl Person<'_> {
                         place.send(lines);
                     }
                 }
-                reply = answered(&mut self.asked) => self.on_reply(reply).await?,
+                reply = answered(&mut self.pending) => self.on_reply(reply).await?,
                 Ok(()) = from.standing.changed() => {
                     let now = *from.standing.borrow_and_update();
-                    self.watch.on_standing(now.connected, now.leader, Instant::now());
+                    self.status_line.on_standing(now.connected, now.leader, Instant::now());
                 }
-                Ok(()) = from.view.changed() => self.watch.on_view(*from.view.borrow_and_update()),
+                Ok(()) = from.view.changed() => {
+                    self.status_line.on_view(*from.view.borrow_and_update());
+                }
                 _ = tick.tick() => self.on_tick().await?,
                 _ = from.interrupted.recv() => return Ok(()),
                 _ = from.terminated.recv() => return Ok(()),
@@ -136,7 +139,7 @@ impl Person<'_> {
     }
 
     fn undecided(&self) -> usize {
-        self.waiting.len() + usize::from(self.asked.is_some())
+        self.waiting.len() + usize::from(self.pending.is_some())
     }
 
     /// Whether the user has pressed Ctrl-D and has seen all own lines decided.
@@ -153,10 +156,10 @@ impl Person<'_> {
             self.acknowledged_at = Instant::now();
         } else if self.waiting.len() >= WAITING_MAX {
             let line = format!("-- not taken, too many wait: {}", harmless(text.as_bytes()));
-            return self.terminal.say(&line).await;
+            return self.terminal.print(&line).await;
         } else {
             let (before, text) = (count(self.undecided()), harmless(text.as_bytes()));
-            self.terminal.say(&format!("-- waits for {before} not yet decided: {text}")).await;
+            self.terminal.print(&format!("-- waits for {before} not yet decided: {text}")).await;
         }
         self.waiting.push_back(text);
         self.ask().await;
@@ -164,34 +167,35 @@ impl Person<'_> {
 
     /// Sends the first waiting line, if no other message is unanswered.
     async fn ask(&mut self) {
-        while self.asked.is_none() {
+        while self.pending.is_none() {
             let Some(text) = self.waiting.pop_front() else { break };
             // This does not wait, because no other request is unanswered.
             let ticket = self.client.submit(super::message(&self.args.name, text.as_bytes())).await;
             match ticket {
                 Ok(ticket) => {
                     let (number, at) = (ticket.number, Instant::now());
-                    self.asked = Some(Asked { number, at, reply: Box::pin(ticket.reply()) });
+                    self.pending =
+                        Some(PendingMessage { number, at, reply: Box::pin(ticket.reply()) });
                     if self.args.verbose {
-                        self.terminal.say(&format!("-- #{number} sent")).await;
+                        self.terminal.print(&format!("-- #{number} sent")).await;
                     }
                 }
-                Err(error) => self.terminal.say(&format!("-- not taken: {error}")).await,
+                Err(error) => self.terminal.print(&format!("-- not taken: {error}")).await,
             }
         }
-        let asked = self.asked.as_ref().filter(|_| !self.client.is_backlogged());
-        self.watch.on_unanswered(asked.map(|asked| asked.at));
+        let pending = self.pending.as_ref().filter(|_| !self.client.is_backlogged());
+        self.status_line.on_unanswered(pending.map(|pending| pending.at));
     }
 
     async fn on_reply(&mut self, reply: Result<Reply, Error>) -> Result<(), Failure> {
         let reply = reply.map_err(|error| unanswered::by_error(&self.client, &error))?;
         self.acknowledged_at = Instant::now();
         self.own_last = self.own_last.max(Some(reply.slot));
-        if let Some(asked) = self.asked.take()
+        if let Some(pending) = self.pending.take()
             && self.args.verbose
         {
-            let line = format!("-- #{} decided in slot {}", asked.number, reply.slot);
-            self.terminal.say(&line).await;
+            let line = format!("-- #{} decided in slot {}", pending.number, reply.slot);
+            self.terminal.print(&line).await;
         }
         self.ask().await;
         Ok(())
@@ -204,16 +208,16 @@ impl Person<'_> {
         if undecided > 0 {
             let lines = count(undecided);
             let line = format!("-- {lines} not yet decided: waiting; Ctrl-C leaves at once");
-            self.terminal.say(&line).await;
+            self.terminal.print(&line).await;
         }
     }
 
     async fn on_tick(&mut self) -> Result<(), Failure> {
         let undecided = self.undecided();
         let refusal = self.client.refusal();
-        self.watch.on_refusal(refusal.map(|refused| harmless(refused.cause.as_bytes())));
-        if let Some(line) = self.watch.news(undecided, Instant::now(), SystemTime::now()) {
-            self.terminal.say(&fit(&line)).await;
+        self.status_line.on_refusal(refusal.map(|refused| harmless(refused.cause.as_bytes())));
+        if let Some(line) = self.status_line.news(undecided, Instant::now(), SystemTime::now()) {
+            self.terminal.print(&fit(&line)).await;
         }
         let silent = self.acknowledged_at.elapsed();
         if self.is_leaving && !self.args.follow && undecided > 0 && silent >= *self.args.wait {
@@ -226,11 +230,11 @@ impl Person<'_> {
     fn left(&self) -> Failure {
         let waiting = self.waiting.len();
         let mut line = format!("left with {} not decided", count(self.undecided()));
-        if self.asked.is_some() {
+        if self.pending.is_some() {
             line += ": 1 was sent and may yet be";
         }
         if waiting > 0 {
-            line += if self.asked.is_some() { ", " } else { ": " };
+            line += if self.pending.is_some() { ", " } else { ": " };
             line += &format!("{waiting} never sent");
         }
         Failure::new(Status::Unavailable, line)
@@ -246,9 +250,9 @@ impl Person<'_> {
 
 /// Waits for the reply to the message that was sent; for ever, if there is none. The future may be
 /// dropped at any time.
-async fn answered(asked: &mut Option<Asked>) -> Result<Reply, Error> {
-    match asked {
-        Some(asked) => asked.reply.as_mut().await,
+async fn answered(pending: &mut Option<PendingMessage>) -> Result<Reply, Error> {
+    match pending {
+        Some(pending) => pending.reply.as_mut().await,
         None => std::future::pending().await,
     }
 }

@@ -39,13 +39,13 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let lines = read_lines().map_err(|error| Failure::system(&error))?;
     let awaited = Awaited::new(client.clone(), args, start.from);
-    let (out, pages) = (Out::open(), start.pages);
+    let (out, pages) = (StdoutWriter::open(), start.pages);
     let mut pipe = Pipe { args, cluster, client, pages, lines, out, awaited, refused: 0 };
-    let talked = pipe.talk().await;
+    let outcome = pipe.run().await;
     // Print what is decided, even after a failure.
     let printed = pipe.out.close().await;
     pipe.client.leave().await;
-    talked.and(printed)
+    outcome.and(printed)
 }
 
 struct Pipe<'a> {
@@ -54,14 +54,14 @@ struct Pipe<'a> {
     client: Client,
     pages: mpsc::Receiver<Page>,
     lines: mpsc::Receiver<Result<Vec<u8>, ReadError>>,
-    out: Out,
+    out: StdoutWriter,
     awaited: Awaited,
     /// Number of lines that cannot be sent.
     refused: u64,
 }
 
 impl Pipe<'_> {
-    async fn talk(&mut self) -> Result<(), Failure> {
+    async fn run(&mut self) -> Result<(), Failure> {
         self.send_all().await?;
         if self.args.follow {
             return self.follow().await;
@@ -105,7 +105,7 @@ impl Pipe<'_> {
     /// Reports a line that is not sent.
     fn refuse(&mut self, why: &impl fmt::Display) {
         self.refused += 1;
-        tell(&format!("{why}: not sent"));
+        print_notice(&format!("{why}: not sent"));
     }
 
     /// Sends a line; `number` is its number in the input.
@@ -185,13 +185,13 @@ fn read_lines() -> io::Result<mpsc::Receiver<Result<Vec<u8>, ReadError>>> {
 }
 
 /// Standard output, with a thread that writes it.
-struct Out {
+struct StdoutWriter {
     texts: Option<mpsc::Sender<String>>,
     printing: Option<JoinHandle<Result<(), Failure>>>,
 }
 
-impl Out {
-    fn open() -> Out {
+impl StdoutWriter {
+    fn open() -> StdoutWriter {
         let (texts, mut waiting) = mpsc::channel::<String>(PAGES_MAX);
         let printing = tokio::task::spawn_blocking(move || {
             while let Some(text) = waiting.blocking_recv() {
@@ -199,7 +199,7 @@ impl Out {
             }
             Ok(())
         });
-        Out { texts: Some(texts), printing: Some(printing) }
+        StdoutWriter { texts: Some(texts), printing: Some(printing) }
     }
 
     /// Queues a text to be printed; waits while another one is queued.
@@ -221,7 +221,7 @@ impl Out {
 }
 
 /// Prints a line on standard error, apart from the chat lines.
-pub(super) fn tell(line: &str) {
+pub(super) fn print_notice(line: &str) {
     // If this fails, standard error is closed.
     let _ = writeln!(io::stderr(), "indelible: {line}");
 }

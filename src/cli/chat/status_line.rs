@@ -32,7 +32,7 @@ pub(super) struct Facts {
 
 /// Decides when to print the status.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct StatusLine {
     replica: Option<NodeId>,
     primary: Option<NodeId>,
     /// The last known view, and its primary.
@@ -85,9 +85,9 @@ impl Facts {
     }
 }
 
-impl Watch {
-    pub(super) fn new(now: Instant) -> Watch {
-        Watch {
+impl StatusLine {
+    pub(super) fn new(now: Instant) -> StatusLine {
+        StatusLine {
             replica: None,
             primary: None,
             view: None,
@@ -252,14 +252,14 @@ mod tests {
 
     /// A watch, and a clock in milliseconds.
     struct Rig {
-        watch: Watch,
+        watch: StatusLine,
         begun: Instant,
     }
 
     impl Rig {
         fn new() -> Rig {
             let begun = Instant::now();
-            Rig { watch: Watch::new(begun), begun }
+            Rig { watch: StatusLine::new(begun), begun }
         }
 
         fn now(&self, ms: u64) -> Instant {

@@ -99,7 +99,7 @@ impl Terminal {
     }
 
     /// Prints a line that is not from the log.
-    pub(super) async fn say(&self, line: &str) {
+    pub(super) async fn print(&self, line: &str) {
         let style = self.style;
         // The printer lives as long as this value.
         let _ = self.texts.send(format!("{style}{line}{style:#}\n")).await;
@@ -107,7 +107,7 @@ impl Terminal {
 
     /// Prints the remaining texts and the farewell, and restores the terminal.
     pub(super) async fn close(self, farewell: &str) {
-        self.say(farewell).await;
+        self.print(farewell).await;
         drop(self.texts);
         // The thread returns no error.
         let _ = self.printing.await;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::SessionArgs;
 use super::output::{
-    Tell, by_object, hold_line, hold_object, refusal_line, text, waiter_line, waiter_object,
+    Output, by_object, hold_line, hold_object, refusal_line, text, waiter_line, waiter_object,
 };
 use crate::cli::common::exit::{Failure, Status};
 use crate::paxos::{ClientId, Slot};
@@ -34,7 +34,7 @@ pub(crate) struct UnlockArgs {
     #[arg(long, env = "INDELIBLE_SESSION", value_name = "ID", value_parser = session)]
     session: ClientId,
     #[command(flatten)]
-    talk: SessionArgs,
+    common: SessionArgs,
 }
 
 /// Show who holds a lock, and who waits for it.
@@ -49,7 +49,7 @@ pub(crate) struct ShowArgs {
     /// Name of the lock
     name: OsString,
     #[command(flatten)]
-    talk: SessionArgs,
+    common: SessionArgs,
 }
 
 /// List the locks that are held.
@@ -69,7 +69,7 @@ pub(crate) struct LsArgs {
     #[arg(long, env = "INDELIBLE_BREAKS")]
     breaks: bool,
     #[command(flatten)]
-    talk: SessionArgs,
+    common: SessionArgs,
 }
 
 /// Check whether a token is the current one of a lock.
@@ -88,7 +88,7 @@ pub(crate) struct CheckArgs {
     /// Token to check
     token: u64,
     #[command(flatten)]
-    talk: SessionArgs,
+    common: SessionArgs,
 }
 
 /// Take a lock away from its holder.
@@ -111,62 +111,66 @@ pub(crate) struct BreakArgs {
     #[arg(long, env = "INDELIBLE_REASON", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
-    talk: SessionArgs,
+    common: SessionArgs,
 }
 
 pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    talk(&args.talk, async |locker, tell| {
-        let name = meant(&locker, &args.name).await.map_err(|error| tell.failed(&error, false))?;
+    with_session(&args.common, async |locker, output| {
+        let name =
+            meant(&locker, &args.name).await.map_err(|error| output.failed(&error, false))?;
         let session = Some(args.session);
         let unlock = Ask::Unlock { name: name.clone(), token: Some(token), session };
         let said = change(&locker, &unlock).await;
-        let said = said.map_err(|error| tell.failed(&error, false))?;
+        let said = said.map_err(|error| output.failed(&error, false))?;
         if said != Said::Unlocked {
-            return Err(not_done(tell, &name, token, said));
+            return Err(not_done(output, &name, token, said));
         }
-        tell.line("unlocked", &json!({ "result": "unlocked" }))
+        output.line("unlocked", &json!({ "result": "unlocked" }))
     })
 }
 
 pub(crate) fn run_break(args: &BreakArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    talk(&args.talk, async |locker, tell| {
-        let name = meant(&locker, &args.name).await.map_err(|error| tell.failed(&error, false))?;
+    with_session(&args.common, async |locker, output| {
+        let name =
+            meant(&locker, &args.name).await.map_err(|error| output.failed(&error, false))?;
         let (reason, label) = (Bytes::from(args.reason.clone()), locker.terms().label.clone());
         let said = change(&locker, &Ask::Break { name: name.clone(), token, reason, label }).await;
-        let said = said.map_err(|error| tell.failed(&error, false))?;
+        let said = said.map_err(|error| output.failed(&error, false))?;
         if said != Said::Broken {
-            return Err(not_done(tell, &name, token, said));
+            return Err(not_done(output, &name, token, said));
         }
-        tell.line("broken", &json!({ "result": "broken" }))
+        output.line("broken", &json!({ "result": "broken" }))
     })
 }
 
 pub(crate) fn run_check(args: &CheckArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    talk(&args.talk, async |locker, tell| {
-        let name = meant(&locker, &args.name).await.map_err(|error| tell.failed(&error, false))?;
+    with_session(&args.common, async |locker, output| {
+        let name =
+            meant(&locker, &args.name).await.map_err(|error| output.failed(&error, false))?;
         let answer = locker.question(&Question::Check { name: name.clone(), token }).await;
-        match answer.map_err(|error| tell.failed(&error, false))? {
+        match answer.map_err(|error| output.failed(&error, false))? {
             Answer::Check { current: true, .. } => {
-                tell.line("current", &json!({ "result": "current" }))
+                output.line("current", &json!({ "result": "current" }))
             }
             Answer::Check { current: false, holder } => {
-                Err(not_owner(tell, &name, token, holder.as_ref()))
+                Err(not_owner(output, &name, token, holder.as_ref()))
             }
-            _ => Err(tell.failed(&Error::Foreign, false)),
+            _ => Err(output.failed(&Error::Foreign, false)),
         }
     })
 }
 
 pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
-    talk(&args.talk, async |locker, tell| {
-        let name = meant(&locker, &args.name).await.map_err(|error| tell.failed(&error, false))?;
+    with_session(&args.common, async |locker, output| {
+        let name =
+            meant(&locker, &args.name).await.map_err(|error| output.failed(&error, false))?;
         let answer = locker.question(&Question::Show { name: name.clone() }).await;
-        let answer = answer.map_err(|error| tell.failed(&error, false))?;
+        let answer = answer.map_err(|error| output.failed(&error, false))?;
         let Answer::Show { holder, waiting, left_out } = answer else {
-            return Err(tell.failed(&Error::Foreign, false));
+            return Err(output.failed(&Error::Foreign, false));
         };
         let left = match &holder {
             Some(hold) => locker.left(hold.session).await.unwrap_or(None),
@@ -189,26 +193,26 @@ pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
             "waiting": waiting.iter().map(waiter_object).collect::<Vec<_>>(),
             "waiting_left_out": left_out,
         });
-        tell.line(&line, &object)?;
+        output.line(&line, &object)?;
         if holder.is_some() { Ok(()) } else { Err(Failure::silent(Status::Failed as u8)) }
     })
 }
 
 pub(crate) fn run_ls(args: &LsArgs) -> Result<(), Failure> {
     let prefix = Bytes::copy_from_slice(args.prefix.as_bytes());
-    talk(&args.talk, async |locker, tell| {
+    with_session(&args.common, async |locker, output| {
         let listed = if args.breaks {
-            list_breaks(&locker, tell).await
+            list_breaks(&locker, output).await
         } else {
-            list(&locker, tell, prefix.clone()).await
+            list(&locker, output, prefix.clone()).await
         };
-        listed.unwrap_or_else(|error| Err(tell.failed(&error, false)))
+        listed.unwrap_or_else(|error| Err(output.failed(&error, false)))
     })
 }
 
 async fn list(
     locker: &LockClient,
-    tell: Tell,
+    output: Output,
     prefix: Bytes,
 ) -> Result<Result<(), Failure>, Error> {
     let mut after = None;
@@ -221,7 +225,7 @@ async fn list(
             let line = format!("{}  {}; {waiting} wait", harmless(name), hold_line(hold, None));
             let mut object = json!({ "lock": text(name), "waiting": waiting });
             object["holder"] = hold_object(hold, None);
-            if let Err(failure) = tell.line(&line, &object) {
+            if let Err(failure) = output.line(&line, &object) {
                 return Ok(Err(failure));
             }
         }
@@ -232,7 +236,7 @@ async fn list(
     }
 }
 
-async fn list_breaks(locker: &LockClient, tell: Tell) -> Result<Result<(), Failure>, Error> {
+async fn list_breaks(locker: &LockClient, output: Output) -> Result<Result<(), Failure>, Error> {
     let mut from = Slot(0);
     loop {
         let Answer::Breaks { records, next } = locker.question(&Question::Breaks { from }).await?
@@ -243,7 +247,7 @@ async fn list_breaks(locker: &LockClient, tell: Tell) -> Result<Result<(), Failu
             let line = format!(
                 "{slot} {} {}; it was {}",
                 super::output::time(broken.time_ms),
-                Tell::broken(&broken.name, &broken.by, &broken.reason),
+                Output::broken(&broken.name, &broken.by, &broken.reason),
                 hold_line(&broken.holder, None)
             );
             let object = json!({
@@ -251,7 +255,7 @@ async fn list_breaks(locker: &LockClient, tell: Tell) -> Result<Result<(), Failu
                 "lock": text(&broken.name), "by": text(&broken.by),
                 "reason": text(&broken.reason), "holder": hold_object(&broken.holder, None),
             });
-            if let Err(failure) = tell.line(&line, &object) {
+            if let Err(failure) = output.line(&line, &object) {
                 return Ok(Err(failure));
             }
         }
@@ -275,14 +279,14 @@ async fn meant(locker: &LockClient, given: &OsStr) -> Result<Bytes, Error> {
     Ok(if is_held { exact } else { name })
 }
 
-/// Opens a session, runs `talk` with it, and ends it.
-fn talk(
+/// Opens a session, calls `run` with it, and ends it.
+fn with_session(
     args: &SessionArgs,
-    talk: impl AsyncFnOnce(LockClient, Tell) -> Result<(), Failure>,
+    run: impl AsyncFnOnce(LockClient, Output) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let cluster = args.cluster()?;
     let runtime = crate::cli::runtime()?;
-    let done = runtime.block_on(async { talk(args.open(&cluster)?, args.tell()).await });
+    let done = runtime.block_on(async { run(args.open(&cluster)?, args.output()).await });
     runtime.shutdown_background();
     done
 }
@@ -295,24 +299,24 @@ async fn change(locker: &LockClient, ask: &Ask) -> Result<Said, Error> {
     Ok(said)
 }
 
-fn not_done(tell: Tell, name: &[u8], token: Slot, said: Said) -> Failure {
+fn not_done(output: Output, name: &[u8], token: Slot, said: Said) -> Failure {
     match said {
-        Said::NotOwner { holder } => not_owner(tell, name, token, holder.as_ref()),
+        Said::NotOwner { holder } => not_owner(output, name, token, holder.as_ref()),
         Said::Refused(refusal) => {
             let line = refusal_line(refusal);
             let object = json!({ "result": "refused", "why": line });
-            tell.failure(Status::Usage, line, &object, false)
+            output.failure(Status::Usage, line, &object, false)
         }
-        _ => tell.failed(&Error::Foreign, false),
+        _ => output.failed(&Error::Foreign, false),
     }
 }
 
-fn not_owner(tell: Tell, name: &[u8], token: Slot, holder: Option<&Hold>) -> Failure {
+fn not_owner(output: Output, name: &[u8], token: Slot, holder: Option<&Hold>) -> Failure {
     let state = holder.map_or("free".to_owned(), |hold| hold_line(hold, None));
     let line = format!("not owner: \"{}\" is {state}, not held with token {token}", harmless(name));
     let held: Value = holder.map_or(Value::Null, |hold| by_object(&By::Held(hold.clone()), None));
     let object = json!({ "result": "not owner", "lock": text(name), "by": held });
-    tell.failure(Status::NotOwner, &line, &object, false)
+    output.failure(Status::NotOwner, &line, &object, false)
 }
 
 fn session(text: &str) -> Result<ClientId, String> {

@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::descendants::{self, Running};
 use super::front::{FRONT_VARIABLE, KEEPER, OWN_PROGRAM};
-use super::output::Tell;
+use super::output::Output;
 use super::own_wait::HOLDERS_VARIABLE;
-use super::printer::Voice;
+use super::printer::Printer;
 use super::signals::{Signals, status_of};
 use crate::cli::common::exit::Failure;
 use crate::client::Lease;
@@ -72,14 +72,14 @@ pub(super) struct Granted<'t> {
     pub(super) front: Pid,
     /// Signals for the command.
     pub(super) signals: Signals,
-    pub(super) tell: Tell,
+    pub(super) output: Output,
 }
 
 /// Runs the command until it or the lock ends, and releases the lock.
 pub(super) async fn run(granted: Granted<'_>, command: &[OsString]) -> Result<(), Failure> {
-    let Granted { locker, tokens, front, signals, tell } = granted;
+    let Granted { locker, tokens, front, signals, output } = granted;
     let started = start(&locker, tokens, command);
-    let (command, voice) = match started.and_then(|command| Ok((command, Voice::start()?))) {
+    let (command, printer) = match started.and_then(|command| Ok((command, Printer::start()?))) {
         Ok(started) => started,
         Err(error) => {
             descendants::send_to_all(Signal::KILL);
@@ -88,23 +88,23 @@ pub(super) async fn run(granted: Granted<'_>, command: &[OsString]) -> Result<()
         }
     };
     let (granted, session) = (tokens.to_vec(), locker.id());
-    voice.say(move || tell.granted_to_command(&granted, session));
-    let mut watch = Watch {
+    printer.queue(move || output.granted_to_command(&granted, session));
+    let mut supervisor = Supervisor {
         locker,
         tokens,
         front,
         command,
         status: None,
-        stage: Stage::Well,
+        stage: Stage::Running,
         out_of_reach: Vec::new(),
         reported: Vec::new(),
         is_given_up: false,
         stopped_alone: 0,
-        voice,
-        tell,
+        printer,
+        output,
     };
-    let status = watch.until_it_ends(signals).await?;
-    watch.finish(status).await
+    let status = supervisor.until_it_ends(signals).await?;
+    supervisor.finish(status).await
 }
 
 /// Starts the command in the job of the front, and then leaves this job.
@@ -143,7 +143,7 @@ async fn is_held(locker: &LockClient, tokens: &[(Bytes, Slot)], at: Instant) -> 
     true
 }
 
-struct Watch<'t> {
+struct Supervisor<'t> {
     locker: LockClient,
     tokens: &'t [(Bytes, Slot)],
     front: Pid,
@@ -159,31 +159,31 @@ struct Watch<'t> {
     is_given_up: bool,
     /// How many looks in a row found the front stopped, and the command not.
     stopped_alone: u32,
-    voice: Voice,
-    tell: Tell,
+    printer: Printer,
+    output: Output,
 }
 
-/// What happens to the processes of the command.
+/// The stage of the processes of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
     /// They run.
-    Well,
-    /// They were asked to end, and are killed at this time, or when the lease is all but over.
-    Asked(Why, Option<Instant>),
+    Running,
+    /// They were asked to end, and are killed at this time, or shortly before the lease expires.
+    Terminating(StopReason, Option<Instant>),
     /// They are killed, again and again until none is left.
-    Killed(Why),
+    Killed(StopReason),
 }
 
 /// The reason why the processes of the command must end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Why {
+enum StopReason {
     /// The lock is lost.
     Lost(String),
     /// A signal has ended the command, so it has not left other processes behind on purpose.
     Signalled,
 }
 
-impl Watch<'_> {
+impl Supervisor<'_> {
     async fn until_it_ends(&mut self, mut signals: Signals) -> Result<WaitStatus, Failure> {
         let system = |error: std::io::Error| Failure::system(&error);
         let mut ended = signal(SignalKind::child()).map_err(system)?;
@@ -204,15 +204,15 @@ impl Watch<'_> {
             tokio::select! {
                 _ = ended.recv() => (),
                 number = signals.next() => self.pass_on(number),
-                told = ear.told() => self.on_told(told),
+                told = ear.told() => self.on_notification(told),
                 // This cannot fail while the session exists.
                 _ = standing.changed() => (),
                 () = sleep_until(wake) => (),
                 held = is_held(&self.locker, self.tokens, look_at) => {
                     look_at = Instant::now() + look;
                     if !held {
-                        let why = Why::Lost("the servers have given it up".to_owned());
-                        self.ask_to_end(why, Some(GRACE));
+                        let why = StopReason::Lost("the servers have given it up".to_owned());
+                        self.terminate(why, Some(GRACE));
                     }
                     self.look_at_front();
                 }
@@ -223,7 +223,7 @@ impl Watch<'_> {
     /// Whether nothing is left to wait for after the end of the command. Processes that it has left
     /// behind on purpose may run on.
     fn is_over(&self) -> bool {
-        self.stage == Stage::Well || self.is_given_up || descendants::running().is_empty()
+        self.stage == Stage::Running || self.is_given_up || descendants::running().is_empty()
     }
 
     /// Reacts to the end of the front or of the command, and to a session that is about to end.
@@ -235,24 +235,28 @@ impl Watch<'_> {
             return;
         }
         if process::getppid() != Some(self.front) {
-            return self.kill(Why::Lost("`lock` itself was killed".to_owned()));
+            return self.kill(StopReason::Lost("`lock` itself was killed".to_owned()));
         }
         if self.status.is_some_and(WaitStatus::signaled) && !descendants::running().is_empty() {
-            self.ask_to_end(Why::Signalled, Some(GRACE));
+            self.terminate(StopReason::Signalled, Some(GRACE));
         }
         let now = Instant::now();
         match (self.locker.lease(), &self.stage) {
-            (Lease::Over, _) => self.kill(Why::Lost("the session is over".to_owned())),
-            (_, Stage::Asked(why, Some(until))) if *until <= now => self.kill(why.clone()),
+            (Lease::Over, _) => self.kill(StopReason::Lost("the session is over".to_owned())),
+            (_, Stage::Terminating(why, Some(until))) if *until <= now => self.kill(why.clone()),
             (Lease::Until(until), stage) => {
                 let left = until.saturating_duration_since(now);
                 let ttl = self.locker.terms().ttl;
-                let why =
-                    || Why::Lost(format!("no quorum has renewed the session for {:?}", ttl - left));
+                let why = || {
+                    StopReason::Lost(format!(
+                        "no quorum has renewed the session for {:?}",
+                        ttl - left
+                    ))
+                };
                 if left <= ttl * TENTHS_LEFT.1 / 10 {
                     self.kill(why());
-                } else if left <= ttl * TENTHS_LEFT.0 / 10 && *stage == Stage::Well {
-                    self.ask_to_end(why(), None);
+                } else if left <= ttl * TENTHS_LEFT.0 / 10 && *stage == Stage::Running {
+                    self.terminate(why(), None);
                 }
             }
             (Lease::None, _) => (),
@@ -263,8 +267,8 @@ impl Watch<'_> {
     fn next_judgement(&self) -> Instant {
         let (now, ttl) = (Instant::now(), self.locker.terms().ttl);
         let limit = match self.stage {
-            Stage::Well => TENTHS_LEFT.0,
-            Stage::Asked(..) => TENTHS_LEFT.1,
+            Stage::Running => TENTHS_LEFT.0,
+            Stage::Terminating(..) => TENTHS_LEFT.1,
             Stage::Killed(_) if self.out_of_reach.is_empty() => return now + LOOK.0,
             Stage::Killed(_) => return now + LOOK.1,
         };
@@ -273,8 +277,8 @@ impl Watch<'_> {
             Lease::None | Lease::Over => now + ttl,
         };
         match &self.stage {
-            Stage::Asked(_, Some(until)) => by_lease.min(*until),
-            Stage::Asked(_, None) | Stage::Well | Stage::Killed(_) => by_lease,
+            Stage::Terminating(_, Some(until)) => by_lease.min(*until),
+            Stage::Terminating(_, None) | Stage::Running | Stage::Killed(_) => by_lease,
         }
     }
 
@@ -286,40 +290,40 @@ impl Watch<'_> {
         self.stopped_alone = if is_alone { self.stopped_alone + 1 } else { 0 };
         if self.stopped_alone == LOOKS {
             let why = "`lock` itself is stopped, but its command runs".to_owned();
-            self.ask_to_end(Why::Lost(why), Some(GRACE));
+            self.terminate(StopReason::Lost(why), Some(GRACE));
         }
     }
 
-    fn on_told(&mut self, told: Told) {
+    fn on_notification(&mut self, told: Told) {
         if let Told::Broken { name, token, by, reason } = told
             && self.tokens.contains(&(name.clone(), token))
         {
-            self.ask_to_end(Why::Lost(Tell::broken(&name, &by, &reason)), Some(GRACE));
+            self.terminate(StopReason::Lost(Output::broken(&name, &by, &reason)), Some(GRACE));
         }
     }
 
     /// Sends SIGTERM to all processes. They are killed after the grace, or when the session is
     /// about to end.
-    fn ask_to_end(&mut self, why: Why, grace: Option<Duration>) {
-        if self.stage == Stage::Well {
+    fn terminate(&mut self, why: StopReason, grace: Option<Duration>) {
+        if self.stage == Stage::Running {
             self.out_of_reach = descendants::send_to_all(Signal::TERM);
             // A stopped process receives the signal only when it continues.
             descendants::send_to_all(Signal::CONT);
             self.report(&why, "SIGTERM");
-            self.stage = Stage::Asked(why, grace.map(|grace| Instant::now() + grace));
+            self.stage = Stage::Terminating(why, grace.map(|grace| Instant::now() + grace));
         }
     }
 
-    fn kill(&mut self, why: Why) {
+    fn kill(&mut self, why: StopReason) {
         self.out_of_reach = descendants::send_to_all(Signal::KILL);
         self.report(&why, "SIGKILL");
         self.stage = Stage::Killed(why);
     }
 
-    fn report(&mut self, why: &Why, signal: &'static str) {
-        if let Why::Lost(why) = why.clone() {
-            let tell = self.tell;
-            self.voice.say(move || tell.danger(&why, signal));
+    fn report(&mut self, why: &StopReason, signal: &'static str) {
+        if let StopReason::Lost(why) = why.clone() {
+            let output = self.output;
+            self.printer.queue(move || output.danger(&why, signal));
         }
         self.report_out_of_reach();
     }
@@ -327,8 +331,8 @@ impl Watch<'_> {
     fn report_out_of_reach(&mut self) {
         if self.out_of_reach.iter().any(|it| !self.reported.contains(it)) {
             self.reported.clone_from(&self.out_of_reach);
-            let (tell, all) = (self.tell, self.out_of_reach.clone());
-            self.voice.say(move || tell.out_of_reach(&all));
+            let (output, all) = (self.output, self.out_of_reach.clone());
+            self.printer.queue(move || output.out_of_reach(&all));
         }
     }
 
@@ -348,11 +352,14 @@ impl Watch<'_> {
 
     async fn finish(self, status: WaitStatus) -> Result<(), Failure> {
         let lost = match (self.stage, self.locker.lease()) {
-            (Stage::Asked(Why::Lost(why), _) | Stage::Killed(Why::Lost(why)), _) => Some(why),
+            (
+                Stage::Terminating(StopReason::Lost(why), _) | Stage::Killed(StopReason::Lost(why)),
+                _,
+            ) => Some(why),
             (_, Lease::Over) => Some("the session is over".to_owned()),
             (_, Lease::Until(_) | Lease::None) => None,
         };
-        self.voice.finish(FAREWELL).await;
+        self.printer.finish(FAREWELL).await;
         if let Some(why) = lost {
             if !self.is_given_up {
                 // Release the other locks of the session, if a quorum answers.
@@ -360,10 +367,10 @@ impl Watch<'_> {
             }
             // Let a stopped job continue, so that it can end.
             let _ = kill_process(self.front, Signal::CONT);
-            return Err(self.tell.lost(&why));
+            return Err(self.output.lost(&why));
         }
         if let Err(error) = self.locker.end().await {
-            self.tell.not_freed(&error, self.locker.terms().ttl);
+            self.output.not_freed(&error, self.locker.terms().ttl);
         }
         let code = match (status.exit_status(), status.terminating_signal()) {
             (Some(code), _) => code as u8,

@@ -2,8 +2,8 @@
 //!
 //! `lock` takes locks and then runs a command, reads a script (`script`), or prints the tokens.
 //! With a command it runs as two processes: `front`, which the shell knows, and `keeper`, which has
-//! the session. The command starts through `tied`. The module `others` has `unlock`, `ls`, `show`,
-//! `check` and `break`, and `tell` formats all output.
+//! the session. The command starts through `tied`. The module `commands` has `unlock`, `ls`,
+//! `show`, `check` and `break`, and `output` formats all output.
 
 mod commands;
 mod descendants;
@@ -39,7 +39,7 @@ pub(super) use commands::{
     BreakArgs, CheckArgs, LsArgs, ShowArgs, UnlockArgs, run_break, run_check, run_ls, run_show,
     run_unlock,
 };
-use output::Tell;
+use output::Output;
 pub(super) use output::{text, time};
 pub(super) use signals::interrupted;
 use signals::{PASSED_ON, Signals, status_of};
@@ -204,8 +204,8 @@ impl SessionArgs {
         Ok(LockClient::open(cluster, terms))
     }
 
-    fn tell(&self) -> Tell {
-        Tell { json: self.json }
+    fn output(&self) -> Output {
+        Output { json: self.json }
     }
 }
 
@@ -241,7 +241,7 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
 
 async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<(), Failure> {
     let names = names(args.names.as_deref().unwrap_or_default(), args.one);
-    let (tell, mut signals) = (args.session.tell(), Signals::open(&PASSED_ON)?);
+    let (output, mut signals) = (args.session.output(), Signals::open(&PASSED_ON)?);
     let want = match (args.nowait, args.wait) {
         (true, _) => Want::Now,
         (false, Some(wait)) => Want::Queue(Instant::now().checked_add(*wait)),
@@ -263,13 +263,13 @@ async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<
             (None, _) => (),
             (Some(_), _) if is_late => drop(locker.end().await),
             (Some(tokens), Some(front)) => {
-                let granted = keeper::Granted { locker, tokens: &tokens, front, signals, tell };
+                let granted = keeper::Granted { locker, tokens: &tokens, front, signals, output };
                 return keeper::run(granted, &args.command).await;
             }
-            (Some(tokens), None) => return tell.granted(&tokens, locker.id()),
+            (Some(tokens), None) => return output.granted(&tokens, locker.id()),
         }
         if want == Want::Now {
-            return Err(tell.failed(&Error::Over, front.is_some()));
+            return Err(output.failed(&Error::Over, front.is_some()));
         }
     }
 }
@@ -281,8 +281,8 @@ async fn get(
     names: &[Bytes],
     want: Want,
 ) -> Result<Option<Vec<(Bytes, Slot)>>, Failure> {
-    let (tell, has_command) = (args.session.tell(), !args.command.is_empty());
-    let failed = |error| tell.failed(&error, has_command);
+    let (output, has_command) = (args.session.output(), !args.command.is_empty());
+    let failed = |error| output.failed(&error, has_command);
     let above = match want {
         Want::Now => None,
         Want::Again(_) | Want::Queue(_) => {
@@ -290,7 +290,7 @@ async fn get(
         }
     };
     let failure = if let Some((name, hold)) = above {
-        tell.own_wait(&name, &hold, locker.id(), has_command)
+        output.own_wait(&name, &hold, locker.id(), has_command)
     } else {
         let questions = locker.questions();
         let outcome = tokio::select! {
@@ -300,7 +300,7 @@ async fn get(
         match outcome {
             Ok(Outcome::Granted(tokens)) => return Ok(Some(tokens)),
             Err(Error::Over) => return Ok(None),
-            Ok(outcome) => tell.refused(locker, outcome, has_command).await,
+            Ok(outcome) => output.refused(locker, outcome, has_command).await,
             Err(error) => return Err(failed(error)),
         }
     };

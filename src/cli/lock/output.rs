@@ -21,12 +21,12 @@ const LOG_TARGET: &str = "indelible::cli::lock::tell";
 
 /// The form of the output.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Tell {
+pub(super) struct Output {
     /// Whether to print JSON.
     pub(super) json: bool,
 }
 
-impl Tell {
+impl Output {
     /// Prints each lock with its token and session.
     pub(super) fn granted(
         self,

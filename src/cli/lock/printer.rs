@@ -10,32 +10,32 @@ use tokio::time::{Instant, sleep};
 type Print = Box<dyn FnOnce() + Send>;
 
 /// A thread that prints messages in their order.
-pub(super) struct Voice {
+pub(super) struct Printer {
     messages: Sender<Print>,
     thread: JoinHandle<()>,
 }
 
-impl Voice {
-    pub(super) fn start() -> std::io::Result<Voice> {
+impl Printer {
+    pub(super) fn start() -> std::io::Result<Printer> {
         let (messages, prints) = channel::<Print>();
         let print = move || prints.into_iter().for_each(|print| print());
-        let thread = thread::Builder::new().name("voice".to_owned()).spawn(print)?;
-        Ok(Voice { messages, thread })
+        let thread = thread::Builder::new().name("printer".to_owned()).spawn(print)?;
+        Ok(Printer { messages, thread })
     }
 
     /// Queues a message.
-    pub(super) fn say(&self, print: impl FnOnce() + Send + 'static) {
+    pub(super) fn queue(&self, print: impl FnOnce() + Send + 'static) {
         // The thread lives longer than this value.
         let _ = self.messages.send(Box::new(print));
     }
 
-    /// Waits until all messages are printed, but no longer than `patience`.
-    pub(super) async fn finish(self, patience: Duration) {
-        const LOOK: Duration = Duration::from_millis(2);
+    /// Waits until all messages are printed, but no longer than `timeout`.
+    pub(super) async fn finish(self, timeout: Duration) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
         drop(self.messages);
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         while !self.thread.is_finished() && Instant::now() < until {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

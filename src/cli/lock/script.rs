@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::SessionArgs;
-use super::output::{self, Tell, by_line, by_object, cycle_line, edge_object, refusal_line};
+use super::output::{self, Output, by_line, by_object, cycle_line, edge_object, refusal_line};
 use crate::cli::common::exit::{Failure, Status};
 use crate::client::Ticket;
 use crate::cluster::Cluster;
@@ -31,19 +31,19 @@ const IN_FLIGHT: usize = crate::client::IN_FLIGHT_MAX;
 
 pub(super) async fn run(args: &SessionArgs, cluster: &Cluster, path: &Path) -> Result<(), Failure> {
     let orders = parse(&read(path)?)?;
-    let (locker, tell) = (args.open(cluster)?, args.tell());
+    let (locker, output) = (args.open(cluster)?, args.output());
     let mut under_way: VecDeque<(&Order, Ticket)> = VecDeque::new();
     for order in &orders {
         if under_way.len() == IN_FLIGHT {
-            answer(&locker, tell, &mut under_way).await?;
+            answer(&locker, output, &mut under_way).await?;
         }
         let ticket = locker.submit(&ask(order, &locker)).await;
-        under_way.push_back((order, ticket.map_err(|error| tell.failed(&error, false))?));
+        under_way.push_back((order, ticket.map_err(|error| output.failed(&error, false))?));
     }
     while !under_way.is_empty() {
-        answer(&locker, tell, &mut under_way).await?;
+        answer(&locker, output, &mut under_way).await?;
     }
-    locker.end().await.map_err(|error| tell.failed(&error, false))
+    locker.end().await.map_err(|error| output.failed(&error, false))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
@@ -100,20 +100,21 @@ fn ask(order: &Order, locker: &LockClient) -> Ask {
 /// Prints the next answer.
 async fn answer(
     locker: &LockClient,
-    tell: Tell,
+    output: Output,
     under_way: &mut VecDeque<(&Order, Ticket)>,
 ) -> Result<(), Failure> {
     let Some((order, ticket)) = under_way.pop_front() else { return Ok(()) };
     let (slot, said) =
-        locker.await_reply(ticket).await.map_err(|error| tell.failed(&error, false))?;
+        locker.await_reply(ticket).await.map_err(|error| output.failed(&error, false))?;
     let verb = if order.lock { "lock" } else { "unlock" };
-    let (word, line, more) = in_words(&said).ok_or_else(|| tell.failed(&Error::Foreign, false))?;
+    let (word, line, more) =
+        in_words(&said).ok_or_else(|| output.failed(&Error::Foreign, false))?;
     let mut object = json!({ "order": verb, "lock": output::text(&order.name), "slot": slot.0 });
     object["result"] = word.into();
     if let (Some(object), Some(more)) = (object.as_object_mut(), more.as_object()) {
         object.extend(more.clone());
     }
-    tell.line(&format!("{verb} {}: {line}", harmless(&order.name)), &object)
+    output.line(&format!("{verb} {}: {line}", harmless(&order.name)), &object)
 }
 
 /// Returns the result as a word, as a line for people, and further fields for JSON.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::TalkArgs;
+use super::SessionArgs;
 use super::keys::Keys;
 use super::output::{own, refusal_line, result};
 use super::screen::Screen;
@@ -47,7 +47,7 @@ Example:
   indelible poll client -f hall.toml --name ann --results ann.results")]
 pub(super) struct ClientArgs {
     #[command(flatten)]
-    talk: TalkArgs,
+    session: SessionArgs,
     /// Name to join under
     #[arg(long, env = "INDELIBLE_NAME")]
     name: String,
@@ -75,7 +75,7 @@ enum Answering {
 const LOOK: Duration = Duration::from_secs(1);
 
 pub(super) fn run(args: &ClientArgs) -> Result<(), Failure> {
-    let (cluster, terms) = (args.talk.cluster()?, args.talk.terms()?);
+    let (cluster, terms) = (args.session.cluster()?, args.session.terms()?);
     let results = Results::open(&args.results)?;
     let runtime = crate::cli::runtime()?;
     let done = runtime.block_on(async {
@@ -109,7 +109,7 @@ struct Voter {
     /// The cluster knows that the results up to this poll are on the disk.
     confirmed: PollId,
     /// The open polls in which this name has a vote.
-    open: BTreeMap<PollId, Asked>,
+    open: BTreeMap<PollId, OpenPoll>,
     /// The last announcement of the primary and the backups.
     office: Office,
     /// Whether votes go to the primary and all backups.
@@ -122,13 +122,13 @@ struct Voter {
 }
 
 /// An open poll, and the answer of this client.
-struct Asked {
+struct OpenPoll {
     row: Row,
     /// Answer that the cluster has not recorded yet.
     given: Option<bool>,
 }
 
-impl Asked {
+impl OpenPoll {
     fn waits(&self) -> bool {
         self.row.own.is_none() && self.given.is_none()
     }
@@ -166,7 +166,7 @@ impl Voter {
             // A line of a pipe is the answer to the next poll. A person cannot answer in advance.
             let reads = is_typing && (self.screen.is_terminal() || self.waiting().is_some());
             tokio::select! {
-                told = self.poller.told() => self.hear(told)?,
+                told = self.poller.told() => self.on_notification(told)?,
                 line = typed.next(), if reads => match line {
                     Some(line) => self.on_typed(&line)?,
                     None => is_typing = false,
@@ -175,8 +175,8 @@ impl Voter {
             }
             match self.tend().await {
                 Ok(()) => self.is_silent = false,
-                Err(Trouble::Call(error)) => self.bear(error).await?,
-                Err(Trouble::Final(failure)) => return Err(failure),
+                Err(StepError::Call(error)) => self.bear(error).await?,
+                Err(StepError::Final(failure)) => return Err(failure),
             }
             self.draw()?;
         }
@@ -187,7 +187,7 @@ impl Voter {
         self.screen.draw(first.map(|held| (&held.row, held.given)))
     }
 
-    fn hear(&mut self, told: Told) -> Result<(), Failure> {
+    fn on_notification(&mut self, told: Told) -> Result<(), Failure> {
         match told {
             Told::Asked { .. } | Told::Result(_) => self.is_stale = true,
             Told::Voted { poll, voted, asked } => {
@@ -206,7 +206,7 @@ impl Voter {
 
     fn on_office(&mut self, office: Office) -> Result<(), Failure> {
         if office.announcement > self.office.announcement {
-            self.screen.say(&office.to_string())?;
+            self.screen.print(&office.to_string())?;
             (self.office, self.is_routed, self.is_stale) = (office, false, true);
         }
         Ok(())
@@ -216,22 +216,22 @@ impl Voter {
         let yes = match line.trim().to_lowercase().as_str() {
             "y" | "yes" => true,
             "n" | "no" => false,
-            _ => return self.screen.say("y or n?"),
+            _ => return self.screen.print("y or n?"),
         };
         match self.waiting() {
             Some(held) => held.given = Some(yes),
-            None => self.screen.say("no poll waits for your answer")?,
+            None => self.screen.print("no poll waits for your answer")?,
         }
         Ok(())
     }
 
     /// Returns the first poll that waits for an answer.
-    fn waiting(&mut self) -> Option<&mut Asked> {
+    fn waiting(&mut self) -> Option<&mut OpenPoll> {
         self.open.values_mut().find(|held| held.waits())
     }
 
     /// Joins, fetches news, and votes, as far as necessary.
-    async fn tend(&mut self) -> Result<(), Trouble> {
+    async fn tend(&mut self) -> Result<(), StepError> {
         if self.is_joined && self.poller.is_over() {
             return Err(Error::Over.into());
         }
@@ -254,7 +254,7 @@ impl Voter {
         self.vote().await
     }
 
-    async fn join(&mut self) -> Result<(), Trouble> {
+    async fn join(&mut self) -> Result<(), StepError> {
         if let Err(refusal) = self.poller.join(&self.name).await? {
             return Err(Failure::new(Status::Usage, refusal_line(refusal)).into());
         }
@@ -264,7 +264,7 @@ impl Voter {
 
     /// Checks that the last results in the file are those of this cluster. Another cluster may have
     /// the same name.
-    async fn compare_results(&mut self) -> Result<(), Trouble> {
+    async fn compare_results(&mut self) -> Result<(), StepError> {
         let mut kept = self.results.recent().peekable();
         let mut after = kept.peek().map_or(PollId(0), |kept| PollId(kept.poll.0.saturating_sub(1)));
         while kept.peek().is_some() {
@@ -291,7 +291,7 @@ impl Voter {
     }
 
     /// Writes new results to the file, and reports that to the cluster.
-    async fn fetch_results(&mut self) -> Result<(), Trouble> {
+    async fn fetch_results(&mut self) -> Result<(), StepError> {
         loop {
             let (rows, next) = self.poller.results(&self.name, self.seen).await?;
             for row in &rows {
@@ -299,7 +299,7 @@ impl Voter {
                 self.results.append(tally).map_err(Failure::from)?;
                 self.seen = row.poll;
                 self.open.remove(&row.poll);
-                self.screen.say(&format!("poll {}: {}", row.poll, result(tally)))?;
+                self.screen.print(&format!("poll {}: {}", row.poll, result(tally)))?;
             }
             match next {
                 Some(next) => self.seen = next,
@@ -317,7 +317,7 @@ impl Voter {
         Ok(())
     }
 
-    async fn look_at_open(&mut self) -> Result<(), Trouble> {
+    async fn look_at_open(&mut self) -> Result<(), StepError> {
         let rows = self.poller.open_for(&self.name).await?;
         self.open.retain(|poll, _| rows.iter().any(|row| row.poll == *poll));
         for row in rows {
@@ -326,7 +326,7 @@ impl Voter {
                 held.row = row;
                 continue;
             }
-            self.screen.say(&format!("poll {}: {}", row.poll, harmless(&row.question)))?;
+            self.screen.print(&format!("poll {}: {}", row.poll, harmless(&row.question)))?;
             let given = match self.answering {
                 _ if row.own.is_some() => None,
                 Answering::Ask => None,
@@ -334,13 +334,13 @@ impl Voter {
                 Answering::No => Some(false),
                 Answering::Random => Some(fastrand::bool()),
             };
-            self.open.insert(row.poll, Asked { row, given });
+            self.open.insert(row.poll, OpenPoll { row, given });
         }
         Ok(())
     }
 
     /// Sends all answers that the cluster has not recorded yet.
-    async fn vote(&mut self) -> Result<(), Trouble> {
+    async fn vote(&mut self) -> Result<(), StepError> {
         let given = self.open.iter().filter_map(|(poll, held)| Some((*poll, held.given?)));
         for (poll, yes) in given.collect::<Vec<_>>() {
             match self.poller.vote(poll, yes).await? {
@@ -348,12 +348,12 @@ impl Voter {
                     if let Some(held) = self.open.get_mut(&poll) {
                         (held.given, held.row.own) = (None, Some(yes));
                     }
-                    self.screen.say(&format!("poll {poll}: {}", own(yes)))?;
+                    self.screen.print(&format!("poll {poll}: {}", own(yes)))?;
                 }
                 Vote::Late => {
                     self.open.remove(&poll);
                     self.is_stale = true;
-                    self.screen.say(&format!("poll {poll}: closed before your vote came"))?;
+                    self.screen.print(&format!("poll {poll}: closed before your vote came"))?;
                 }
                 Vote::NotJoined => return Err(self.taken_over().into()),
             }
@@ -369,14 +369,14 @@ impl Voter {
                 if !std::mem::replace(&mut self.is_silent, true) {
                     let since = no_quorum(&self.cluster).await;
                     let why = since.unwrap_or_else(|| error.to_string());
-                    self.screen.say(&format!("{why}; still asking"))?;
+                    self.screen.print(&format!("{why}; still asking"))?;
                 }
                 Ok(())
             }
             Error::Refused(refused) if !refused.is_final => {
                 if !std::mem::replace(&mut self.is_silent, true) {
                     let cause = harmless(refused.cause.as_bytes());
-                    self.screen.say(&format!("{cause}; still asking"))?;
+                    self.screen.print(&format!("{cause}; still asking"))?;
                 }
                 Ok(())
             }
@@ -396,21 +396,21 @@ impl Voter {
     }
 }
 
-/// A failure: of a call, which can be repeated, or a final one.
-enum Trouble {
+/// The failure of a step: of a call, which can be retried, or a final one.
+enum StepError {
     Call(Error),
     Final(Failure),
 }
 
-impl From<Error> for Trouble {
-    fn from(error: Error) -> Trouble {
-        Trouble::Call(error)
+impl From<Error> for StepError {
+    fn from(error: Error) -> StepError {
+        StepError::Call(error)
     }
 }
 
-impl From<Failure> for Trouble {
-    fn from(failure: Failure) -> Trouble {
-        Trouble::Final(failure)
+impl From<Failure> for StepError {
+    fn from(failure: Failure) -> StepError {
+        StepError::Final(failure)
     }
 }
 

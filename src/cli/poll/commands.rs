@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::TalkArgs;
+use super::SessionArgs;
 use super::output::{
     add_tally, poll_object, refusal_line, result, row_line, row_object, standing, why,
 };
@@ -27,7 +27,7 @@ Examples:
   indelible poll open -f hall.toml \"Still there?\" --for 5s --every 10s --count 6")]
 pub(super) struct OpenArgs {
     #[command(flatten)]
-    talk: TalkArgs,
+    session: SessionArgs,
     /// Question to ask
     question: String,
     /// Time after which the poll closes. Without it, the poll stays open until all have answered
@@ -53,7 +53,7 @@ pub(super) struct OpenArgs {
 #[derive(clap::Args)]
 pub(super) struct CloseArgs {
     #[command(flatten)]
-    talk: TalkArgs,
+    session: SessionArgs,
     /// Id of the poll
     id: u64,
     /// Print the result as one JSON object
@@ -67,7 +67,7 @@ pub(super) struct CloseArgs {
 #[derive(clap::Args)]
 pub(super) struct ShowArgs {
     #[command(flatten)]
-    talk: TalkArgs,
+    session: SessionArgs,
     /// Id of the poll
     id: u64,
     /// Print the result as one JSON object, with the answer of each client
@@ -82,7 +82,7 @@ pub(super) struct ShowArgs {
 #[derive(clap::Args)]
 pub(super) struct LsArgs {
     #[command(flatten)]
-    talk: TalkArgs,
+    session: SessionArgs,
     /// List the clients that have joined
     #[arg(long, env = "INDELIBLE_NAMES")]
     names: bool,
@@ -98,7 +98,7 @@ pub(super) fn open(args: &OpenArgs) -> Result<(), Failure> {
     if every.is_zero() {
         return Err(Failure::new(Status::Usage, "--every 0s: give a longer time"));
     }
-    args.talk.talk(async |poller| {
+    args.session.with_client(async |poller| {
         let mut every = interval(every);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for _ in 0..args.count.unwrap_or(1) {
@@ -143,7 +143,7 @@ fn came_out(tally: &Tally, json: bool) -> Result<(), Failure> {
 }
 
 pub(super) fn close(args: &CloseArgs) -> Result<(), Failure> {
-    args.talk.talk(async |poller| {
+    args.session.with_client(async |poller| {
         let tally = poller.close(PollId(args.id)).await?;
         let _ = poller.end().await;
         came_out(&tally.ok_or_else(|| none(args.id))?, args.json)
@@ -151,7 +151,7 @@ pub(super) fn close(args: &CloseArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn show(args: &ShowArgs) -> Result<(), Failure> {
-    args.talk.talk(async |poller| {
+    args.session.with_client(async |poller| {
         let poll = poller.show(PollId(args.id)).await?.ok_or_else(|| none(args.id))?;
         if args.json {
             return write_line(&poll_object(&poll).to_string());
@@ -170,7 +170,7 @@ pub(super) fn show(args: &ShowArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn list(args: &LsArgs) -> Result<(), Failure> {
-    args.talk.talk(async |poller| {
+    args.session.with_client(async |poller| {
         if args.names {
             return names(poller, args.json).await;
         }

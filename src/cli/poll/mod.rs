@@ -1,8 +1,8 @@
 //! `indelible poll`: the commands for polls.
 //!
-//! The module `others` has `open`, `close`, `show` and `ls`, and `status` has the command of that
+//! The module `commands` has `open`, `close`, `show` and `ls`, and `status` has the command of that
 //! name. `client` votes and keeps the results, with its output in `screen` and its input in `keys`.
-//! `tell` formats all output.
+//! `output` formats all output.
 
 mod client;
 mod commands;
@@ -57,7 +57,7 @@ enum PollCommand {
 
 /// Flags of every command that uses the poll service.
 #[derive(clap::Args)]
-struct TalkArgs {
+struct SessionArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
     /// Time without contact after which the servers end the session. Its client has left then
@@ -78,7 +78,7 @@ const TTL_LEAST: Duration = Duration::from_millis(200);
 /// The longest time to live.
 const TTL_MOST: Duration = Duration::from_hours(30 * 24);
 
-impl TalkArgs {
+impl SessionArgs {
     fn cluster(&self) -> Result<Cluster, Failure> {
         self.cluster.cluster_of(Service::Poll)
     }
@@ -92,16 +92,16 @@ impl TalkArgs {
         Ok(Terms { ttl, patience, loss: self.lossy.loss() })
     }
 
-    /// Opens a session and runs `talk` with it.
-    fn talk(
+    /// Opens a session and calls `run` with it.
+    fn with_client(
         &self,
-        talk: impl AsyncFnOnce(&PollClient) -> Result<(), Failure>,
+        run: impl AsyncFnOnce(&PollClient) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let (cluster, terms) = (self.cluster()?, self.terms()?);
         let runtime = super::runtime()?;
         let done = runtime.block_on(async {
             let poller = PollClient::open(&cluster, terms);
-            let done = talk(&poller).await;
+            let done = run(&poller).await;
             match done {
                 Err(failure) if failure.is(Status::Unavailable) => {
                     let since = status::no_quorum(&cluster).await;

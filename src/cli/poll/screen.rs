@@ -24,14 +24,14 @@ impl Screen {
     }
 
     /// Prints a line that stays.
-    pub(super) fn say(&self, line: &str) -> Result<(), Failure> {
+    pub(super) fn print(&self, line: &str) -> Result<(), Failure> {
         let clear = if self.is_terminal { "\r\x1b[K" } else { "" };
         write(&format!("{clear}{line}\n"))
     }
 
     /// Prints a count, unless the status line of a terminal shows it.
     pub(super) fn count(&self, line: &str) -> Result<(), Failure> {
-        if self.is_terminal { Ok(()) } else { self.say(line) }
+        if self.is_terminal { Ok(()) } else { self.print(line) }
     }
 
     /// Draws the status line: a poll, and an answer to it that is not recorded yet.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::TalkArgs;
+use super::SessionArgs;
 use super::output::{row_line, row_object};
 use crate::cli::common::exit::Failure;
 use crate::cli::common::table::table;
@@ -30,7 +30,7 @@ use crate::wire::client::{NodeStatus, Role};
 #[derive(clap::Args)]
 pub(super) struct StatusArgs {
     #[command(flatten)]
-    talk: TalkArgs,
+    session: SessionArgs,
     /// Print the result as one JSON object
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
@@ -50,8 +50,8 @@ struct PollStatus {
 }
 
 pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
-    let cluster = args.talk.cluster()?;
-    args.talk.talk(async |poller| {
+    let cluster = args.session.cluster()?;
+    args.session.with_client(async |poller| {
         let (polls, members) = tokio::join!(ask_quorum(poller), ask_members(&cluster));
         let (polls, failed) = match polls {
             Ok(polls) => (Some(polls), None),

@@ -75,12 +75,12 @@ pub struct PeerConnection {
     /// The number of connections from this peer up to now.
     turn: watch::Sender<u64>,
     /// A lock that a connection holds while it is being read.
-    heard: Mutex<()>,
+    reading: Mutex<()>,
 }
 
 impl Default for PeerConnection {
     fn default() -> PeerConnection {
-        PeerConnection { turn: watch::Sender::new(0), heard: Mutex::new(()) }
+        PeerConnection { turn: watch::Sender::new(0), reading: Mutex::new(()) }
     }
 }
 
@@ -136,7 +136,7 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
     // The caller is not identified yet, so only a short frame is allowed.
     let mut frames = Frames::new(stream, frame::codec(HELLO_BYTES_MAX));
     let hello: Hello = read(&mut frames).await?;
-    let judged = identify(&hello.caller).and_then(|()| judge(&hello, me, book));
+    let judged = identify(&hello.caller).and_then(|()| validate(&hello, me, book));
     let admitted = judged.and_then(|()| admit(&hello.caller, book, seat));
     let answer = match &admitted {
         Ok(Admitted::Replaced(_, by)) => Greeting::Replaced(*by),
@@ -234,26 +234,26 @@ pub async fn hear_peer(
     from: NodeId,
     me: &Identity,
     frames: Frames<impl AsyncRead + Unpin>,
-    ear: &PeerConnection,
+    connection: &PeerConnection,
     sink: &impl Sink,
     over: impl Future<Output = ()>,
 ) -> Result<(), String> {
-    ear.turn.send_modify(|turn| *turn += 1);
-    let mut turn = ear.turn.subscribe();
-    let _heard = ear.heard.lock().await;
+    connection.turn.send_modify(|turn| *turn += 1);
+    let mut turn = connection.turn.subscribe();
+    let _reading = connection.reading.lock().await;
     let outcome = tokio::select! {
         biased;
         // The sender lives as long as the `PeerConnection`, so this is always a newer connection.
         _ = turn.changed() => Ok(()),
         () = over => Ok(()),
-        outcome = hear(from, me, frames, sink) => outcome,
+        outcome = read_messages(from, me, frames, sink) => outcome,
     };
     // If the sink takes no more events, the node is stopping.
     sink.take(Event::Reset(from), 0).await;
     outcome
 }
 
-async fn hear(
+async fn read_messages(
     from: NodeId,
     me: &Identity,
     mut frames: Frames<impl AsyncRead + Unpin>,
@@ -315,7 +315,7 @@ fn is_malformed(error: &std::io::Error) -> bool {
 
 /// Describes the identity of a cluster, which is its name, or `NAME/SERVICE`. The name is quoted,
 /// because it may hold any characters and is written to logs.
-fn described(identity: &str) -> String {
+fn describe_cluster(identity: &str) -> String {
     match identity.rsplit_once('/') {
         Some((name, service)) => format!("{name:?} with the {service} service"),
         None => format!("{identity:?}"),
@@ -326,12 +326,12 @@ fn is_no_member(node: NodeId, me: &Identity) -> String {
     format!("node {} is not among the {} members", node.0, me.members)
 }
 
-fn judge(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), String> {
+fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), String> {
     if hello.magic != MAGIC || hello.protocol < OLDEST {
         return Err(Reason::OtherProtocol.format(&[&NEWEST, &hello.protocol]));
     }
     if hello.cluster != me.cluster {
-        let (theirs, ours) = (described(&hello.cluster), described(&me.cluster));
+        let (theirs, ours) = (describe_cluster(&hello.cluster), describe_cluster(&me.cluster));
         return Err(Reason::OtherCluster.format(&[&format!("{ours}, not {theirs}")]));
     }
     match &hello.caller {
@@ -398,12 +398,12 @@ mod tests {
             (other, "protocol 5, not 2"),
         ];
         for (hello, expected) in cases {
-            let reason = judge(&hello, &me(), &book()).expect_err(expected);
+            let reason = validate(&hello, &me(), &book()).expect_err(expected);
             assert!(reason.contains(expected), "{reason}");
         }
         for protocol in [OLDEST, NEWEST, NEWEST + 1] {
             let hello = Hello::new("room", peer(0, 1)).speaking(protocol);
-            assert_eq!(judge(&hello, &me(), &book()), Ok(()), "protocol {protocol}");
+            assert_eq!(validate(&hello, &me(), &book()), Ok(()), "protocol {protocol}");
         }
     }
 }

@@ -37,7 +37,7 @@ pub type Frames<S = TcpStream> = Framed<S, LengthDelimitedCodec>;
 
 /// The time after which a connection is given up if the other end has vanished silently, like a
 /// machine that lost power.
-const VANISHED: Duration = Duration::from_secs(20);
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sets the options of every connection: small writes are sent at once, and the connection ends
 /// when the other end has vanished.
@@ -48,9 +48,10 @@ const VANISHED: Duration = Duration::from_secs(20);
 pub fn prepare(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new().with_time(VANISHED / 2).with_interval(VANISHED / 8);
+    let keepalive =
+        TcpKeepalive::new().with_time(DEAD_PEER_TIMEOUT / 2).with_interval(DEAD_PEER_TIMEOUT / 8);
     socket.set_tcp_keepalive(&keepalive.with_retries(4))?;
-    give_up_after(stream, VANISHED)
+    give_up_after(stream, DEAD_PEER_TIMEOUT)
 }
 
 /// Ends a connection when the other end has not acknowledged sent data for this long. By default

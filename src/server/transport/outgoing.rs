@@ -45,7 +45,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 const CONFLICT_PAUSE: Duration = Duration::from_secs(10);
 
 /// The time limit for a peer to accept a connection.
-const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The queue and connection to one peer. Clones share both.
 #[derive(Clone, Debug)]
@@ -403,7 +403,7 @@ async fn call(
     book: &AddressBook,
     protocol: u16,
 ) -> Result<(Frames<Stream>, Greeting), String> {
-    let connect = timeout(DIAL_PATIENCE, tls::connect(&peer.address, book.tls())).await;
+    let connect = timeout(DIAL_TIMEOUT, tls::connect(&peer.address, book.tls())).await;
     let stream = match connect {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return Err(format!("{NOT_CONNECTED}{error}")),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::Invariant;
 use super::compare::{Book, Failed};
-use super::electorates::Electorates;
+use super::configurations::Configurations;
 use super::ledger::Ledger;
 use super::refuted::{Exhibit, Refuted, body, value};
 use crate::paxos::{Command, Slot};
@@ -34,11 +34,11 @@ const PAGE_BYTES: usize = 1 << 20;
 /// sorted by slot. Returns the number of slots that have an entry.
 pub(super) fn merge(
     books: &[Book<'_>],
-    electorates: &Electorates,
+    configurations: &Configurations,
     acknowledged: &[Acknowledged],
 ) -> Result<u64, Failed> {
     let cursors = books.iter().map(Cursor::new).collect();
-    let mut merge = Merge { books, electorates, cursors, told: acknowledged };
+    let mut merge = Merge { books, configurations, cursors, told: acknowledged };
     let mut entries = 0;
     while let Some(slot) = merge.next_slot()? {
         merge.stand(Some(slot), &[])?;
@@ -79,7 +79,7 @@ impl<'b, 'a> Cursor<'b, 'a> {
 
 struct Merge<'b, 'a> {
     books: &'b [Book<'a>],
-    electorates: &'b Electorates,
+    configurations: &'b Configurations,
     cursors: Vec<Cursor<'b, 'a>>,
     /// The acknowledgements that are not checked yet.
     told: &'b [Acknowledged],
@@ -132,7 +132,7 @@ impl Merge<'_, '_> {
             && below.is_none_or(|below| first.slot < below)
         {
             let stands = |(at, book): &(usize, &Book<'_>)| self.holds(*at, book, first, bodies);
-            let keepers = self.electorates.keepers(first.slot);
+            let keepers = self.configurations.keepers(first.slot);
             let books = self.books.iter().enumerate().filter(|(at, _)| keepers.has(*at));
             let (on, others): (Vec<_>, Vec<_>) = books.partition(stands);
             // A store that replaces a lost one may still be fetching the line.
@@ -172,7 +172,7 @@ impl Merge<'_, '_> {
         let Acknowledged { slot, line, place } = told;
         let why = format!(
             "\"{line}\" (line {place} of the acknowledgements) stands on {on} of {} members",
-            self.electorates.keepers(*slot).members
+            self.configurations.keepers(*slot).members
         );
         let shown = |(at, book): (usize, &Book<'_>)| {
             if *slot < book.applied {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Invariant;
 use super::archives::{self, Acknowledged};
-use super::electorates::Electorates;
+use super::configurations::Configurations;
 use super::ledger::{Ledger, Read};
 use super::refuted::Refuted;
 use super::slots::{self, Slots};
@@ -93,19 +93,19 @@ pub fn compare(
     let is_member = |node: &NodeId| node.0 < members || has_changed;
     let is_sound = nodes.len() == books.len() && nodes.iter().all(is_member);
     assert!(is_sound, "a store for a member, one at most: {nodes:?} of {members}");
-    let electorates = Electorates::new(members, &ledgers);
+    let configurations = Configurations::new(members, &ledgers);
     are_newest(&ledgers)?;
     remember_no_more(&ledgers)?;
     let ends = books.iter().map(|book| book.applied.max(book.ledger.mark()));
     let decided = ends.max().unwrap_or_default();
-    let slots = slots::sweep(&ledgers, &electorates, decided)?;
+    let slots = slots::sweep(&ledgers, &configurations, decided)?;
     acknowledged.sort_by_key(|it| it.slot);
-    let entries = archives::merge(books, &electorates, &acknowledged)?;
+    let entries = archives::merge(books, &configurations, &acknowledged)?;
     let states = states(books)?;
     let mut read = Read::default();
     ledgers.iter().for_each(|ledger| read.add(ledger.counts()));
     let (stores, acknowledged) = (books.len() as u64, acknowledged.len() as u64);
-    let members = electorates.last().members as u16;
+    let members = configurations.last().members as u16;
     Ok(Proof { members, stores, read, slots, entries, states, acknowledged })
 }
 

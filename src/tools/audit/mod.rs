@@ -22,7 +22,7 @@
 
 mod archives;
 mod compare;
-mod electorates;
+mod configurations;
 mod ledger;
 mod reader;
 mod refuted;

@@ -21,12 +21,12 @@ pub(super) struct Reader<'a> {
     knows_chain: bool,
     knows_mark: bool,
     /// The facts that the current trim has not restated yet.
-    pub(super) owed: Option<Owed>,
+    pub(super) before_trim: Option<BeforeTrim>,
 }
 
 /// The state of a log before a trim.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Owed {
+pub(super) struct BeforeTrim {
     pub(super) at: usize,
     pub(super) pledges: u64,
     pub(super) is_fit: bool,
@@ -40,15 +40,15 @@ impl<'a> Reader<'a> {
         let trims = records.iter().filter_map(|(_, record)| record.trimmed_below());
         let gone_below = if is_whole { Slot(0) } else { trims.max().unwrap_or_default() };
         let (knows_chain, knows_mark) = (is_whole, is_whole);
-        Reader { ledger, gone_below, is_whole, knows_chain, knows_mark, owed: None }
+        Reader { ledger, gone_below, is_whole, knows_chain, knows_mark, before_trim: None }
     }
 
     pub(super) fn read(mut self) -> Result<Ledger<'a>, Refuted> {
         for (at, (number, record)) in self.ledger.records().iter().enumerate() {
-            self.is_paid(|owed| self.ledger.records()[owed.at].0 == *number)?;
+            self.check_restated(|before| self.ledger.records()[before.at].0 == *number)?;
             self.take(at, record)?;
         }
-        self.is_paid(|_| false)?;
+        self.check_restated(|_| false)?;
         if self.ledger.state.known() < self.ledger.mark() {
             self.ledger.lose_below(self.ledger.mark());
         }
@@ -111,16 +111,16 @@ impl<'a> Reader<'a> {
         &self,
         at: usize,
         to: Option<Ballot>,
-        law: Invariant,
+        invariant: Invariant,
     ) -> Result<(), Refuted> {
         let Some(promised) = self.ledger.state.promised().filter(|it| Some(*it) > to) else {
             return Ok(());
         };
         let to = to.map_or("nothing".to_owned(), |ballot| format!("ballot {ballot}"));
-        let what = if law == Invariant::A2 { "accepted" } else { "promised" };
+        let what = if invariant == Invariant::A2 { "accepted" } else { "promised" };
         let why = format!("{to} is {what}, where ballot {promised} was promised");
         let made = |record: &Record| record.promised() == Some(promised);
-        self.refute(law, why, self.earlier(at, made), at)
+        self.refute(invariant, why, self.earlier(at, made), at)
     }
 
     fn accepted(&mut self, at: usize, run: &Run) -> Result<(), Refuted> {
@@ -216,7 +216,7 @@ impl<'a> Reader<'a> {
         }
         let state = &self.ledger.state;
         let (pledges, is_fit, was_whole) = (state.pledges(), state.is_fit(), self.is_whole);
-        self.owed = Some(Owed { at, pledges, is_fit, was_whole });
+        self.before_trim = Some(BeforeTrim { at, pledges, is_fit, was_whole });
         if !was_whole {
             self.gone_below = self.gone_below.max(mark);
         }

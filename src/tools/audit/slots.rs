@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use super::Invariant;
-use super::electorates::{Electorate, Electorates};
+use super::configurations::{Configuration, Configurations};
 use super::ledger::Ledger;
 use super::refuted::{Exhibit, Refuted, value};
 use crate::paxos::{Ballot, ClientId, Command, PValue, Record, RequestNumber, Slot};
@@ -36,14 +36,14 @@ pub struct Slots {
 /// decided.
 pub(super) fn sweep(
     ledgers: &[&Ledger<'_>],
-    electorates: &Electorates,
+    configurations: &Configurations,
     decided: Slot,
 ) -> Result<Slots, Refuted> {
     let mut pieces = pieces(ledgers);
     pieces.sort_by_key(|piece| piece.first);
     let found = Slots { decided: decided.0, ..Slots::default() };
     let requests = HashMap::new();
-    let mut sweep = Sweep { ledgers, electorates, decided, found, requests };
+    let mut sweep = Sweep { ledgers, configurations, decided, found, requests };
     let (mut slot, mut ahead, mut here) = (Slot(0), pieces.iter().peekable(), Vec::new());
     loop {
         while let Some(piece) = ahead.next_if(|piece| piece.first <= slot) {
@@ -127,7 +127,7 @@ struct Tally<'p> {
 
 struct Sweep<'l, 'a> {
     ledgers: &'l [&'l Ledger<'a>],
-    electorates: &'l Electorates,
+    configurations: &'l Configurations,
     decided: Slot,
     found: Slots,
     /// The slot in which each request was decided.
@@ -142,8 +142,8 @@ impl<'l> Sweep<'l, '_> {
         self.binds(slot, here, &tallies, decided)?;
         if slot < self.decided {
             let command = decided.map(|(_, command)| command);
-            let electorate = self.electorates.of(slot);
-            let votes = tallies.iter().filter(|it| electorate.is_own(it.ballot));
+            let configuration = self.configurations.of(slot);
+            let votes = tallies.iter().filter(|it| configuration.is_own(it.ballot));
             let votes = votes.filter(|it| command.is_none_or(|command| command == it.command));
             let masks: Vec<u64> = votes.map(|tally| tally.voters).collect();
             self.majority(slot, &masks, here, 1)?;
@@ -162,7 +162,7 @@ impl<'l> Sweep<'l, '_> {
         let to = to.min(self.decided);
         while slot < to {
             let ends = self.ledgers.iter().flat_map(|it| [it.trimmed(), it.unknown_below()]);
-            let ends = ends.chain(self.electorates.changes());
+            let ends = ends.chain(self.configurations.changes());
             let next = ends.filter(|end| *end > slot).chain([to]).min().unwrap_or(to);
             self.majority(slot, &[], &[], next.since(slot))?;
             slot = next;
@@ -225,9 +225,10 @@ impl<'l> Sweep<'l, '_> {
         tallies: &[Tally<'_>],
         decided: Option<(usize, &Command)>,
     ) -> Result<(), Refuted> {
-        let electorate = self.electorates.of(slot);
-        let decides =
-            |it: &Tally<'_>| electorate.is_own(it.ballot) && electorate.is_majority(it.voters);
+        let configuration = self.configurations.of(slot);
+        let decides = |it: &Tally<'_>| {
+            configuration.is_own(it.ballot) && configuration.is_majority(it.voters)
+        };
         let Some(bound) = tallies.iter().position(decides) else { return Ok(()) };
         let Tally { ballot, command, .. } = &tallies[bound];
         let what = value(slot, command);
@@ -271,15 +272,16 @@ impl<'l> Sweep<'l, '_> {
             trimmed |= u64::from(slot < ledger.trimmed()) << at;
             unknown |= u64::from(slot < ledger.unknown_below()) << at;
         }
-        let electorate: &Electorate = self.electorates.of(slot);
-        let (members, absent) = (electorate.members, electorate.absent());
-        if votes.iter().any(|voters| electorate.is_majority(*voters)) {
+        let configuration: &Configuration = self.configurations.of(slot);
+        let (members, absent) = (configuration.members, configuration.absent());
+        if votes.iter().any(|voters| configuration.is_majority(*voters)) {
             self.found.proved += slots;
             return Ok(());
         }
         let possible = votes.iter().map(|voters| voters | unknown).chain([unknown]);
-        let most = possible.map(|voters| electorate.count(voters) + absent).max().unwrap_or(absent);
-        if most * 2 > members || !electorate.is_known() {
+        let most =
+            possible.map(|voters| configuration.count(voters) + absent).max().unwrap_or(absent);
+        if most * 2 > members || !configuration.is_known() {
             self.found.undecided += slots;
             self.found.trimmed += if trimmed == 0 { 0 } else { slots };
             self.found.lost += if unknown == trimmed { 0 } else { slots };

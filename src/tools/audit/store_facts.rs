@@ -2,7 +2,7 @@
 //! to which new stores of its peers it has testified. Each trim restates these facts in one commit.
 
 use super::Invariant;
-use super::reader::{Owed, Reader};
+use super::reader::{BeforeTrim, Reader};
 use super::refuted::Refuted;
 use crate::paxos::{Ballot, Incarnation, NodeId, Record};
 
@@ -51,9 +51,13 @@ impl Reader<'_> {
     pub(super) fn standing(&mut self, at: usize, pledges: u64, votes: bool) -> Result<(), Refuted> {
         let state = &self.ledger.state;
         let is_birth = at == 0 && self.is_whole;
-        let now =
-            Owed { at, pledges: state.pledges(), is_fit: state.is_fit(), was_whole: self.is_whole };
-        let before = self.owed.take().unwrap_or(now);
+        let now = BeforeTrim {
+            at,
+            pledges: state.pledges(),
+            is_fit: state.is_fit(),
+            was_whole: self.is_whole,
+        };
+        let before = self.before_trim.take().unwrap_or(now);
         let earlier = Some(before.at).filter(|trim| *trim != at);
         if pledges < before.pledges || (before.was_whole && pledges != before.pledges) {
             let why = format!("{} pledges were made, but {pledges} are restated", before.pledges);
@@ -70,13 +74,16 @@ impl Reader<'_> {
     }
 
     /// Checks that a finished trim has restated the number of pledges.
-    pub(super) fn is_paid(&self, goes_on: impl Fn(&Owed) -> bool) -> Result<(), Refuted> {
-        match self.owed.filter(|owed| !goes_on(owed)) {
+    pub(super) fn check_restated(
+        &self,
+        goes_on: impl Fn(&BeforeTrim) -> bool,
+    ) -> Result<(), Refuted> {
+        match self.before_trim.filter(|before| !goes_on(before)) {
             None => Ok(()),
-            Some(owed) => {
+            Some(before) => {
                 let why =
-                    format!("a trim does not restate that {} pledges were made", owed.pledges);
-                self.refute(Invariant::Pledges, why, None, owed.at)
+                    format!("a trim does not restate that {} pledges were made", before.pledges);
+                self.refute(Invariant::Pledges, why, None, before.at)
             }
         }
     }

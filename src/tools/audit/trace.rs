@@ -1,8 +1,9 @@
 //! Traces: the actions of a node in order, one JSON object for each line.
 //!
 //! A store shows which records were written; only a trace shows *when*, relative to the messages.
-//! [`Teller`] converts the events of an [`Observer`](crate::paxos::Observer) into lines. [`Replay`]
-//! checks that each message claims only what the disk had confirmed before the message was sent.
+//! [`node::trace`](crate::node::trace) converts the events of an
+//! [`Observer`](crate::paxos::Observer) into lines. [`Replay`] checks that each message claims only
+//! what the disk had confirmed before the message was sent.
 //!
 //! | line | meaning |
 //! |---|---|

@@ -17,11 +17,11 @@ pub(super) struct Row {
     promised: Option<String>,
     decided: Slot,
     trimmed: Slot,
-    beside: Option<RecoveredFiles>,
+    replayed: Option<AppliedState>,
 }
 
 /// The state that the snapshot and the log lead to.
-struct RecoveredFiles {
+struct AppliedState {
     applied: Slot,
     lines: u64,
     state: String,
@@ -39,18 +39,18 @@ impl Row {
             promised: state.promised().map(|ballot| ballot.to_string()),
             decided: state.mark(),
             trimmed: state.trimmed(),
-            beside: None,
+            replayed: None,
         }
     }
 
     /// Adds the state of the store, or the copy that a witness has.
     pub(super) fn note(&mut self, digest: Digest, archive: Extent) {
         let state = format!("{:016x}", digest.hash);
-        self.beside = Some(RecoveredFiles { applied: digest.slot, lines: archive.entries, state });
+        self.replayed = Some(AppliedState { applied: digest.slot, lines: archive.entries, state });
     }
 }
 
-/// Returns a table of the stores, a table of the rules, and the verdict.
+/// Returns a table of the stores, a table of the invariants, and the verdict.
 pub(super) fn text(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
     let header =
         ["STORE", "NODE", "RECORDS", "PROMISED", "DECIDED", "TRIMMED", "APPLIED", "LINES", "STATE"];
@@ -68,8 +68,8 @@ pub(super) fn text(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
 }
 
 fn cells(row: &Row) -> [String; 9] {
-    let beside =
-        |text: fn(&RecoveredFiles) -> String| row.beside.as_ref().map_or("-".to_owned(), text);
+    let replayed =
+        |text: fn(&AppliedState) -> String| row.replayed.as_ref().map_or("-".to_owned(), text);
     [
         harmless(row.store.as_bytes()),
         row.node.to_string(),
@@ -77,9 +77,9 @@ fn cells(row: &Row) -> [String; 9] {
         row.promised.clone().unwrap_or_else(|| "-".to_owned()),
         row.decided.to_string(),
         row.trimmed.to_string(),
-        beside(|it| it.applied.to_string()),
-        beside(|it| it.lines.to_string()),
-        beside(|it| it.state.clone()),
+        replayed(|it| it.applied.to_string()),
+        replayed(|it| it.lines.to_string()),
+        replayed(|it| it.state.clone()),
     ]
 }
 
@@ -88,7 +88,7 @@ fn proved(proof: &Proof) -> String {
     table(&[], Invariant::ALL.map(row))
 }
 
-/// Describes how far a rule is proved.
+/// Describes how much was checked for an invariant.
 fn extent(invariant: Invariant, proof: &Proof) -> String {
     let Proof { read, slots, .. } = proof;
     match invariant {
@@ -149,7 +149,7 @@ fn count(number: u64, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Returns the verdict if no rule is broken.
+/// Returns the verdict if no invariant is violated.
 fn verdict(proof: &Proof) -> String {
     let stores = format!("{} of {} members", count(proof.stores, "store"), proof.members);
     match proof.slots.undecided {
@@ -161,7 +161,7 @@ fn verdict(proof: &Proof) -> String {
 /// Returns the audit as one JSON object.
 pub(super) fn json(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
     let row = |row: &Row| -> Value {
-        let beside = row.beside.as_ref();
+        let replayed = row.replayed.as_ref();
         json!({
             "store": row.store,
             "node": row.node,
@@ -170,9 +170,9 @@ pub(super) fn json(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
             "promised": row.promised,
             "decided": row.decided.0,
             "trimmed": row.trimmed.0,
-            "applied": beside.map(|it| it.applied.0),
-            "lines": beside.map(|it| it.lines),
-            "state": beside.map(|it| &it.state),
+            "applied": replayed.map(|it| it.applied.0),
+            "lines": replayed.map(|it| it.lines),
+            "state": replayed.map(|it| &it.state),
         })
     };
     let proof = outcome.as_ref().ok();

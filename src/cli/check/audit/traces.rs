@@ -13,7 +13,7 @@ use crate::text::terminal::harmless;
 use crate::tools::audit::trace::{Broken, Replay, Replayed, Rule};
 
 /// A trace that was checked, to its end or to the first line that breaks a rule.
-struct Gone {
+struct CheckedTrace {
     name: String,
     replayed: Replayed,
     /// Length of an unfinished last line in bytes.
@@ -24,10 +24,11 @@ struct Gone {
 
 /// Checks all traces and prints the result.
 pub(super) fn run(paths: &[PathBuf], is_json: bool) -> Result<(), Failure> {
-    let gone: Vec<Gone> = paths.iter().map(|path| through(path)).collect::<Result<_, _>>()?;
-    let told = if is_json { json(&gone) } else { text(&gone) };
-    writeln!(io::stdout(), "{told}").map_err(|error| Failure::system(&error))?;
-    let broken = gone.iter().find_map(|it| Some((&it.name, it.broken.as_ref()?)));
+    let traces: Vec<CheckedTrace> =
+        paths.iter().map(|path| check(path)).collect::<Result<_, _>>()?;
+    let report = if is_json { json(&traces) } else { text(&traces) };
+    writeln!(io::stdout(), "{report}").map_err(|error| Failure::system(&error))?;
+    let broken = traces.iter().find_map(|it| Some((&it.name, it.broken.as_ref()?)));
     match broken {
         None => Ok(()),
         Some((name, (broken, _))) => {
@@ -36,7 +37,7 @@ pub(super) fn run(paths: &[PathBuf], is_json: bool) -> Result<(), Failure> {
     }
 }
 
-fn through(path: &Path) -> Result<Gone, Failure> {
+fn check(path: &Path) -> Result<CheckedTrace, Failure> {
     let name = path.display().to_string();
     let failed = |error| Failure::file(path, &error);
     let mut reader = BufReader::with_capacity(1 << 20, File::open(path).map_err(failed)?);
@@ -46,7 +47,7 @@ fn through(path: &Path) -> Result<Gone, Failure> {
         reader.read_until(b'\n', &mut line).map_err(failed)?;
         if line.pop_if(|last| *last == b'\n').is_none() {
             let (replayed, torn) = (replay.replayed(), line.len());
-            return Ok(Gone { name, replayed, torn, broken: None });
+            return Ok(CheckedTrace { name, replayed, torn, broken: None });
         }
         let read = Line::read(&line).map_err(|why| {
             let place = replay.replayed().lines + 1;
@@ -57,16 +58,16 @@ fn through(path: &Path) -> Result<Gone, Failure> {
         })?;
         if let Err(broken) = replay.take(read) {
             let broken = Some((broken, harmless(&line)));
-            return Ok(Gone { name, replayed: replay.replayed(), torn: 0, broken });
+            return Ok(CheckedTrace { name, replayed: replay.replayed(), torn: 0, broken });
         }
     }
 }
 
 /// Returns a table of the traces, a table of the rules, and the verdict.
-fn text(gone: &[Gone]) -> String {
+fn text(traces: &[CheckedTrace]) -> String {
     let header =
         ["TRACE", "STARTS", "LINES", "RECORDS", "SENDS", "CLAIMS", "DECIDED", "APPLIED", ""];
-    let rows = gone.iter().map(|Gone { name, replayed, torn, .. }| {
+    let rows = traces.iter().map(|CheckedTrace { name, replayed, torn, .. }| {
         let Replayed { lines, starts, records, sends, claims, decided, applied } = replayed;
         let numbers = [starts, lines, records, sends, claims, decided, applied];
         let note = match torn {
@@ -76,19 +77,19 @@ fn text(gone: &[Gone]) -> String {
         let cells = numbers.map(ToString::to_string);
         [harmless(name.as_bytes())].into_iter().chain(cells).chain([note])
     });
-    let broken = gone.iter().find_map(|it| Some((&it.name, it.broken.as_ref()?)));
-    let traces = table(&header, rows);
+    let broken = traces.iter().find_map(|it| Some((&it.name, it.broken.as_ref()?)));
+    let table = table(&header, rows);
     match broken {
         Some((name, (broken, line))) => {
-            format!("{traces}\nrefuted: {}: {broken}\n  {line}", harmless(name.as_bytes()))
+            format!("{table}\nrefuted: {}: {broken}\n  {line}", harmless(name.as_bytes()))
         }
-        None => format!("{traces}\n{}\nproved: {} traces", rules(gone), gone.len()),
+        None => format!("{table}\n{}\nproved: {} traces", rules(traces), traces.len()),
     }
 }
 
-fn rules(gone: &[Gone]) -> String {
+fn rules(traces: &[CheckedTrace]) -> String {
     let sum = |number: fn(&Replayed) -> u64| -> u64 {
-        gone.iter().map(|gone| number(&gone.replayed)).sum()
+        traces.iter().map(|trace| number(&trace.replayed)).sum()
     };
     let rows = Rule::ALL.map(|rule| {
         let extent = match rule {
@@ -107,22 +108,22 @@ fn rules(gone: &[Gone]) -> String {
 }
 
 /// Returns the result as one JSON object.
-fn json(gone: &[Gone]) -> String {
-    let trace = |gone: &Gone| -> Value {
-        let Replayed { lines, starts, records, sends, claims, decided, applied } = gone.replayed;
+fn json(traces: &[CheckedTrace]) -> String {
+    let trace = |trace: &CheckedTrace| -> Value {
+        let Replayed { lines, starts, records, sends, claims, decided, applied } = trace.replayed;
         json!({
-            "trace": gone.name, "starts": starts, "lines": lines, "records": records,
+            "trace": trace.name, "starts": starts, "lines": lines, "records": records,
             "sends": sends, "claims": claims, "decided": decided, "applied": applied,
-            "torn": gone.torn,
-            "refuted": gone.broken.as_ref().map(|(broken, text)| json!({
+            "torn": trace.torn,
+            "refuted": trace.broken.as_ref().map(|(broken, text)| json!({
                 "rule": broken.rule.name(), "line": broken.line, "why": broken.why, "text": text,
             })),
         })
     };
-    let is_proved = gone.iter().all(|gone| gone.broken.is_none());
+    let is_proved = traces.iter().all(|trace| trace.broken.is_none());
     json!({
         "verdict": if is_proved { "proved" } else { "refuted" },
-        "traces": gone.iter().map(trace).collect::<Vec<_>>(),
+        "traces": traces.iter().map(trace).collect::<Vec<_>>(),
     })
     .to_string()
 }

@@ -11,15 +11,15 @@ use crate::paxos::{Ballot, Incarnation, Members, NodeId, Record, Slot};
 
 /// The members of all configurations, in order.
 #[derive(Debug)]
-pub(super) struct Electorates {
-    all: Vec<Electorate>,
+pub(super) struct Configurations {
+    all: Vec<Configuration>,
     /// The last configuration in which a leader has proposed anything.
     led: usize,
 }
 
 /// The members of one configuration.
 #[derive(Clone, Debug)]
-pub(super) struct Electorate {
+pub(super) struct Configuration {
     since: Slot,
     /// The number of the configuration; `None` if a later list of members may be missing.
     number: Option<u32>,
@@ -29,9 +29,9 @@ pub(super) struct Electorate {
     present: u64,
 }
 
-impl Electorates {
+impl Configurations {
     /// Reads the changes of members in all logs. The cluster had `members` members before.
-    pub(super) fn new(members: u16, ledgers: &[&Ledger<'_>]) -> Electorates {
+    pub(super) fn new(members: u16, ledgers: &[&Ledger<'_>]) -> Configurations {
         let mut lists: BTreeMap<Slot, &Members> = BTreeMap::new();
         let mut led = 0;
         for (_, record) in ledgers.iter().flat_map(|ledger| ledger.records()) {
@@ -46,7 +46,7 @@ impl Electorates {
         let later = |(at, list): (&Slot, &&Members)| -> (Slot, u32, Vec<NodeId>) {
             (*at, list.number, list.voters().collect())
         };
-        let mut all: Vec<Electorate> = Vec::new();
+        let mut all: Vec<Configuration> = Vec::new();
         for (since, number, voters) in
             [(Slot(0), 0, first)].into_iter().chain(lists.iter().map(later))
         {
@@ -57,35 +57,35 @@ impl Electorates {
             let present = ledgers.iter().enumerate().filter(is_voter);
             let present = present.map(|(at, _)| 1_u64 << at).sum();
             let members = voters.len() as u32;
-            all.push(Electorate { since, number: Some(number), members, present });
+            all.push(Configuration { since, number: Some(number), members, present });
         }
         let led = all.iter().rposition(|it| it.number.is_none_or(|number| number <= led));
-        Electorates { all, led: led.unwrap_or_default() }
+        Configurations { all, led: led.unwrap_or_default() }
     }
 
     /// The members who decide a slot.
-    pub(super) fn of(&self, slot: Slot) -> &Electorate {
+    pub(super) fn of(&self, slot: Slot) -> &Configuration {
         &self.all[self.place(slot)]
     }
 
     /// The members of whom a majority must hold a decided slot: its own members, or later ones who
     /// have had a leader.
-    pub(super) fn keepers(&self, slot: Slot) -> &Electorate {
+    pub(super) fn keepers(&self, slot: Slot) -> &Configuration {
         &self.all[self.place(slot).max(self.led)]
     }
 
     /// The members at the end.
-    pub(super) fn last(&self) -> &Electorate {
+    pub(super) fn last(&self) -> &Configuration {
         self.all.last().expect("the first members")
     }
 
     /// The first slots of all later configurations.
     pub(super) fn changes(&self) -> impl Iterator<Item = Slot> {
-        self.all.iter().skip(1).map(|electorate| electorate.since)
+        self.all.iter().skip(1).map(|configuration| configuration.since)
     }
 
     fn place(&self, slot: Slot) -> usize {
-        self.all.partition_point(|electorate| electorate.since <= slot) - 1
+        self.all.partition_point(|configuration| configuration.since <= slot) - 1
     }
 }
 
@@ -96,7 +96,7 @@ fn before(first: &Members) -> u16 {
     first.next_id.0 - u16::from(has_joined)
 }
 
-impl Electorate {
+impl Configuration {
     /// Whether these members are known, and vote in this ballot.
     pub(super) fn is_own(&self, ballot: Ballot) -> bool {
         self.number == Some(ballot.configuration())
