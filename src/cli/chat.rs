@@ -29,24 +29,25 @@ use crate::services::chat::Message;
 use crate::tools::local::{driver, tied};
 use awaited::Awaited;
 
-/// Talk in the chat room, or print its log.
+/// Send messages to the chat room, or print its log.
 ///
 /// Each line of standard input becomes a message. Each decided message becomes a line of standard
 /// output, `SLOT NAME: text`, in the order of the log. When the input ends, `chat` waits until all
-/// of it is decided and printed. With empty input it prints the log so far.
+/// messages are decided and printed. With empty input it prints the log so far.
 ///
-/// On a terminal you type while decided lines arrive above. Lines that begin with `--` are not from
+/// On a terminal, decided lines appear above the prompt. Lines that begin with `--` are not from
 /// the log: they report the replica in use, the primary, and messages that are not decided yet.
-/// Ctrl-D leaves when all is decided, Ctrl-C at once.
+/// Ctrl-D exits when all messages are decided, and Ctrl-C exits at once.
 ///
-/// Control characters are printed as `\u{..}`, bytes that are no UTF-8 as `\x..`, and a backslash
-/// as `\u{5c}` where it would look like one of these.
+/// Control characters are printed as `\u{..}`, invalid UTF-8 as `\x..`, and a backslash as `\u{5c}`
+/// where it would look like one of these.
 ///
-/// With --batch, `chat` reads and prints no messages. Each client sends its next message when the
-/// reply to the last one is in. At the end `chat` prints counts, rate and latencies.
+/// With --batch, `chat` reads and prints no messages. Each client runs a closed loop: it sends its
+/// next message after the reply to the previous one. At the end `chat` prints counts, throughput
+/// and latencies.
 ///
-/// Exit status: 69 if nothing is answered for the time of --wait; 78 if only another cluster
-/// answers; 64 if a line was too long. Such a line is reported and left out, the others are sent.
+/// Exit status: 69 if no answer arrives within --wait; 78 if only another cluster answers; 64 if a
+/// line was too long. Such a line is reported and skipped; the others are sent.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -68,10 +69,10 @@ pub(super) struct ChatArgs {
     /// Print only the last LINES lines of the log so far, and what follows
     #[arg(long, env = "INDELIBLE_TAIL", value_name = "LINES", conflicts_with = "from")]
     tail: Option<usize>,
-    /// Time without an answer after which `chat` gives up
+    /// Timeout: exit after this long without an answer
     #[arg(long, env = "INDELIBLE_WAIT", default_value = "30s", value_name = "DUR")]
     wait: humantime::Duration,
-    /// Go on printing after the input has ended, and never give up
+    /// Keep printing after the input has ended, without a timeout
     #[arg(long, env = "INDELIBLE_FOLLOW")]
     follow: bool,
     /// Report for each message its number in this session, and the slot it was decided in
@@ -81,10 +82,10 @@ pub(super) struct ChatArgs {
     batch: batch::BatchArgs,
     #[command(flatten)]
     lossy: LossArgs,
-    /// Take orders from a harness on standard input
+    /// Read commands from a test harness on standard input
     #[arg(long, env = "INDELIBLE_DRIVEN", hide = true)]
     driven: bool,
-    /// End at once when this process ends
+    /// Exit as soon as the process with this id exits
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID", hide = true)]
     tied: Option<u32>,
 }

@@ -11,7 +11,7 @@ use super::common::exit::Failure;
 
 /// Print the completions for a shell, which then completes commands and flags with the Tab key.
 ///
-/// The output is a script for the shell, and goes where that looks for its completions.
+/// The output is a shell script. Save it in the folder where the shell looks for completions.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -40,22 +40,23 @@ pub use crate::compat::cli::*;
 
 /// Persistent Multi-Paxos nodes with a chat room, locks and polls on top.
 ///
-/// A cluster is a group of members that keep the same log. A cluster file names the members and
-/// their addresses. Each member has a store on its disk, which `format` creates once, and runs as
-/// `node`. The cluster works while a majority of its members runs.
+/// A cluster is a group of members that agree on a replicated log by consensus. A cluster file
+/// names the members and their addresses. Each member has a store on disk: a write-ahead log and
+/// snapshots. `format` creates the store once, and `node` runs the member. The cluster is available
+/// while a majority of its members runs.
 ///
-/// Clients need the cluster file (-f FILE) or the addresses (--replicas) only.
+/// Clients need only the cluster file (-f FILE) or the addresses (--replicas).
 ///
 /// To begin, type `indelible local room`: it runs a chat room of three members on this machine.
 #[derive(clap::Parser)]
 #[command(name = "indelible", version, max_term_width = 100, after_help = exit::TABLE)]
 struct Cli {
-    /// Messages to log on stderr: off, error, warn, info, debug, trace, or a filter such as
+    /// Log level for stderr: off, error, warn, info, debug, trace, or a filter such as
     /// `warn,indelible::transport=debug`
     #[arg(long, global = true, env = "INDELIBLE_LOG", default_value = levels::DEFAULT)]
     #[arg(value_name = "LEVEL", value_parser = levels::parse, display_order = 900)]
     log: String,
-    /// Format of these messages: text, or json for a JSON object on each line
+    /// Log format: text, or json for a JSON object on each line
     #[arg(long, global = true, env = "INDELIBLE_LOG_FORMAT", default_value = "text")]
     #[arg(value_name = "FORMAT", hide_possible_values = true, display_order = 901)]
     log_format: logging::Format,
@@ -73,27 +74,27 @@ enum Command {
     Format(node::FormatArgs),
     #[command(about = "Run a member")]
     Node(node::NodeArgs),
-    #[command(about = "Bring back a member whose store is lost")]
+    #[command(about = "Recover a member whose store is lost")]
     Replace(node::replace::ReplaceArgs),
-    #[command(about = "Show the present members, and bring the cluster file up to date")]
+    #[command(about = "Show the current members, and update the cluster file")]
     Members(admin::members::MembersArgs),
     #[command(about = "Add a member to a running cluster, and run it")]
     Join(node::join::JoinArgs),
-    #[command(about = "Remove a member for ever")]
+    #[command(about = "Remove a member permanently")]
     Remove(admin::remove::RemoveArgs),
-    #[command(about = "Make the certificates of members and clients")]
+    #[command(about = "Issue TLS certificates for members and clients")]
     Certs(admin::certs::CertsArgs),
     #[command(about = "Show the state of each member")]
     Status(admin::status::StatusArgs),
-    #[command(about = "Make another member the leader")]
+    #[command(about = "Transfer the leadership to another member")]
     Handover(admin::handover::HandoverArgs),
-    #[command(about = "Write the whole content of a cluster to a file")]
+    #[command(about = "Back up a cluster to a file")]
     Backup(admin::backup::BackupArgs),
     #[command(about = "Create the store of a member from a backup")]
     Restore(admin::backup::RestoreArgs),
-    #[command(about = "Talk in the chat room, or print its log")]
+    #[command(about = "Send messages to the chat room, or print its log")]
     Chat(chat::ChatArgs),
-    #[command(about = "Open the chat room to browsers")]
+    #[command(about = "Serve the chat room to browsers")]
     Web(apps::web::WebArgs),
     #[command(about = "Hold locks while a command runs; list, show, check and break locks")]
     Lock(lock::LockArgs),
@@ -101,13 +102,13 @@ enum Command {
     Unlock(lock::UnlockArgs),
     #[command(about = "Open a poll, answer polls, and show results")]
     Poll(poll::PollArgs),
-    #[command(about = "Read the store of a member that does not run")]
+    #[command(about = "Read the store of a stopped member")]
     Inspect(check::inspect::InspectArgs),
-    #[command(about = "Check the stores of a cluster against each other")]
+    #[command(about = "Check the invariants of Paxos on the stores of a cluster")]
     Audit(check::audit::AuditArgs),
     #[command(about = "Compare the executed logs of members")]
     Verify(check::verify::VerifyArgs),
-    #[command(about = "Measure the rate and latency of a cluster")]
+    #[command(about = "Measure the throughput and latency of a cluster")]
     Bench(apps::bench::BenchArgs),
     #[command(about = "Watch servers fail and recover on this machine")]
     Demo(apps::demo::DemoArgs),
@@ -115,9 +116,9 @@ enum Command {
     Master(apps::master::MasterArgs),
     #[command(about = "Run test cases for `master`, as a grader does")]
     Grade(apps::grade::GradeArgs),
-    #[command(about = "Run the protocol in a simulator")]
+    #[command(about = "Test the protocol by deterministic simulation")]
     Sim(apps::sim::SimArgs),
-    #[command(about = "Make a web page that explains the protocol, step by step")]
+    #[command(about = "Generate a web page that explains the protocol, step by step")]
     Replay(apps::replay::ReplayArgs),
     #[command(about = "Print the completions for a shell")]
     Completions(manual::CompletionsArgs),

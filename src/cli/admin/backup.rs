@@ -19,22 +19,22 @@ use crate::storage::wal;
 use crate::text::terminal::harmless;
 use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError};
 
-/// Write the whole content of a cluster to a file.
+/// Back up a cluster to a file.
 ///
 /// The file holds everything that was acknowledged before the command began: the chat lines, the
-/// locks or the polls, and the sessions. The cluster goes on meanwhile. If a member fails, another
-/// continues. `indelible restore` makes a new cluster from the file.
+/// locks or the polls, and the sessions. The cluster stays available meanwhile. If the member that
+/// sends the data fails, another one continues. `indelible restore` makes a new cluster from the
+/// file.
 ///
-/// If a majority of the stores is lost, --from-store makes the backup from those that are left. It
-/// holds what they know to be decided, and the accepted commands that a new leader would adopt.
-/// Without a majority of the stores, it warns that acknowledged writes may be missing. See
-/// docs/lost-majority.md.
+/// If a majority of the stores is lost, --from-store makes the backup from the remaining ones. It
+/// holds the commands that they know to be decided, and the accepted commands that a new leader
+/// would adopt. Without a majority of the stores, it warns that acknowledged writes may be missing.
+/// See docs/lost-majority.md.
 ///
-/// The file gets its name when it is complete and on the disk. An existing file is never
+/// The file appears under its name only when it is complete and synced. An existing file is never
 /// overwritten.
 ///
-/// If the cluster uses certificates, the client needs a name that the cluster file lists in
-/// `admins`.
+/// If the cluster uses TLS, the client needs a name that the cluster file lists in `admins`.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -52,13 +52,13 @@ pub(crate) struct BackupArgs {
         required_unless_present = "check"
     )]
     to: Option<PathBuf>,
-    /// Read these stores, on which no node runs, in place of a running cluster. They stay
-    /// unchanged. This needs no cluster file
+    /// Read these stores of stopped members in place of a running cluster. They stay unchanged.
+    /// This needs no cluster file
     #[arg(long, env = "INDELIBLE_FROM_STORE", value_name = "DIR", num_args = 1..)]
     #[arg(conflicts_with = "check")]
     from_store: Vec<PathBuf>,
-    /// Read a backup from the beginning to the end instead, and report what it holds or where it is
-    /// damaged. This needs no cluster
+    /// Verify a backup instead, and report its content or where it is damaged. This needs no
+    /// cluster
     #[arg(long, env = "INDELIBLE_CHECK", value_name = "FILE", conflicts_with = "to")]
     check: Option<PathBuf>,
 }
@@ -66,15 +66,15 @@ pub(crate) struct BackupArgs {
 /// Create the store of a member from a backup, as the beginning of a new cluster.
 ///
 /// Run this once for each member, in place of `format`, with the same backup. Then start the
-/// members with `node`. The new cluster goes on where the backup ends. It needs a cluster file with
-/// another name than the old one had, and may have other members.
+/// members with `node`. The new log continues where the backup ends. The new cluster needs a
+/// different cluster name, and may have different members.
 ///
 /// Members that were restored from different backups, or created with `format`, refuse each other.
 ///
-/// A cluster of locks also needs --first-slot, since the tokens of locks must never return. Without
+/// A cluster of locks also needs --first-slot, because fencing tokens must never repeat. Without
 /// the flag, the command suggests a number. Use one number for all members of the new cluster.
 ///
-/// To bring back a single member, use `replace`: its cluster has newer data than any backup.
+/// To recover a single member, use `replace`: its cluster has newer data than any backup.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:

@@ -1,4 +1,4 @@
-//! `indelible certs`: makes the certificates of members and clients.
+//! `indelible certs`: issues the certificates of members and clients.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -11,11 +11,11 @@ use crate::net::tls::{Certificate, date};
 use crate::paxos::NodeId;
 use crate::tools::certs::{self, Error, Folder, Issued, Renewal};
 
-/// Make the certificates of members and clients.
+/// Issue TLS certificates for members and clients.
 ///
-/// A member or client with a certificate (--certs) encrypts its connections, and others accept it
-/// only under the name in the certificate. Begin with `make`, then make a certificate for each
-/// person and program with `client`.
+/// A member or client with a certificate (--certs) uses mutual TLS, and is authenticated by the
+/// name in its certificate. Begin with `make`, then issue a certificate for each person and program
+/// with `client`.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -30,22 +30,23 @@ pub(crate) struct CertsArgs {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    #[command(about = "Make or renew the certificates of all members")]
+    #[command(about = "Issue or renew the certificates of all members")]
     Make(MakeArgs),
-    #[command(about = "Make the certificates of clients")]
+    #[command(about = "Issue client certificates")]
     Client(ClientArgs),
-    #[command(about = "Make the certificate of a member that is not in the cluster file yet")]
+    #[command(about = "Issue the certificate of a member that is not in the cluster file yet")]
     Node(NodeArgs),
-    #[command(about = "Show names and last days")]
+    #[command(about = "Show names and expiry dates")]
     Show(ShowArgs),
 }
 
-/// Make or renew the certificates of all members.
+/// Issue or renew the certificates of all members.
 ///
-/// Creates an authority in the folder `ca`, and a folder for each member with what that member
-/// needs. Run it again to renew: it writes only what is missing or ends within 90 days.
+/// Creates a certificate authority (CA) in the folder `ca`, and a folder for each member with its
+/// certificate, its key and the CA certificate. Run it again to renew: it issues only certificates
+/// that are missing or expire within 90 days.
 ///
-/// Whoever has `ca/ca.key` can be any member or client. Keep it away from the members.
+/// Whoever has `ca/ca.key` can impersonate any member or client. Keep it away from the members.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -57,13 +58,13 @@ struct MakeArgs {
     out: OutArgs,
 }
 
-/// Make the certificates of clients.
+/// Issue client certificates.
 ///
-/// A client speaks in the chat room and in polls under the name in its certificate. Each name gets
-/// a folder, `client-NAME`. A name consists of lower-case letters, digits, hyphens and dots.
+/// The name in a certificate is the name of its client in the chat room and in polls. Each name
+/// gets a folder, `client-NAME`. A name consists of lower-case letters, digits, hyphens and dots.
 ///
-/// Only an admin may do the work of an operator, such as taking a lock away. The cluster file
-/// lists the names of the admins:
+/// Only an admin may run administrative commands, such as breaking a lock. The cluster file lists
+/// the names of the admins:
 ///   [tls]
 ///   admins = ["ops"]
 #[derive(clap::Args)]
@@ -78,7 +79,7 @@ struct ClientArgs {
     out: OutArgs,
 }
 
-/// Make the certificate of a member that is not in the cluster file yet.
+/// Issue the certificate of a member that is not in the cluster file yet.
 ///
 /// `make` does the same for all members in the cluster file. The certificate is for
 /// `node-ID.CLUSTER`, and its folder is `node-ID`.
@@ -94,10 +95,10 @@ struct NodeArgs {
     out: OutArgs,
 }
 
-/// Show names and last days.
+/// Show names and expiry dates.
 ///
 /// Prints a line for each certificate in the folder and in the folders below it: its file, its
-/// names, and the day on which it ends. A `ca.crt` has a line for each authority in it.
+/// names, and its expiry date. A `ca.crt` has a line for each CA in it.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -109,7 +110,7 @@ struct ShowArgs {
 
 #[derive(clap::Args)]
 struct OutArgs {
-    /// Folder for the certificates, which has the authority in `ca`
+    /// Folder for the certificates, with the CA in `ca`
     #[arg(long, env = "INDELIBLE_OUT", value_name = "DIR", default_value = "certs")]
     out: PathBuf,
 }

@@ -11,14 +11,15 @@ use crate::client::admin::{self, wait_for_leader};
 use crate::cluster::Cluster;
 use crate::wire::client::NodeStatus;
 
-/// Make another member the leader.
+/// Transfer the leadership to another member.
 ///
-/// The leader finishes what it has begun, and the other member takes over at once. Clients follow
-/// by themselves, and no message is lost. The command prints the new leader, its view, and how long
-/// the change took.
+/// The leader finishes its pending proposals, and the other member takes over without waiting for
+/// an election timeout. Clients follow automatically, and no request is lost. The command prints
+/// the new leader, its view, and how long the leadership transfer took.
 ///
-/// Before you stop the leader, you need no handover: at SIGTERM or Ctrl-C, a leader hands over by
-/// itself. Exit status 69 if no other member can lead, and 77 if the client lacks the right.
+/// A leader also transfers the leadership on SIGTERM or Ctrl-C, so this command is not needed
+/// before a shutdown. Exit status 69 if no other member can lead, and 77 if the client lacks the
+/// permission.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:

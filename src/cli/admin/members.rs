@@ -13,20 +13,19 @@ use crate::cluster::{Cluster, Member};
 use crate::paxos::Members;
 use crate::tools::cluster_file;
 
-/// Show the present members of a cluster, and bring its file up to date.
+/// Show the current members of a cluster, and update its cluster file.
 ///
-/// Members come with `indelible join` and go with `indelible remove`. Clients and members learn of
-/// that by themselves, as long as their cluster file lists one member that still answers. So write
-/// the present members into the files after a change.
+/// `indelible join` and `indelible remove` reconfigure a cluster. Clients and members discover the
+/// new configuration as long as their cluster file lists one member that still answers. Update the
+/// files after each reconfiguration, so that this stays true.
 ///
-/// --write FILE changes the members, their addresses, and the number of the last change
-/// (`configuration`). Comments, the rights in `[tls]` and all other settings stay. If FILE does not
-/// exist, it becomes a copy of the cluster file with the present members.
+/// --write FILE changes the members, their addresses, and the number of the configuration
+/// (`configuration`). Comments, the permissions in `[tls]` and all other settings stay. If FILE
+/// does not exist, it becomes a copy of the cluster file with the current members.
 ///
 /// A learner follows the log, but does not vote yet. It is not written into the file.
 ///
-/// Exit status 69 if no majority answers. Nobody knows then whether these are the newest members,
-/// and nothing is written.
+/// Exit status 69 if no majority answers. The list may then be out of date, and nothing is written.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -35,7 +34,7 @@ Examples:
 pub(crate) struct MembersArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Cluster file to bring up to date, or to create
+    /// Cluster file to update or create
     #[arg(long, env = "INDELIBLE_WRITE", value_name = "FILE", conflicts_with = "json")]
     write: Option<PathBuf>,
     /// Print the result as one JSON object

@@ -10,22 +10,22 @@ use crate::client::admin;
 use crate::cluster::Cluster;
 use crate::paxos::{Ballot, Change, Members, NodeId, Slot};
 
-/// Remove a member from a cluster for ever.
+/// Remove a member from a cluster permanently.
 ///
-/// The other members decide this in the log, like everything else, and go on without it. A leader
-/// can be removed, too: it hands over first. The last line names the new leader. Only then may the
-/// machine of the removed member be switched off: until then, its disk may hold the only copy of
-/// something that was acknowledged.
+/// The reconfiguration is decided in the log, like any command. A leader can be removed, too: it
+/// transfers the leadership first. The last line names the new leader. Only then may the machine of
+/// the removed member be switched off: until then, its disk may hold the only copy of an
+/// acknowledged write.
 ///
-/// The removed member ends by itself, with status 78. Its id never returns. Wipe its store then:
-/// together with an old disk image of another member, it could form a majority of the earlier
-/// members. A machine that is only repaired needs no removal, and a member whose disk is lost comes
-/// back with `indelible replace`.
+/// The removed member exits with status 78. Its id is never reused. Wipe its store then: together
+/// with an old disk image of another member, it could form a majority of the earlier configuration.
+/// A machine under repair needs no removal, and `indelible replace` recovers a member whose disk is
+/// lost.
 ///
-/// If the command was interrupted, type it again: it waits for the leader.
+/// If the command was interrupted, run it again: it waits for the leader.
 ///
-/// Exit status 69 if the members cannot change now, for example because no majority of the others
-/// answers, and 77 if the client lacks the right. Then nothing has changed.
+/// Exit status 69 if no reconfiguration is possible now, for example because no majority of the
+/// others answers, and 77 if the client lacks the permission. In both cases nothing has changed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:

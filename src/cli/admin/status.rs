@@ -18,28 +18,28 @@ use crate::wire::introduction::Connections;
 
 /// Show the state of each member of a cluster.
 ///
-/// Prints a row for each member. A line below reports how far a member is that copies a snapshot
-/// from another. If any member has a certificate, the last line counts the encrypted connections:
-/// the links between members, and the clients. Exit status 69 if no majority answered.
+/// Prints a row for each member. Lines below the table report the progress of snapshot transfers.
+/// If any member has a certificate, the last line counts the encrypted connections: the links
+/// between members, and the clients. Exit status 69 if no majority answered.
 ///
-/// Members that came or went since the cluster file was written are known, as long as one in the
-/// file still answers.
+/// The table includes reconfigurations since the cluster file was written, as long as one member in
+/// the file still answers.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Columns:
-  ROLE     leader or follower; canvassing or campaigning, if it wants to lead;
-           witness, if it votes but executes nothing; learner, if it does not
-           vote yet because it has just joined or started, or replaces a lost
-           store
-  VIEW     number of the newest leadership that the member knows of. After a
-           change of members it counts anew: 3:4 is view 4 after change 3
-  PRIMARY  member that has or had this leadership
-  BALLOT   the same leadership in the words of the protocol
+  ROLE     leader or follower; canvassing (pre-vote) or campaigning (phase 1) in
+           an election; witness, if it votes but executes nothing; learner, if
+           it does not vote yet because it has just joined or started, or
+           replaces a lost store
+  VIEW     number of the newest view (leader term) that the member knows. It
+           restarts at each reconfiguration: 3:4 is view 4 of configuration 3
+  PRIMARY  leader of this view, which may have failed since
+  BALLOT   Paxos ballot of this view
   LEADER   member that leads now, or - if this member knows of none
   DECIDED  every slot below is decided
-  APPLIED  every slot below is executed
+  APPLIED  every slot below is applied to the state machine
   HOLES    slots that the member lacks
-  STATE    hash of what it has executed: the same wherever APPLIED is the same
+  STATE    hash of its applied state: equal wherever APPLIED is equal
 
 Examples:
   indelible status -f room.toml
@@ -47,10 +47,10 @@ Examples:
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Print for each member only the slots that it lacks of those that the others have decided
+    /// Print for each member only the decided slots that it lacks
     #[arg(long, env = "INDELIBLE_HOLES")]
     holes: bool,
-    /// Time that a member may take for an answer
+    /// Timeout for the answer of each member
     #[arg(long, env = "INDELIBLE_TIMEOUT", default_value = "2s", value_name = "DUR")]
     timeout: humantime::Duration,
     /// Print the result as JSON: an array with an object for each member

@@ -8,7 +8,7 @@ use crate::apps::replay::{from_script, traces};
 use crate::apps::{replay, web};
 use crate::cli::common::exit::{Failure, Status};
 
-/// Make a web page that explains the protocol, step by step.
+/// Generate a web page that explains the protocol, step by step.
 ///
 /// The page is a book of short scenes: what a majority is for, what happens when a leader crashes,
 /// why a vote waits for the disk. It shows what each disk holds, which messages travel, and what

@@ -15,7 +15,7 @@ use crate::net::tls::{self, Mode, Tls};
 use crate::server::raise_file_limit;
 use crate::server::transport::listener;
 
-/// Open the chat room to browsers.
+/// Serve the chat room to browsers.
 ///
 /// The page shows the log of the room, and sends new messages. If files of a poll cluster and a
 /// lock cluster are given, too, people can open polls and vote, and see which locks are held.

@@ -23,7 +23,7 @@ use crate::storage::wal::{self, Contents};
 use crate::tools::audit::{self, Acknowledged, Book, Failed, Ledger, Proof, Refuted};
 use report::Row;
 
-/// Check the stores of a cluster against each other, while its members do not run.
+/// Check the invariants of Paxos on the stores of a stopped cluster.
 ///
 /// `audit` reads logs, archives and snapshots, and proves or refutes that one cluster can have
 /// written them: each record follows the rules of the protocol, each slot has one decided value,
@@ -32,12 +32,12 @@ use report::Row;
 /// copies of the logs, one after the other, in the temporary folder.
 ///
 /// Give the cluster file if you have it. Without it, `audit` assumes that the stores know all
-/// members, and cannot tell which of them are witnesses. Slots that cannot be checked, because a
-/// log is trimmed or a store is not there, are counted with the reason.
+/// members, and cannot tell which of them are witnesses. Slots that cannot be checked, because of
+/// log compaction or a missing store, are counted with the reason.
 ///
-/// Prints a table of the stores, and how far each rule is proved. The rules A1 to R4 are those of
-/// "Paxos Made Moderately Complex". Exit status 65 if a rule is broken, with the records that show
-/// it.
+/// Prints a table of the stores, and how much was checked for each invariant. The invariants A1 to
+/// R4 are those of "Paxos Made Moderately Complex". Exit status 65 if an invariant is violated,
+/// with the records that show it.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -48,15 +48,15 @@ pub(crate) struct AuditArgs {
     /// Folders of the stores
     #[arg(value_name = "STORE", required_unless_present = "trace")]
     stores: Vec<PathBuf>,
-    /// Check traces in place of stores: whether each member had on its disk what it reported. `node
-    /// --trace` writes such files
+    /// Check traces in place of stores: whether each member synced its records before it sent
+    /// messages that depend on them. `node --trace` writes such files
     #[arg(long, env = "INDELIBLE_TRACES", value_name = "FILE", num_args = 1..)]
     #[arg(conflicts_with_all = ["stores", "acks"])]
     trace: Vec<PathBuf>,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Lines that clients have got, `SLOT SENDER: text` in any order, as `chat` prints them. An
-    /// unfinished last line does not count
+    /// Lines that were acknowledged to clients, `SLOT SENDER: text` in any order, as `chat` prints
+    /// them. An unfinished last line does not count
     #[arg(long, env = "INDELIBLE_ACKS", value_name = "FILE")]
     acks: Option<PathBuf>,
     /// Apply no commands, as for the stores of a service that this program lacks. Logs are checked

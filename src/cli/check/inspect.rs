@@ -14,7 +14,7 @@ use crate::services::hosted::BoxedMachine;
 use crate::services::table;
 use crate::storage::wal::{self, Contents};
 
-/// Read the store of a member that does not run.
+/// Read the store of a stopped member.
 ///
 /// Prints the member that the store belongs to, its promises, its accepted and decided slots, and
 /// the missing ones. The store stays as it is: `inspect` reads a copy of the log, which takes as

@@ -16,7 +16,7 @@ use crate::tools::verify::{Error, Verdict, verify};
 /// of lines that a log is behind; or `differ`, with the first line that is not the same.
 ///
 /// A running member is compared up to the slot that it had executed when `verify` asked it. Members
-/// that do not answer are named, and witnesses are left out. `verify` also accepts output of
+/// that do not answer are listed, and witnesses are left out. `verify` also accepts output of
 /// `chat`, whose hash may differ. If a file begins later than the others, all are compared from its
 /// first slot on. An unfinished last line, blank lines and blanks at the end of a line do not
 /// count.
@@ -35,7 +35,7 @@ pub(crate) struct VerifyArgs {
     logs: Vec<PathBuf>,
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Time that a member may take for an answer
+    /// Timeout for the answer of each member
     #[arg(long, env = "INDELIBLE_TIMEOUT", default_value = "2s", value_name = "DUR")]
     timeout: humantime::Duration,
     /// Print the result as one JSON object

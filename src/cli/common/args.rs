@@ -60,8 +60,8 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
     #[arg(help_heading = HEADING)]
     service: Option<&'static ServiceSpec>,
-    /// Number of members that may fail at the same time. The command refuses a cluster that has not
-    /// exactly 2N+1 members
+    /// Number of members that may fail at the same time. The command refuses a cluster that does
+    /// not have exactly 2N+1 members
     #[arg(long = "f", env = "INDELIBLE_F", value_name = "N")]
     #[arg(help_heading = HEADING)]
     faults: Option<u16>,

@@ -20,23 +20,23 @@ use crate::tools::local;
 pub(crate) const TABLE: &str = "\
 Exit statuses:
    0  success
-   1  the answer is no: a case failed, logs differ, or a lock is free
+   1  the answer is no: a test failed, logs differ, or a lock is free
   64  the command line is wrong
-  65  the audit found a broken rule
+  65  the audit found a violated invariant
   66  a store or a file is missing
   69  no quorum or no server answers, or the port is in use
-  70  a node has another state than the others; or a bug
+  70  the state of a node has diverged from the others; or a bug
   73  the store exists already
   74  the disk failed or is full, or a store is damaged
   75  a store, a file, a name or a lock is in use; or a deadlock
   76  the lock was lost while its command ran
-  77  the lock is not held with this token; or the client lacks a right
+  77  the lock is not held with this fencing token; or the client lacks a permission
   78  the cluster file or a certificate is wrong; or a store or a file belongs to another cluster
       or member, or a newer store has replaced it
- 141  the reader of the output has ended
+ 141  the reader of the output has closed the pipe
 
-Each flag has an environment variable, which its help shows. The flag wins over every variable that
-says the same. An empty variable counts as not set. To switch a flag on, set 1, yes or true.";
+Each flag has an environment variable, which its help shows. A flag overrides the environment.
+An empty variable counts as not set. To switch a flag on, set 1, yes or true.";
 
 /// The statuses of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,13 +46,13 @@ pub enum Status {
     Failed = 1,
     /// The command line is wrong.
     Usage = 64,
-    /// An audit found a broken rule.
+    /// An audit found a violated invariant.
     Refuted = 65,
     /// A store or file is missing.
     Missing = 66,
     /// No quorum or no server answers, or the port is in use.
     Unavailable = 69,
-    /// A node has another state than the others, or a bug.
+    /// The state of a node has diverged, or a bug.
     Internal = 70,
     /// A store exists already.
     Exists = 73,
@@ -62,7 +62,7 @@ pub enum Status {
     Busy = 75,
     /// A lock was lost while its command ran.
     LockLost = 76,
-    /// The lock is not held with this token, or the client lacks a right.
+    /// The lock is not held with this fencing token, or the client lacks a permission.
     NotOwner = 77,
     /// A bad cluster file, or a store of another node or cluster.
     Config = 78,

@@ -23,7 +23,7 @@ const LOG_TARGET: &str = "indelible::cli::logging";
 /// The format of the log.
 #[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Lines for people
+    /// Human-readable lines
     #[default]
     Text,
     /// A JSON object on each line

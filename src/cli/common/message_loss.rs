@@ -8,8 +8,8 @@ pub(crate) const FAULTS: &str = "Faults, for tests";
 /// The messages that are lost on purpose.
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub(crate) struct LossArgs {
-    /// Drop this share of the messages that this process sends, from 0 to 1. Connections stay, and
-    /// the protocol sends again what is lost
+    /// Drop this fraction of the messages that this process sends, from 0 to 1. Connections stay
+    /// open, and the protocol retransmits lost messages
     #[arg(long, alias = "drop", env = "INDELIBLE_DROP", default_value = "0", value_name = "SHARE")]
     #[arg(value_parser = share, help_heading = FAULTS, hide_short_help = true)]
     drop_messages: f64,

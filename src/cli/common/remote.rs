@@ -16,12 +16,12 @@ use crate::paxos::NodeId;
 pub(crate) struct RemoteArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Folder with the certificate of this member or client, which `indelible certs` makes. All
-    /// connections are then encrypted
+    /// Folder with the certificate of this member or client, from `indelible certs`. All
+    /// connections then use mutual TLS
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", help_heading = HEADING)]
     certs: Option<PathBuf>,
     /// Connections that are allowed: only encrypted ones (require, the default with --certs), both
-    /// kinds while a cluster moves to certificates (prefer), or only plain ones (off)
+    /// kinds while a cluster migrates to TLS (prefer), or only unencrypted ones (off)
     #[arg(long, env = "INDELIBLE_TLS", value_name = "off|prefer|require", help_heading = HEADING)]
     #[arg(value_enum, hide_possible_values = true)]
     tls: Option<Allowed>,

@@ -18,9 +18,9 @@ use crate::text::terminal::harmless;
 
 /// Release a lock that `lock` without a command has taken.
 ///
-/// Give the token and the session that `lock` printed. A late copy of this command releases nothing
-/// that was granted since, because each grant has another token. Exit status 77 if the session does
-/// not hold the lock with this token.
+/// Give the fencing token and the session that `lock` printed. A delayed or repeated `unlock`
+/// cannot release a later grant, because each grant has a new token. Exit status 77 if the session
+/// does not hold the lock with this token.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -28,7 +28,7 @@ Example:
 pub(crate) struct UnlockArgs {
     /// Name of the lock
     name: OsString,
-    /// Token that `lock` printed
+    /// Fencing token that `lock` printed
     token: u64,
     /// Session that `lock` printed: 32 hexadecimal digits
     #[arg(long, env = "INDELIBLE_SESSION", value_name = "ID", value_parser = session)]
@@ -39,8 +39,8 @@ pub(crate) struct UnlockArgs {
 
 /// Show who holds a lock, and who waits for it.
 ///
-/// Prints the holder, the time of the grant, its token, and how long the session of the holder
-/// lives if it stays silent. Exit status 1 if the lock is free. `indelible show` is a short form.
+/// Prints the holder, the time of the grant, its fencing token, and the time left on the lease of
+/// the holder. Exit status 1 if the lock is free. `indelible show` is a short form.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -54,15 +54,15 @@ pub(crate) struct ShowArgs {
 
 /// List the locks that are held.
 ///
-/// Prints a line for each: its name, holder, time of the grant, token, and the number of sessions
-/// that wait. `indelible ls` is a short form.
+/// Prints a line for each: its name, holder, time of the grant, fencing token, and the number of
+/// waiting sessions. `indelible ls` is a short form.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible lock ls -f vault.toml
   indelible lock ls -f vault.toml --breaks")]
 pub(crate) struct LsArgs {
-    /// Beginning of the names to list. Without it, all are listed
+    /// Prefix of the names to list. Without it, all are listed
     #[arg(default_value = "", hide_default_value = true)]
     prefix: OsString,
     /// List the locks that were broken instead: when, by whom and why
@@ -72,7 +72,7 @@ pub(crate) struct LsArgs {
     common: SessionArgs,
 }
 
-/// Check whether a token is the current one of a lock.
+/// Check whether a fencing token is the current one of a lock.
 ///
 /// Exit status 0 if it is, and 77 if it is not. A service that a lock guards can ask this for each
 /// request. It is safer to keep the highest token that the service has seen, and to refuse lower
@@ -85,18 +85,18 @@ Example:
 pub(crate) struct CheckArgs {
     /// Name of the lock
     name: OsString,
-    /// Token to check
+    /// Fencing token to check
     token: u64,
     #[command(flatten)]
     common: SessionArgs,
 }
 
-/// Take a lock away from its holder.
+/// Break a lock: revoke it from its holder.
 ///
-/// `lock show` prints the token. If the lock was granted to another session since, nothing happens,
-/// with exit status 77. `lock` ends the command of the holder, but that may take a moment: what the
-/// lock guards must refuse the old token. `lock ls --breaks` lists who broke which lock, and why.
-/// `indelible break` is a short form.
+/// `lock show` prints the fencing token. If the lock was granted to another session since, nothing
+/// happens, with exit status 77. `lock` terminates the command of the holder, but that may take a
+/// moment: the guarded resource must refuse the old token. `lock ls --breaks` lists who broke which
+/// lock, and why. `indelible break` is a short form.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -104,10 +104,10 @@ Example:
 pub(crate) struct BreakArgs {
     /// Name of the lock
     name: OsString,
-    /// Token of the grant to break
+    /// Fencing token of the grant to break
     #[arg(long, env = "INDELIBLE_TOKEN")]
     token: u64,
-    /// Reason, which stays on record
+    /// Reason, which is recorded in the log
     #[arg(long, env = "INDELIBLE_REASON", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]

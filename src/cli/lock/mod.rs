@@ -49,32 +49,33 @@ pub(super) use tied::{TiedArgs, run_tied};
 ///
 /// `lock` waits until it has all the named locks, runs the command, and releases the locks when the
 /// command ends. Everything after `--` belongs to the command, which finds its fencing token in
-/// INDELIBLE_LOCK_TOKEN. Then --json prints to stderr. Without a command, `lock` prints each lock
-/// with its token and its session, and ends. The locks stay held until `indelible unlock`, or until
-/// the time of --ttl is over.
+/// INDELIBLE_LOCK_TOKEN. With a command, --json prints to stderr. Without a command, `lock` prints
+/// each lock with its fencing token and its session, and exits. The locks stay held until
+/// `indelible unlock`, or until the lease (--ttl) expires.
 ///
-/// While another session holds a lock, `lock` tries again after random pauses. With --wait it joins
-/// a queue, first come, first served. With --nowait it ends at once. A request that could only wait
-/// for itself (a deadlock) is refused at once.
+/// While another session holds a lock, `lock` retries with random backoff. With --wait it joins a
+/// FIFO queue. With --nowait it exits at once. A request that would cause a deadlock is refused at
+/// once.
 ///
-/// `lock` keeps its session alive while the command runs, also while the job is stopped (Ctrl-Z).
-/// If no quorum answers, the command gets SIGTERM when 40 % of --ttl are left, and SIGKILL when 10
-/// % are left: before the servers can grant the lock to another session. The same happens if
-/// somebody breaks the lock, or kills or stops `lock` alone. `lock` cannot end processes of other
-/// users (sudo), and does not see what another service starts for the command (systemd-run, docker,
-/// ssh). If the whole machine stood still (asleep, a frozen container), only the token protects:
-/// what the lock guards must refuse every token below the highest that it has seen.
+/// `lock` renews the lease of its session while the command runs, also while the job is stopped
+/// (Ctrl-Z). If no quorum answers, the command gets SIGTERM when 40 % of --ttl are left, and
+/// SIGKILL when 10 % are left: before the servers can grant the lock to another session. The same
+/// happens if somebody breaks the lock, or kills or stops `lock` alone. `lock` cannot terminate
+/// processes of other users (sudo), and does not see what another service starts for the command
+/// (systemd-run, docker, ssh). If the whole machine is paused (suspend, a frozen container), only
+/// the fencing token protects: the guarded resource must refuse every token below the highest that
+/// it has seen.
 ///
-/// A command that ends by itself may leave processes behind, which run on without the lock. If a
-/// signal ends the command, `lock` ends them too. SIGTERM, SIGHUP, SIGINT, SIGQUIT, SIGUSR1 and
-/// SIGUSR2 are passed on to the command. Signals that are ignored at the start (nohup) stay so.
+/// A command that ends by itself may leave processes behind, which keep running without the lock.
+/// If a signal terminates the command, `lock` terminates them too. SIGTERM, SIGHUP, SIGINT,
+/// SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command. Signals that are ignored at the start
+/// (nohup) stay ignored.
 ///
 /// A lock may be called `ls`, `show`, `check` or `break`, too: `lock ls -- COMMAND` holds it.
 ///
 /// Exit status: that of the command; 128 + N if signal N ended it; 126 or 127 if it cannot be run;
-/// 75 if a lock is busy, the time of --wait is over, or the request is a deadlock (-E changes it);
-/// 76 if the lock was lost while the command ran; 69 if no quorum answers; 64 for a wrong command
-/// line.
+/// 75 if a lock is busy, --wait times out, or the request is a deadlock (-E changes it); 76 if the
+/// lock was lost while the command ran; 69 if no quorum answers; 64 for a wrong command line.
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
@@ -96,13 +97,13 @@ pub(super) struct LockArgs {
     /// Take the argument as one name, which may hold commas
     #[arg(long, env = "INDELIBLE_ONE", overrides_with = "one")]
     one: bool,
-    /// Do not wait: end with status 75 if a lock is busy
+    /// Do not wait: exit with status 75 if a lock is busy
     #[arg(long, short = 'n', env = "INDELIBLE_NOWAIT", conflicts_with = "wait")]
     nowait: bool,
     /// Wait in the queue, for this long at most
     #[arg(long, short = 'w', env = "INDELIBLE_LOCK_WAIT", value_name = "DUR")]
     wait: Option<humantime::Duration>,
-    /// Exit status, in place of 75, if the locks cannot be had
+    /// Exit status, in place of 75, if the locks cannot be acquired
     #[arg(long, short = 'E', env = "INDELIBLE_CONFLICT_EXIT_CODE", value_name = "N")]
     conflict_exit_code: Option<u8>,
     /// Read lines `lock NAME` and `unlock NAME` from this file (`-` for standard input), send them
@@ -124,25 +125,26 @@ enum LockCommand {
     Ls(LsArgs),
     #[command(about = "Show who holds a lock, and who waits for it")]
     Show(ShowArgs),
-    #[command(about = "Check whether a token is the current one of a lock")]
+    #[command(about = "Check whether a fencing token is the current one of a lock")]
     Check(CheckArgs),
-    #[command(about = "Take a lock away from its holder")]
+    #[command(about = "Revoke a lock from its holder")]
     Break(BreakArgs),
 }
 
 /// Flags of every command that uses the lock service.
 #[derive(clap::Args)]
 pub(super) struct SessionArgs {
-    /// Print JSON, one object a line
+    /// Print JSON, one object per line
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Time without contact after which the servers end the session and release its locks
+    /// Lease of the session: after this long without contact, the servers end the session and
+    /// release its locks
     #[arg(long, env = "INDELIBLE_TTL", default_value = "10s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     ttl: humantime::Duration,
-    /// Time without an answer from a quorum after which the command ends with status 69
+    /// Timeout: exit with status 69 after this long without an answer from a quorum
     #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "5s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     connect_timeout: humantime::Duration,

@@ -1,7 +1,6 @@
 //! `indelible join`: a new member for a running cluster.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use super::preflight::check_service;
 use super::revive::Own;
@@ -11,7 +10,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
 use crate::cli::write_line;
-use crate::client::{MemberAnswer, Present, Probe};
+use crate::client::{MemberAnswer, Present, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{Change, Incarnation, NodeId, Seat, Slot};
 use crate::server::membership::joining::callback;
@@ -20,22 +19,23 @@ use crate::storage::wal::Store;
 
 /// Add a member to a running cluster, and run it.
 ///
-/// Run it on the new machine, with --address for the others. It first checks the flags, the
-/// folder, and that the members can connect to the address. Then it asks the cluster for a place,
-/// creates the store, and runs the member like `node`. At first the member is a learner: it fetches
-/// what is decided, and does not vote. As soon as it has caught up, it gets its vote by itself, and
-/// logs that.
+/// Run it on the new machine, with --address for the others. It first checks the flags, the folder,
+/// and that the members can connect to the address. Then it requests the reconfiguration, creates
+/// the store, and runs the member like `node`. At first the member is a learner: it fetches the
+/// decided log, and does not vote. Once it has caught up, it is promoted to a voting member
+/// automatically, and logs that.
 ///
 /// The id is the next one that no member ever had: `indelible members` shows the ids in use. The
 /// others and the clients learn the address from the cluster, so their files may stay as they are.
-/// To bring them up to date, use `indelible members --write`.
+/// To update them, use `indelible members --write`.
 ///
-/// If the command was interrupted, type it again. Once there is a store, `indelible node` goes on
-/// as well. A cluster of even size tolerates no more failures than with one member less, so add
-/// two.
+/// If the command was interrupted, run it again. Once there is a store, `indelible node` also
+/// continues the join. A cluster of even size tolerates no more failures than with one member less,
+/// so add two.
 ///
-/// Exit status 69 if the members cannot change now or do not reach the address, 77 if the client
-/// lacks the right, and 78 if the members run another service. Then nothing has changed.
+/// Exit status 69 if no reconfiguration is possible now or the members cannot reach the address, 77
+/// if the client lacks the permission, and 78 if the members run another service. Then nothing has
+/// changed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -58,9 +58,6 @@ pub(crate) struct JoinArgs {
     run: RunArgs,
 }
 
-/// The time that a member may take for an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
-
 pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
     args.run.tie()?;
     let cluster = args.cluster.cluster()?;
@@ -79,7 +76,7 @@ pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
             let listener = args.run.preflight(&own, &newcomer.address).await?;
             let present = check(&cluster, &newcomer).await?;
             let reached = callback::check(listener, &present.cluster, &newcomer).await;
-            reached.map_err(|error| unanswered::by_reason(&error.to_string()))?;
+            reached.map_err(|error| unanswered::with_reason(error.reason, &error.line))?;
             let (store, since) =
                 server::join(&args.store, &present.cluster, &newcomer, options).await?;
             made = Some(store);
@@ -91,9 +88,7 @@ pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
 
 /// Refuses what can never work before anything changes. Returns the present members.
 async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failure> {
-    let admitted = Probe::check_admission(cluster).await;
-    admitted.map_err(|error| unanswered::by_reason(&error.to_string()))?;
-    let present = Present::ask(cluster, PATIENCE).await;
+    let present = admin::discover(cluster).await.map_err(unanswered::by_link)?;
     let Some((_, members)) = &present.log else { return Err(reconfiguration::no_answer(cluster)) };
     let Newcomer { node, address, is_witness } = newcomer;
     let seat = Seat {
@@ -119,7 +114,7 @@ async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failur
 
 /// Connects to the first member that answers and is no witness.
 async fn any_replica(mut present: Present) -> Result<Probe, Failure> {
-    let replica = present.ask_until(PATIENCE, |present, answer| {
+    let replica = present.ask_until(admin::TIMEOUT, |present, answer| {
         let MemberAnswer { probe, .. } = answer.ok()?;
         (!present.cluster.member(probe.node())?.witness).then_some(probe)
     });

@@ -21,7 +21,7 @@ use crate::tools::local::process::{Output, Process};
 /// Run a whole cluster on this machine.
 ///
 /// The first start creates a folder with a cluster file, `cluster.toml`, and a store for each
-/// member. Later starts go on with these. Ctrl-C stops all members, and the folder stays.
+/// member. Later starts reuse these. Ctrl-C stops all members, and the folder stays.
 ///
 /// Each member is a process of its own and logs to a file in the folder. Kill one to see how the
 /// others go on: `local` prints the command that starts it again.
@@ -45,8 +45,8 @@ pub(crate) struct LocalArgs {
     ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,
-    /// Answer monitors, as `node --http` does: member 0 at this address, and the others on the next
-    /// ports
+    /// Serve metrics and health checks, as `node --http` does: member 0 at this address, and the
+    /// others on the next ports
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "HOST:PORT", value_parser = address)]
     http: Option<String>,
 }

@@ -39,8 +39,8 @@ use signals::Hangups;
 /// Create the store of a member. Run this once for each member, before its first start.
 ///
 /// A store belongs to one member of one cluster and is never overwritten. Never create a new store
-/// for a member that has voted: it would forget its promises. `indelible replace` brings back a
-/// member whose store is lost.
+/// for a member that has voted: it would forget its promises. `indelible replace` recovers a member
+/// whose store is lost.
 ///
 /// The other members need not run. A new store takes 73 MB; --ballast 0 makes it smaller.
 #[derive(clap::Args)]
@@ -76,9 +76,9 @@ pub(super) struct BallastArgs {
 /// crash or a power cut, start the member again with the same command. It reads its store and
 /// fetches what it missed from the others.
 ///
-/// Everything that a member acknowledges is on its disk first. Before it votes, it asks the others
-/// what they remember of its store. If the store has lost something, the member stops with status
-/// 74, and the message names the way out.
+/// A member syncs its write-ahead log before it acknowledges anything. Before it votes, it checks
+/// with the others that its store was not rolled back. If the store has lost data, the member stops
+/// with status 74, and the message explains the recovery.
 #[derive(clap::Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -108,8 +108,9 @@ pub(super) struct RunArgs {
     /// or in a container. 0.0.0.0:PORT means all addresses of this machine
     #[arg(long, env = "INDELIBLE_LISTEN", value_name = "HOST:PORT", value_parser = address)]
     pub(super) listen: Option<String>,
-    /// Answer monitors on this port: /metrics for Prometheus, /livez and /readyz for probes. The
-    /// port has no password, so open it on 127.0.0.1 or on a network that you trust
+    /// Serve HTTP for monitoring on this port: /metrics for Prometheus, /livez and /readyz for
+    /// probes. The port has no authentication, so open it on 127.0.0.1 or on a network that you
+    /// trust
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "HOST:PORT", value_parser = address)]
     http: Option<String>,
     /// Append each executed line to this file, as `SLOT SENDER: text`. A restarted member continues
@@ -124,14 +125,14 @@ pub(super) struct RunArgs {
     /// Write each line of the trace at once, so that a kill loses none
     #[arg(long, env = "INDELIBLE_TRACE_AT_ONCE", requires = "trace", hide = true)]
     trace_at_once: bool,
-    /// Take a snapshot after every SLOTS executed slots, and drop older slots from the log. Use the
-    /// same value on all members
+    /// Log compaction: take a snapshot after every SLOTS executed slots, and drop older slots from
+    /// the log. Use the same value on all members
     #[arg(long, alias = "snapshot-slots", env = "INDELIBLE_SNAPSHOT_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// Number of slots to keep in the log below the older of the two snapshots. A member that was
-    /// away for no longer than that catches up without a snapshot
+    /// Number of slots that log compaction keeps below the older of the two snapshots. A member
+    /// that lags by no more than that catches up without a snapshot
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,
@@ -143,13 +144,13 @@ pub(super) struct RunArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(1 << 20..))]
     log_bytes: u64,
     /// For a witness: number of slots that its log may hold. A longer log (or one above
-    /// --log-bytes) means that a replica is away; the witness then copies a snapshot from another
-    /// and trims
+    /// --log-bytes) means that a replica is down; the witness then copies a snapshot from another
+    /// and compacts its log
     #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
     #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
-    /// Where each commit is synced before the reply. A store can change between both at any start,
-    /// and the members need not agree
+    /// Place where each group commit is synced before the reply. The mode may change at any start,
+    /// and may differ between members
     #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
     commit: Commit,
     /// Number of clients to accept from one address at the same time. 127.0.0.1 and ::1 have no
@@ -157,7 +158,7 @@ pub(super) struct RunArgs {
     #[arg(long, env = "INDELIBLE_CLIENTS_PER_ADDRESS", value_name = "CLIENTS")]
     #[arg(default_value_t = server::CLIENTS_PER_ADDRESS)]
     clients_per_address: usize,
-    /// Obey orders to fail that a test program sends, such as `indelible master`
+    /// Accept fault injection from a test program, such as `indelible master`
     #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
     allow_faults: bool,
     /// Propose nothing in this slot while this member is the primary of view 0. The next primary
@@ -165,7 +166,7 @@ pub(super) struct RunArgs {
     #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
     #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
     leave_slot_empty: Vec<u64>,
-    /// Flip a bit of what this slot's command does, in memory only
+    /// Flip a bit in the effect of this slot's command, in memory only
     #[arg(long, env = "INDELIBLE_CORRUPT_AT", value_name = "SLOT", hide = true)]
     #[arg(requires = "allow_faults")]
     corrupt_at: Option<u64>,
@@ -181,7 +182,7 @@ pub(super) struct RunArgs {
 /// The values of `--commit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Commit {
-    /// In the file `tail`; what the log still needs moves to sled later
+    /// In the preallocated file `tail`; checkpoints move the live records to sled later
     Tail,
     /// In sled, which then always holds the whole log; slower
     Sled,

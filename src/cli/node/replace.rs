@@ -20,14 +20,14 @@ use crate::storage::wal::Store;
 /// The time that a member may take to report the others.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Bring back a member whose store is lost, damaged or restored from a backup.
+/// Recover a member whose store is lost, damaged or restored from a backup.
 ///
 /// Run it on the machine that takes the place of the old one. It creates an empty store that does
 /// not vote, and then runs the member like `node`. The member asks the others what they have
 /// promised and accepted, and fetches what is decided. It votes as soon as it can break no promise
 /// of the lost store. Until then it logs which members it waits for.
 ///
-/// Of the OTHER members, as many must run and vote as are a majority of all: 2 of 2 in a cluster of
+/// The OTHER members that run and vote must form a majority of all members: 2 of 2 in a cluster of
 /// three, 3 of 3 in one of four, 3 of 4 in one of five. With fewer, `replace` waits. A member of a
 /// cluster of one or two cannot be replaced.
 ///
@@ -36,8 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// store has forgotten its promises. If the old machine comes back, the others refuse it, and it
 /// stops with status 78.
 ///
-/// A new address (--address) reaches the other members and the clients by itself. Write it into the
-/// cluster files as well, for programs that start later.
+/// A new address (--address) reaches the other members and the clients automatically. Write it into
+/// the cluster files as well, for programs that start later.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:

@@ -31,13 +31,13 @@ use crate::text::terminal::harmless;
 
 /// Join under a name, answer polls, and keep the results in a file.
 ///
-/// The file gets a line `ID YES NO` for each poll that asked this name: in order, none twice and
-/// none missing, even if the client or servers crash. After a crash, start the client again with
-/// the same name and file. A file that holds anything else, or results of another cluster, stays as
-/// it is (exit status 78).
+/// The file gets a line `ID YES NO` for each poll that asked this name: in order, exactly once,
+/// even if the client or servers crash. After a crash, start the client again with the same name
+/// and file. A file that holds anything else, or results of another cluster, is left unchanged
+/// (exit status 78).
 ///
-/// Only one client can use a file or a name. A second client on the same file ends with status 75.
-/// If another client joins under the same name, the first one ends with status 75.
+/// Only one client can use a file or a name. A second client on the same file exits with status 75.
+/// If another client joins under the same name, the first one exits with status 75.
 ///
 /// With `--answer ask` the client reads `y` or `n` from standard input, a line for each open poll.
 /// On a terminal, a key is enough.
@@ -67,7 +67,7 @@ enum Answering {
     Yes,
     /// Always no
     No,
-    /// Yes or no by chance
+    /// Yes or no at random
     Random,
 }
 

@@ -19,7 +19,7 @@ use crate::text::terminal::harmless;
 ///
 /// Prints the id of the poll and the number of clients that it asks; with --wait also the result. A
 /// client that does not answer in time abstains. If no quorum answers (exit status 69), the poll
-/// may be open all the same: `poll ls` shows it.
+/// may have been opened anyway: `poll ls` shows it.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -36,13 +36,13 @@ pub(super) struct OpenArgs {
     /// Wait until the poll is closed, and print the result
     #[arg(long, env = "INDELIBLE_POLL_WAIT")]
     wait: bool,
-    /// Open the same poll again each time this much time has passed
+    /// Open the same poll again at this interval
     #[arg(long, env = "INDELIBLE_EVERY", value_name = "DUR", requires = "count")]
     every: Option<humantime::Duration>,
     /// Number of polls to open in total, with --every
     #[arg(long, env = "INDELIBLE_COUNT", value_name = "N", requires = "every")]
     count: Option<u64>,
-    /// Print JSON, one object a line
+    /// Print JSON, one object per line
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
 }
@@ -86,7 +86,7 @@ pub(super) struct LsArgs {
     /// List the clients that have joined
     #[arg(long, env = "INDELIBLE_NAMES")]
     names: bool,
-    /// Print JSON, one object a line
+    /// Print JSON, one object per line
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
 }

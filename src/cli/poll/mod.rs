@@ -27,7 +27,7 @@ use crate::text::terminal::harmless;
 /// Open a poll, answer polls, and show results.
 ///
 /// A poll asks one question, yes or no. `open` asks all clients that have joined at that moment.
-/// The poll closes when all have answered, when the time of --for is over, or by `close`. `client`
+/// The poll closes when all have answered, when the time of --for expires, or by `close`. `client`
 /// joins under a name, answers, and keeps the results in a file.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
@@ -60,11 +60,12 @@ enum PollCommand {
 struct SessionArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Time without contact after which the servers end the session. Its client has left then
+    /// Lease of the session: after this long without contact, the servers end the session, and its
+    /// client counts as gone
     #[arg(long, env = "INDELIBLE_TTL", default_value = "10s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     ttl: humantime::Duration,
-    /// Time without an answer from a quorum after which the command ends with status 69
+    /// Timeout: exit with status 69 after this long without an answer from a quorum
     #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "15s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     connect_timeout: humantime::Duration,

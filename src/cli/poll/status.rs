@@ -25,8 +25,8 @@ use crate::wire::client::{NodeStatus, Role};
 /// Show the primary, the backup, the open polls, and the clients of each member.
 ///
 /// The role of a member is `primary`; `backup`; `joining`, while it catches up; `taking over`;
-/// `witness`; or `suspended`, if it has received nothing from a primary for five heartbeats. Exit
-/// status 69 if no quorum answers: then only the members that answer are shown.
+/// `witness`; or `suspended`, if it has missed five heartbeats of the primary. Exit status 69 if no
+/// quorum answers: then only the members that answer are shown.
 #[derive(clap::Args)]
 pub(super) struct StatusArgs {
     #[command(flatten)]

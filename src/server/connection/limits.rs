@@ -17,6 +17,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::server::{CLIENTS_MAX, STRANGERS_MAX};
 
+use crate::wire::reason::Reason;
+
 const LOG_TARGET: &str = "indelible::server::places";
 
 /// The maximum number of extra places for unidentified callers from members' addresses.
@@ -33,9 +35,6 @@ const FILES_PER_PEER: usize = 4;
 
 /// The number of connections that a node accepts even if the process has too few descriptors.
 const CONNECTIONS_LEAST: usize = 16;
-
-/// The beginning of the reason for a client that finds no place.
-pub(crate) const FULL: &str = "too many clients are connected";
 
 #[derive(Debug)]
 pub(crate) struct ConnectionLimits {
@@ -114,15 +113,13 @@ impl ConnectionLimits {
         Room::enter(&self.clients, address).ok_or_else(|| {
             let all = self.clients.places;
             let here = self.clients.taken().by_address.get(&address.to_canonical()).copied();
-            match here {
+            let limit = match here {
                 Some(here) if here >= self.clients.per_address && !is_this_machine(address) => {
-                    format!(
-                        "{FULL}: {here} from {address} alone \
-                         (--clients-per-address)"
-                    )
+                    format!(": {here} from {address} alone (--clients-per-address)")
                 }
-                _ => format!("{FULL}: this node has {all} places"),
-            }
+                _ => format!(": this node has {all} places"),
+            };
+            Reason::Full.format(&[&limit])
         })
     }
 }

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::limits::FULL;
 use crate::server::transport::incoming::Refused;
+use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::complaints";
 
@@ -45,7 +45,7 @@ impl Refusals {
             Some(Refused::Silent) => "silent",
             Some(Refused::Foreign(_)) => "foreign",
             Some(Refused::Replaced(_)) => "replaced",
-            Some(Refused::Unwelcome(why)) if why.starts_with(FULL) => "full",
+            Some(Refused::Unwelcome(why)) if Reason::parse(why) == Some(Reason::Full) => "full",
             Some(Refused::Unwelcome(_)) => "unwelcome",
         };
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);

@@ -3,10 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::joining;
-use crate::client::{LinkError, Probe};
+use crate::client::{Probe, admin};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
@@ -77,20 +75,17 @@ async fn newest<E>(
     loop {
         // The members may have changed since the cluster file was written.
         let (cluster, facts) = joining::present(listed).await;
-        let others = || cluster.nodes.iter().filter(|other| other.id != node);
+        let others: Vec<_> = cluster.nodes.iter().filter(|it| it.id != node).cloned().collect();
         let needed = cluster.quorum();
-        let ask = async |other| {
-            let mut probe = Probe::find(&cluster, other, PATIENCE).await?;
-            Ok::<_, LinkError>((probe.status().await?, probe))
-        };
-        let answers: Vec<_> = join_all(others().map(ask)).await.into_iter().flatten().collect();
+        let answers = admin::ask_all(&cluster, &others, PATIENCE, admin::status).await;
+        let answers: Vec<_> = answers.into_iter().flatten().collect();
         let witnesses = cluster.witnesses();
         if !witnesses.contains(&node) {
-            let mut replicas = answers.iter().filter(|(it, _)| !witnesses.contains(&it.node));
-            replicas.try_for_each(|(_, probe)| check(probe))?;
+            let mut replicas = answers.iter().filter(|(_, it)| !witnesses.contains(&it.node));
+            replicas.try_for_each(|(probe, _)| check(probe))?;
         }
-        let voters = answers.into_iter().filter(|(status, _)| status.votes);
-        let voters = voters.map(|(status, probe)| (status, probe.restored()));
+        let voters = answers.into_iter().filter(|(_, status)| status.votes);
+        let voters = voters.map(|(probe, status)| (status, probe.restored()));
         let (voters, restored): (Vec<NodeStatus>, Vec<_>) = voters.unzip();
         if voters.len() >= needed {
             let stores = voters.into_iter().flat_map(|status| status.stores);
@@ -102,7 +97,7 @@ async fn newest<E>(
         if reported.replace(voters.len()) != Some(voters.len()) {
             let is_silent = |other: &&Member| voters.iter().all(|it| it.node != other.id);
             let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);
-            let silent: Vec<String> = others().filter(is_silent).map(place).collect();
+            let silent: Vec<String> = others.iter().filter(is_silent).map(place).collect();
             tracing::warn!(
                 target: LOG_TARGET,
                 "this member waits until {} more of the others run and vote: {}. {LOST_MAJORITY}",

@@ -123,22 +123,22 @@ impl Invariant {
     #[must_use]
     pub fn sentence(self) -> &'static str {
         match self {
-            Invariant::A1 => "promises only grow, also over trims",
+            Invariant::A1 => "promises only grow, also across log compaction",
             Invariant::A2 => "nothing is accepted below the promise",
-            Invariant::A3 => "trims lose nothing but what is decided",
-            Invariant::A4 => "one value for a ballot and a slot",
-            Invariant::A5 => "no later ballot changes what is decided",
-            Invariant::R1 => "one decided value for a slot",
+            Invariant::A3 => "log compaction drops only decided slots",
+            Invariant::A4 => "one value per ballot and slot",
+            Invariant::A5 => "no later ballot changes a decided value",
+            Invariant::R1 => "one decided value per slot",
             Invariant::R2 => "no slot below a decided mark is missing",
             Invariant::R3 => "equal states and snapshots at equal slots",
             Invariant::R4 => "decided marks only rise",
-            Invariant::Runs => "a run follows its predecessor, or what is decided",
-            Invariant::Incarnations => "a replaced store is never heard again",
-            Invariant::Suffrage => "a new store votes once others have testified",
-            Invariant::Pledges => "no store holds less than others remember of it",
-            Invariant::Majority => "a majority accepted what is decided, in one ballot",
+            Invariant::Runs => "accepted runs continue a run or the decided prefix",
+            Invariant::Incarnations => "messages of a replaced store are rejected",
+            Invariant::Suffrage => "a replacement store votes only after recovery",
+            Invariant::Pledges => "no store has lost a promise or vote that peers saw",
+            Invariant::Majority => "a majority accepted each decision, in one ballot",
             Invariant::Once => "no request is decided twice",
-            Invariant::Acknowledged => "what was told stands at its slot on a majority",
+            Invariant::Acknowledged => "each acknowledged write is in its slot on a majority",
         }
     }
 }

@@ -8,17 +8,16 @@
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::file::{Header, Page, Writer};
 use super::{Error, own_service};
-use crate::client::{Present, Probe};
-use crate::cluster::{Cluster, Member};
+use crate::client::{Present, Probe, admin};
+use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
 use crate::rsm::{Extent, Snapshot};
 use crate::services::table;
-use crate::wire::client::{Refusal, Role};
+use crate::wire::client::{NodeStatus, Refusal, Role};
 use crate::wire::codec;
 
 /// The time for which one member may send no part of an answer.
@@ -54,8 +53,7 @@ pub struct Fetched {
 /// If the file cannot be written, or if the members do not answer. Then there is no file.
 pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     let mut file = Writer::create(target)?;
-    Probe::check_admission(cluster).await?;
-    let mut cluster = Present::ask(cluster, ANSWER).await.cluster;
+    let mut cluster = admin::discover(cluster).await?.cluster;
     let frontier = frontier(&cluster).await?;
     let (mut probe, from, snapshot) = snapshot(&cluster, frontier).await?;
     let (below, archive) = (snapshot.applied, snapshot.archive);
@@ -106,8 +104,8 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
 async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
     let start = Instant::now();
     loop {
-        let ask = async |member| Probe::find(cluster, member, ANSWER).await?.frontier().await;
-        let answers = join_all(cluster.nodes.iter().map(ask)).await;
+        let query = async |mut probe: Probe| probe.frontier().await;
+        let answers = admin::ask_all(cluster, &cluster.nodes, ANSWER, query).await;
         if let Some(frontier) = answers.iter().flatten().flatten().max() {
             return Ok(*frontier);
         }
@@ -180,15 +178,13 @@ struct Replica {
 
 /// Returns the replicas that answer, the leader last.
 async fn replicas(cluster: &Cluster) -> Vec<Replica> {
-    let ask = async |member: &Member| {
-        let mut probe = Probe::find(cluster, member, ANSWER).await.ok()?;
-        let status = probe.status().await.ok()?;
+    let replica = |(probe, status): (Probe, NodeStatus)| {
         let leads = status.role == Role::Leader;
-        let replica = Replica { id: member.id, leads, applied: status.applied, probe };
+        let replica = Replica { id: probe.node(), leads, applied: status.applied, probe };
         (status.role != Role::Witness).then_some(replica)
     };
-    let answers = join_all(cluster.nodes.iter().map(ask)).await;
-    let mut replicas: Vec<Replica> = answers.into_iter().flatten().collect();
+    let answers = admin::ask_all(cluster, &cluster.nodes, ANSWER, admin::status).await;
+    let mut replicas: Vec<Replica> = answers.into_iter().flatten().filter_map(replica).collect();
     replicas.sort_by_key(|replica| replica.leads);
     replicas
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::asker::Asker;
 use super::board::Board;
-use crate::client::{self, Probe};
+use crate::client::{self, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::NodeStatus;
@@ -152,14 +152,12 @@ async fn status(
     member: Member,
     kept: Option<Probe>,
 ) -> Option<(Probe, NodeStatus)> {
-    if let Some(mut probe) = kept
-        && let Ok(status) = probe.status().await
+    if let Some(probe) = kept
+        && let Ok(answer) = admin::status(probe).await
     {
-        return Some((probe, status));
+        return Some(answer);
     }
-    let mut probe = Probe::find(cluster, &member, PATIENCE).await.ok()?;
-    let status = probe.status().await.ok()?;
-    Some((probe, status))
+    admin::status(Probe::find(cluster, &member, PATIENCE).await.ok()?).await.ok()
 }
 
 async fn listen(cluster: Cluster, asker: Asker, publish: Arc<watch::Sender<Board<State>>>) {

@@ -26,6 +26,7 @@ use crate::server::transport::address_book::AddressBook;
 use crate::server::transport::incoming::{Identity, Incoming, meet};
 use crate::server::transport::outgoing::{Answer, dial};
 use crate::wire::hello::Caller;
+use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::joining::callback";
 
@@ -35,8 +36,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The further time for the other members.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The refusal that the new node gives to clients, and so to itself.
-const NOT_JOINED: &str = "this node has not joined yet";
+/// The failure of a check.
+pub(crate) struct Unreached {
+    pub(crate) line: String,
+    /// The reason, if a connection was refused.
+    pub(crate) reason: Option<Reason>,
+}
 
 /// The state of the connections between the new node and a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,8 +74,11 @@ pub(crate) async fn check(
     listener: TcpListener,
     cluster: &Cluster,
     newcomer: &Newcomer,
-) -> Result<(), ChangeError> {
-    let answer = ask_around(cluster).await?;
+) -> Result<(), Unreached> {
+    let answer = ask_around(cluster).await.map_err(|error| {
+        let (ChangeError::NoAnswer(why) | ChangeError::Refused(why)) = &error;
+        Unreached { line: error.to_string(), reason: Reason::parse(why) }
+    })?;
     let leader = answer.probe.led().then(|| answer.probe.node());
     let facts = answer.facts();
     let cluster = Present::in_log(cluster, facts.present).cluster;
@@ -107,7 +115,8 @@ pub(crate) async fn check(
         }
         Ok(())
     } else {
-        Err(ChangeError::Refused(format!("nothing has changed: {}", check.cause().await)))
+        let (cause, reason) = check.cause().await;
+        Err(Unreached { line: format!("nothing has changed: {cause}"), reason })
     };
     // The server needs the port next.
     tasks.shutdown().await;
@@ -186,7 +195,7 @@ impl Check {
         let certificate = stream.certificate();
         let identify =
             |caller: &Caller| authentication::identify(tls, certificate.as_ref(), caller).map(drop);
-        let seat = || Err::<(), _>(NOT_JOINED.to_owned());
+        let seat = || Err::<(), _>(Reason::NotJoined.format(&[]));
         let greeted = meet(stream, &self.me, &self.book, None, identify, seat).await;
         if let Ok((Incoming::Peer(member, _, _open), _)) = greeted {
             self.note(member, Contact::Reached);
@@ -196,7 +205,7 @@ impl Check {
     }
 
     /// Describes why too few members have reached the new node.
-    async fn cause(&self) -> String {
+    async fn cause(&self) -> (String, Option<Reason>) {
         let (contacts, address) = (self.contacts.borrow().clone(), &self.me.address);
         let Some(nodes) = awaited_of(&contacts) else {
             let failure = |member: &Member| match contacts.get(&member.id) {
@@ -206,21 +215,29 @@ impl Check {
                 _ => None,
             };
             let failures: Vec<String> = self.cluster.nodes.iter().filter_map(failure).collect();
-            return format!("this node cannot connect to a majority ({})", failures.join("; "));
+            let reasons = contacts.values().filter_map(|contact| match contact {
+                Contact::Failed(why) => Reason::parse(why),
+                Contact::Awaited | Contact::Reached => None,
+            });
+            let cause = format!("this node cannot connect to a majority ({})", failures.join("; "));
+            return (cause, reasons.min_by_key(|reason| reason.kind()));
         };
-        let here = match Probe::dial(address, &self.me.cluster, ANSWER).await {
+        let dialled = Probe::dial(address, &self.me.cluster, ANSWER).await;
+        let reason = dialled.as_ref().err().and_then(|error| Reason::parse(&error.to_string()));
+        let here = match dialled {
             Ok(probe) => format!("node {} answers there", probe.node().0),
-            Err(error) if error.to_string().contains(NOT_JOINED) => {
+            Err(_) if reason == Some(Reason::NotJoined) => {
                 "the address works, so a firewall is between, or it is a loopback address or a \
                  name that means another machine to them"
                     .to_owned()
             }
             Err(error) => error.to_string(),
         };
-        format!(
+        let cause = format!(
             "{nodes} cannot reach this node at {address}: check --address and --listen. Seen from \
              this machine, {here}"
-        )
+        );
+        (cause, reason)
     }
 }
 

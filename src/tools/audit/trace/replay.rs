@@ -50,11 +50,11 @@ impl Rule {
     #[must_use]
     pub fn sentence(self) -> &'static str {
         match self {
-            Rule::PersistBeforeSend => "nothing leaves that claims what was not synced",
-            Rule::Numbers => "none is left out, or synced before it is written",
-            Rule::Decisions => "slots are decided in their order",
-            Rule::Applications => "slots are applied in their order, once decided",
-            Rule::Restarts => "a node that starts again finds all that was synced",
+            Rule::PersistBeforeSend => "no message depends on an unsynced record",
+            Rule::Numbers => "no record is skipped, or synced before it is written",
+            Rule::Decisions => "slots are decided in order",
+            Rule::Applications => "slots are applied in order, once decided",
+            Rule::Restarts => "a restarted node recovers every synced record",
         }
     }
 }
