@@ -61,8 +61,8 @@ impl Browser {
         Ok(Browser { client, _driver: driver, _ports: ports })
     }
 
-    /// Opens an address in the present tab, and waits until the page is drawn. Chromium ignores keys
-    /// before that.
+    /// Opens an address in the present tab, and waits until the page is drawn. Chromium ignores
+    /// keys before that.
     pub(crate) fn go(&self, address: &str) -> Result<(), Failed> {
         wait(self.client.goto(address))?;
         // A tab in the background is never drawn.

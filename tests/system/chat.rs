@@ -12,6 +12,7 @@ use libtest_mimic::{Failed, Trial};
 use rexpect::process::WaitStatus;
 use rexpect::session::{PtySession, spawn_command};
 
+use crate::scale;
 use crate::support::{Output, PATIENCE, Run, TestCluster, exit, indelible, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -285,13 +286,13 @@ async fn too_long() -> Result<(), Failed> {
 /// Fails if a pause in the stream counts as the end of the log, if a slow reader is told that there
 /// is no quorum, or if the client waits for a first line that will never come.
 async fn so_far() -> Result<(), Failed> {
-    const COUNT: usize = 5000;
+    let count = scale::count(1000, 5000);
     let rig = TestCluster::running(3, &[]).await?;
     assert_eq!(piped(chat(&rig, ""), "").await?.success()?, "", "an empty log");
     let long = "x".repeat(2000);
-    let input: String = (0..COUNT).map(|line| format!("{line} {long}\n")).collect();
+    let input: String = (0..count).map(|line| format!("{line} {long}\n")).collect();
     let printed = read_late(&rig, &input).await?;
-    assert_eq!(printed.lines().count(), COUNT);
+    assert_eq!(printed.lines().count(), count);
     assert!(read_late(&rig, "").await? == printed, "a reader gets other lines than the writer");
     let last = async |flag: &str, input: &str| -> Result<Vec<String>, Failed> {
         // A client that waits for its timeout is killed.
@@ -300,13 +301,15 @@ async fn so_far() -> Result<(), Failed> {
         let begins = |line: &str| line.split(' ').take(3).collect::<Vec<_>>().join(" ");
         Ok(output.out.lines().map(begins).collect())
     };
-    assert_eq!(last("--tail=2", "").await?, ["4998 anon: 4998", "4999 anon: 4999"]);
+    let line = |slot: usize| format!("{slot} anon: {slot}");
+    assert_eq!(last("--tail=2", "").await?, [line(count - 2), line(count - 1)]);
     assert_eq!(last("--tail=0", "").await?, Vec::<String>::new());
-    assert_eq!(last("--tail=9000", "").await?.len(), COUNT);
-    assert_eq!(last("--from=4999", "").await?, ["4999 anon: 4999"]);
+    assert_eq!(last("--tail=9000", "").await?.len(), count);
+    assert_eq!(last(&format!("--from={}", count - 1), "").await?, [line(count - 1)]);
     assert_eq!(last("--from=9000", "").await?, Vec::<String>::new());
     assert_eq!(last("--from=9000", "one\n").await?, Vec::<String>::new());
-    assert_eq!(last("--tail=1", "two\n").await?, ["5000 anon: one", "5001 anon: two"]);
+    let added = [format!("{count} anon: one"), format!("{} anon: two", count + 1)];
+    assert_eq!(last("--tail=1", "two\n").await?, added);
     Ok(())
 }
 

@@ -14,12 +14,17 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::ending::{more, prove};
 use crate::history::PACE;
-use crate::support::{PATIENCE, TestCluster, options, test};
+use crate::need::Need;
+use crate::support::{PATIENCE, TestCluster, options, test, test_if};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("corrupt::one_of_three_ends_and_comes_back", || some(3, &[2])),
-        test("corrupt::two_of_five_that_differ_from_each_other_end", || some(5, &[0, 4])),
+        test_if(
+            "corrupt::two_of_five_that_differ_from_each_other_end",
+            &[Need::FullCounts],
+            || some(5, &[0, 4]),
+        ),
         test("corrupt::where_all_differ_all_end", all_differ),
         test("corrupt::a_wrong_snapshot_ends_it_again", wrong_snapshot),
     ]

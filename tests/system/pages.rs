@@ -182,8 +182,8 @@ fn lines(browser: &Browser) -> Result<Value, Failed> {
 }
 
 /// Two people talk, each in a tab. The leader is killed, then the gateway, and a page is loaded
-/// again while its line has no answer. Both pages then show the log, each line once. Fails if a page
-/// does not find the other gateway, forgets a line at its end, or draws a line twice.
+/// again while its line has no answer. Both pages then show the log, each line once. Fails if a
+/// page does not find the other gateway, forgets a line at its end, or draws a line twice.
 async fn tabs() -> Result<(), Failed> {
     let mut rig = running(Service::Chat, 3).await?;
     let ports = Ports::reserve(2)?;
@@ -250,8 +250,8 @@ const STRANGE: [&str; 4] =
 /// A person votes and writes with the keyboard alone, on a page of 320 pixels. Fails if a text acts
 /// as markup, if the page is wider than its window, if a control has no name, or if a text has too
 /// little contrast, in the light or in the dark. Also fails if older lines do not come, or if a
-/// page goes on after its log was replaced by another one, or does not report that the polls and the
-/// locks have died.
+/// page goes on after its log was replaced by another one, or does not report that the polls and
+/// the locks have died.
 async fn anybody() -> Result<(), Failed> {
     let chat = running(Service::Chat, 1).await?;
     let polls = running(Service::Poll, 1).await?;

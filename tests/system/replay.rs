@@ -36,8 +36,8 @@ pub(crate) fn tests() -> Vec<Trial> {
     ]
 }
 
-/// Fails if a script of the page throws, if the page asks for anything, if it is wider than a phone,
-/// or if it shows other disks than the nodes have.
+/// Fails if a script of the page throws, if the page asks for anything, if it is wider than a
+/// phone, or if it shows other disks than the nodes have.
 fn plays() -> Result<(), Failed> {
     let folder = tempfile::tempdir()?;
     let book = indelible("replay").run()?.success()?;

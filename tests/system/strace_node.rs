@@ -11,8 +11,8 @@
 //!
 //! A second test uses the store of a killed node, whose archive has entries that were never synced.
 //! A process that opens this store may use these entries only after a sync, and must read them from
-//! the disk instead of the page cache. The test fails if an archive uses unsynced entries without both
-//! steps.
+//! the disk instead of the page cache. The test fails if an archive uses unsynced entries without
+//! both steps.
 
 use std::collections::BTreeSet;
 use std::fs;

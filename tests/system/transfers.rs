@@ -5,8 +5,8 @@
 //! the transfer is cancelled and leaves no files.
 //!
 //! The tests fail if `is_silent` always returns false, if a transfer starts again after a change of
-//! source, if a flush appends entries that are already in the archive, or if `drop_transfer` does not
-//! truncate the archive.
+//! source, if a flush appends entries that are already in the archive, or if `drop_transfer` does
+//! not truncate the archive.
 
 mod slow_link;
 pub(crate) mod throttle;

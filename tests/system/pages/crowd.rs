@@ -1,5 +1,5 @@
-//! Many pages at one gateway, and the time from a line to the other pages. This measures, and checks
-//! nothing:
+//! Many pages at one gateway, and the time from a line to the other pages. This measures, and
+//! checks nothing:
 //!
 //! ```text
 //! indelible local room & indelible web room/cluster.toml &
