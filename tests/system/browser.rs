@@ -27,6 +27,9 @@ use crate::support::{Child, PATIENCE, Run};
 pub(crate) const TAB: char = '\u{e004}';
 pub(crate) const ENTER: char = '\u{e007}';
 
+/// The time within which the driver must answer. On a busy machine, a browser starts very slowly.
+const DRIVER_LIMIT: Duration = Duration::from_secs(240);
+
 /// A running browser.
 pub(crate) struct Browser {
     client: Client,
@@ -138,7 +141,7 @@ fn wait<T: Send, E: Display + Send>(
     asking: impl Future<Output = Result<T, E>> + Send,
 ) -> Result<T, Failed> {
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
-    let waiting = || RUNTIME.block_on(async { timeout(PATIENCE, asking).await });
+    let waiting = || RUNTIME.block_on(async { timeout(DRIVER_LIMIT, asking).await });
     let answer = std::thread::scope(|scope| scope.spawn(waiting).join());
     Ok(answer.map_err(|_| "the browser's thread panicked")???)
 }

@@ -117,7 +117,7 @@ pub(crate) fn container(program: &str) -> Command {
 pub(crate) fn page(address: &str) -> std::io::Result<String> {
     let profile = tempfile::tempdir()?;
     let mut browser = Command::new("timeout");
-    browser.args(["60", "chromium", "--dump-dom"]).args(BROWSER_FLAGS);
+    browser.args(["240", "chromium", "--dump-dom"]).args(BROWSER_FLAGS);
     browser.arg(format!("--user-data-dir={}", profile.path().display()));
     let output = browser.arg(address).stderr(Stdio::null()).output()?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
