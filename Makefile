@@ -36,7 +36,8 @@ demo:
 test: all-tests seeds
 	@cat $(SKIPPED)
 
-TEST = INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) INDELIBLE_COUNTS=$(COUNTS) $(CARGO) test --locked
+TEST = INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) INDELIBLE_COUNTS=$(COUNTS) \
+	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32) $(CARGO) test --locked
 all-tests: build
 	INDELIBLE_SKIPPED=$(SKIPPED) $(TEST) --no-fail-fast
 

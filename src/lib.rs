@@ -130,6 +130,8 @@ pub mod services;
 #[doc(hidden)]
 pub mod sim;
 pub mod storage;
+#[cfg(test)]
+mod test_counts;
 #[doc(hidden)]
 pub mod text;
 pub mod tools;

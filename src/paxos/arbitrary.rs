@@ -8,6 +8,7 @@ use fastrand::Rng;
 
 use super::doubles::NullWal;
 use super::*;
+use crate::test_counts::count;
 
 const MEMBERS: u16 = 3;
 const ME: NodeId = NodeId(0);
@@ -285,9 +286,10 @@ fn talk(seed: u64) -> bool {
 #[test]
 fn absurd_messages_do_no_harm() {
     let mut led = 0;
-    for seed in 0..2_000 {
+    let seeds = count(200, 2_000);
+    for seed in 0..seeds {
         let outcome = std::panic::catch_unwind(|| talk(seed));
         led += u32::from(outcome.unwrap_or_else(|_| panic!("seed {seed}")));
     }
-    assert!(led > 500, "a replica that never leads is not tried: {led} did");
+    assert!(u64::from(led) > seeds / 4, "a replica that never leads is not tried: {led} did");
 }

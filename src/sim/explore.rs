@@ -227,6 +227,7 @@ fn search(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_counts::count;
 
     const ONE_CAMPAIGN: World = World { campaigns: 1, ..World::SMALL };
 
@@ -259,7 +260,7 @@ mod tests {
 
     #[test]
     fn losses_lead_nowhere_else() {
-        let calm = World { crashes: 0, ..World::SMALL };
+        let calm = World { crashes: 0, ..count(ONE_CAMPAIGN, World::SMALL) };
         let losing = World { losses: 1, ..calm };
         let (counts, more) = (searched(calm), searched(losing));
         assert_eq!(counts.constellations, more.constellations);
@@ -270,7 +271,7 @@ mod tests {
     fn what_is_not_tried_leads_nowhere_else() {
         let calm = World { crashes: 0, ..World::SMALL };
         let busy = World { commands: 2, campaigns: 1, ..calm };
-        for world in [ONE_CAMPAIGN, calm, busy] {
+        for world in [ONE_CAMPAIGN, calm, busy].into_iter().take(count(1, 3)) {
             let (counts, more) = (searched(world), thorough(world));
             assert_eq!(counts.constellations, more.constellations);
             assert_eq!(counts.moments, more.moments);

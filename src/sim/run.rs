@@ -162,6 +162,7 @@ mod tests {
     use super::super::faults::scenario::PollWorkload;
     use super::super::report::trace::Sink;
     use super::*;
+    use crate::test_counts::count;
 
     #[test]
     fn a_calm_world_decides_everything() {
@@ -199,7 +200,7 @@ mod tests {
 
     #[test]
     fn the_same_seed_is_the_same_run() {
-        for seed in 0..20 {
+        for seed in 0..count(3, 20) {
             assert_eq!(run(seed), run(seed));
         }
     }
@@ -225,7 +226,7 @@ mod tests {
 
     #[test]
     fn seeds_that_found_bugs_pass() {
-        for (bug, seed) in FOUND {
+        for (bug, seed) in FOUND.into_iter().rev().take(count(3, FOUND.len())) {
             if let Err(why) = attempt(seed, Scenario::draw(seed, None)) {
                 panic!("seed {seed}, {bug}: {why}");
             }
@@ -235,7 +236,7 @@ mod tests {
     /// Checks the checks: if they miss a disk that acknowledges lost records, they miss everything.
     #[test]
     fn a_disk_that_lies_is_caught() {
-        for seed in 0..50 {
+        for seed in 0..count(10, 50) {
             let mut scenario = Scenario::calm(3, 64);
             scenario.disk.lies = 0.1;
             let why = attempt(seed, scenario).expect_err("it said what it has not kept");
@@ -249,7 +250,7 @@ mod tests {
     /// Fails if a node with a diverged state goes on, or if a node with the correct state stops.
     #[test]
     fn only_nodes_with_a_diverged_state_stop() {
-        for seed in 0..20 {
+        for seed in 0..count(2, 20) {
             let mut scenario = Scenario::calm(5, 64);
             assert_eq!(run_in(seed, scenario.clone()).stopped, 0, "seed {seed}");
             scenario.process.flips = 1.0;
@@ -262,7 +263,7 @@ mod tests {
     fn seeds() {
         let number = |name| std::env::var(name).ok().and_then(|text: String| text.parse().ok());
         let from = number("INDELIBLE_SIM_FROM").unwrap_or(0);
-        let count = number("INDELIBLE_SIM_SEEDS").unwrap_or(60);
+        let count = number("INDELIBLE_SIM_SEEDS").unwrap_or(count(12, 60));
         let findings = run_many(from..from + count, None, |_| true);
         if let Some((seed, why)) = findings.failed {
             panic!("seed {seed} fails in {:?}: {why}", Scenario::draw(seed, None));

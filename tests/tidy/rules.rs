@@ -139,7 +139,7 @@ fn is_below(module: &str, parents: &[&str]) -> bool {
 /// Allows only imports from lower layers. `lib.rs`, `main.rs` and `compat.rs` may import anything.
 fn layers(file: &File) -> Vec<Violation> {
     let home = file.module();
-    if home.is_empty() || home == ["compat"] {
+    if home.is_empty() || home == ["compat"] || home == ["test_counts"] {
         return Vec::new();
     }
     if layer(home[0]).is_none() {
@@ -161,6 +161,7 @@ fn may_import(file: &File, target: &[&str], line: usize) -> bool {
     let layer_at = |path: &[&str], depth: usize| layer(&path.get(..depth)?.join("/"));
     match target {
         [] => false,
+        ["test_counts", ..] => true,
         // Earlier names are exported, and never used.
         ["compat", ..] => file.source.lines().nth(line - 1).is_some_and(|line| {
             line.starts_with("pub use crate::compat::") && line.ends_with("::*;")

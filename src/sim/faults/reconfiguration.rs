@@ -263,6 +263,7 @@ mod tests {
     use crate::sim::run::run_in;
     use crate::sim::tests::departing_clients::leader;
     use crate::sim::world::World;
+    use crate::test_counts::count;
 
     /// Fails if a change of members needs an election, if a machine that joins cannot vote, or if
     /// one that has left does not end.
@@ -283,7 +284,7 @@ mod tests {
     #[test]
     fn when_a_leader_is_removed_the_next_one_leads_before_a_heartbeat() {
         const ELECTION: u64 = 1 << 14;
-        for seed in 0..20 {
+        for seed in 0..count(5, 20) {
             let mut scenario = Scenario::calm(4, ELECTION);
             (scenario.joiners, scenario.network.delay_ticks) = (1, 16);
             let mut world = World::new(seed, scenario, Sinks::default());

@@ -8,6 +8,7 @@ use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
+use crate::test_counts::count;
 
 /// The id of the first visitor, above those of the world's own clients.
 const FIRST: u128 = 1000;
@@ -77,7 +78,7 @@ fn visited(seed: u64) -> usize {
 /// late copy of its request is decided in another slot.
 #[test]
 fn who_leaves_is_forgotten_and_heard_once() {
-    for seed in 0..10 {
+    for seed in 0..count(1, 10) {
         let sessions = visited(seed);
         assert!(sessions <= 3, "seed {seed}: {sessions} sessions are kept");
     }

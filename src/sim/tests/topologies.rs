@@ -13,6 +13,7 @@ use crate::paxos::{Ballot, NodeId};
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
+use crate::test_counts::count;
 
 /// An election timeout, in ticks.
 const ELECTION: u64 = 64;
@@ -173,7 +174,7 @@ fn demand(name: &str, graph: Graph, first: u16) {
 
 #[test]
 fn every_graph_of_five_that_can_live_lives() {
-    let step = if is_soak() { 1 } else { 32 };
+    let step = if is_soak() { 1 } else { count(331, 32) };
     let mut live = 0;
     for case in (0..1024 * 5).step_by(step) {
         let (pairs, first) = (case / 5, (case % 5) as u16);
@@ -188,7 +189,7 @@ fn every_graph_of_five_that_can_live_lives() {
 
 #[test]
 fn every_directed_graph_of_three_that_can_live_lives() {
-    for links in 0..64_u64 {
+    for links in (0..64_u64).rev().step_by(count(13, 1)) {
         let ends = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)];
         let bit = |(at, (from, to)): (usize, (u16, u16))| (links >> at & 1) << (from * 3 + to);
         let links = ends.into_iter().enumerate().map(bit).sum();
@@ -218,7 +219,8 @@ fn the_three_partial_partitions_of_omni_paxos() {
 #[test]
 fn a_link_that_fails_one_way() {
     let whole = Graph::undirected(3, 0b111).links;
-    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
+    let links = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
+    for (from, to) in links.into_iter().take(count(2, 6)) {
         let graph = Graph { members: 3, links: whole & !(1 << (from * 3 + to)) };
         (0..3).for_each(|first| demand(&format!("{from} to {to} fails"), graph, first));
     }
@@ -273,7 +275,7 @@ fn renamings(count: u16) -> Vec<Vec<u16>> {
 fn every_directed_graph_of_five_that_can_live_lives() {
     let classes = directed_classes_of_five();
     assert_eq!(classes.len(), 9608);
-    let step = if is_soak() { 1 } else { 128 };
+    let step = if is_soak() { 1 } else { count(1201, 128) };
     for (at, graph) in classes.iter().enumerate().step_by(step).filter(|(_, it)| it.can_live()) {
         let first = at as u16 % 5;
         let outcome = Trial::new(*graph, NodeId(first), 0.0).run(SETTLED_AFTER);
@@ -285,7 +287,7 @@ fn every_directed_graph_of_five_that_can_live_lives() {
 /// With message loss and restarts there are no time limits, but commands must still be decided.
 #[test]
 fn graphs_with_loss_and_restarts_still_live() {
-    let step = if is_soak() { 8 } else { 256 };
+    let step = if is_soak() { 8 } else { count(1024, 256) };
     for pairs in (0..1024).step_by(step).map(|pairs| pairs | 0b1111) {
         let graph = Graph::undirected(5, pairs);
         let lossy = Trial::new(graph, NodeId(3), 0.05).run(40);
@@ -303,7 +305,7 @@ fn graphs_with_loss_and_restarts_still_live() {
 /// A node that returns after a hundred election timeouts must not disturb the working cluster.
 #[test]
 fn a_node_that_was_away_disturbs_nobody() {
-    for away in 0..5 {
+    for away in 0..count(1, 5) {
         let whole = Graph::undirected(5, 0b11_1111_1111);
         let mut trial = Trial::new(whole, NodeId(0), 0.0);
         trial.world.net.keep_only(|from, to| from != away && to != away);

@@ -6,6 +6,7 @@ use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::Report;
 use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
+use crate::test_counts::count;
 use crate::wire::client::Transfer;
 
 const RECEIVER: NodeId = NodeId(2);
@@ -102,7 +103,8 @@ impl Story {
 #[test]
 fn what_came_before_a_crash_is_not_asked_for_again() {
     let (mut crashes, mut regained) = (0, 0);
-    for seed in 0..20 {
+    let seeds = count(4, 20);
+    for seed in 0..seeds {
         let story = Story::play(seed, 0.0);
         let (own, whole, lost) = (story.own, story.whole, story.lost);
         let fetched = story.world.report.fetched;
@@ -110,7 +112,10 @@ fn what_came_before_a_crash_is_not_asked_for_again() {
         crashes += story.crashes;
         regained += story.end().regained;
     }
-    assert!(crashes > 60 && regained > 1000, "{crashes} crashes, {regained} regained");
+    assert!(
+        crashes > count(12, 60) && regained > 50 * seeds,
+        "{crashes} crashes, {regained} regained"
+    );
 }
 
 /// Flips a bit in some transferred pages, which makes the whole transfer wrong. Fails if the next
@@ -119,11 +124,15 @@ fn what_came_before_a_crash_is_not_asked_for_again() {
 #[test]
 fn what_came_to_nothing_is_asked_for_again() {
     let (mut useless, mut regained) = (0, 0);
-    for seed in 0..20 {
+    let seeds = count(4, 20);
+    for seed in 0..seeds {
         let story = Story::play(seed, 0.02);
         let needed = story.whole - story.own + story.lost;
         useless += u64::from(story.world.report.fetched > needed);
         regained += story.end().regained;
     }
-    assert!(useless > 5 && regained > 1000, "{useless} in vain, {regained} regained");
+    assert!(
+        useless > count(0, 5) && regained > 50 * seeds,
+        "{useless} in vain, {regained} regained"
+    );
 }

@@ -6,6 +6,7 @@ use crate::rsm::SnapshotStore;
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
+use crate::test_counts::count;
 
 /// The replica that works with the witness until its store is lost.
 const LOST: NodeId = NodeId(0);
@@ -79,7 +80,7 @@ fn goes_on(mut world: World) {
 /// does not pass that copy on.
 #[test]
 fn a_copy_takes_the_place_of_the_log_and_outlives_the_last_replica() {
-    for seed in 0..10 {
+    for seed in 0..count(2, 10) {
         let world = pressed(seed, LOG_SLOTS);
         let (trimmed, mark) = held(&world);
         let copies = world.report.copies;
@@ -92,7 +93,7 @@ fn a_copy_takes_the_place_of_the_log_and_outlives_the_last_replica() {
 /// Fails if the witness trims any slot that only one replica holds.
 #[test]
 fn where_there_is_room_the_log_is_kept() {
-    for seed in 0..10 {
+    for seed in 0..count(2, 10) {
         let world = pressed(seed, u64::MAX);
         let (trimmed, _) = held(&world);
         assert!(trimmed < Slot(30), "seed {seed}: it lost all below {trimmed}");
@@ -104,7 +105,7 @@ fn where_there_is_room_the_log_is_kept() {
 /// Fails if the witness applies commands, takes snapshots, or never trims what both replicas hold.
 #[test]
 fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
-    for seed in 0..10 {
+    for seed in 0..count(2, 10) {
         let mut world = well(seed);
         world.calm();
         let (trimmed, mark) = held(&world);
@@ -122,7 +123,7 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
 #[test]
 fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
     let mut judged = 0;
-    for seed in 0..10 {
+    for seed in 0..count(2, 10) {
         let mut world = well(seed);
         // The clients finish, and the last snapshots become durable.
         world.calm();

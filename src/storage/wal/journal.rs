@@ -290,6 +290,7 @@ mod tests {
     use super::super::sled_log::SledLog;
     use super::super::tests::copy_folder;
     use super::*;
+    use crate::test_counts::count;
 
     const FINGERPRINT: u32 = 7;
 
@@ -396,7 +397,7 @@ mod tests {
     fn all_acknowledged_commits_are_found_after_a_kill() {
         let mut rng = fastrand::Rng::with_seed(1);
         let mut case = Case::new();
-        for round in 0..30 {
+        for round in 0..count(9, 30) {
             for _ in 0..rng.usize(1..12) {
                 let places = if rng.u8(..) < 8 { 9 } else { rng.usize(1..4) };
                 let lengths: Vec<usize> = (0..places).map(|_| rng.usize(1..65_000)).collect();
@@ -424,7 +425,7 @@ mod tests {
     #[test]
     fn an_interrupted_step_is_repeated() {
         let mut case = Case::new();
-        for round in 0..50 {
+        for round in 0..count(20, 50) {
             let (folder, path) = case.killed();
             let newest = case.journal.fills.back().copied();
             case.commit(&[60_000, 60_000], 0);

@@ -256,18 +256,19 @@ impl Model {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_counts::count;
 
     /// Fails if a record shares a block with an earlier one, if committer and checkpointer share an
     /// open file, or if a commit ignores an error of the checkpointer.
     #[test]
     fn no_acknowledged_commit_is_lost() {
         let mut total = Counts::default();
-        for seed in 0..200 {
+        for seed in 0..count(40, 200) {
             total.join(&run(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
         }
         let Counts { steps, kills, power_cuts, torn_blocks, errors, .. } = total;
         let faults = [steps, kills, power_cuts, torn_blocks, errors];
-        assert!(faults.iter().all(|count| *count > 30), "{total:?}");
+        assert!(faults.iter().all(|it| *it > count(3, 30)), "{total:?}");
     }
 
     #[test]

@@ -14,6 +14,7 @@ use super::{Contents, Error, Identity, Options, Store};
 use crate::paxos::{
     AcceptorState, Command, Incarnation, NodeId, Record, Run, Slot, Wal, testing::ballot,
 };
+use crate::test_counts::count;
 
 mod interrupted;
 mod repaired;
@@ -146,7 +147,7 @@ fn an_unfinished_snapshot_of_sled_is_removed() {
 #[test]
 fn values_at_the_limit_stay_in_the_log() {
     let limit = group::VALUE_BYTES_MAX;
-    let commits: Vec<_> = (0..60)
+    let commits: Vec<_> = (0..count(12, 60))
         .map(|n| accepted(1, n, [limit - 60, limit - 4, limit, 5 * limit][n as usize % 4]))
         .collect();
     let case = Case::with(&commits);

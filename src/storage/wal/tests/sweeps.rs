@@ -10,6 +10,7 @@ use std::path::Path;
 use super::{Case, accepted, flip, state};
 use crate::paxos::Wal;
 use crate::storage::wal::Error;
+use crate::test_counts::count;
 
 /// The length of the used part of a file; only zeros follow it.
 fn used(path: &Path) -> u64 {
@@ -20,16 +21,16 @@ fn used(path: &Path) -> u64 {
 /// Flips bits over the whole log. Each flip must be refused or harmless.
 #[test]
 fn a_flipped_bit_is_refused_or_harmless() {
-    const POSITIONS: u64 = 150;
+    let positions: u64 = count(20, 150);
     // The length of a segment's header, in bytes.
     const HEAD: u64 = 40;
     let commits: Vec<_> = (0..40).map(|n| accepted(1, n, 50 + n as usize * 97)).collect();
     let (case, expected) = (Case::with(&commits), state(&commits));
     let end = used(&case.file("log").join("db"));
     let (mut refused, mut harmless) = (0, 0);
-    let everywhere = (0..POSITIONS).map(|position| position * end / POSITIONS);
+    let everywhere = (0..positions).map(|position| position * end / positions);
     let mut tried = 0;
-    for position in (0..HEAD).chain(everywhere) {
+    for position in (0..HEAD).step_by(count(5, 1)).chain(everywhere) {
         tried += 1;
         let copy = case.copy();
         flip(&copy.file("log").join("db"), position, (tried % 8) as u8);
@@ -54,7 +55,7 @@ fn a_flipped_bit_is_refused_or_harmless() {
 /// refused; later commits must be present up to some commit.
 #[test]
 fn a_torn_tail_is_cut_or_refused() {
-    const LENGTHS: u64 = 60;
+    let lengths: u64 = count(15, 60);
     let commits: Vec<_> = (0..30).map(|n| accepted(1, n, 50 + n as usize * 97)).collect();
     let (covered, late) = commits.split_at(15);
     let case = Case::with(covered);
@@ -67,9 +68,9 @@ fn a_torn_tail_is_cut_or_refused() {
     let end = used(&db);
     let states: Vec<_> = (15..=30).map(|count| state(&commits[..count])).collect();
     let (mut cut, mut refused) = (0, 0);
-    for step in 0..LENGTHS {
+    for step in 0..lengths {
         let copy = case.copy();
-        let length = from + step * (end - from) / LENGTHS;
+        let length = from + step * (end - from) / lengths;
         let file = fs::OpenOptions::new().write(true).open(copy.file("log").join("db"));
         let file = file.expect("opens");
         let whole = file.metadata().expect("known").len();
@@ -89,6 +90,6 @@ fn a_torn_tail_is_cut_or_refused() {
             Err(other) => panic!("not named as damage: {other}"),
         }
     }
-    println!("{LENGTHS} torn tails from {from} to {end}: {cut} cut, {refused} refused");
+    println!("{lengths} torn tails from {from} to {end}: {cut} cut, {refused} refused");
     assert!(cut > 0 && refused > 0, "both sides of the high-water mark were tried");
 }
