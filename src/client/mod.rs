@@ -66,6 +66,7 @@ pub use discovery::{Present, View};
 pub use lease::Lease;
 pub use link::LinkError;
 pub use probe::Probe;
+#[doc(hidden)]
 pub use relay::Way;
 #[cfg(feature = "sim")]
 pub(crate) use session::stepped;

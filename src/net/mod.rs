@@ -1,5 +1,6 @@
 //! Connections: name resolution with timeouts ([`dns`]), and mutual TLS ([`tls`]).
 
+#[doc(hidden)]
 pub mod dns;
 pub mod tls;
 

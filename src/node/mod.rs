@@ -33,6 +33,7 @@ mod recovery;
 mod snapshots;
 mod status;
 mod storage;
+#[doc(hidden)]
 pub mod trace;
 mod transfer;
 mod witness;
@@ -63,12 +64,15 @@ pub(crate) use handover::grouped;
 pub(crate) use {node_message::parcel_in, transfer::Parcel};
 
 pub use event::{Event, Output};
+#[doc(hidden)]
 pub use handover::{NoHeir, Obstacle};
 pub use log_limit::LOG_BYTES;
+#[doc(hidden)]
 pub use membership::Unchanged;
 pub use recovery::{Error, RecoveredFiles, replay};
 pub use snapshots::{Draft, Pace};
 pub use storage::Storage;
+#[doc(hidden)]
 pub use witness::copied;
 
 #[doc(hidden)]

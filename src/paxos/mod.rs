@@ -164,38 +164,56 @@
 
 #[cfg(test)]
 mod arbitrary;
+#[doc(hidden)]
 pub mod ballot;
+#[doc(hidden)]
 pub mod claims;
+#[doc(hidden)]
 pub mod command;
+#[doc(hidden)]
 pub mod config;
 #[cfg(any(test, feature = "cli"))]
 #[doc(hidden)]
 pub mod doubles;
 pub mod durable;
 mod election;
+#[doc(hidden)]
 pub mod invariants;
 mod leader;
+#[doc(hidden)]
 pub mod members;
+#[doc(hidden)]
 pub mod message;
+#[doc(hidden)]
 pub mod notice;
+#[doc(hidden)]
 pub mod observer;
 pub(crate) mod probe;
+#[doc(hidden)]
 pub mod replica;
+#[doc(hidden)]
 pub mod state_check;
 mod stores;
 
 pub use ballot::{Ballot, Incarnation, NodeId, Slot};
+#[doc(hidden)]
 pub use claims::{Claim, Ground};
 pub use command::{ClientId, Command, Request, RequestNumber};
 pub use config::{Config, Limits, Timing};
 pub use durable::{AcceptorState, Chain, Effects, Network, Persister, Record, Released, Wal};
 pub(crate) use election::scout::Scout;
 pub use members::{Change, Members, Seat};
+pub use message::Message;
+#[doc(hidden)]
 pub use message::*;
+#[doc(hidden)]
 pub use notice::{Notice, ReadId, Rejection};
+#[doc(hidden)]
 pub use observer::{Listener, Observed, Observer};
+#[doc(hidden)]
 pub use replica::status::Tenure;
 pub use replica::{Input, Replica};
+#[doc(hidden)]
 pub use state_check::Difference;
 
 #[doc(hidden)]

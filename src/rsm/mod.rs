@@ -7,17 +7,26 @@
 //! the log to it, and drops duplicate requests ([`Sessions`]). A [`Snapshot`] holds the executor's
 //! state, and the [`Archive`] holds the history that is too large for it.
 
+#[doc(hidden)]
 pub mod archive;
+#[doc(hidden)]
 pub mod archive_store;
 pub(crate) mod call;
+#[doc(hidden)]
 pub mod caller;
 mod check;
+#[doc(hidden)]
 pub mod executor;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod flipped;
+#[doc(hidden)]
 pub mod hash;
+#[doc(hidden)]
 pub mod machine;
+#[doc(hidden)]
 pub mod sessions;
+#[doc(hidden)]
 pub mod snapshot;
 
 pub use archive::Archive;
@@ -26,12 +35,18 @@ pub use archive_store::{
 };
 pub use caller::{Caller, Guard};
 pub use check::{CheckError, Flaw, check};
-pub use executor::{Applied, Executor, SlotEffect};
+pub use executor::Executor;
+#[doc(hidden)]
+pub use executor::{Applied, SlotEffect};
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub use flipped::{Flip, Flipped};
+#[doc(hidden)]
 pub use hash::Rolling;
 pub use machine::{Context, Notice, StateMachine};
+#[doc(hidden)]
 pub use sessions::{Outcome, Sessions};
+#[doc(hidden)]
 pub use snapshot::Snapshot;
 
 #[doc(hidden)]

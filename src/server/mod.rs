@@ -33,6 +33,7 @@ mod output;
 mod stats;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
 pub mod transport;
 
 use std::any::Any;

@@ -16,6 +16,7 @@
 //! use sockets, files and clocks.
 
 pub mod chat;
+#[doc(hidden)]
 pub mod hosted;
 pub mod lock;
 pub mod poll;

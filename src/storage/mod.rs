@@ -2,5 +2,6 @@
 //! snapshots ([`archive`]), and the file operations below both ([`disk`]).
 
 pub mod archive;
+#[doc(hidden)]
 pub mod disk;
 pub mod wal;

@@ -9,6 +9,7 @@ pub(crate) mod cluster_file;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod load;
+#[doc(hidden)]
 pub mod local;
 #[cfg(feature = "cli")]
 pub(crate) mod verify;

@@ -39,7 +39,7 @@ pub(crate) const RULES: [Rule; 10] = [
 
 /// The layer of each top module, and of the modules within those that have layers of their own. A
 /// module may import its siblings only if they have a lower number.
-const LAYERS: [(&str, u8); 29] = [
+const LAYERS: [(&str, u8); 31] = [
     ("paxos", 0),
     ("text", 0),
     ("cluster", 1),
@@ -60,6 +60,8 @@ const LAYERS: [(&str, u8); 29] = [
     ("tools/audit", 0),
     ("tools/local", 0),
     ("tools/verify", 0),
+    ("tools/certs", 0),
+    ("tools/cluster_file", 0),
     ("tools/backup", 1),
     ("tools/load", 1),
     ("sim", 6),

@@ -11,6 +11,7 @@
 //! installs the certificate for its clients once for each cluster ([`install`]).
 
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod authority;
 mod certificate;
 mod credentials;
@@ -36,7 +37,9 @@ use crate::wire::reason::Reason;
 use credentials::Credentials;
 
 pub use certificate::{Certificate, date};
+#[doc(hidden)]
 pub use handshake::{Failed, alert, connect};
+#[doc(hidden)]
 pub use stream::{ReadHalf, Stream, WriteHalf};
 
 #[cfg(all(test, feature = "cli"))]

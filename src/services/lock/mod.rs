@@ -54,6 +54,7 @@
 pub mod client;
 mod machine;
 pub mod messages;
+#[doc(hidden)]
 pub mod names;
 
 pub use machine::{Locks, TOLD_MAX};

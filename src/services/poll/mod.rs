@@ -93,7 +93,9 @@ pub mod client;
 mod machine;
 pub mod messages;
 mod record;
+#[doc(hidden)]
 pub mod roles;
+#[doc(hidden)]
 pub mod supervisor;
 
 pub use machine::Polls;

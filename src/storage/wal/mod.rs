@@ -11,16 +11,20 @@
 mod checkpointer;
 mod contents;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod contract;
 mod device;
+#[doc(hidden)]
 pub mod error;
 mod format;
 mod group;
 mod high_water;
+#[doc(hidden)]
 pub mod identity;
 mod journal;
 pub(crate) mod log_codec;
 mod members;
+#[doc(hidden)]
 pub mod memory;
 mod repair;
 mod restored;
@@ -40,5 +44,6 @@ pub use error::Error;
 pub use format::ClusterFacts;
 pub use identity::Identity;
 pub use memory::MemoryWal;
+#[doc(hidden)]
 pub use sled_log::fatal_line;
 pub use store::{CommitMode, Options, Recovery, Store};

@@ -30,6 +30,7 @@ mod slots;
 mod store_facts;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
 pub mod trace;
 
 pub use archives::Acknowledged;
