@@ -168,7 +168,7 @@ fn unread() -> Result<(), Failed> {
         "sim --seed 1".to_owned(),
         "sim --count 10".to_owned(),
         format!("status --replicas {address}"),
-        format!("poll status --service poll --replicas {address}"),
+        format!("poll status --service poll --replicas {address} --connect-timeout 200ms"),
         "--help".to_owned(),
         "status --help".to_owned(),
     ] {

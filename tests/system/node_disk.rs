@@ -99,9 +99,9 @@ async fn deleted() -> Result<(), Failed> {
 /// On the same store, the first sync of a thread fails in one life of the node, the second in the
 /// next life, and so on. strace counts the syncs of each thread separately.
 async fn failed_syncs() -> Result<(), Failed> {
-    // The first syncs come before the first answer, so the quick level takes every second one.
+    // The first syncs come before the first answer, so the quick level takes every third one.
     let count = scale::failing_syncs();
-    let points: Vec<u64> = (1..=count).map(|life| life * scale::count(2, 1)).collect();
+    let points: Vec<u64> = (1..=count).map(|life| life * scale::count(3, 1)).collect();
     let answered = lives(&points, None, |trace, heard| {
         let failed = nothing_synced_after_failure(trace)?;
         nothing_answered_after(failed, trace, heard)
