@@ -11,9 +11,9 @@ use std::fs;
 use std::path::Path;
 
 use indelible::apps::demo::proof;
-use indelible::apps::demo::storm::Storm;
 use indelible::paxos::{Ballot, Command as Value, Incarnation, NodeId, Record, Run, Slot, Wal};
 use indelible::storage::wal::Store;
+use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 use serde_json::Value as Json;
 

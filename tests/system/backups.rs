@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indelible::apps::demo::proof;
-use indelible::apps::demo::storm::Storm;
 use indelible::cluster::Service;
 use indelible::paxos::{NodeId, Slot};
 use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
+use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
 use crate::history::{PACE, Teller};

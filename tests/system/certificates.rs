@@ -7,9 +7,9 @@
 
 use std::fs;
 
-use indelible::apps::demo::storm::Storm;
 use indelible::net::tls::{self, Mode, Tls};
 use indelible::paxos::NodeId;
+use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -13,10 +13,9 @@ use indelible::services::chat::Message;
 use indelible::storage::wal::Store;
 use indelible::tools::local::Rig;
 use indelible::wire::client::NodeStatus;
-use libtest_mimic::{Failed, Trial};
+use libtest_mimic::Failed;
 
-pub(crate) use crate::support::{PATIENCE, PROGRAM};
-use crate::support::{options, until};
+use crate::support::{PATIENCE, until};
 
 /// A pace at which a snapshot is always being written.
 pub(crate) const PACE: [&str; 2] = ["--snapshot-slots=50", "--margin-slots=20"];
@@ -26,36 +25,6 @@ const MARGIN_SLOTS: u64 = 20;
 
 /// The size of a long message. About eight of them fit into one chunk of a transfer.
 const LONG_BYTES: usize = 32 << 10;
-
-/// Returns a trial that needs only a runtime.
-pub(crate) fn trial<F: Future<Output = Result<(), Failed>>>(
-    name: &str,
-    play: impl FnOnce() -> F + Send + 'static,
-) -> Trial {
-    Trial::test(name, move || run(play()))
-}
-
-/// Runs a play beside other trials.
-pub(crate) fn run(play: impl Future<Output = Result<(), Failed>>) -> Result<(), Failed> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(play)
-}
-
-/// Starts a cluster with the pace [`PACE`], and waits until it is ready.
-pub(crate) async fn rig(nodes: u16, data: &Path) -> Result<Rig, Failed> {
-    let mut rig = format(nodes, data)?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
-    Ok(rig)
-}
-
-/// Creates a cluster with the pace [`PACE`], and starts none of its nodes.
-pub(crate) fn format(nodes: u16, data: &Path) -> Result<Rig, Failed> {
-    let mut rig =
-        Rig::format(indelible::tools::local::Options { data: data.to_owned(), ..options(nodes) })?;
-    rig.set_flags(&PACE);
-    Ok(rig)
-}
 
 /// A client that sends many messages.
 pub(crate) struct Teller {

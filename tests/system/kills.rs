@@ -11,8 +11,8 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use indelible::apps::demo::storm::Storm;
 use indelible::paxos::NodeId;
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Rig;
 use libtest_mimic::{Failed, Trial};
 

@@ -213,7 +213,7 @@ fn tests() -> Vec<Trial> {
         logs::tests(),
         loss::tests(),
         master::tests(),
-        membership::trials(),
+        membership::tests(),
         members::tests(),
         process_faults::tests(),
         monitoring::tests(),

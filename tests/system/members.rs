@@ -12,14 +12,14 @@ use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use indelible::apps::demo::storm::{Acknowledgement, Storm};
 use indelible::paxos::NodeId;
+use indelible::tools::load::storm::{Acknowledgement, Storm};
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use tokio::time::sleep;
 
 use crate::scale;
-use crate::support::exit::{CONFIG, UNAVAILABLE};
+use crate::support::exit::CONFIG;
 use crate::support::{Child, PATIENCE, Run, TestCluster, block_on, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -158,7 +158,7 @@ async fn longest_waits(
     let mut join_took = Duration::ZERO;
     for round in 0..changes() {
         let _ = storm.take_longest();
-        let line = members.command("handover").await?;
+        let line = members.rig.when_available("handover").await?.success()?;
         let leader = line.split(' ').nth(1).and_then(|id| id.parse().ok()).ok_or(line)?;
         let wait = async || {
             storm.next(PATIENCE).await.ok_or("no answer")?;
@@ -248,17 +248,6 @@ impl Members {
         Ok(())
     }
 
-    /// Runs a command, again and again while it changes nothing at present, and returns its output.
-    async fn command(&self, line: &str) -> Result<String, Failed> {
-        let mut last = String::new();
-        let ended = until(line, async || {
-            let output = self.rig.command(line).run_async().await?;
-            last.clone_from(&output.err);
-            Ok((output.status != UNAVAILABLE).then_some(output))
-        });
-        ended.await.map_err(|failed| format!("{failed:?}: {last}"))?.success()
-    }
-
     fn kill(&mut self, id: u16) {
         self.nodes.remove(&id);
     }
@@ -298,11 +287,11 @@ impl Members {
     }
 
     async fn remove(&mut self, id: u16, with_kill: bool) -> Result<(), Failed> {
-        self.command("members --write present.toml").await?;
+        self.rig.when_available("members --write present.toml").await?.success()?;
         if with_kill {
             self.disturb().await?;
         }
-        let lines = self.command(&format!("remove {id}")).await?;
+        let lines = self.rig.when_available(&format!("remove {id}")).await?.success()?;
         assert!(lines.ends_with(&format!("Machine {id} may be switched off\n")), "{lines}");
         self.present.retain(|present| *present != id);
         let ended = self.nodes.get_mut(&id).ok_or("no such node")?.ended().await?;

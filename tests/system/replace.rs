@@ -12,17 +12,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use indelible::apps::demo::storm::Storm;
 use indelible::paxos::{NodeId, Wal};
 use indelible::storage::wal::Store;
-use indelible::tools::local::Rig;
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::history::{self, PACE, Teller};
-pub(crate) use crate::support::exit::DISK;
-use crate::support::exit::{CONFIG, EXISTS, USAGE};
-use crate::support::{PATIENCE, Run, TestCluster, test};
+use crate::support::exit::{CONFIG, DISK, EXISTS, USAGE};
+use crate::support::{PATIENCE, Run, TestCluster, test, until};
 use crate::{ending, run, scale};
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -288,56 +286,25 @@ async fn flipped() -> Result<(), Failed> {
 
 /// Waits until a member votes, or replaces it if it refuses its store. Returns true if replaced.
 /// The leader's report can stop a member that has just begun to vote.
-pub(crate) async fn heals(rig: &mut Rig, node: NodeId) -> Result<bool, Failed> {
-    let until = Instant::now() + PATIENCE;
-    while rig.is_alive(node) {
+pub(crate) async fn heals(rig: &mut TestCluster, node: NodeId) -> Result<bool, Failed> {
+    let is_refused = until("the node votes or ends", async || {
         if rig.status(node).await.is_some_and(|status| status.votes) {
             tokio::time::sleep(REPORT_TIME).await;
             if rig.status(node).await.is_some_and(|status| status.votes) {
-                return Ok(false);
+                return Ok(Some(false));
             }
         }
-        if Instant::now() > until {
-            return Err(format!("it waits for ever:\n{}", tail(&rig.log(node))).into());
-        }
-        pause(10).await;
+        Ok((!rig.is_alive(node)).then_some(true))
+    });
+    if !is_refused.await.map_err(|failed| rig.with_log(node, &failed))? {
+        return Ok(false);
     }
-    let (status, line) = ended(rig, node).await?;
+    let (status, line) = rig.wait_for_exit(node).await?;
     assert_eq!(status, DISK, "{line}");
     rig.wipe(node)?;
     rig.replace(node)?;
-    votes(rig, node).await?;
+    rig.wait_for_vote(node).await?;
     Ok(true)
-}
-
-pub(crate) async fn votes(rig: &mut Rig, node: NodeId) -> Result<(), Failed> {
-    let until = Instant::now() + PATIENCE;
-    while Instant::now() < until && rig.is_alive(node) {
-        if rig.status(node).await.is_some_and(|status| status.votes) {
-            return Ok(());
-        }
-        pause(10).await;
-    }
-    Err(format!("node {node} does not vote:\n{}", tail(&rig.log(node))).into())
-}
-
-/// Waits until a member's process has ended. Returns its exit status and the last line of its log.
-pub(crate) async fn ended(rig: &mut Rig, node: NodeId) -> Result<(i32, String), Failed> {
-    let until = Instant::now() + PATIENCE;
-    while rig.is_alive(node) {
-        if Instant::now() > until {
-            return Err(format!("node {node} goes on:\n{}", tail(&rig.log(node))).into());
-        }
-        pause(10).await;
-    }
-    let status = rig.ended(node).and_then(|status| status.code());
-    let line = rig.log(node).lines().last().unwrap_or_default().to_owned();
-    Ok((status.ok_or("it was killed")?, line))
-}
-
-fn tail(log: &str) -> String {
-    let lines: Vec<&str> = log.lines().collect();
-    lines[lines.len().saturating_sub(20)..].join("\n")
 }
 
 /// An impossible replacement is refused before anything is created.

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use indelible::apps::demo::storm::Storm;
 use indelible::cluster::ELECTION_DEFAULT;
 use indelible::paxos::NodeId;
+use indelible::tools::load::storm::Storm;
 use indelible::wire::client::NodeStatus;
 use libtest_mimic::{Failed, Trial};
 use tokio::time::sleep;

@@ -15,8 +15,7 @@ use std::time::{Duration, Instant};
 use libtest_mimic::Failed;
 
 use crate::processes::{Process, survivors};
-use crate::support::{Child, Run, indelible};
-pub(crate) use crate::support::{data, entries};
+use crate::support::{Child, Run, data, entries, indelible};
 
 /// The time within which processes must end after their parent has ended.
 const GOING: Duration = Duration::from_secs(20);

@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use fastrand::Rng;
-use indelible::apps::demo::storm::Storm;
 use indelible::node::trace::Line;
 use indelible::paxos::{Incarnation, NodeId};
 use indelible::sim::{self, Scenario, Sinks};
 use indelible::tools::audit::trace::Replay;
+use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::{PATIENCE, Run, TestCluster, exit, test, until};

@@ -19,8 +19,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use indelible::apps::demo::proof;
-use indelible::apps::demo::storm::Storm;
 use indelible::paxos::{NodeId, Slot};
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Options;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use indelible::apps::demo::storm::Storm;
 use indelible::cluster::Service;
 use indelible::services::chat::Message;
 use indelible::services::lock::client::{LockClient, Terms};
 use indelible::tools::backup::Reader;
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::ports::Ports;
 use indelible::{Client, Cluster, NodeId};
 use libtest_mimic::{Failed, Trial};

@@ -1,79 +1,42 @@
 //! Tests of majorities around a reconfiguration: a bare majority goes on and can change the
 //! members, and a majority of outdated stores stops.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-use indelible::local::ports::Ports;
-use indelible::local::process::{Output, Process};
-use indelible::local::rig::Rig;
 use indelible::paxos::NodeId;
+use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
-use tokio::process::Command;
-use tokio::time::sleep;
 
-use super::{UNAVAILABLE, indelible, told};
-use crate::history::{self, PATIENCE, PROGRAM, Teller};
-use crate::{replace, run};
+use super::output;
+use crate::history::{PACE, Teller};
+use crate::support::exit::DISK;
+use crate::support::{Child, TestCluster, test};
 
-pub(super) fn trials() -> Vec<Trial> {
+pub(super) fn tests() -> Vec<Trial> {
     vec![
-        history::trial("membership::a_member_that_missed_changes_completes_a_majority", missed),
-        history::trial("membership::two_dead_members_of_five_are_removed", two_dead),
-        history::trial("membership::outdated_stores_stop_at_the_first_contact", fork),
+        test("membership::a_member_that_missed_changes_completes_a_majority", missed),
+        test("membership::two_dead_members_of_five_are_removed", two_dead),
+        test("membership::outdated_stores_stop_at_the_first_contact", fork),
     ]
 }
 
-/// The exit status of a node whose store must not be used any more.
-const DISK: i32 = 74;
+/// The node that joins a cluster of three.
+const JOINER: NodeId = NodeId(3);
 
-/// Node 3, which joins a cluster of three.
-struct Joiner {
-    file: PathBuf,
-    data: PathBuf,
-    ports: Ports,
+/// Starts [`JOINER`] with this command, at the first of these ports.
+fn start(rig: &TestCluster, line: &str, ports: &Ports) -> Result<Child, Failed> {
+    let address = format!("--address=127.0.0.1:{}", ports.port(0));
+    rig.spawn(JOINER, rig.on_store(JOINER, line).arg(address))
 }
 
-impl Joiner {
-    fn new(rig: &Rig, data: &Path) -> Result<Joiner, Failed> {
-        Ok(Joiner { file: rig.cluster_file(), data: data.to_owned(), ports: Ports::reserve(1)? })
-    }
-
-    fn start(&self, words: &[&str]) -> Result<Process, Failed> {
-        let mut args: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        args.push(format!("--cluster-file={}", self.file.display()));
-        args.push(format!("--store={}", self.data.join("joiner").display()));
-        args.push(format!("--address=127.0.0.1:{}", self.ports.port(0)));
-        Ok(Process::spawn(PROGRAM.as_ref(), args, Output::Nowhere, &self.data.join("joiner.log"))?)
-    }
-
-    /// Joins, and waits until the node votes.
-    async fn join(&self) -> Result<Process, Failed> {
-        let process = self.start(&["join", "3", "--ballast=0"])?;
-        let until = Instant::now() + PATIENCE;
-        loop {
-            let log = fs::read_to_string(self.data.join("joiner.log"))?;
-            if log.contains("this node votes from slot ") {
-                return Ok(process);
-            }
-            assert!(Instant::now() < until, "{log}");
-            sleep(Duration::from_millis(20)).await;
-        }
-    }
+/// Lets [`JOINER`] join, and waits until it votes.
+async fn join(rig: &TestCluster, ports: &Ports) -> Result<Child, Failed> {
+    let node = start(rig, "join 3 --ballast=0", ports)?;
+    rig.wait_for_log(JOINER, "this node votes from slot ").await?;
+    Ok(node)
 }
 
 /// Removes a member, and retries while the cluster is not ready for that. Returns the advice.
-async fn remove(file: &Path, id: &str) -> Result<String, Failed> {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        let output = indelible(file, &["remove", id]).await?;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() {
-            return Ok(said);
-        }
-        assert!(output.status.code() == Some(UNAVAILABLE) && Instant::now() < until, "{said}");
-    }
+async fn remove(rig: &TestCluster, id: u16) -> Result<String, Failed> {
+    Ok(rig.when_available(&format!("remove {id}")).await?.fails(0, "")?.err)
 }
 
 /// Node 2 is down while 3 joins and 0 is removed. Then 1 dies, and 2 returns.
@@ -81,13 +44,12 @@ async fn remove(file: &Path, id: &str) -> Result<String, Failed> {
 /// Fails if a node that waits for its rollback check ignores the canvass of a node that it does not
 /// know.
 async fn missed() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = history::rig(3, data.path()).await?;
+    let mut rig = TestCluster::running(3, &PACE).await?;
     Teller::new(&rig).say(1, 16).await?;
     rig.kill(NodeId(2));
-    let joiner = Joiner::new(&rig, data.path())?;
-    let _running = joiner.join().await?;
-    remove(&rig.cluster_file(), "0").await?;
+    let ports = Ports::reserve(1)?;
+    let _running = join(&rig, &ports).await?;
+    remove(&rig, 0).await?;
     rig.kill_all(&[NodeId(0), NodeId(1)]);
     rig.start(NodeId(2))?;
     Teller::new(&rig).say(1, 16).await
@@ -95,14 +57,13 @@ async fn missed() -> Result<(), Failed> {
 
 /// Fails if a member that has not connected since the leader started blocks the first change.
 async fn two_dead() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = history::rig(5, data.path()).await?;
+    let mut rig = TestCluster::running(5, &PACE).await?;
     Teller::new(&rig).say(1, 16).await?;
     rig.kill_all(&[0, 1, 2, 3, 4].map(NodeId));
     (0..3).try_for_each(|id| rig.start(NodeId(id)))?;
     Teller::new(&rig).say(1, 16).await?;
-    remove(&rig.cluster_file(), "3").await?;
-    remove(&rig.cluster_file(), "4").await?;
+    remove(&rig, 3).await?;
+    remove(&rig, 4).await?;
     rig.kill(NodeId(0));
     Teller::new(&rig).say(1, 16).await
 }
@@ -112,17 +73,15 @@ async fn two_dead() -> Result<(), Failed> {
 ///
 /// Fails if the two go on, if a member learns their lines, or if `remove` does not advise wiping.
 async fn fork() -> Result<(), Failed> {
-    let data = run::data()?;
-    let mut rig = history::rig(3, data.path()).await?;
-    let (file, [zero, one, two]) = (rig.cluster_file(), [0, 1, 2].map(NodeId));
+    let mut rig = TestCluster::running(3, &PACE).await?;
+    let [zero, one, two] = [0, 1, 2].map(NodeId);
     Teller::new(&rig).say(1, 16).await?;
     rig.kill_all(&[zero, one]);
-    let image = data.path().join("image");
-    assert!(Command::new("cp").arg("-a").arg(rig.store(one)).arg(&image).status().await?.success());
+    rig.keep_copy(one)?;
     rig.start(one)?;
-    let joiner = Joiner::new(&rig, data.path())?;
-    let running = joiner.join().await?;
-    let advice = remove(&file, "0").await?;
+    let ports = Ports::reserve(1)?;
+    let running = join(&rig, &ports).await?;
+    let advice = remove(&rig, 0).await?;
     assert!(advice.contains("Wipe the store of node 0"), "{advice}");
     // Nodes 2 and 3 have all slots once they have decided one without node 1.
     rig.kill(one);
@@ -130,18 +89,18 @@ async fn fork() -> Result<(), Failed> {
     rig.kill(two);
     drop(running);
 
-    fs::remove_dir_all(rig.store(one))?;
-    fs::rename(&image, rig.store(one))?;
+    rig.roll_back(one)?;
     [zero, one].into_iter().try_for_each(|node| rig.start(node))?;
-    Teller::new(&rig).say(30, 32).await?;
+    // A session of this process would start from the later members, which lack node 0.
+    rig.send(&"outdated\n".repeat(30))?;
 
     rig.start(two)?;
-    let _running = joiner.start(&["node", "--id=3"])?;
-    let (status, line) = replace::ended(&mut rig, one).await?;
+    let _running = start(&rig, "node --id=3", &ports)?;
+    let (status, line) = rig.wait_for_exit(one).await?;
     assert!(status == DISK && line.contains("`indelible replace 1 "), "{status}: {line}");
-    replace::ended(&mut rig, zero).await?;
+    rig.wait_for_exit(zero).await?;
     Teller::new(&rig).say(1, 16).await?;
-    let room = told(&file, &["chat", "--name", "ann"]).await?;
+    let room = output(&rig, "chat --name ann").await?;
     assert_eq!(room.lines().count(), 3, "{room}");
     Ok(())
 }

@@ -10,7 +10,7 @@ use indelible::paxos::NodeId;
 use indelible::tools::local::{Options, Rig};
 use libtest_mimic::Failed;
 
-use super::{Child, PATIENCE, PROGRAM, Run, indelible, until};
+use super::{Child, Output, PATIENCE, PROGRAM, Run, exit, indelible, until};
 
 /// The number of log lines that a failure quotes.
 const LOG_TAIL_LINES: usize = 20;
@@ -132,6 +132,17 @@ impl TestCluster {
     pub(crate) fn spawn(&self, node: NodeId, command: &mut Command) -> Result<Child, Failed> {
         let log = self.store(node).with_extension("log");
         command.stderr(File::options().create(true).append(true).open(log)?).start_tied()
+    }
+
+    /// Runs a command, again and again while the cluster is unavailable for it.
+    pub(crate) async fn when_available(&self, line: &str) -> Result<Output, Failed> {
+        let mut last = String::new();
+        let ended = until(line, async || {
+            let output = self.command(line).run_async().await?;
+            last.clone_from(&output.err);
+            Ok((output.status != exit::UNAVAILABLE).then_some(output))
+        });
+        ended.await.map_err(|failed| format!("{failed:?}: {last}").into())
     }
 
     /// Sends lines as `ann`, and returns the whole chat after they are decided.
