@@ -26,7 +26,7 @@ use crate::support::{Child, PATIENCE, TestCluster, command, test, until};
 
 #[path = "../../examples/kv.rs"]
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "a program, used in parts here")]
-mod example;
+pub(crate) mod example;
 
 use example::{Kv, read, write};
 

@@ -173,6 +173,7 @@ fn play(name: &str, rest: &[String]) -> ExitCode {
         .iter()
         .chain(hosts::ROLES)
         .chain(kv::ROLES)
+        .chain(library::ROLES)
         .chain(lock_command::ROLES)
         .chain(names::ROLES)
         .chain(pages::ROLES)
