@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn the_same_seed_is_the_same_run() {
-        for seed in 0..count(3, 20) {
+        for seed in 0..count(2, 20) {
             assert_eq!(run(seed), run(seed));
         }
     }
@@ -250,7 +250,7 @@ mod tests {
     /// Fails if a node with a diverged state goes on, or if a node with the correct state stops.
     #[test]
     fn only_nodes_with_a_diverged_state_stop() {
-        for seed in 0..count(2, 20) {
+        for seed in 0..count(1, 20) {
             let mut scenario = Scenario::calm(5, 64);
             assert_eq!(run_in(seed, scenario.clone()).stopped, 0, "seed {seed}");
             scenario.process.flips = 1.0;

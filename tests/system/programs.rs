@@ -2,8 +2,8 @@
 //!
 //! Red as soon as a name, an argument or a field that they use is gone, or does something else.
 
-use indelible::local::ports::Ports;
 use indelible::node::Pace;
+use indelible::tools::local::ports::Ports;
 use indelible::{Client, Cluster, NodeId, Storage, server};
 use libtest_mimic::{Failed, Trial};
 

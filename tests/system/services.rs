@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use indelible::local::ports::Ports;
+use indelible::tools::local::ports::Ports;
 use indelible::{Archive, Client, Cluster, Context, NodeId, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
 use tokio::time::timeout;

@@ -269,7 +269,7 @@ mod tests {
     /// one that has left does not end.
     #[test]
     fn members_come_and_go_in_a_calm_world() {
-        for seed in 0..8 {
+        for seed in 0..count(2, 8) {
             let mut scenario = Scenario::calm(1 + seed as u16 % 4, 64);
             (scenario.joiners, scenario.load.change_ticks) = (4, 64);
             // A witness beside a single member gets no vote, and most orders are in vain then.

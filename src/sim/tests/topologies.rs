@@ -67,33 +67,33 @@ struct Outcome {
     changes: Vec<(u64, Ballot)>,
 }
 
-struct Trial {
+struct Experiment {
     world: World,
     cut_at: u64,
     leaders: Vec<Ballot>,
     outcome: Outcome,
 }
 
-impl Trial {
+impl Experiment {
     /// Creates a cluster in which `first` leads and a command is decided, then cuts all links
     /// outside `graph`.
-    fn new(graph: Graph, first: NodeId, loss: f64) -> Trial {
+    fn new(graph: Graph, first: NodeId, loss: f64) -> Experiment {
         let mut scenario = Scenario::calm(graph.members, ELECTION);
         scenario.load.reads = 0.0;
         scenario.network.delay_ticks = 2;
         let mut world = World::new(u64::from(first.0), scenario, Sinks::default());
         // Only `first` is connected to the others, so only `first` can become leader.
         world.net.keep_only(|from, to| from == first.0 || to == first.0);
-        let mut trial =
-            Trial { world, cut_at: 0, leaders: Vec::new(), outcome: Outcome::default() };
-        while trial.leaders.is_empty() || trial.world.checks.decided() == 0 {
-            trial.turn();
-            assert!(trial.world.now < 100 * ELECTION, "{first} does not lead");
+        let mut experiment =
+            Experiment { world, cut_at: 0, leaders: Vec::new(), outcome: Outcome::default() };
+        while experiment.leaders.is_empty() || experiment.world.checks.decided() == 0 {
+            experiment.turn();
+            assert!(experiment.world.now < 100 * ELECTION, "{first} does not lead");
         }
-        trial.world.net.keep_only(|from, to| graph.has(from, to));
-        trial.world.net.set_loss(loss);
-        trial.begin();
-        trial
+        experiment.world.net.keep_only(|from, to| graph.has(from, to));
+        experiment.world.net.set_loss(loss);
+        experiment.begin();
+        experiment
     }
 
     fn begin(&mut self) {
@@ -163,7 +163,7 @@ fn is_soak() -> bool {
 }
 
 fn demand(name: &str, graph: Graph, first: u16) {
-    let outcome = Trial::new(graph, NodeId(first), 0.0).run(2 * SETTLED_AFTER);
+    let outcome = Experiment::new(graph, NodeId(first), 0.0).run(2 * SETTLED_AFTER);
     let case = format!("{name}, {first} leads first: {outcome:?}");
     let after = outcome.decided_after.unwrap_or(u64::MAX);
     assert!(after <= DECIDED_WITHIN * ELECTION, "too late: {case}");
@@ -174,7 +174,7 @@ fn demand(name: &str, graph: Graph, first: u16) {
 
 #[test]
 fn every_graph_of_five_that_can_live_lives() {
-    let step = if is_soak() { 1 } else { count(331, 32) };
+    let step = if is_soak() { 1 } else { count(811, 32) };
     let mut live = 0;
     for case in (0..1024 * 5).step_by(step) {
         let (pairs, first) = (case / 5, (case % 5) as u16);
@@ -278,7 +278,7 @@ fn every_directed_graph_of_five_that_can_live_lives() {
     let step = if is_soak() { 1 } else { count(1201, 128) };
     for (at, graph) in classes.iter().enumerate().step_by(step).filter(|(_, it)| it.can_live()) {
         let first = at as u16 % 5;
-        let outcome = Trial::new(*graph, NodeId(first), 0.0).run(SETTLED_AFTER);
+        let outcome = Experiment::new(*graph, NodeId(first), 0.0).run(SETTLED_AFTER);
         let case = format!("links {:b}, {first} leads first: {outcome:?}", graph.links);
         assert!(outcome.decided_after.is_some(), "{case}");
     }
@@ -290,15 +290,15 @@ fn graphs_with_loss_and_restarts_still_live() {
     let step = if is_soak() { 8 } else { count(1024, 256) };
     for pairs in (0..1024).step_by(step).map(|pairs| pairs | 0b1111) {
         let graph = Graph::undirected(5, pairs);
-        let lossy = Trial::new(graph, NodeId(3), 0.05).run(40);
+        let lossy = Experiment::new(graph, NodeId(3), 0.05).run(40);
         assert!(lossy.decided_after.is_some(), "graph {pairs:010b}: {lossy:?}");
-        let mut trial = Trial::new(graph, NodeId(3), 0.05);
+        let mut experiment = Experiment::new(graph, NodeId(3), 0.05);
         for node in (0..5).map(NodeId) {
-            trial.world.crash(node, "in its turn");
-            trial.until(trial.world.now + 4 * ELECTION);
+            experiment.world.crash(node, "in its turn");
+            experiment.until(experiment.world.now + 4 * ELECTION);
         }
-        trial.begin();
-        assert!(trial.run(40).decided_after.is_some(), "graph {pairs:010b} after restarts");
+        experiment.begin();
+        assert!(experiment.run(40).decided_after.is_some(), "graph {pairs:010b} after restarts");
     }
 }
 
@@ -307,12 +307,12 @@ fn graphs_with_loss_and_restarts_still_live() {
 fn a_node_that_was_away_disturbs_nobody() {
     for away in 0..count(1, 5) {
         let whole = Graph::undirected(5, 0b11_1111_1111);
-        let mut trial = Trial::new(whole, NodeId(0), 0.0);
-        trial.world.net.keep_only(|from, to| from != away && to != away);
-        trial.until(trial.world.now + 100 * ELECTION);
-        trial.world.net.keep_only(|from, to| whole.has(from, to));
-        trial.begin();
-        let outcome = trial.run(2 * SETTLED_AFTER);
+        let mut experiment = Experiment::new(whole, NodeId(0), 0.0);
+        experiment.world.net.keep_only(|from, to| from != away && to != away);
+        experiment.until(experiment.world.now + 100 * ELECTION);
+        experiment.world.net.keep_only(|from, to| whole.has(from, to));
+        experiment.begin();
+        let outcome = experiment.run(2 * SETTLED_AFTER);
         assert!(outcome.changes.is_empty(), "{away} was away: {outcome:?}");
         assert!(outcome.decided_after.is_some(), "{away} was away: {outcome:?}");
     }

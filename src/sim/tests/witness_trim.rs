@@ -111,7 +111,7 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
         let (trimmed, mark) = held(&world);
         assert!(mark.since(trimmed) < HELD_MAX, "seed {seed}: the log holds {trimmed}..{mark}");
         let witness = world.machine(WITNESS);
-        let kept = witness.archive.kept().expect("a simulated shelf can be read");
+        let kept = witness.archive.kept().expect("a simulated archive can be read");
         let applied = witness.node.as_ref().map(crate::sim::world::machine::Running::applied);
         assert_eq!((kept.len(), applied), (0, Some(Slot(0))), "seed {seed}");
         let report = world.judge();
@@ -123,7 +123,7 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
 #[test]
 fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
     let mut judged = 0;
-    for seed in 0..count(2, 10) {
+    for seed in 0..count(4, 10) {
         let mut world = well(seed);
         // The clients finish, and the last snapshots become durable.
         world.calm();

@@ -1,4 +1,4 @@
-//! Tests of damage in the middle of a log: mended if all lost data is decided, refused otherwise.
+//! Tests of damage in the middle of a log: repaired if all lost data is decided, refused otherwise.
 
 use super::{Case, ballot, gone, slots, state};
 use crate::paxos::testing::command;
@@ -35,10 +35,10 @@ fn what_is_known_to_be_decided_is_done_without() {
     let commits = decided(0..20);
     for places in [&[3][..], &[0], &[3, 4, 9], &[0, 1, 2, 17]] {
         let case = spoilt(&commits, places);
-        let mut store = case.open().expect("mended");
+        let mut store = case.open().expect("repaired");
         assert_eq!(store.recovery().lost, places.len() as u64);
         let (found, whole) = (store.load().expect("loads"), state(&commits));
-        assert!(found.is_mended(&whole), "{found:?}");
+        assert!(found.is_repaired(&whole), "{found:?}");
         // The lost commit also held the mark that decided the slot before it.
         let first = Slot(places[0].saturating_sub(1));
         assert_eq!(found.known(), first, "from there on it asks others");
@@ -98,7 +98,7 @@ fn what_only_this_node_knew_is_refused() {
 fn a_lost_promise_is_the_high_water_files() {
     let mut commits = decided(0..20);
     commits[5].push(Record::Promised(ballot(9, 1)));
-    let mut store = spoilt(&commits, &[5]).open().expect("mended");
+    let mut store = spoilt(&commits, &[5]).open().expect("repaired");
     assert_eq!(store.load().expect("loads").promised(), Some(ballot(9, 1)));
 }
 
@@ -112,7 +112,7 @@ fn a_lost_acceptance_leaves_its_ballot() {
     commits[6] = vec![Record::Accepted(run(ballot(4, 1)))];
     commits.truncate(7);
     commits.push(vec![Record::Decided(Slot(6))]);
-    let mut store = spoilt(&commits, &[6]).open().expect("mended");
+    let mut store = spoilt(&commits, &[6]).open().expect("repaired");
     let chain = store.load().expect("loads").chain().expect("a chain");
     assert_eq!((chain.ballot, chain.from, chain.end), (ballot(4, 1), Slot(6), Slot(6)));
 }
@@ -128,17 +128,17 @@ fn an_older_vote_does_not_stand_in_for_a_lost_one() {
     let mut commits = decided(0..5);
     commits.push(vec![Record::Decided(Slot(5))]);
     commits.extend([run(2, Command::Noop), run(3, command(1)), vec![Record::Decided(Slot(6))]]);
-    let mut store = spoilt(&commits, &[7]).open().expect("mended");
+    let mut store = spoilt(&commits, &[7]).open().expect("repaired");
     let found = store.load().expect("loads");
     assert_eq!((found.vote(Slot(5)), found.known(), found.mark()), (None, Slot(5), Slot(6)));
 }
 
-/// Checks that a mended log continues, is mended again at the next start, and healed by a trim.
+/// Checks that a repaired log continues, is repaired again at the next start, and healed by a trim.
 #[test]
-fn a_mended_log_goes_on() {
+fn a_repaired_log_goes_on() {
     let case = spoilt(&decided(0..20), &[3]);
     case.commit(&decided(20..25));
-    let mut store = case.open().expect("mended again");
+    let mut store = case.open().expect("repaired again");
     assert_eq!(store.recovery().lost, 1);
     let trim = store.load().expect("loads").trim(Slot(15));
     store.commit(&trim).expect("committed");
