@@ -208,8 +208,8 @@ mod tests {
     /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the
     /// lasting checks are the planted bugs in `tests/sabotage`.
     const FOUND: [(&str, u64); 14] = [
-        ("a leader that fills its holes keeps requests that another has decided", 368),
-        ("a leader that was deposed says that a session is gone", 1411),
+        ("a leader that fills its holes keeps requests that another has decided", 680),
+        ("a leader that was deposed says that a session is gone", 252),
         ("an answer to an earlier life of a node counts, which has forgotten since", 15368),
         ("who learns of two changes at once ignores the stores in the second", 39),
         ("a replaced store that was removed while it was away runs on", 3086),
