@@ -7,8 +7,8 @@
 //! The tests fail if hashes are not compared, if a part of the state is not in the hash, if a node
 //! stops without a message, or if a restarted node trusts a wrong snapshot.
 
-use indelible::apps::demo::storm::Storm;
 use indelible::paxos::NodeId;
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Options;
 use libtest_mimic::{Failed, Trial};
 

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use fastrand::Rng;
-use indelible::apps::demo::storm::Storm;
 use indelible::paxos::{NodeId, Slot, Wal};
 use indelible::storage::wal::Store;
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Rig;
 use libtest_mimic::{Failed, Trial};
 

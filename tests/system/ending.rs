@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use indelible::apps::demo::proof;
-use indelible::apps::demo::storm::{Acknowledgement, Storm};
+use indelible::tools::load::storm::{Acknowledgement, Storm};
 use indelible::tools::local::Rig;
 use libtest_mimic::Failed;
 

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use indelible::apps::demo::storm::Storm;
 use indelible::paxos::{NodeId, Slot};
+use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
 use crate::history::{self, Teller};

@@ -10,9 +10,9 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use indelible::apps::demo::storm::Storm;
 use indelible::client::{Client, Probe};
 use indelible::paxos::ClientId;
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Rig;
 use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};

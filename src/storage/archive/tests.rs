@@ -36,7 +36,7 @@ impl Case {
     /// Creates an archive with `count` entries and a snapshot at its end.
     fn kept(count: u64) -> Case {
         let case = Case::fresh();
-        append_and_keep(&mut case.shelf(), 0..count);
+        append_and_keep(&mut case.open_archive(), 0..count);
         case
     }
 
@@ -48,7 +48,7 @@ impl Case {
         DiskArchive::with_segments(self.folder.path(), fingerprint, SEGMENT_BYTES)
     }
 
-    fn shelf(&self) -> DiskArchive {
+    fn open_archive(&self) -> DiskArchive {
         self.open().expect("opens")
     }
 
@@ -94,10 +94,10 @@ fn entries(numbers: std::ops::Range<u64>) -> Vec<(Slot, Bytes)> {
 }
 
 /// Appends entries, and stores a snapshot at the end of the archive that names the extent.
-fn append_and_keep(shelf: &mut DiskArchive, numbers: std::ops::Range<u64>) {
-    shelf.append(&entries(numbers)).expect("appended");
-    let extent = shelf.extent();
-    shelf.keep(extent.end, extent, &state(extent)).expect("kept");
+fn append_and_keep(archive: &mut DiskArchive, numbers: std::ops::Range<u64>) {
+    archive.append(&entries(numbers)).expect("appended");
+    let extent = archive.extent();
+    archive.keep(extent.end, extent, &state(extent)).expect("kept");
 }
 
 fn state(extent: Extent) -> Bytes {
@@ -111,9 +111,9 @@ fn extent(count: u64) -> Extent {
 
 /// Asserts that the archive holds exactly the first `count` entries.
 #[track_caller]
-fn assert_holds(shelf: &DiskArchive, count: u64) {
-    assert_eq!(shelf.extent(), extent(count));
-    assert_eq!(shelf.page(Slot(0), usize::MAX).expect("read"), entries(0..count));
+fn assert_holds(archive: &DiskArchive, count: u64) {
+    assert_eq!(archive.extent(), extent(count));
+    assert_eq!(archive.page(Slot(0), usize::MAX).expect("read"), entries(0..count));
 }
 
 /// Fails if the disk violates the common contract, if a page is wrong at a segment border, or if
@@ -136,9 +136,9 @@ fn the_disk_keeps_the_contract() {
 #[test]
 fn the_files_are_as_they_were() {
     let case = Case::fresh();
-    let mut shelf = case.shelf();
-    shelf.append(&entries(0..1)).expect("appended");
-    shelf.keep(Slot(9), shelf.extent(), b"state").expect("kept");
+    let mut archive = case.open_archive();
+    archive.append(&entries(0..1)).expect("appended");
+    archive.keep(Slot(9), archive.extent(), b"state").expect("kept");
     let hex = |path: PathBuf| -> String {
         let bytes = fs::read(path).expect("read");
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -173,48 +173,48 @@ fn other_segments_are_not_looked_at() {
     for other in &segments[..last] {
         fs::write(other, "").expect("emptied");
     }
-    let shelf = case.shelf();
-    assert_eq!(shelf.extent(), extent(100));
-    assert_eq!(shelf.page(entries(99..100)[0].0, 1000).expect("read"), entries(99..100));
-    damage(shelf.page(Slot(0), 1000));
+    let archive = case.open_archive();
+    assert_eq!(archive.extent(), extent(100));
+    assert_eq!(archive.page(entries(99..100)[0].0, 1000).expect("read"), entries(99..100));
+    damage(archive.page(Slot(0), 1000));
 }
 
 /// Fails if clones do not share their state: the snapshot writer would then sync nothing.
 #[test]
-fn clones_are_the_same_shelf() {
+fn clones_are_the_same_archive() {
     let case = Case::fresh();
-    let (mut shelf, mut keeper) = (case.shelf(), case.shelf());
-    let mut boxed = shelf.clone_box();
+    let (mut archive, mut keeper) = (case.open_archive(), case.open_archive());
+    let mut boxed = archive.clone_box();
     boxed.append(&entries(0..9)).expect("appended");
-    assert_holds(&shelf, 9);
-    assert_eq!(keeper.extent(), extent(0), "another shelf");
-    keeper = shelf.clone();
+    assert_holds(&archive, 9);
+    assert_eq!(keeper.extent(), extent(0), "another archive");
+    keeper = archive.clone();
     keeper.keep(Slot(30), extent(9), b"nine").expect("kept");
-    shelf.append(&entries(9..11)).expect("appended");
+    archive.append(&entries(9..11)).expect("appended");
     assert_holds(&keeper, 11);
-    drop((shelf, boxed, keeper));
-    assert_holds(&case.shelf(), 9);
+    drop((archive, boxed, keeper));
+    assert_holds(&case.open_archive(), 9);
 }
 
 /// Fails if the archive accepts writes after an error. The failed write would count as complete.
 #[test]
 fn an_error_of_the_disk_is_final() {
     let case = Case::fresh();
-    let mut shelf = case.shelf();
+    let mut archive = case.open_archive();
     fs::remove_dir(case.archive()).expect("removed");
-    let failed = shelf.append(&entries(0..3)).expect_err("there is no folder");
+    let failed = archive.append(&entries(0..3)).expect_err("there is no folder");
     assert!(matches!(failed, ArchiveError::Io { .. }), "{failed}");
     fs::create_dir(case.archive()).expect("made");
-    let after = shelf.append(&entries(3..4)).expect_err("it failed before");
+    let after = archive.append(&entries(3..4)).expect_err("it failed before");
     assert!(after.to_string().contains("it failed before"), "{after}");
-    let extent = shelf.extent();
-    assert!(shelf.clone().keep(Slot(9), extent, b"").is_err(), "nothing is kept, either");
-    assert_eq!(case.shelf().kept().expect("read"), []);
+    let extent = archive.extent();
+    assert!(archive.clone().keep(Slot(9), extent, b"").is_err(), "nothing is kept, either");
+    assert_eq!(case.open_archive().kept().expect("read"), []);
 }
 
 /// Fails if a snapshot can name archive entries that do not exist yet.
 #[test]
 #[should_panic(expected = "what a snapshot names is appended before")]
 fn a_snapshot_is_not_ahead_of_its_archive() {
-    let _ = Case::kept(5).shelf().store(Slot(100), extent(6), b"");
+    let _ = Case::kept(5).open_archive().store(Slot(100), extent(6), b"");
 }

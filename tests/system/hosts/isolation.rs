@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use indelible::apps::demo::storm::Storm;
 use indelible::client::{Client, Ticket};
 use indelible::cluster::Cluster;
 use indelible::paxos::{ClientId, NodeId, Slot};
 use indelible::services::chat::Message;
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Rig;
 use libtest_mimic::Failed;
 

@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use indelible::apps::demo::storm::Storm;
+use indelible::tools::load::storm::Storm;
 use libtest_mimic::Failed;
 
 use super::network::Hosts;

@@ -28,7 +28,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::spawn;
 use std::time::{Duration, Instant};
 
-use indelible::apps::demo::storm::Storm;
+use indelible::tools::load::storm::Storm;
 use indelible::tools::local::{Options, Rig, tied};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;

@@ -43,7 +43,7 @@ fn a_flipped_bit_in_the_last_segment_is_refused() {
         let said = case.refusal();
         assert!(names(&said, &last), "{flip}: {said}");
     });
-    super::assert_holds(&case.shelf(), 25);
+    super::assert_holds(&case.open_archive(), 25);
 }
 
 /// Fails if a page returns entries without checking them.
@@ -51,14 +51,14 @@ fn a_flipped_bit_in_the_last_segment_is_refused() {
 fn a_flipped_bit_in_an_earlier_segment_is_noticed_when_it_is_read() {
     let case = Case::kept(25);
     let first = case.segments().remove(0);
-    let shelf = case.shelf();
+    let archive = case.open_archive();
     each_flip(&first, |flip| {
-        let said = damage(shelf.page(Slot(0), usize::MAX));
+        let said = damage(archive.page(Slot(0), usize::MAX));
         assert!(names(&said, &first), "{flip}: {said}");
     });
     let said = {
         fs::write(&first, &fs::read(&first).expect("read")[..60]).expect("cut");
-        damage(shelf.page(Slot(0), usize::MAX))
+        damage(archive.page(Slot(0), usize::MAX))
     };
     let place = format!("the entry at byte {}: it is cut short", segment::HEADER_BYTES);
     assert!(said.contains(&place), "the place is said: {said}");
@@ -68,20 +68,20 @@ fn a_flipped_bit_in_an_earlier_segment_is_noticed_when_it_is_read() {
 #[test]
 fn a_damaged_snapshot_gives_way_to_the_older() {
     let case = Case::kept(5);
-    append_and_keep(&mut case.shelf(), 5..25);
+    append_and_keep(&mut case.open_archive(), 5..25);
     let [older, newer] = [extent(5), extent(25)].map(|extent| (extent.end, state(extent)));
-    assert_eq!(case.shelf().kept().expect("read"), [newer, older.clone()]);
+    assert_eq!(case.open_archive().kept().expect("read"), [newer, older.clone()]);
     let newest = case.snapshots().pop().expect("a snapshot");
     let look = |damage: &str| {
-        let shelf = case.shelf();
-        assert_eq!(shelf.kept().expect("read"), std::slice::from_ref(&older), "{damage}");
-        assert_eq!(shelf.extent(), extent(5), "{damage}");
+        let archive = case.open_archive();
+        assert_eq!(archive.kept().expect("read"), std::slice::from_ref(&older), "{damage}");
+        assert_eq!(archive.extent(), extent(5), "{damage}");
     };
     each_flip(&newest, look);
     each_length(&newest, |length| look(&format!("cut to {length} bytes")));
-    let mut shelf = case.shelf();
-    append_and_keep(&mut shelf, 5..25);
-    super::assert_holds(&shelf, 25);
+    let mut archive = case.open_archive();
+    append_and_keep(&mut archive, 5..25);
+    super::assert_holds(&archive, 25);
 }
 
 /// Fails if only the newest snapshot is tried. Lost archive entries can be rebuilt, because the log
@@ -89,15 +89,15 @@ fn a_damaged_snapshot_gives_way_to_the_older() {
 #[test]
 fn an_archive_damaged_above_the_older_snapshot_goes_back_to_it() {
     let case = Case::kept(5);
-    append_and_keep(&mut case.shelf(), 5..25);
+    append_and_keep(&mut case.open_archive(), 5..25);
     fs::remove_file(case.segments().pop().expect("a segment")).expect("removed");
-    let mut shelf = case.shelf();
-    assert_eq!(shelf.extent(), extent(5));
-    assert_eq!(shelf.kept().expect("read"), [(extent(5).end, state(extent(5)))]);
-    damage(shelf.cut(extent(25)));
-    shelf.append(&entries(5..8)).expect("appended");
-    super::assert_holds(&shelf, 8);
-    let token = shelf.keep(extent(8).end, extent(8), b"on").expect("kept");
+    let mut archive = case.open_archive();
+    assert_eq!(archive.extent(), extent(5));
+    assert_eq!(archive.kept().expect("read"), [(extent(5).end, state(extent(5)))]);
+    damage(archive.cut(extent(25)));
+    archive.append(&entries(5..8)).expect("appended");
+    super::assert_holds(&archive, 8);
+    let token = archive.keep(extent(8).end, extent(8), b"on").expect("kept");
     assert_eq!(token.map(|kept| kept.slot()), Some(extent(5).end), "not the one that was lost");
 }
 
@@ -106,15 +106,15 @@ fn an_archive_damaged_above_the_older_snapshot_goes_back_to_it() {
 fn a_missing_end_is_noticed() {
     let case = Case::kept(25);
     let segments = case.segments();
-    let shelf = case.shelf();
+    let archive = case.open_archive();
     each_length(&segments[0], |length| {
-        let said = damage(shelf.page(Slot(0), usize::MAX));
+        let said = damage(archive.page(Slot(0), usize::MAX));
         assert!(names(&said, &segments[0]), "at {length}: {said}");
     });
     let last = segments.last().expect("a segment");
     each_length(last, |length| {
         assert!(names(&case.refusal(), last), "at {length}");
-        damage(shelf.page(extent(24).end, usize::MAX));
+        damage(archive.page(extent(24).end, usize::MAX));
     });
 }
 
@@ -124,14 +124,14 @@ fn a_missing_segment_is_noticed() {
     let count = Case::kept(40).segments().len();
     for gone in 0..count {
         let case = Case::kept(40);
-        let shelf = case.shelf();
+        let archive = case.open_archive();
         let path = case.segments().remove(gone);
         fs::remove_file(&path).expect("removed");
-        let said = damage(shelf.page(Slot(0), usize::MAX));
+        let said = damage(archive.page(Slot(0), usize::MAX));
         assert!(said.contains("it is gone") && names(&said, &path), "{said}");
         let said = match gone {
             _ if gone == 0 || gone + 1 == count => case.refusal(),
-            _ => damage(case.shelf().page(Slot(0), usize::MAX)),
+            _ => damage(case.open_archive().page(Slot(0), usize::MAX)),
         };
         let place = if gone == 0 { "first segment is gone" } else { "" };
         assert!(said.contains(place), "{gone}: {said}");
@@ -142,8 +142,8 @@ fn a_missing_segment_is_noticed() {
 #[test]
 fn the_files_of_another_node_are_refused() {
     let (ours, theirs) = (Case::kept(25), Case::fresh());
-    let mut shelf = theirs.open_as(FINGERPRINT + 1).expect("opens");
-    append_and_keep(&mut shelf, 0..25);
+    let mut archive = theirs.open_as(FINGERPRINT + 1).expect("opens");
+    append_and_keep(&mut archive, 0..25);
     let swap = |ours: &[std::path::PathBuf], theirs: &[std::path::PathBuf]| {
         for (ours, theirs) in ours.iter().zip(theirs) {
             assert_eq!(ours.file_name(), theirs.file_name());
@@ -161,8 +161,8 @@ fn the_files_of_another_node_are_refused() {
     swap(&ours.segments(), &theirs.segments());
     assert!(ours.refusal().contains("another node's"));
     swap(&ours.snapshots(), &theirs.snapshots());
-    assert_eq!(ours.shelf().kept().expect("read"), []);
-    assert_eq!(ours.shelf().extent(), Extent::default());
+    assert_eq!(ours.open_archive().kept().expect("read"), []);
+    assert_eq!(ours.open_archive().extent(), Extent::default());
 }
 
 /// Fails if a renamed file is accepted.
@@ -171,11 +171,11 @@ fn a_renamed_file_is_refused() {
     let case = Case::kept(40);
     let segments = case.segments();
     fs::copy(&segments[0], &segments[1]).expect("copied");
-    let said = damage(case.shelf().page(Slot(0), usize::MAX));
+    let said = damage(case.open_archive().page(Slot(0), usize::MAX));
     assert!(said.contains("its name does not say"), "{said}");
     let snapshot = case.snapshots().remove(0);
     fs::rename(&snapshot, snapshot.with_file_name(format!("{:020}.snap", 7))).expect("renamed");
-    assert_eq!(case.shelf().kept().expect("read"), []);
+    assert_eq!(case.open_archive().kept().expect("read"), []);
 }
 
 /// Fails if intact entries are accepted out of order. A delayed old write could leave such entries.
@@ -188,7 +188,7 @@ fn entries_out_of_order_are_refused() {
         segment::encode(FINGERPRINT, slot, &body, &mut bytes);
     }
     fs::write(path, bytes).expect("written");
-    let said = damage(case.shelf().page(Slot(0), usize::MAX));
+    let said = damage(case.open_archive().page(Slot(0), usize::MAX));
     assert!(said.contains("its slot is not above the last"), "{said}");
 }
 

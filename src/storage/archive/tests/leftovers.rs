@@ -13,19 +13,19 @@ use crate::storage::archive::{DiskArchive, segment};
 /// Creates an archive with 12 entries below a snapshot, and later ones up to `count`.
 fn grown(count: u64) -> Case {
     let case = Case::kept(12);
-    case.shelf().append(&entries(12..count)).expect("appended");
+    case.open_archive().append(&entries(12..count)).expect("appended");
     case
 }
 
 /// Asserts that the archive continues from its snapshot, and that new entries survive a restart.
 #[track_caller]
 fn assert_goes_on(case: &Case) {
-    let mut shelf = case.shelf();
-    assert_holds(&shelf, 12);
-    shelf.append(&entries(12..30)).expect("appended");
-    assert_holds(&shelf, 30);
-    append_and_keep(&mut shelf, 30..31);
-    assert_holds(&case.shelf(), 31);
+    let mut archive = case.open_archive();
+    assert_holds(&archive, 12);
+    archive.append(&entries(12..30)).expect("appended");
+    assert_holds(&archive, 30);
+    append_and_keep(&mut archive, 30..31);
+    assert_holds(&case.open_archive(), 31);
 }
 
 /// Fails if a torn end above the snapshot counts as damage, or if new entries are written after it.
@@ -49,19 +49,19 @@ fn a_torn_tail_is_cut_at_every_length() {
 #[test]
 fn no_append_touches_a_synced_segment() {
     let case = Case::fresh();
-    let mut shelf = case.shelf();
-    append_and_keep(&mut shelf, 0..2);
+    let mut archive = case.open_archive();
+    append_and_keep(&mut archive, 0..2);
     for count in 2..6 {
         let synced: Vec<_> = case.segments().iter().map(|it| fs::read(it).expect("read")).collect();
         if count % 2 == 1 {
-            shelf = case.shelf();
+            archive = case.open_archive();
         }
-        append_and_keep(&mut shelf, count..count + 1);
+        append_and_keep(&mut archive, count..count + 1);
         for (path, synced) in case.segments().iter().zip(synced) {
             assert_eq!(fs::read(path).expect("read"), synced, "entry {count}");
         }
     }
-    assert_holds(&case.shelf(), 6);
+    assert_holds(&case.open_archive(), 6);
 }
 
 /// Fails if `settle` does not shorten the file: the new entries may be shorter than the old data.
@@ -100,7 +100,7 @@ fn segments_above_are_removed_whatever_is_in_them() {
         let file = fs::OpenOptions::new().write(true).open(&segments[lost - 1]).expect("opens");
         let length = file.metadata().expect("there").len() as usize;
         file.write_all_at(&vec![0; length - 20], 20).expect("zeroed");
-        case.shelf().append(&entries(12..13)).expect("appended");
+        case.open_archive().append(&entries(12..13)).expect("appended");
         assert_eq!(case.segments(), segments[..expected], "nothing is left above");
         assert_goes_on(&case);
     }
@@ -114,13 +114,13 @@ fn opening_removes_nothing() {
         fs::write(snapshot, "damaged").expect("written");
     }
     let (segments, snapshots) = (case.segments(), case.snapshots());
-    let mut shelf = case.shelf();
-    assert_eq!(shelf.extent(), Extent::default());
-    shelf.cut(Extent::default()).expect("cut");
-    shelf.append(&[]).expect("nothing to append");
+    let mut archive = case.open_archive();
+    assert_eq!(archive.extent(), Extent::default());
+    archive.cut(Extent::default()).expect("cut");
+    archive.append(&[]).expect("nothing to append");
     assert_eq!((case.segments(), case.snapshots()), (segments, snapshots));
-    shelf.append(&entries(0..2)).expect("appended");
-    assert_holds(&shelf, 2);
+    archive.append(&entries(0..2)).expect("appended");
+    assert_holds(&archive, 2);
     assert_eq!(case.segments().len(), 1);
 }
 
@@ -129,16 +129,16 @@ fn opening_removes_nothing() {
 fn a_cut_into_an_earlier_segment_removes_the_later() {
     let case = Case::kept(100);
     let before = case.segments();
-    let mut shelf = case.shelf();
+    let mut archive = case.open_archive();
     for count in [71, 33, 5] {
-        shelf.cut(extent(count)).expect("cut");
-        assert_holds(&shelf, count);
+        archive.cut(extent(count)).expect("cut");
+        assert_holds(&archive, count);
     }
-    shelf.append(&entries(5..6)).expect("appended");
+    archive.append(&entries(5..6)).expect("appended");
     assert_eq!(case.segments(), [before[0].clone(), SEGMENT.path(&case.archive(), extent(5).end)]);
-    append_and_keep(&mut shelf, 6..9);
-    assert_holds(&case.shelf(), 9);
-    let kept = case.shelf().kept().expect("read");
+    append_and_keep(&mut archive, 6..9);
+    assert_holds(&case.open_archive(), 9);
+    let kept = case.open_archive().kept().expect("read");
     assert_eq!(
         kept,
         [(extent(9).end, state(extent(9)))],
@@ -151,12 +151,12 @@ fn a_cut_into_an_earlier_segment_removes_the_later() {
 #[test]
 fn what_is_written_again_does_not_count_as_synced() {
     let case = Case::kept(5);
-    append_and_keep(&mut case.shelf(), 5..25);
+    append_and_keep(&mut case.open_archive(), 5..25);
     fs::write(case.segments().pop().expect("a segment"), "damaged").expect("written");
-    let mut shelf = case.shelf();
-    shelf.append(&entries(5..25)).expect("appended");
-    drop(shelf);
-    assert_holds(&case.shelf(), 5);
+    let mut archive = case.open_archive();
+    archive.append(&entries(5..25)).expect("appended");
+    drop(archive);
+    assert_holds(&case.open_archive(), 5);
 }
 
 /// Fails if a temporary file is not removed: each crash would leave another one.
@@ -165,10 +165,10 @@ fn a_half_written_snapshot_is_removed() {
     let case = Case::kept(12);
     let planted = case.folder.path().join("snapshots").join(".tmpAbC123");
     fs::write(&planted, "half").expect("planted");
-    let mut shelf = case.shelf();
-    assert_eq!(shelf.kept().expect("read").len(), 1);
+    let mut archive = case.open_archive();
+    assert_eq!(archive.kept().expect("read").len(), 1);
     assert!(planted.exists(), "whoever only looks removes nothing");
-    append_and_keep(&mut shelf, 12..13);
+    append_and_keep(&mut archive, 12..13);
     assert!(!planted.exists());
 }
 
@@ -178,13 +178,13 @@ fn a_third_snapshot_is_left_out() {
     let case = Case::kept(3);
     let oldest = case.snapshots().remove(0);
     let content = fs::read(&oldest).expect("read");
-    append_and_keep(&mut case.shelf(), 3..6);
-    append_and_keep(&mut case.shelf(), 6..9);
+    append_and_keep(&mut case.open_archive(), 3..6);
+    append_and_keep(&mut case.open_archive(), 6..9);
     assert!(!oldest.exists(), "two are kept");
     fs::write(&oldest, content).expect("planted");
-    let kept = case.shelf().kept().expect("read");
+    let kept = case.open_archive().kept().expect("read");
     assert_eq!(kept.iter().map(|it| it.0).collect::<Vec<_>>(), [extent(9).end, extent(6).end]);
-    append_and_keep(&mut case.shelf(), 9..12);
+    append_and_keep(&mut case.open_archive(), 9..12);
     assert_eq!(SNAPSHOT.list(oldest.parent().expect("a folder")).expect("read").len(), 2);
 }
 
@@ -194,22 +194,22 @@ fn a_third_snapshot_is_left_out() {
 fn many_lives_without_a_snapshot_come_to_the_same() {
     let case = Case::fresh();
     for count in [50, 3, 80, 1] {
-        let mut shelf = case.shelf();
-        assert_holds(&shelf, 0);
+        let mut archive = case.open_archive();
+        assert_holds(&archive, 0);
         for n in 0..count {
-            shelf.append(&entries(n..n + 1)).expect("appended");
+            archive.append(&entries(n..n + 1)).expect("appended");
         }
-        assert_holds(&shelf, count);
+        assert_holds(&archive, count);
     }
-    assert_eq!(case.shelf().page(Slot(0), 100).expect("read"), []);
+    assert_eq!(case.open_archive().page(Slot(0), 100).expect("read"), []);
 }
 
 /// Recovers all entries after the end of the archive, checks them, and returns the total number.
 #[track_caller]
-fn regain(shelf: &mut DiskArchive) -> u64 {
-    while shelf.regain().expect("no fault") {}
-    let count = shelf.extent().entries;
-    assert_holds(shelf, count);
+fn regain(archive: &mut DiskArchive) -> u64 {
+    while archive.regain().expect("no fault") {}
+    let count = archive.extent().entries;
+    assert_holds(archive, count);
     count
 }
 
@@ -230,12 +230,12 @@ fn a_torn_end_is_taken_back_up_to_the_tear() {
         let case = grown(40);
         let last = case.segments().pop().expect("a segment");
         fs::OpenOptions::new().write(true).open(last).expect("opens").set_len(torn).expect("cut");
-        let mut shelf = case.shelf();
+        let mut archive = case.open_archive();
         let whole = ends.iter().filter(|end| **end <= torn).count().saturating_sub(1) as u64;
-        assert_eq!(regain(&mut shelf), before + whole, "{torn} bytes of the last segment");
-        shelf.append(&entries(before + whole..50)).expect("appended");
-        append_and_keep(&mut shelf, 50..51);
-        assert_holds(&case.shelf(), 51);
+        assert_eq!(regain(&mut archive), before + whole, "{torn} bytes of the last segment");
+        archive.append(&entries(before + whole..50)).expect("appended");
+        append_and_keep(&mut archive, 50..51);
+        assert_holds(&case.open_archive(), 51);
     }
 }
 
@@ -249,10 +249,10 @@ fn what_is_taken_back_is_checked() {
         let mut flipped = whole.clone();
         flipped[at] ^= 1;
         fs::write(&above, &flipped).expect("written");
-        assert!(regain(&mut case.shelf()) < 40, "byte {at}");
+        assert!(regain(&mut case.open_archive()) < 40, "byte {at}");
     }
     fs::write(&above, &whole).expect("written");
-    assert_eq!(regain(&mut case.shelf()), 40, "nothing was changed by looking");
+    assert_eq!(regain(&mut case.open_archive()), 40, "nothing was changed by looking");
 }
 
 /// Fails if recovery accepts a segment only because of its start slot or its position. The header
@@ -263,19 +263,19 @@ fn what_is_taken_back_goes_on_from_the_end() {
     let segments = case.segments();
     let count = segments.len();
     // The other archive has the same slots, but another first entry.
-    let mut shelf = other.shelf();
-    shelf.append(&[(Slot(0), "another".into())]).expect("appended");
-    shelf.append(&entries(1..40)).expect("appended");
+    let mut archive = other.open_archive();
+    archive.append(&[(Slot(0), "another".into())]).expect("appended");
+    archive.append(&entries(1..40)).expect("appended");
     let mut swapped = 0;
     for (ours, theirs) in segments.iter().zip(other.segments()).skip(2) {
         let held = fs::read(ours).expect("read");
         fs::write(ours, fs::read(theirs).expect("read")).expect("swapped");
-        swapped += u64::from(regain(&mut case.shelf()) < 40);
+        swapped += u64::from(regain(&mut case.open_archive()) < 40);
         fs::write(ours, held).expect("put back");
     }
     assert_eq!(swapped, count as u64 - 2);
     fs::remove_file(&segments[count - 2]).expect("lost");
-    let regained = regain(&mut case.shelf());
+    let regained = regain(&mut case.open_archive());
     assert!(12 < regained && regained < 40, "up to the gap: {regained}");
 }
 
@@ -291,22 +291,22 @@ fn nothing_is_taken_back_behind_an_end_that_is_not_whole() {
         segment::encode(FINGERPRINT, slot, &body, &mut next);
     }
     fs::write(path, next).expect("planted");
-    assert_eq!(regain(&mut case.shelf()), 14);
+    assert_eq!(regain(&mut case.open_archive()), 14);
     let segments = case.segments();
     let cut_into = &segments[segments.len() - 2];
     let file = fs::OpenOptions::new().append(true).open(cut_into).expect("opens");
     (&file).write_all(&[7]).expect("planted");
-    assert_eq!(regain(&mut case.shelf()), 12);
+    assert_eq!(regain(&mut case.open_archive()), 12);
 }
 
 /// Fails if recovered entries need another sync, or if later entries are not synced.
 #[test]
 fn what_is_taken_back_is_kept_like_all_else() {
     let case = grown(40);
-    let mut shelf = case.shelf();
-    assert_eq!(regain(&mut shelf), 40);
-    shelf.keep(extent(40).end, extent(40), &state(extent(40))).expect("kept");
-    assert_holds(&case.shelf(), 40);
-    append_and_keep(&mut shelf, 40..44);
-    assert_holds(&case.shelf(), 44);
+    let mut archive = case.open_archive();
+    assert_eq!(regain(&mut archive), 40);
+    archive.keep(extent(40).end, extent(40), &state(extent(40))).expect("kept");
+    assert_holds(&case.open_archive(), 40);
+    append_and_keep(&mut archive, 40..44);
+    assert_holds(&case.open_archive(), 44);
 }

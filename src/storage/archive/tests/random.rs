@@ -64,7 +64,8 @@ impl Pair {
         match step {
             Step::Append(entries) => self.append(&entries),
             Step::Page(from, max) => {
-                let page = |shelf: &dyn ArchiveStore| shelf.page(Slot(from), max).expect("read");
+                let page =
+                    |archive: &dyn ArchiveStore| archive.page(Slot(from), max).expect("read");
                 assert_eq!(page(&self.disk), page(&self.memory));
             }
             Step::Keep => self.keep(),
@@ -128,12 +129,12 @@ fn assert_reads_the_same(pair: &Pair) {
     for length in [3, 0, 40] {
         let entry = (memory.extent().end.next(), Bytes::from(vec![1; length]));
         let cut_back = reader.extent();
-        for shelf in [&mut reader as &mut dyn ArchiveStore, &mut memory] {
-            shelf.append(&[entry.clone(), (entry.0.next(), entry.1.clone())]).expect("appended");
+        for archive in [&mut reader as &mut dyn ArchiveStore, &mut memory] {
+            archive.append(&[entry.clone(), (entry.0.next(), entry.1.clone())]).expect("appended");
         }
         assert_eq!(reader.extent(), memory.extent());
         for (from, max) in [(0, 0), (0, 50), (0, 1 << 20), (entry.0.0, 1), (entry.0.0 + 1, 1)] {
-            let page = |shelf: &dyn ArchiveStore| shelf.page(Slot(from), max).expect("read");
+            let page = |archive: &dyn ArchiveStore| archive.page(Slot(from), max).expect("read");
             assert_eq!(page(&reader), page(&memory), "{max} bytes from slot {from}");
         }
         if length == 0 {

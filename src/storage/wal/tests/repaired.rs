@@ -38,7 +38,7 @@ fn what_is_known_to_be_decided_is_done_without() {
         let mut store = case.open().expect("repaired");
         assert_eq!(store.recovery().lost, places.len() as u64);
         let (found, whole) = (store.load().expect("loads"), state(&commits));
-        assert!(found.is_repaired(&whole), "{found:?}");
+        assert!(found.is_mended(&whole), "{found:?}");
         // The lost commit also held the mark that decided the slot before it.
         let first = Slot(places[0].saturating_sub(1));
         assert_eq!(found.known(), first, "from there on it asks others");
