@@ -28,9 +28,9 @@
 //! # Time
 //!
 //! The poll service reads no clock. A command in the log reports the time and closes the polls
-//! whose deadline has passed ([`StateMachine::wake`]); answers before that command count. The
-//! duration starts on the clock of the node that received the poll. If the clocks of the nodes
-//! differ, a poll is that much longer or shorter.
+//! whose deadline has passed ([`wake`](crate::StateMachine::wake)); answers before that command
+//! count. The duration starts on the clock of the node that received the poll. If the clocks of the
+//! nodes differ, a poll is that much longer or shorter.
 //!
 //! # How results reach clients
 //!
