@@ -33,11 +33,12 @@ demo:
 
 # Every kind of test, with small counts; COUNTS=full has the counts of continuous integration. The
 # system tests run the program of `make`, and in `make soak` a slower one that checks for overflows.
-test: all-tests seeds
+test: build
+	@$(MAKE) --no-print-directory --jobs=2 --keep-going --assume-old=build all-tests seeds
 	@cat $(SKIPPED)
 
 TEST = INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) INDELIBLE_COUNTS=$(COUNTS) \
-	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32) $(CARGO) test --locked
+	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4) $(CARGO) test --locked
 all-tests: build
 	INDELIBLE_SKIPPED=$(SKIPPED) $(TEST) --no-fail-fast
 
@@ -45,7 +46,7 @@ all-tests: build
 test-build: | $(filter released,$(MAKECMDGOALS))
 	$(TEST) --no-run
 
-# With --jobs=2, the simulator takes only the time in which the system tests wait.
+# The simulator takes only the time in which the other tests wait.
 seeds: build
 	nice -n 19 $(BINARY) sim --count $(if $(filter full,$(COUNTS)),20000,1000)
 	nice -n 19 $(BINARY) sim --wal --count $(if $(filter full,$(COUNTS)),5000,500)

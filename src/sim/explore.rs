@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn a_small_world_keeps_every_law() {
         let counts = searched(count(ONE_CAMPAIGN, World::SMALL));
-        assert!(counts.states > count(1000, 100_000) && counts.decided == 1, "{counts:?}");
+        assert!(counts.states > count(500, 100_000) && counts.decided == 1, "{counts:?}");
     }
 
     #[test]

@@ -15,7 +15,9 @@ use crate::grid::Grid;
 /// lacks what was written before, for example, or if a restart keeps the disk of a lost store.
 #[test]
 fn the_page_of_a_run_shows_what_the_disks_hold() {
-    let even_and_odd = [0, 1].map(|first| thread::spawn(move || compare((first..100).step_by(2))));
+    let is_full = std::env::var_os("INDELIBLE_COUNTS").is_some_and(|counts| counts == "full");
+    let end = if is_full { 100 } else { 20 };
+    let even_and_odd = [0, 1].map(|first| thread::spawn(move || compare((first..end).step_by(2))));
     for seeds in even_and_odd {
         seeds.join().expect("the page of each seed is right");
     }

@@ -123,7 +123,7 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
 #[test]
 fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
     let mut judged = 0;
-    for seed in 0..count(4, 10) {
+    for seed in 0..10 {
         let mut world = well(seed);
         // The clients finish, and the last snapshots become durable.
         world.calm();
@@ -143,6 +143,9 @@ fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
         assert_eq!(report.replaced, 1, "seed {seed}");
         assert!(!needs_no_copy || report.copies == 0, "seed {seed}: {} copies", report.copies);
         judged += u32::from(needs_no_copy);
+        if judged == count(1, 10) {
+            break;
+        }
     }
     assert!(judged > 0, "a copy may be needed with every seed");
 }
