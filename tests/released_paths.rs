@@ -199,3 +199,10 @@ fn every_released_path_can_be_imported() {
     { use indelible::wire::protocol::{BACKUP, CHANGING, DENYING, HANDOVER, INTRODUCED, LEAVING,
         LOSING, NEWEST, OLDEST, Since}; }
 }
+
+/// Fails to compile if a new private field takes away an auto trait that the release had.
+#[test]
+fn the_archive_may_cross_a_panic_boundary() {
+    fn check<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    check::<indelible::shelf::DiskShelf>();
+}

@@ -1,12 +1,16 @@
 //! The first failed write or sync of a set of files, shared between threads.
 
 use std::io;
+use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 /// A latch for the first error. All clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FirstFailure(Arc<OnceLock<(PathBuf, io::Error)>>);
+
+// The error is written once and only read afterwards, so a panic cannot leave it half changed.
+impl RefUnwindSafe for FirstFailure {}
 
 impl FirstFailure {
     /// Records an error of the file at `path`, unless there was an earlier one.
