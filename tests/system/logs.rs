@@ -29,8 +29,16 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("logs::views_pass_on_and_a_late_or_returning_node_tells_the_same", views),
         test("logs::killed_nodes_continue_their_files", killed),
         test("logs::a_file_that_is_not_its_own_ends_a_node", foreign),
+        test("logs::a_released_filter_selects_the_same_lines", released_filter),
         test_if("logs::a_full_disk_under_the_file_stops_no_node", &[Need::Root], full),
     ]
+}
+
+/// Fails if the transport logs under the path that it has in the source tree today.
+async fn released_filter() -> Result<(), Failed> {
+    let (rig, node) = (TestCluster::formatted(3)?, NodeId(0));
+    let _alone = rig.spawn(node, &mut rig.node(node, "--log=off,indelible::transport=debug"))?;
+    rig.wait_for_log(node, "indelible::transport::outgoing: not connected").await
 }
 
 /// Starts a node that appends to its own file: `0.log` for node 0.
