@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::limits::Place;
+use super::limits::Permit;
 use super::{authentication, client};
 use crate::node::Event;
 use crate::server::Shared;
@@ -69,7 +69,7 @@ fn refuse(stream: &TcpStream) {
     let _ = stream.try_write(&bytes);
 }
 
-async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, stranger: Place) {
+async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, stranger: Permit) {
     if prepare(&stream).is_err() {
         return;
     }

@@ -1,6 +1,6 @@
-//! Places for connections: the limits on simultaneous callers, in total and from one address.
+//! The limits on simultaneous connections, in total and from one address.
 //!
-//! There are separate places for three kinds of callers, so that none uses up those of another:
+//! There are separate pools for three kinds of callers, so that none uses up that of another:
 //! unidentified callers, unidentified callers from a member's address, and clients. All places
 //! together leave enough file descriptors for the node's own files. Otherwise the node could not
 //! open its archive and would end, and its clients would overload the next node.
@@ -38,9 +38,9 @@ const CONNECTIONS_LEAST: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct ConnectionLimits {
-    strangers: Arc<Room>,
-    members: Arc<Room>,
-    clients: Arc<Room>,
+    strangers: Arc<Pool>,
+    members: Arc<Pool>,
+    clients: Arc<Pool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ struct Sizes {
 }
 
 #[derive(Debug)]
-struct Room {
+struct Pool {
     places: usize,
     per_address: usize,
     taken: Mutex<Taken>,
@@ -63,10 +63,10 @@ struct Taken {
     by_address: BTreeMap<IpAddr, usize>,
 }
 
-/// An occupied place. Dropping this value frees the place.
+/// A permit for one connection. Dropping it frees its place in the pool.
 #[derive(Debug)]
-pub(crate) struct Place {
-    room: Arc<Room>,
+pub(crate) struct Permit {
+    pool: Arc<Pool>,
     address: IpAddr,
 }
 
@@ -90,9 +90,9 @@ impl ConnectionLimits {
 
     fn of(sizes: Sizes, clients_per_address: usize) -> ConnectionLimits {
         ConnectionLimits {
-            strangers: Room::new(sizes.strangers, STRANGERS_PER_ADDRESS),
-            members: Room::new(sizes.members, STRANGERS_PER_ADDRESS),
-            clients: Room::new(sizes.clients, clients_per_address),
+            strangers: Pool::new(sizes.strangers, STRANGERS_PER_ADDRESS),
+            members: Pool::new(sizes.members, STRANGERS_PER_ADDRESS),
+            clients: Pool::new(sizes.clients, clients_per_address),
         }
     }
 
@@ -103,14 +103,14 @@ impl ConnectionLimits {
     }
 
     /// Returns a place for an unidentified caller, if there is one.
-    pub(crate) fn for_stranger(&self, address: IpAddr, is_member: bool) -> Option<Place> {
-        let place = Room::enter(&self.strangers, address);
-        place.or_else(|| is_member.then(|| Room::enter(&self.members, address)).flatten())
+    pub(crate) fn for_stranger(&self, address: IpAddr, is_member: bool) -> Option<Permit> {
+        let place = Pool::enter(&self.strangers, address);
+        place.or_else(|| is_member.then(|| Pool::enter(&self.members, address)).flatten())
     }
 
     /// Returns a place for a client, or the reason why there is none.
-    pub(crate) fn for_client(&self, address: IpAddr) -> Result<Place, String> {
-        Room::enter(&self.clients, address).ok_or_else(|| {
+    pub(crate) fn for_client(&self, address: IpAddr) -> Result<Permit, String> {
+        Pool::enter(&self.clients, address).ok_or_else(|| {
             let all = self.clients.places;
             let here = self.clients.taken().by_address.get(&address.to_canonical()).copied();
             let limit = match here {
@@ -136,20 +136,20 @@ impl Sizes {
     }
 }
 
-impl Room {
-    fn new(places: usize, per_address: usize) -> Arc<Room> {
-        Arc::new(Room { places, per_address, taken: Mutex::default() })
+impl Pool {
+    fn new(places: usize, per_address: usize) -> Arc<Pool> {
+        Arc::new(Pool { places, per_address, taken: Mutex::default() })
     }
 
-    fn enter(room: &Arc<Room>, address: IpAddr) -> Option<Place> {
+    fn enter(pool: &Arc<Pool>, address: IpAddr) -> Option<Permit> {
         let address = address.to_canonical();
-        let mut taken = room.taken();
+        let mut taken = pool.taken();
         let here = taken.by_address.get(&address).copied().unwrap_or_default();
-        let is_welcome = here < room.per_address || is_this_machine(address);
-        (is_welcome && taken.places < room.places).then(|| {
+        let is_welcome = here < pool.per_address || is_this_machine(address);
+        (is_welcome && taken.places < pool.places).then(|| {
             taken.places += 1;
             taken.by_address.insert(address, here + 1);
-            Place { room: Arc::clone(room), address }
+            Permit { pool: Arc::clone(pool), address }
         })
     }
 
@@ -158,9 +158,9 @@ impl Room {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.room.taken();
+        let mut taken = self.pool.taken();
         taken.places -= 1;
         if let Entry::Occupied(mut here) = taken.by_address.entry(self.address) {
             *here.get_mut() -= 1;
@@ -204,7 +204,7 @@ mod tests {
     }
 
     /// Takes places until one is refused.
-    fn fill(enter: impl Fn() -> Option<Place>) -> Vec<Place> {
+    fn fill(enter: impl Fn() -> Option<Permit>) -> Vec<Permit> {
         std::iter::from_fn(enter).collect()
     }
 

@@ -13,22 +13,22 @@ use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::complaints";
 
-/// The time after which the same complaint about the same address is a warning again.
+/// The time after which the same refusal of the same address is a warning again.
 const AGAIN: Duration = Duration::from_secs(3600);
 
-/// The maximum number of remembered complaints. Beyond it all are forgotten, and may be repeated.
+/// The maximum number of remembered refusals. Beyond it all are forgotten, and may be repeated.
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    /// The complaints that were logged, with the time of each.
+    /// The refusals that were logged, with the time of each.
     made: Mutex<BTreeMap<(IpAddr, String), Instant>>,
     /// The number of refused callers by reason.
     refused: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl Refusals {
-    /// Logs why a caller was refused, or why its connection ended. A new complaint is a warning,
+    /// Logs why a caller was refused, or why its connection ended. A new refusal is a warning,
     /// and a repeated one a debug message.
     pub(crate) fn make(&self, address: IpAddr, reason: &str) {
         if self.is_news(address, reason, Instant::now()) {
@@ -59,14 +59,14 @@ impl Refusals {
 
     fn is_news(&self, address: IpAddr, reason: &str, now: Instant) -> bool {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        let complaint = (address, reason.to_owned());
-        if made.get(&complaint).is_some_and(|at| now.duration_since(*at) < AGAIN) {
+        let refusal = (address, reason.to_owned());
+        if made.get(&refusal).is_some_and(|at| now.duration_since(*at) < AGAIN) {
             return false;
         }
         if made.len() >= REMEMBERED_MAX {
             made.clear();
         }
-        made.insert(complaint, now);
+        made.insert(refusal, now);
         true
     }
 }
@@ -77,18 +77,18 @@ mod tests {
 
     use super::*;
 
-    /// Fails if each call causes a warning, or if a complaint silences others or other callers.
+    /// Fails if each call causes a warning, or if a refusal silences others or other callers.
     #[test]
-    fn a_complaint_is_made_once_in_a_while() {
-        let (complaints, now) = (Refusals::default(), Instant::now());
+    fn a_refusal_is_logged_once_in_a_while() {
+        let (refusals, now) = (Refusals::default(), Instant::now());
         let (one, two) = (Ipv4Addr::new(10, 0, 0, 1).into(), Ipv4Addr::new(10, 0, 0, 2).into());
-        assert!(complaints.is_news(one, "a", now));
-        assert!(!complaints.is_news(one, "a", now + AGAIN / 2));
-        assert!(complaints.is_news(one, "b", now) && complaints.is_news(two, "a", now));
-        assert!(complaints.is_news(one, "a", now + AGAIN));
+        assert!(refusals.is_news(one, "a", now));
+        assert!(!refusals.is_news(one, "a", now + AGAIN / 2));
+        assert!(refusals.is_news(one, "b", now) && refusals.is_news(two, "a", now));
+        assert!(refusals.is_news(one, "a", now + AGAIN));
         for port in 0..2 * REMEMBERED_MAX {
-            complaints.is_news(one, &port.to_string(), now);
+            refusals.is_news(one, &port.to_string(), now);
         }
-        assert!(complaints.made.lock().expect("whole").len() <= REMEMBERED_MAX);
+        assert!(refusals.made.lock().expect("whole").len() <= REMEMBERED_MAX);
     }
 }
