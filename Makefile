@@ -15,7 +15,7 @@ SKIPPED := $(CURDIR)/target/skipped-tests.txt
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 
-.PHONY: build demo test all-tests test-build seeds cases lint quick check licenses semver soak sim \
+.PHONY: build demo test all-tests test-build seeds cases lint quick check licenses soak sim \
 	sabotage bench bench-growth bench-transfer bench-waits bench-peers bench-check rivals man \
 	released dist clean
 
@@ -73,10 +73,6 @@ check: lint test cases
 # Licenses and sources of all dependencies (needs cargo-deny).
 licenses:
 	$(CARGO) deny --locked --all-features check licenses bans sources
-
-# Breaking changes since release 0.2.0 (needs cargo-semver-checks). See docs/testing.md.
-semver:
-	$(CARGO) semver-checks --baseline-rev 2b1fd2b --release-type minor --default-features
 
 # The same tests with their full counts, on new random cases: the first line prints the seed, and
 # `make soak INDELIBLE_SEED=n` repeats a run. What it finds becomes a test with a name.

@@ -22,7 +22,6 @@ pub mod executor;
 pub mod flipped;
 #[doc(hidden)]
 pub mod hash;
-#[doc(hidden)]
 pub mod machine;
 #[doc(hidden)]
 pub mod sessions;
