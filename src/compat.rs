@@ -8,6 +8,7 @@
 
 pub(crate) mod root {
     #[cfg(feature = "cli")]
+    #[doc(hidden)]
     pub use crate::apps::{demo, master, replay as scenes, web};
     pub use crate::net::tls;
     #[cfg(feature = "cli")]
@@ -75,6 +76,7 @@ pub(crate) mod lock_client {
 }
 
 pub(crate) mod net {
+    #[doc(hidden)]
     pub use crate::net::dns::{connect, resolve};
 }
 
@@ -134,6 +136,7 @@ pub(crate) mod server {
 }
 
 pub(crate) mod services {
+    #[doc(hidden)]
     pub use crate::text::escape as printed;
 
     pub mod word {
