@@ -37,7 +37,7 @@ test: build
 	@$(MAKE) --no-print-directory --jobs=2 --keep-going --assume-old=build all-tests seeds
 	@cat $(SKIPPED)
 
-TEST = INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) INDELIBLE_COUNTS=$(COUNTS) \
+TEST = MAKEFLAGS= INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) INDELIBLE_COUNTS=$(COUNTS) \
 	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4) $(CARGO) test --locked
 all-tests: build
 	INDELIBLE_SKIPPED=$(SKIPPED) $(TEST) --no-fail-fast
