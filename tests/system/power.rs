@@ -13,8 +13,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use indelible::paxos::{
@@ -266,11 +266,11 @@ fn one_cut(disk: &mut LoopDisk, role: &str, cut: u32) -> Result<(u64, u64), Fail
 
 struct Writer {
     child: Child,
+    /// The first report: the number of records that the writer found.
+    first: Arc<OnceLock<u64>>,
+    /// The latest report.
     said: Arc<AtomicU64>,
 }
-
-/// The value before the first report.
-const SILENT: u64 = u64::MAX;
 
 impl Writer {
     fn start(role: &str, folder: &Path) -> Result<Writer, Failed> {
@@ -281,23 +281,25 @@ impl Writer {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .start()?;
-        let said = Arc::new(AtomicU64::new(SILENT));
+        let (first, said) = (Arc::new(OnceLock::new()), Arc::new(AtomicU64::new(0)));
         let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
-        let heard = Arc::clone(&said);
+        let (found, heard) = (Arc::clone(&first), Arc::clone(&said));
         std::thread::spawn(move || {
             for number in lines.map_while(Result::ok).filter_map(|line| line.parse().ok()) {
+                found.get_or_init(|| number);
                 heard.store(number, Ordering::Release);
             }
         });
-        Ok(Writer { child, said })
+        Ok(Writer { child, first, said })
     }
 
+    /// Waits until the writer has acknowledged a record, and returns its first report.
     fn wait_for_first(&mut self) -> Result<u64, Failed> {
         let until = Instant::now() + Duration::from_secs(20);
         while Instant::now() < until && self.child.try_wait()?.is_none() {
-            match self.said.load(Ordering::Acquire) {
-                SILENT => std::thread::sleep(Duration::from_millis(1)),
-                first => return Ok(first),
+            match self.first.get() {
+                Some(&first) if self.said.load(Ordering::Acquire) > first => return Ok(first),
+                _ => std::thread::sleep(Duration::from_millis(1)),
             }
         }
         self.kill();
