@@ -95,6 +95,7 @@ struct Shared {
     state: watch::Sender<Arc<State>>,
     /// The fingerprint of the files that were last read.
     looked: AtomicU64,
+    failure: watch::Sender<Option<String>>,
     /// The free handshakes for strangers, and for callers from members' addresses.
     handshakes: [Semaphore; 2],
 }
@@ -155,7 +156,8 @@ impl Tls {
         let looked = AtomicU64::new(source.fingerprint());
         let state = watch::Sender::new(Arc::new(source.read()?));
         let handshakes = [HANDSHAKES_MAX; 2].map(Semaphore::new);
-        Ok(Tls(Arc::new(Shared { mode, source, state, looked, handshakes })))
+        let failure = watch::Sender::new(None);
+        Ok(Tls(Arc::new(Shared { mode, source, state, looked, failure, handshakes })))
     }
 
     /// Like [`Tls::read`], for a certificate that others must refuse.
@@ -167,7 +169,8 @@ impl Tls {
         let source = Source { folder: folder.to_owned(), cluster: Err(access) };
         let looked = AtomicU64::new(0);
         let handshakes = [HANDSHAKES_MAX; 2].map(Semaphore::new);
-        Tls(Arc::new(Shared { mode: Mode::Require, source, state, looked, handshakes }))
+        let failure = watch::Sender::new(None);
+        Tls(Arc::new(Shared { mode: Mode::Require, source, state, looked, failure, handshakes }))
     }
 
     /// Whether connections without TLS are refused.
@@ -186,6 +189,11 @@ impl Tls {
     #[must_use]
     pub fn ends(&self) -> SystemTime {
         self.state().credentials.own.ends()
+    }
+
+    /// Returns the reason why the last reload failed, until a reload succeeds.
+    pub(crate) fn reload_error(&self) -> Option<String> {
+        self.0.failure.borrow().clone()
     }
 
     /// Returns the present names and rights.
@@ -256,7 +264,9 @@ impl Tls {
         if self.0.looked.swap(found, Ordering::Relaxed) == found {
             return;
         }
-        match self.0.source.read() {
+        let read = self.0.source.read();
+        self.0.failure.send_replace(read.as_ref().err().map(Error::to_string));
+        match read {
             Ok(state) => {
                 let until = date(state.credentials.own.ends());
                 self.0.state.send_replace(Arc::new(state));
