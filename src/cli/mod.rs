@@ -158,7 +158,7 @@ pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return exit::usage(&error, &[]),
     };
-    let status = match dispatch(cli, master, demo) {
+    let status = match dispatch(cli, &matches, master, demo) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     };
@@ -182,7 +182,12 @@ fn parse(line: &[OsString]) -> Result<ArgMatches, environment::Unparsed> {
     })
 }
 
-fn dispatch(cli: Cli, master: RunMaster<'_>, demo: RunDemo<'_>) -> Result<(), Failure> {
+fn dispatch(
+    cli: Cli,
+    matches: &ArgMatches,
+    master: RunMaster<'_>,
+    demo: RunDemo<'_>,
+) -> Result<(), Failure> {
     // The standard error of a master stays empty: its children log to files.
     if !matches!(cli.command, Command::Master(_)) {
         logging::init(&cli.log, cli.log_format)?;
@@ -194,7 +199,7 @@ fn dispatch(cli: Cli, master: RunMaster<'_>, demo: RunDemo<'_>) -> Result<(), Fa
         Command::Replace(args) => node::replace::run(args),
         Command::Members(args) => admin::members::run(&args),
         Command::Join(args) => node::join::run(args),
-        Command::Remove(args) => admin::remove::run(&args),
+        Command::Remove(args) => admin::remove::run(&args, matches),
         Command::Certs(args) => admin::certs::run(&args),
         Command::Chat(args) => chat::run(args),
         Command::Web(args) => apps::web::run(&args),

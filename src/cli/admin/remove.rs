@@ -1,7 +1,11 @@
 //! `indelible remove`: removes a member from its cluster permanently.
 
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+
 use super::handover::leads;
 use super::reconfiguration;
+use crate::cli::common::confirm;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
@@ -33,13 +37,21 @@ Example:
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Id of the member, as `indelible members` shows it
+    /// Id of the member, as `indelible members` shows it. A terminal asks before it uses the
+    /// variable
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
 }
 
-pub(crate) fn run(args: &RemoveArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
+    // On a member's machine, the variable names that member for `indelible node`.
+    let source = matches.subcommand().and_then(|(_, own)| own.value_source("id"));
+    let question = format!("INDELIBLE_ID is {0}. Remove node {0} permanently?", args.id);
+    if source == Some(ValueSource::EnvVariable) && !confirm::ask(&question) {
+        let line = "nothing has changed. To name a member, type `indelible remove ID`";
+        return Err(Failure::new(Status::Failed, line));
+    }
     crate::cli::runtime()?.block_on(remove(&cluster, NodeId(args.id)))
 }
 

@@ -1,6 +1,7 @@
 //! Flags, logging and exit statuses that all commands share.
 
 pub(super) mod args;
+pub(super) mod confirm;
 pub(super) mod environment;
 pub(super) mod exit;
 pub(super) mod home;
