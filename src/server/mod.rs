@@ -74,7 +74,7 @@ use transport::address_book::AddressBook;
 use transport::incoming::Identity;
 use transport::listener;
 
-pub use connection::limits::raise_file_limit;
+pub use crate::net::limits::raise_file_limit;
 pub use membership::joining::{ChangeError, JoinError, Newcomer, change_members, join};
 pub use membership::replacement::format_replacement;
 pub use options::{CLIENTS_PER_ADDRESS, Options, Server};

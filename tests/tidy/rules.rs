@@ -39,7 +39,7 @@ pub(crate) const RULES: [Rule; 10] = [
 
 /// The layer of each top module, and of the modules within those that have layers of their own. A
 /// module may import its siblings only if they have a lower number.
-const LAYERS: [(&str, u8); 31] = [
+const LAYERS: [(&str, u8); 34] = [
     ("paxos", 0),
     ("text", 0),
     ("cluster", 1),
@@ -47,6 +47,8 @@ const LAYERS: [(&str, u8); 31] = [
     ("wire", 1),
     ("net", 2),
     ("net/dns", 0),
+    ("net/limits", 0),
+    ("net/http", 1),
     ("net/tls", 1),
     ("storage", 2),
     ("storage/disk", 0),
@@ -69,13 +71,18 @@ const LAYERS: [(&str, u8); 31] = [
     ("apps/master", 0),
     ("apps/replay", 0),
     ("apps/web", 1),
+    ("apps/api", 2),
     ("apps/demo", 2),
     ("cli", 8),
 ];
 
 /// The parts of services that run outside the replicas, and so may use sockets, files and clocks.
-const SERVICE_CLIENTS: [&str; 3] =
-    ["services/lock/client", "services/poll/client", "services/poll/supervisor"];
+const SERVICE_CLIENTS: [&str; 4] = [
+    "services/all/client",
+    "services/lock/client",
+    "services/poll/client",
+    "services/poll/supervisor",
+];
 
 /// The highest layer that the state machine of a service may import.
 const MACHINE_LAYER: u8 = 1;

@@ -3,22 +3,21 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::extract::ws::{WebSocket, WebSocketUpgrade};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use axum::serve::ListenerExt;
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::guard::{self, Guard};
+use crate::net::http::{self, Limits};
 
 /// The path of the WebSocket.
 pub const SOCKET: &str = "/socket";
@@ -32,8 +31,8 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// The size of a tab's read buffer. Each read fills it with zeros first, and tabs send little.
 const READ_BYTES: usize = 4 * 1024;
 
-/// The time that connections have to finish when the server ends.
-const GRACE: Duration = Duration::from_secs(1);
+/// A browser loads a page over several connections, and then keeps one.
+const LIMITS: Limits = Limits { connections: 4 * TABS_MAX, bytes_per_second: Some(64 << 10) };
 
 /// A file that is part of the program.
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +68,7 @@ pub fn files(files: &[File]) -> Router {
 ///
 /// # Errors
 ///
-/// If the operating system refuses the listener.
+/// None at present: a connection that cannot be accepted is logged.
 pub async fn serve<F>(
     listener: TcpListener,
     guard: Guard,
@@ -80,44 +79,47 @@ pub async fn serve<F>(
 where
     F: Future<Output = ()> + Send + 'static,
 {
+    serve_tabs(listener, guard, routes, ending, 64 << 20, move |tab, _| on_tab(tab)).await;
+    Ok(())
+}
+
+/// Like [`serve`], and passes the headers of each tab's request. A tab's write buffer holds at most
+/// `unsent_bytes_max`, so no message to it may be longer.
+pub(crate) async fn serve_tabs<F>(
+    listener: TcpListener,
+    guard: Guard,
+    routes: Router,
+    ending: CancellationToken,
+    unsent_bytes_max: usize,
+    on_tab: impl Fn(Tab, HeaderMap) -> F + Clone + Send + Sync + 'static,
+) where
+    F: Future<Output = ()> + Send + 'static,
+{
     let tabs = TaskTracker::new();
     let (tasks, end) = (tabs.clone(), ending.clone());
-    let connect = move |ConnectInfo(from): ConnectInfo<SocketAddr>, upgrade: WebSocketUpgrade| {
+    let connect = move |ConnectInfo(from), headers: HeaderMap, upgrade: WebSocketUpgrade| {
         let (on_tab, tasks, ending) = (on_tab.clone(), tasks.clone(), end.clone());
         async move {
             if tasks.len() >= TABS_MAX {
-                return StatusCode::SERVICE_UNAVAILABLE.into_response();
+                let why = format!("This server has {TABS_MAX} open tabs, and takes no more.\n");
+                return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
             }
             let upgrade = upgrade
                 .max_message_size(MESSAGE_BYTES_MAX)
                 .max_frame_size(MESSAGE_BYTES_MAX)
-                .read_buffer_size(READ_BYTES);
+                .read_buffer_size(READ_BYTES)
+                .max_write_buffer_size(unsent_bytes_max);
             let token = tasks.token();
             upgrade.on_upgrade(async move |socket| {
-                on_tab(Tab { socket, from, ending }).await;
+                on_tab(Tab { socket, from, ending }, headers).await;
                 drop(token);
             })
         }
     };
-    let routes = routes
-        .route(SOCKET, get(connect))
-        .layer(from_fn_with_state(Arc::new(guard), guard::check))
-        .into_make_service_with_connect_info::<SocketAddr>();
-    // Messages are short, and none may wait for the next one.
-    let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
-    let server = axum::serve(listener, routes);
-    let server = server.with_graceful_shutdown(ending.clone().cancelled_owned());
-    // A browser may hold a connection open on which it asks for nothing.
-    let late = async {
-        ending.cancelled().await;
-        sleep(GRACE).await;
-    };
-    tokio::select! {
-        ended = server.into_future() => ended?,
-        () = late => {}
-    }
+    let routes =
+        routes.route(SOCKET, get(connect)).layer(from_fn_with_state(Arc::new(guard), guard::check));
+    http::serve(listener, routes, LIMITS, ending).await;
     tabs.close();
-    // Who is late loses the connection.
-    let _ = timeout(GRACE, tabs.wait()).await;
-    Ok(())
+    // A tab that is late loses its connection.
+    let _ = timeout(http::GRACE, tabs.wait()).await;
 }

@@ -13,8 +13,7 @@ use std::collections::btree_map::Entry;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
+use crate::net::limits::raise_file_limit;
 use crate::server::{CLIENTS_MAX, STRANGERS_MAX};
 
 use crate::wire::reason::Reason;
@@ -175,19 +174,6 @@ impl Drop for Permit {
 /// addresses are not exempt, so that tests can reach the limit.
 fn is_this_machine(address: IpAddr) -> bool {
     address == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST
-}
-
-/// Raises this process's limit on open files to the maximum that the system allows, and returns it.
-/// The usual limit of 1,024 is meant for programs that cannot handle more. Each server calls this
-/// function itself. A program that opens its store earlier can call the function first.
-pub fn raise_file_limit() -> u64 {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    let current = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => limit.maximum,
-        Err(_) => limit.current,
-    };
-    current.unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

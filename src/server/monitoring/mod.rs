@@ -5,10 +5,9 @@
 //! waits for the node's thread, and the thread never waits for a reader. The port speaks plain HTTP
 //! and answers without a password, because probes have none. It changes nothing.
 //!
-//! This file has the routes. `connection` limits their clients, `metrics` and `process` fill the
-//! metrics page, `health` has the checks, and `systemd` the notifications.
+//! This file has the routes. `metrics` and `process` fill the metrics page, `health` has the
+//! checks, and `systemd` the notifications.
 
-mod connection;
 mod health;
 mod metrics;
 mod process;
@@ -27,15 +26,18 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::net::http::{self, Limits};
 use crate::net::tls::Tls;
 use crate::paxos::NodeId;
 use crate::server::Meter;
-use connection::LimitedListener;
 
 const LOG_TARGET: &str = "indelible::monitoring";
 
 /// The type of the text format that all readers of metrics understand.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Few connections, because a node without free file descriptors cannot open its archive.
+const LIMITS: Limits = Limits { connections: 16, bytes_per_second: Some(16 << 10) };
 
 const HELP: &str = "There are /metrics, /livez, /readyz and /readyz?verbose.\n";
 
@@ -66,11 +68,8 @@ impl Monitor {
         let stopping = self.stopping.clone();
         let serving = async {
             if let Some(listener) = listener {
-                let ended = axum::serve(LimitedListener::new(listener), routes(self)).await;
-                tracing::error!(
-                    target: LOG_TARGET,
-                    "this node answers no monitor any more: {ended:?}"
-                );
+                tracing::debug!(target: LOG_TARGET, "serving metrics and health checks");
+                http::serve(listener, routes(self), LIMITS, CancellationToken::new()).await;
             }
             std::future::pending().await
         };

@@ -1,0 +1,196 @@
+//! The HTTP server behind every port of the program, and its limits.
+//!
+//! No client can hold a connection or memory for long without making progress:
+//!
+//! | limit | past it |
+//! |---|---|
+//! | [`READ_TIMEOUT`] for a request's headers, also between requests | the connection closes |
+//! | [`BUFFER_BYTES`] of headers | 431 |
+//! | [`Limits::connections`] | a connection without a request gives way; else 503 |
+//! | [`Limits::bytes_per_second`] from one connection, WebSockets too | reading pauses |
+//! | `WRITE_TIMEOUT` for a client that reads nothing | the connection closes |
+
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::ConnectInfo;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::limits::{RateLimit, raise_file_limit};
+use stream::LimitedStream;
+
+/// The time in which a client must send the headers of a request. Use it for bodies, too.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum size of a connection's read buffer, and of its write buffer.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// The time that a new connection has for its first request while others wait for its permit.
+const EVICTION_DELAY: Duration = Duration::from_millis(50);
+
+/// The time that a refused client has to read the reason, and others to finish at shutdown.
+pub(crate) const GRACE: Duration = Duration::from_secs(1);
+
+/// The maximum number of connections that are being refused. Further ones just close.
+const REFUSALS_MAX: usize = 8;
+
+/// The limits that differ between ports.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// The maximum number of connections. A port never takes more than half of the open files.
+    pub(crate) connections: usize,
+    /// The rate at which one connection is read, after a burst of four seconds' worth.
+    pub(crate) bytes_per_second: Option<u32>,
+}
+
+/// Serves `routes` until `ending` is cancelled. Handlers can extract `ConnectInfo<SocketAddr>`.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    routes: Router,
+    limits: Limits,
+    ending: CancellationToken,
+) {
+    let files = usize::try_from(raise_file_limit()).unwrap_or(usize::MAX);
+    let mut permits = Permits::new(limits.connections.min(files / 2));
+    let (mut connections, mut refusals) = (JoinSet::new(), JoinSet::new());
+    let mut warnings = RateLimit::new(1, Duration::from_secs(60));
+    let mut warn = |why: &str| {
+        if warnings.try_take().is_ok() {
+            tracing::warn!("an HTTP connection was refused: {why}");
+        }
+    };
+    while let Some(accepted) = ending.run_until_cancelled(listener.accept()).await {
+        while connections.try_join_next().is_some() || refusals.try_join_next().is_some() {}
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // Most likely no file descriptor is free. Other connections will end.
+                warn(&error.to_string());
+                sleep(EVICTION_DELAY).await;
+                continue;
+            }
+        };
+        let Some(permit) = permits.acquire().await else {
+            let mut why = format!("all {} connections of this port are in use", permits.count);
+            if permits.count < limits.connections {
+                why += ". `ulimit -n` raises the server's limit";
+            }
+            warn(&why);
+            if refusals.len() < REFUSALS_MAX {
+                refusals.spawn(timeout(GRACE, refuse(stream, why)));
+            }
+            continue;
+        };
+        // Messages are short, and none may wait for the next one.
+        let _ = stream.set_nodelay(true);
+        let stream = LimitedStream::new(stream, permit, limits.bytes_per_second);
+        let has_request = CancellationToken::new();
+        let serving = answer(stream, from, routes.clone(), has_request.clone(), ending.clone());
+        let task = connections.spawn(serving);
+        permits.fresh.push_back(Fresh { since: Instant::now(), has_request, task });
+    }
+    drop(listener);
+    // Dropping the set aborts the connections that are late.
+    let _ = timeout(GRACE, async { while connections.join_next().await.is_some() {} }).await;
+}
+
+/// The permits for the connections of one port.
+struct Permits {
+    count: usize,
+    free: Arc<Semaphore>,
+    /// Recent connections, oldest first. Those that have sent no request yet can be evicted.
+    fresh: VecDeque<Fresh>,
+}
+
+struct Fresh {
+    since: Instant,
+    has_request: CancellationToken,
+    task: AbortHandle,
+}
+
+impl Permits {
+    fn new(count: usize) -> Permits {
+        Permits { count, free: Arc::new(Semaphore::new(count)), fresh: VecDeque::new() }
+    }
+
+    /// Returns a permit, or `None` if all belong to connections that have sent a request.
+    async fn acquire(&mut self) -> Option<OwnedSemaphorePermit> {
+        let is_idle = |it: &Fresh| !it.has_request.is_cancelled() && !it.task.is_finished();
+        if self.fresh.len() > 2 * self.count {
+            self.fresh.retain(is_idle);
+        }
+        loop {
+            if let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() {
+                return Some(permit);
+            }
+            let oldest = self.fresh.front()?;
+            if is_idle(oldest) {
+                let next = || Arc::clone(&self.free).acquire_owned();
+                if let Ok(permit) = timeout_at(oldest.since + EVICTION_DELAY, next()).await {
+                    return permit.ok();
+                }
+                if is_idle(oldest) {
+                    oldest.task.abort();
+                    self.fresh.pop_front();
+                    return timeout(GRACE, next()).await.ok()?.ok();
+                }
+            }
+            self.fresh.pop_front();
+        }
+    }
+}
+
+/// Answers the requests of one connection, until it closes or becomes a WebSocket.
+async fn answer(
+    stream: LimitedStream,
+    from: SocketAddr,
+    routes: Router,
+    has_request: CancellationToken,
+    ending: CancellationToken,
+) {
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        has_request.cancel();
+        request.extensions_mut().insert(ConnectInfo(from));
+        routes.call(request)
+    });
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(BUFFER_BYTES);
+    let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+    let mut connection = std::pin::pin!(connection);
+    // An error concerns only this client.
+    if ending.run_until_cancelled(connection.as_mut()).await.is_none() {
+        connection.as_mut().graceful_shutdown();
+        let _ = connection.await;
+    }
+}
+
+/// Answers 503 without parsing the request. The body has the shape of the HTTP API's errors.
+async fn refuse(mut stream: TcpStream, why: String) -> std::io::Result<u64> {
+    let body = serde_json::json!({ "error": "overloaded", "message": why }).to_string();
+    let response = format!(
+        "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n\
+         content-length: {}\r\nretry-after: 1\r\nconnection: close\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(response.as_bytes()).await?;
+    stream.shutdown().await?;
+    // Closing with unread input would send a reset, which can destroy the response.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+}
