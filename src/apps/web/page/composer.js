@@ -1,0 +1,67 @@
+// The box in which the person writes, and its draft.
+
+import { $, onSubmit } from "./dom.js";
+import { LINE_BYTES, bytes, joined, split } from "./session.js";
+import { dismiss, notify } from "./status.js";
+import { tab } from "./storage.js";
+
+const box = $("text");
+
+/** A keyboard on the screen has no Shift-Enter, so its Enter begins a new line. */
+const isTouch = matchMedia("(hover: none) and (pointer: coarse)");
+
+export class Composer {
+  /** `onSend` gets the messages, and returns whether it has taken them. */
+  constructor(onSend) {
+    this.onSend = onSend;
+    this.setMultiline(true);
+    this.set(tab.get("draft") ?? "");
+    box.addEventListener("input", () => this.onInput());
+    box.addEventListener("keydown", event => {
+      // Safari reports the Enter that ends a composition only by its key code.
+      const isComposing = event.isComposing || event.keyCode === 229;
+      if (event.key !== "Enter" || event.shiftKey || isComposing) return;
+      if (isTouch.matches && this.isMultiline) return;
+      event.preventDefault();
+      this.submit();
+    });
+    onSubmit("form", () => this.submit());
+  }
+
+  /** Sets whether a message can have several lines. */
+  setMultiline(isMultiline) {
+    this.isMultiline = isMultiline;
+    $("hint").textContent = isMultiline
+      ? "Enter sends, Shift-Enter begins a new line, @name mentions somebody."
+      : "Enter sends. On this cluster, each line is a message of its own.";
+  }
+
+  set(text) {
+    box.value = text;
+    this.onInput();
+  }
+
+  onInput() {
+    tab.set("draft", box.value || null);
+    box.style.height = "auto";
+    if (box.value) box.style.height = `${box.scrollHeight}px`;
+  }
+
+  /** Returns texts that were not sent to the box, after the draft. */
+  giveBack(texts) {
+    this.set([box.value, ...texts].filter(Boolean).join("\n"));
+  }
+
+  submit() {
+    box.focus();
+    const texts = this.isMultiline ? [joined(box.value)].filter(Boolean) : split(box.value);
+    const long = texts.map(bytes).find(length => length > LINE_BYTES);
+    if (long) {
+      const [length, most] = [long, LINE_BYTES].map(count => count.toLocaleString("en"));
+      notify(`This line has ${length} bytes; ${most} are the most.`, { topic: "draft" });
+    } else if (texts.length && this.onSend(texts)) {
+      dismiss("draft");
+      this.set("");
+    }
+  }
+}

@@ -1,0 +1,29 @@
+// Helpers for the document. Users' text enters it only as text nodes.
+
+const COLOURS = 6;
+
+export const $ = id => document.getElementById(id);
+
+export function make(name, properties, ...children) {
+  const element = Object.assign(document.createElement(name), properties);
+  element.append(...children);
+  return element;
+}
+
+export const button = (className, textContent, onclick) =>
+  make("button", { type: "button", className, textContent, onclick });
+
+/** Returns a name in its colour, which is the same on every page. */
+export function person(name) {
+  let sum = 0;
+  for (const char of name) sum = (sum * 31 + char.codePointAt(0)) % 9973;
+  return make("b", { className: `n${1 + (sum % COLOURS)}`, textContent: name, dir: "auto" });
+}
+
+/** Calls `handler` in place of the browser's own submission of a form. */
+export function onSubmit(id, handler) {
+  $(id).addEventListener("submit", event => {
+    event.preventDefault();
+    handler(event);
+  });
+}

@@ -1,0 +1,207 @@
+// The identity of the person: the join code, the name, and the secret that owns the name.
+
+import { $, make, onSubmit } from "./dom.js";
+import { isName, randomId } from "./session.js";
+import { dismiss, notify } from "./status.js";
+import { browser, isBlocked, tab } from "./storage.js";
+import { quoted } from "./texts.js";
+import { folded } from "./words.js";
+
+/** Stores what a link brings in its fragment, which no server sees, and removes that from the
+ * address: `#code=..` from an invitation, and also `name` and `secret` from another device. */
+function takeLink() {
+  const fields = new URLSearchParams(location.hash.slice(1));
+  const [code, name, secret] = ["code", "name", "secret"].map(key => fields.get(key));
+  if (code === null && secret === null) return false;
+  history.replaceState(null, "", location.pathname + location.search);
+  if (code) browser.set("code", code);
+  if (secret === null) return true;
+  if (!/^[0-9a-f]{32}$/.test(secret) || !isName(name ?? "")) {
+    notify("This link is incomplete. Copy all of it on the other device.");
+    return true;
+  }
+  const own = browser.get("name");
+  const question = `Write as ${quoted(name)} in this browser? It then loses ${quoted(own)}.`;
+  if (own && browser.get("secret") !== secret && !confirm(question)) return true;
+  browser.set("secret", secret);
+  browser.set("name", name);
+  return true;
+}
+
+export class Entry {
+  /** `on.send` sends a message, and `on.reconnect` begins a connection with a new `hello`.
+   * `on.change` is called when `you` has changed, and `on.named` when a chosen name is accepted. */
+  constructor(on) {
+    this.on = on;
+    takeLink();
+    this.room = {};
+    /** The last report of the gateway; until then, what the browser remembers. */
+    this.you = { name: browser.get("name"), moderator: false };
+    /** The name and the moderator secret that wait for their answers. */
+    this.claim = this.secret = null;
+    addEventListener("hashchange", () => takeLink() && on.reconnect());
+    for (const key of ["name", "secret", "code", "moderator"]) browser.watch(key, on.reconnect);
+    $("me").onclick = () => this.open();
+    $("name-cancel").addEventListener("click", () => tab.set("reads", true));
+    $("copy").onclick = () => this.copyLink();
+    $("sign-out").onclick = () => {
+      browser.set("moderator", null);
+      on.reconnect();
+      $("naming").close();
+    };
+    onSubmit("entering-form", () => this.enter());
+    onSubmit("naming-form", () => this.choose($("name").value.trim()));
+    onSubmit("moderator-form", () => {
+      this.secret = $("moderator").value.trim();
+      $("moderator").value = $("moderator-error").textContent = "";
+      on.send({ moderate: this.secret });
+    });
+    // Nothing works without the code.
+    $("entering").addEventListener("close", () => this.isLocked && $("entering").showModal());
+    this.draw();
+  }
+
+  /** Returns the fields of `hello` that identify the person. */
+  credentials() {
+    if (!browser.get("secret")) browser.set("secret", randomId());
+    const [name, secret, code, pass] = ["name", "secret", "code", "pass"].map(it => browser.get(it));
+    this.isGreeted = this.hasAnswer = false;
+    return { name: name ?? "", secret, code, pass };
+  }
+
+  enter() {
+    browser.set("code", $("code").value.trim());
+    $("code-error").textContent = "Checking…";
+    this.on.reconnect();
+  }
+
+  /** Handles a refusal at the entrance. Returns whether the page should try again by itself. */
+  onLocked({ why, text }) {
+    if (why === "busy" || why === "login") {
+      if ($("entering").open) $("code-error").textContent = text;
+      else notify(text, { topic: "locked" });
+      return true;
+    }
+    // Each reload would repeat a wrong code, and count as a guess.
+    browser.set("code", null);
+    this.isLocked = true;
+    $("code-error").textContent = why === "wrong" ? text : "";
+    if (!$("entering").open) $("entering").showModal();
+    $("code").select();
+    return false;
+  }
+
+  onRoom(room) {
+    this.room = room;
+    this.isLocked = false;
+    $("entering").close();
+    $("code").value = "";
+    dismiss("locked");
+    browser.set("pass", room.pass ?? null);
+    this.draw();
+    if (this.isGreeted) return;
+    this.isGreeted = true;
+    this.secret ??= browser.get("moderator");
+    if (this.secret && room.moderation) this.on.send({ moderate: this.secret });
+    else this.secret = null;
+    if (this.claim && !room.login) this.on.send({ name: this.claim });
+  }
+
+  /** Claims the name again, because the new log does not know its owner. */
+  onAnew() {
+    this.claim ??= browser.get("name");
+  }
+
+  /** Handles a report, which answers `hello`, `moderate` and `name` in this order, or is news. */
+  onYou(you) {
+    const [before, isFirst] = [this.you, !this.hasAnswer];
+    this.you = you;
+    this.hasAnswer = true;
+    if (you.name && !this.room.login) browser.set("name", you.name);
+    const isClaimed = you.name && this.claim &&
+      (you.name !== before.name || folded(you.name) === folded(this.claim));
+    if (!isFirst && this.secret && (you.moderator || you.sorry)) this.onModerate(you);
+    else if (this.claim && (isClaimed || (you.sorry && !isFirst))) this.onClaim(isClaimed);
+    else if (!you.name && !this.claim && (before.name || !this.wasAsked)) this.onNameless(you);
+    this.draw();
+    this.on.change();
+  }
+
+  onModerate({ moderator, sorry }) {
+    browser.set("moderator", moderator ? this.secret : null);
+    this.secret = null;
+    if (moderator) $("naming").close();
+    else if ($("naming").open) $("moderator-error").textContent = sorry;
+    else notify(sorry);
+  }
+
+  onClaim(isClaimed) {
+    const { claim } = this;
+    this.claim = null;
+    if (!isClaimed) {
+      this.open(this.you.sorry, claim);
+      return;
+    }
+    if (isBlocked) {
+      const remedy = this.room.all ? ", or keep the link under “You are”" : "";
+      notify("This browser blocks storage for this page, so a reload loses your name and unsent " +
+        `text. Allow cookies and site data for this address${remedy}.`);
+    }
+    if (!$("naming").open) return;
+    $("naming").close();
+    this.on.named();
+  }
+
+  onNameless({ sorry }) {
+    this.wasAsked = true;
+    if (this.room.login) notify(sorry ?? "The proxy has given no name, so you can only read.");
+    else if (!tab.get("reads")) this.open(sorry);
+  }
+
+  choose(name) {
+    if (!isName(name)) {
+      $("name-error").textContent = "A name has 1 to 32 characters, no colon and no line end.";
+      return;
+    }
+    $("name-error").textContent = "Waiting for the room…";
+    tab.set("reads", null);
+    this.claim = name;
+    if (this.isGreeted) this.on.send({ name });
+  }
+
+  /** Opens the dialog of the name, with the reason why the last one was refused. */
+  open(why, name = browser.get("name")) {
+    $("name").value = this.room.login ? this.you.name : name;
+    $("name-error").textContent = why ?? "";
+    $("moderator-error").textContent = "";
+    $("device").open = $("moderating").open = false;
+    if (!$("naming").open) $("naming").showModal();
+    $("name").select();
+  }
+
+  copyLink() {
+    $("device-link").select();
+    // Without TLS, there is no `navigator.clipboard`.
+    $("copy").textContent = document.execCommand("copy") ? "Copied" : "Copy";
+  }
+
+  draw() {
+    const [{ name, moderator }, { all, login, moderation }] = [this.you, this.room];
+    const role = moderator ? " (moderator)" : "";
+    const own = name ? ["You are ", make("b", { dir: "auto" }, name), role] : ["Choose a name"];
+    $("me").replaceChildren(...own);
+    $("naming-title").textContent = name ? "Your name" : "What is your name?";
+    $("name-cancel").textContent = name ? "Close" : "Only read";
+    $("name-submit").textContent = name ? "Change" : "Join";
+    $("name").readOnly = $("name-submit").disabled = $("name-submit").hidden = Boolean(login);
+    const rule = all ? "The name then belongs to this browser." : "Anybody can use any name here.";
+    $("name-rule").textContent = login ? "The name comes from your login." : rule;
+    $("device").hidden = !all || login || !name;
+    const fields = new URLSearchParams({ name, secret: browser.get("secret") });
+    if (browser.get("code")) fields.set("code", browser.get("code"));
+    $("device-link").value = name ? `${location.origin}${location.pathname}#${fields}` : "";
+    $("moderating").hidden = !moderation;
+    $("moderator-form").hidden = moderator;
+    $("sign-out").hidden = !moderator;
+  }
+}

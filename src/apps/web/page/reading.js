@@ -1,0 +1,190 @@
+// The place of the reader in the log: earlier and later lines, links to lines, and unread lines.
+
+import { $ } from "./dom.js";
+import { Log, toLine } from "./log.js";
+import { dismiss, notify } from "./status.js";
+import { browser } from "./storage.js";
+import { counted } from "./texts.js";
+
+/** The time after the first lines during which further ones do not move the page from the place at
+ * which it has opened. The first lines come in parts. */
+const OPENING = 3000;
+
+/** Returns the slot that the address names, or null. */
+const linked = () => (/^#\d{1,15}$/.test(location.hash) ? Number(location.hash.slice(1)) : null);
+
+export class Reading {
+  /** `on.send` sends a message, `on.hide` is called with a line that the reader wants to hide, and
+   * `on.change` when `count` may have changed. */
+  constructor(on) {
+    this.on = on;
+    this.log = new Log({ hide: on.hide, scroll: () => this.look() });
+    this.reset(browser.get("read")?.slot ?? null);
+    $("older").onclick = () => this.ask({ older: this.log.first });
+    $("newer").onclick = () => this.ask({ newer: this.log.next });
+    $("newest").onclick = () => {
+      this.goToNewest();
+      $("text").focus({ preventScroll: true });
+    };
+    addEventListener("hashchange", () => linked() !== null && this.goToLine(linked()));
+    for (const kind of ["wheel", "pointerdown", "keydown"]) {
+      $("log").addEventListener(kind, () => { this.opening = null; }, { passive: true });
+    }
+  }
+
+  /** Forgets the log. `seen` is the first slot that the reader has not seen, if that is known. */
+  reset(seen) {
+    /** The gateway has sent all new lines below `end`; there are none in `quiet..end`. */
+    this.end = this.quiet = null;
+    this.seen = seen;
+    /** The number of lines that came while the reader did not look. */
+    this.count = 0;
+    /** The slots of hidden lines. An answer with such a line may still be under way. */
+    this.hidden = new Set();
+    /** The question without an answer, the place that it is for, and the place of the opening. */
+    this.question = this.nextQuestion = this.target = this.opening = null;
+    this.log.restart(null);
+    this.log.mark(null);
+  }
+
+  /** Returns the lines of a message that are not hidden. */
+  visible(lines) {
+    return lines.map(toLine).filter(line => !this.hidden.has(line.slot));
+  }
+
+  onHidden(slot) {
+    this.hidden.add(slot);
+    this.log.remove(slot);
+  }
+
+  /** Whether the log goes on with each new line. */
+  isLive() {
+    return this.end === null || this.log.next >= this.end;
+  }
+
+  /** Whether the reader sees each new line. */
+  isFollowing() {
+    const isShown = !document.hidden && getComputedStyle($("log")).visibility === "visible";
+    return isShown && this.isLive() && this.log.isAtEnd();
+  }
+
+  /** Handles the new lines in `first..next`. Those of `reader` do not count as unread. */
+  onLines(first, next, news, reader) {
+    const [lines, isFirst] = [this.visible(news), this.end === null];
+    const unseen = this.isFollowing() || isFirst ? [] : lines.filter(it => it.name !== reader);
+    if (isFirst || first > this.end) {
+      // More lines came than anybody could read: the log begins anew, unless somebody reads it.
+      if (this.isLive() && this.log.isAtEnd()) this.log.restart(null);
+      this.quiet = first;
+    }
+    if (news.length) this.quiet = news.at(-1)[0] + 1;
+    const isLive = this.isLive();
+    this.end = Math.max(this.end, next);
+    this.log.add(first, next, lines, isLive);
+    if (isFirst) {
+      this.open(first);
+    } else if (this.opening) {
+      if (!this.target) this.arrive(this.opening);
+    } else if (unseen.length) {
+      if (this.count === 0) this.log.mark(unseen[0].slot);
+      this.count += unseen.length;
+    }
+    this.look();
+  }
+
+  /** Opens the room at the line of the address, or else at the first unread line. */
+  open(first) {
+    const slot = linked() ?? this.seen;
+    this.log.mark(this.seen);
+    this.opening = { slot: slot ?? Infinity, isLink: linked() !== null };
+    if (this.opening.isLink || (slot !== null && slot < first)) this.go(this.opening);
+    else this.arrive(this.opening);
+    setTimeout(() => {
+      this.opening = null;
+      if (!this.target && !$("lines").querySelector(".unread")) this.log.mark(null);
+    }, OPENING);
+  }
+
+  goToLine(slot) {
+    this.opening = null;
+    if (this.end !== null) this.go({ slot, isLink: true });
+  }
+
+  go(place) {
+    this.target = this.log.covers(place.slot) ? null : place;
+    if (this.target) this.ask({ around: place.slot });
+    else this.arrive(place);
+  }
+
+  arrive({ slot, isLink }) {
+    if (!isLink) {
+      if (slot < this.end) this.log.show(slot, "start");
+    } else if (this.log.highlight(slot)) {
+      dismiss("link");
+    } else {
+      notify(`There is no line ${slot}. It may have been hidden.`, { topic: "link" });
+    }
+  }
+
+  /** Ends the visit of an older line, and the unread marker. */
+  goToNewest() {
+    this.target = this.opening = null;
+    if (linked() !== null) history.replaceState(null, "", location.pathname + location.search);
+    this.log.mark(null);
+    if (!this.isLive()) {
+      this.log.restart(this.end);
+      this.ask({ older: this.end });
+    }
+    this.log.goToEnd();
+    this.look();
+  }
+
+  /** Asks for lines. The gateway answers one question at a time, so a second one waits. */
+  ask(question) {
+    if (!this.question) this.on.send(question);
+    else this.nextQuestion = question;
+    this.question ??= question;
+  }
+
+  /** Repeats the open question on a new connection. */
+  resume() {
+    if (this.question) this.on.send(this.question);
+  }
+
+  /** Handles an answer of this kind: `older`, `newer` or `around`. */
+  onAnswer(kind, [from, to, lines]) {
+    const { log, target, question, nextQuestion } = this;
+    if (this.end === null) return;
+    const isTarget = kind === "around" && target && target.slot === question?.around;
+    const next = to >= this.quiet ? Math.max(to, this.end) : to;
+    if (isTarget && (from > log.next || next < log.first) && from < this.end) log.restart(null);
+    if (kind !== "around" || isTarget) log.add(from, next, this.visible(lines), false);
+    if (isTarget) {
+      this.target = null;
+      this.arrive(target);
+    }
+    if (question && kind in question) {
+      this.question = this.nextQuestion = null;
+      if (nextQuestion) this.ask(nextQuestion);
+    }
+    this.look();
+  }
+
+  /** Shows the first unread line to a reader who comes back to the tab. */
+  onVisible() {
+    if (this.count && this.isFollowing()) this.log.show(this.log.unread, "start");
+    this.look();
+  }
+
+  /** Records how far the reader has read, and offers the way to the newest lines. */
+  look() {
+    if (this.end !== null && this.isFollowing() && !this.target) {
+      this.count = 0;
+      this.seen = Math.max(this.seen, this.end);
+    }
+    $("newer").hidden = this.isLive();
+    $("newest").hidden = this.isLive() && this.log.isAtEnd();
+    $("newest").textContent = `${this.count ? counted(this.count, "new line") : "Newest lines"} ↓`;
+    this.on.change();
+  }
+}

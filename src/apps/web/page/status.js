@@ -1,0 +1,94 @@
+// The state of the connection and of the nodes, and notices for the person.
+
+import { $, button, make } from "./dom.js";
+import { ofNodes, ofRefusal, ofSilence, time } from "./texts.js";
+
+/** The time after which a lost connection shows. Most often, the next attempt succeeds earlier. */
+const GRACE = 1000;
+
+const WAITS = "Lines and votes wait in this tab, and go out by themselves.";
+
+/** Changes a text only if it differs, since a screen reader reads out each change. */
+function write(id, text) {
+  if ($(id).textContent !== text) $(id).textContent = text;
+}
+
+export class Status {
+  /** `onChange` is called when the value of `isStuck` may have changed. */
+  constructor(onChange) {
+    this.onChange = onChange;
+    this.state = { nodes: [], waiting_since: null };
+    this.lostAt = this.cause = null;
+    this.isLost = false;
+  }
+
+  isStuck() {
+    return this.isLost || this.state.waiting_since !== null;
+  }
+
+  onState(state) {
+    this.state = state;
+    this.draw();
+  }
+
+  onLost() {
+    if (this.lostAt !== null) return;
+    this.lostAt = Date.now();
+    this.timer = setTimeout(() => {
+      this.isLost = true;
+      this.draw();
+    }, GRACE);
+  }
+
+  /** Handles the HTTP answer that explains a lost connection; `null` if there was none. */
+  onRefused(answer) {
+    if (this.lostAt === null) return;
+    this.cause = answer && ofRefusal(answer);
+    this.draw();
+  }
+
+  onConnected() {
+    if (this.lostAt === null) return;
+    clearTimeout(this.timer);
+    this.lostAt = this.cause = null;
+    this.isLost = false;
+    this.draw();
+  }
+
+  draw() {
+    const { isLost, state } = this;
+    const dot = runs => make("i", { className: runs && !isLost ? "" : "off" });
+    $("dots").replaceChildren(...state.nodes.map(dot));
+    write("state", isLost ? "No connection." : ofNodes(state.nodes, this.isStuck()));
+    const cause = isLost ? this.cause : state.trouble;
+    $("silence").hidden = !this.isStuck() && !cause;
+    const waiting = state.waiting_since === null ? "" : ofSilence(state);
+    write("since", isLost ? `No connection since ${time(this.lostAt)}.` : waiting);
+    write("cause", cause ?? WAITS);
+    this.onChange();
+  }
+}
+
+/** Shows a notice until the person dismisses it. It replaces the notice with the same `topic`. With
+ * an `action`, it has a button of that name, which calls `onAction`. */
+export function notify(text, { topic = text, action, onAction } = {}) {
+  dismiss(topic);
+  const notice = make("p", { className: "alert", topic }, make("span", {}, text));
+  const closing = then => () => {
+    notice.remove();
+    $("text").focus();
+    then?.();
+  };
+  if (action) notice.append(button("quiet", action, closing(onAction)));
+  notice.append(button("quiet", "OK", closing()));
+  $("notices").append(notice);
+}
+
+export function dismiss(topic) {
+  [...$("notices").children].find(notice => notice.topic === topic)?.remove();
+}
+
+/** Has a screen reader read out a change that others see. */
+export function announce(text) {
+  $("spoken").textContent = text;
+}
