@@ -2,7 +2,7 @@
 //!
 //! ```toml
 //! cluster = "room"            # the name is the identity: stores and peers of another are refused
-//! service = "chat"            # optional: what runs on its log, "chat", "lock" or "poll"
+//! service = "chat"            # optional: what runs on its log, "chat", "lock", "poll" or "all"
 //! election = "400ms"          # optional: the one timeout that all others follow from (polls: 8s)
 //! configuration = 3           # only after a change of members: how many there were. Ids have gaps
 //!
@@ -45,6 +45,12 @@ pub const ELECTION_DEFAULT: Duration = Duration::from_millis(400);
 /// and a node that misses five heartbeats has failed.
 pub const ELECTION_POLLS: Duration = Duration::from_secs(8);
 
+/// The name of the service that runs chat, locks and polls on one log.
+pub(crate) const ALL: &str = "all";
+
+/// The end of the name and of the identity of a cluster that runs [`ALL`].
+const ALL_SUFFIX: &str = "/all";
+
 /// The last sentence of each message about a missing majority.
 pub(crate) const LOST_MAJORITY: &str =
     "If a majority of the stores is lost, see docs/lost-majority.md";
@@ -52,9 +58,10 @@ pub(crate) const LOST_MAJORITY: &str =
 /// A cluster: its name, its election timeout, and its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// The name of the cluster.
+    /// The name of the cluster. With `service = "all"` in the cluster file, it ends in `/all`.
     pub name: String,
-    /// The service that runs on the cluster's log.
+    /// The service that runs on the cluster's log. A cluster that [runs all](Cluster::runs_all) has
+    /// here the service that [`Client::connect`](crate::client::Client::connect) uses.
     pub service: Service,
     /// The election timeout.
     pub election: Duration,
@@ -116,8 +123,8 @@ pub enum Error {
 #[serde(deny_unknown_fields)]
 struct File {
     cluster: String,
-    #[serde(default, skip_serializing_if = "Service::is_chat")]
-    service: Service,
+    #[serde(default, skip_serializing_if = "FileService::is_chat")]
+    service: FileService,
     #[serde(skip_serializing_if = "Option::is_none")]
     election: Option<String>,
     /// The number of the last change of members, if there was any.
@@ -127,6 +134,17 @@ struct File {
     node: Vec<FileNode>,
     #[serde(default, skip_serializing)]
     tls: Rights,
+}
+
+/// The values of `service`. [`Service`] cannot get more variants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum FileService {
+    #[default]
+    Chat,
+    Lock,
+    Poll,
+    All,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,9 +193,33 @@ impl Service {
         if self.is_chat() { String::new() } else { format!("/{}", self.name()) }
     }
 
+    fn is_chat(self) -> bool {
+        self == Service::Chat
+    }
+}
+
+impl FileService {
+    fn of(cluster: &Cluster) -> FileService {
+        match cluster.service {
+            _ if cluster.runs_all() => FileService::All,
+            Service::Chat => FileService::Chat,
+            Service::Lock => FileService::Lock,
+            Service::Poll => FileService::Poll,
+        }
+    }
+
+    /// Returns the value of [`Cluster::service`].
+    fn service(self) -> Service {
+        match self {
+            FileService::Chat | FileService::All => Service::Chat,
+            FileService::Lock => Service::Lock,
+            FileService::Poll => Service::Poll,
+        }
+    }
+
     #[allow(clippy::trivially_copy_pass_by_ref)]
     fn is_chat(&self) -> bool {
-        matches!(self, Service::Chat)
+        *self == FileService::Chat
     }
 }
 
@@ -186,10 +228,34 @@ impl Cluster {
     /// of different identities refuse each other.
     #[must_use]
     pub fn identity(&self) -> String {
-        format!("{}{}", self.name, self.service.suffix())
+        if self.runs_all() { self.name.clone() } else { self.name.clone() + &self.service.suffix() }
     }
 
-    /// Returns this cluster with another service.
+    /// Whether the cluster runs chat, locks and polls on one log: `service = "all"`.
+    #[must_use]
+    pub fn runs_all(&self) -> bool {
+        self.name.ends_with(ALL_SUFFIX)
+    }
+
+    /// Returns the name of the cluster as its file gives it.
+    #[must_use]
+    pub fn short_name(&self) -> &str {
+        self.name.strip_suffix(ALL_SUFFIX).unwrap_or(&self.name)
+    }
+
+    /// Returns a cluster of this name and these members that runs chat, locks and polls.
+    #[must_use]
+    pub fn with_all_services(self) -> Cluster {
+        let name = format!("{}{ALL_SUFFIX}", self.short_name());
+        Cluster { name, service: Service::Chat, ..self }
+    }
+
+    /// Returns the cluster for a client of this service, which selects it if the cluster runs all.
+    pub(crate) fn for_client_of(&self, service: Service) -> Cluster {
+        self.clone().with_service(if self.runs_all() { service } else { self.service })
+    }
+
+    /// Returns this cluster with another service. A cluster that runs all services still does.
     #[must_use]
     pub fn with_service(self, service: Service) -> Cluster {
         Cluster { service, ..self }
@@ -297,10 +363,10 @@ impl Cluster {
         let configuration = first_gap(self.nodes.iter().map(|member| member.id.0)).map(|_| 1);
         let nodes = self.nodes.iter().map(FileNode::of).collect();
         let file = File {
-            service: self.service,
+            service: FileService::of(self),
             election: Some(humantime::format_duration(self.election).to_string()),
             configuration,
-            ..File::named(&self.name, nodes)
+            ..File::named(self.short_name(), nodes)
         };
         toml::to_string(&file).expect("a cluster has an encoding in TOML")
     }
@@ -309,28 +375,30 @@ impl Cluster {
         if file.cluster.trim().is_empty() || file.cluster.len() > 255 {
             return Err("the cluster needs a name of 1 to 255 bytes".to_owned());
         }
-        if !Service::of_identity(&file.cluster).is_chat() {
+        if !Service::of_identity(&file.cluster).is_chat() || file.cluster.ends_with(ALL_SUFFIX) {
             let name = file.cluster;
             return Err(format!(
                 "the name \"{name}\" ends like the name of a service: choose another"
             ));
         }
+        let service = file.service.service();
         let election = match file.election {
             Some(text) => humantime::parse_duration(&text)
                 .map_err(|error| format!("election = \"{text}\": {error}"))?,
-            None => file.service.election(),
+            None => service.election(),
         };
         if election < Duration::from_millis(50) || election > Duration::from_secs(600) {
             return Err("the election timeout must be between 50ms and 10m".to_owned());
         }
         let nodes = check_nodes(file.node, file.configuration)?;
-        Ok(Cluster { name: file.cluster, service: file.service, election, nodes })
+        let cluster = Cluster { name: file.cluster, service, election, nodes };
+        Ok(if file.service == FileService::All { cluster.with_all_services() } else { cluster })
     }
 }
 
 impl File {
     fn named(name: &str, node: Vec<FileNode>) -> File {
-        let (cluster, service, tls) = (name.to_owned(), Service::Chat, Rights::default());
+        let (cluster, service, tls) = (name.to_owned(), FileService::Chat, Rights::default());
         File { cluster, service, election: None, configuration: None, node, tls }
     }
 
@@ -514,6 +582,22 @@ mod tests {
             assert_eq!(Cluster::parse(&cluster.to_toml()).expect("again"), cluster);
         }
         let reason = Cluster::parse("cluster = \"a/lock\"\n").expect_err("a name like that");
+        assert!(reason.contains("choose another"), "{reason}");
+    }
+
+    /// Fails if the written file has the suffix in its name or lacks the service, if the choice of
+    /// a client's service changes the identity, or if a chat cluster can have that identity.
+    #[test]
+    fn a_cluster_of_all_services_has_an_identity_of_its_own() {
+        let all = parse(&("service = \"all\"\n".to_owned() + &node(0, "a:1"))).expect("a cluster");
+        assert_eq!((all.short_name(), all.election), ("room", ELECTION_DEFAULT));
+        assert_eq!(Access::of(&all).name_of(NodeId(0)), "node-0.room");
+        for service in Service::ALL {
+            let chosen = all.clone().with_service(service);
+            assert_eq!(chosen.identity(), "room/all");
+            assert_eq!(Cluster::parse(&chosen.to_toml()).expect("again"), all);
+        }
+        let reason = Cluster::parse("cluster = \"a/all\"\n").expect_err("a name like that");
         assert!(reason.contains("choose another"), "{reason}");
     }
 

@@ -40,6 +40,7 @@ mod relay;
 mod retry;
 mod route;
 mod session;
+mod tagging;
 #[cfg(test)]
 mod tests;
 
@@ -74,6 +75,7 @@ pub(crate) use session::stepped;
 use cluster_identity::ClusterIdentity;
 use driver::{Driver, DriverRequest};
 use questions::Asked;
+use tagging::Tagging;
 
 /// The maximum number of unanswered requests of a client. Further requests wait.
 pub const IN_FLIGHT_MAX: usize = 256;
@@ -91,6 +93,7 @@ pub struct Client {
     refusal: watch::Receiver<Option<Refused>>,
     notices: broadcast::Sender<Notice>,
     is_backlogged: Arc<AtomicBool>,
+    tagging: Tagging,
 }
 
 /// The refusal of this client by one or more members.
@@ -251,6 +254,9 @@ impl Client {
     /// Like [`Client::open_with`], for a cluster that runs this service
     /// ([`StateMachine::service`](crate::rsm::StateMachine::service)). The client refuses nodes
     /// that run another service. The name of a cluster does not show which service it runs.
+    ///
+    /// A cluster with `service = "all"` runs `chat`, `lock` and `poll`. The client then sends and
+    /// receives the same bytes as with a cluster of that service alone.
     #[must_use]
     pub fn open_service(
         service: &'static str,
@@ -282,6 +288,7 @@ impl Client {
         let (publish, standing) = watch::channel(Standing::default());
         let (refuse, refusal) = watch::channel(None);
         let (notices, cluster) = (broadcast::Sender::new(NOTICES_MAX), cluster.clone());
+        let (tagging, service) = Tagging::of(service, &cluster);
         let known = ClusterIdentity::new(service, cluster.members());
         let id = tls::session_id(&cluster.identity(), id);
         let publish = (publish, refuse);
@@ -293,7 +300,7 @@ impl Client {
         tokio::spawn(driver.run());
         let window = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let last = Arc::new(Mutex::new(after.unwrap_or(0)));
-        Client { wishes, window, last, standing, refusal, notices, is_backlogged }
+        Client { wishes, window, last, standing, refusal, notices, is_backlogged, tagging }
     }
 
     /// Sends a request. Returns as soon as the request has its number, and waits first if too many
@@ -303,6 +310,7 @@ impl Client {
     ///
     /// Fails if the request is too long or the client is closed.
     pub async fn submit(&self, body: Bytes) -> Result<Ticket, Error> {
+        let body = self.tagging.tag(body);
         if body.len() > BODY_BYTES_MAX {
             return Err(Error::TooLong(body.len()));
         }
@@ -324,6 +332,7 @@ impl Client {
     ///
     /// Fails if the query or its answer is too long, or if the client is closed.
     pub async fn query(&self, body: Bytes) -> Result<Bytes, Error> {
+        let body = self.tagging.tag(body);
         if body.len() > BODY_BYTES_MAX {
             return Err(Error::TooLong(body.len()));
         }
@@ -392,6 +401,12 @@ impl Client {
     ///
     /// Fails if the client is closed.
     pub async fn subscribe(&self, from: Slot) -> Result<mpsc::Receiver<Page>, Error> {
+        Ok(self.tagging.filter(self.subscribe_tagged(from).await?))
+    }
+
+    /// Like [`Client::subscribe`], but a cluster of all services gives the entries of all of them,
+    /// with their tags.
+    pub(crate) async fn subscribe_tagged(&self, from: Slot) -> Result<mpsc::Receiver<Page>, Error> {
         let (feed, pages) = mpsc::channel(PAGES_MAX);
         self.wishes
             .send(DriverRequest::Subscribe { from, feed })

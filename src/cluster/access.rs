@@ -64,9 +64,9 @@ impl Access {
     /// Returns the names of the members in a cluster without a file. Nobody is an admin.
     #[must_use]
     pub fn of(cluster: &Cluster) -> Access {
-        let name = |id| (id, default_name(id, &cluster.name));
+        let name = |id| (id, default_name(id, cluster.short_name()));
         let members = cluster.nodes.iter().map(|member| name(member.id)).collect();
-        Access { members, cluster: cluster.name.clone(), ..Access::default() }
+        Access { members, cluster: cluster.short_name().to_owned(), ..Access::default() }
     }
 
     /// Reads the names and rights from a cluster file.

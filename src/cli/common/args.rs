@@ -126,8 +126,8 @@ impl ClusterArgs {
     pub(crate) fn cluster_of(&self, service: Service) -> Result<Cluster, Failure> {
         let cluster = self.given(service)?;
         let (name, found, wanted) = (&cluster.name, table::of(&cluster).name, service.name());
-        if found == wanted {
-            return Ok(cluster);
+        if found == wanted || cluster.runs_all() {
+            return Ok(cluster.with_service(service));
         }
         let line = format!(
             "cluster \"{name}\" runs the {found} service, but this command needs the {wanted} \
@@ -154,7 +154,8 @@ impl ClusterArgs {
             None if by_flags => Cluster { service: unsaid, election: unsaid.election(), ..cluster },
             Some(service) if by_flags => service.configure(cluster),
             Some(service) if service != table::of(&cluster) => {
-                let (name, found, given) = (&cluster.name, table::of(&cluster).name, service.name);
+                let (name, found) = (cluster.short_name(), table::of(&cluster).name);
+                let given = service.name;
                 let line = format!("cluster \"{name}\" runs the {found} service, not {given}");
                 return Err(Failure::new(Status::Config, line));
             }
@@ -165,7 +166,7 @@ impl ClusterArgs {
                 let (members, needed) = (cluster.members(), 2 * u32::from(faults) + 1);
                 let line = format!(
                     "--f {faults} needs a cluster of {needed} members, but \"{}\" has {members}",
-                    cluster.name
+                    cluster.short_name()
                 );
                 Err(Failure::new(Status::Config, line))
             }
@@ -212,8 +213,8 @@ impl ClusterArgs {
 fn from_file(file: &Path, name: Option<&str>) -> Result<Cluster, Failure> {
     let cluster = Cluster::read(file)?;
     match name {
-        Some(name) if name != cluster.name => {
-            let (found, file) = (&cluster.name, file.display());
+        Some(name) if name != cluster.short_name() => {
+            let (found, file) = (cluster.short_name(), file.display());
             let line = format!("cluster file {file} describes \"{found}\", not \"{name}\"");
             Err(Failure::new(Status::Config, line))
         }

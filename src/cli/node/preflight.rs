@@ -48,7 +48,7 @@ pub(super) fn check_service(cluster: &Cluster, replica: &Probe) -> Result<(), Fa
         "node {} of cluster {:?} runs {other}, but this member would run {own:?}. Only the program \
          of that service can add or replace a replica: see docs/service.md. Nothing has changed",
         replica.node().0,
-        cluster.name
+        cluster.short_name()
     );
     Err(Failure::new(Status::Config, line))
 }

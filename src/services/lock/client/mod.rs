@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::client::leased::{Notices, Session};
 use crate::client::{self, Lease, Options, Standing, Way};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Service};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::{Answer, Ask, Question, Said, Told};
 use crate::wire::drop::Loss;
@@ -74,7 +74,7 @@ impl LockClient {
     #[must_use]
     pub fn open(cluster: &Cluster, terms: Terms) -> LockClient {
         let options = Options { ttl: terms.ttl, way: terms.way, loss: terms.loss };
-        let session = Session::open(cluster, options, terms.patience);
+        let session = Session::open(&cluster.for_client_of(Service::Lock), options, terms.patience);
         let ear = Ear::of(&session);
         LockClient { session, terms, ear }
     }

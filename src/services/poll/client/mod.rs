@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::client::leased::{Notices, Session};
 use crate::client::{Lease, Options};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Service};
 use crate::paxos::NodeId;
 use crate::services::poll::{
     Answer, Ask, Member, Office, Poll, PollId, Question, Refusal, Row, Said, Tally, Told,
@@ -67,7 +67,7 @@ impl PollClient {
     #[must_use]
     pub fn open(cluster: &Cluster, terms: Terms) -> PollClient {
         let options = Options { ttl: terms.ttl, loss: terms.loss, ..Options::default() };
-        let session = Session::open(cluster, options, terms.patience);
+        let session = Session::open(&cluster.for_client_of(Service::Poll), options, terms.patience);
         let notices = Notices::of(&session);
         PollClient { session, notices }
     }
