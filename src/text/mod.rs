@@ -10,7 +10,9 @@ pub mod escape;
 #[cfg(feature = "cli")]
 pub(crate) mod terminal;
 
+use std::fs::File;
 use std::io::{self, Read};
+use std::path::Path;
 
 use bytes::{Buf, BytesMut};
 
@@ -39,6 +41,31 @@ pub enum Cause {
     /// The line has more bytes than the reader accepts.
     #[error("longer than {0} bytes")]
     TooLong(usize),
+}
+
+/// Reads a whole file or pipe of at most `max_mib` MiB. A longer one is an error that says so.
+pub(crate) fn read_file(path: &Path, max_mib: u64) -> io::Result<Vec<u8>> {
+    read_all(File::open(path)?, max_mib)
+}
+
+/// Like [`read_file`], for an open input.
+pub(crate) fn read_all(input: impl Read, max_mib: u64) -> io::Result<Vec<u8>> {
+    let (mut bytes, max) = (Vec::new(), max_mib << 20);
+    if input.take(max + 1).read_to_end(&mut bytes)? as u64 > max {
+        let why = format!("the file is larger than the limit of {max_mib} MiB");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
+}
+
+/// The last second that RFC 3339 can express, in the year 9999.
+#[cfg(feature = "cli")]
+pub(crate) const DATE_MAX: std::time::Duration = std::time::Duration::from_secs(253_402_300_799);
+
+/// Formats a time since 1970, which may come from a damaged file.
+#[cfg(feature = "cli")]
+pub(crate) fn date(since: std::time::Duration) -> String {
+    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since.min(DATE_MAX)).to_string()
 }
 
 /// Reads a file that must be text throughout.

@@ -136,7 +136,7 @@ fn saved(path: &Path) -> Result<Vec<u8>, Failure> {
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let missing = |error| Failure::new(Status::Missing, format!("{}: {error}", path.display()));
-    fs::read(path).map_err(missing)
+    text::read_file(path, 128).map_err(missing)
 }
 
 fn unreadable(path: &Path, error: &text::Unreadable) -> Failure {

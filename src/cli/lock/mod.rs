@@ -227,6 +227,9 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
     }
     let cluster = args.session.cluster()?;
     let front = keeper::front()?;
+    if let Some(hint) = hint(&args) {
+        super::common::logging::print(&hint);
+    }
     if !args.command.is_empty() && front.is_none() {
         return front::run();
     }
@@ -239,6 +242,22 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
     });
     runtime.shutdown_background();
     done
+}
+
+/// Returns a hint if the name of the lock looks like a command that the user meant.
+fn hint(args: &LockArgs) -> Option<String> {
+    let name = args.names.as_ref()?.to_str().filter(|_| args.command.is_empty())?;
+    let meant = match name.trim().to_lowercase().as_str() {
+        "ls" | "list" | "status" => "ls",
+        "show" | "info" => "show",
+        "check" => "check",
+        "break" => "break",
+        _ => return None,
+    };
+    Some(format!(
+        "indelible: note: this takes a lock named {name:?}. If you meant the command, type \
+         `indelible lock {meant}`, with all flags after `{meant}`"
+    ))
 }
 
 async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<(), Failure> {

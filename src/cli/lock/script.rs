@@ -2,7 +2,6 @@
 //! answer.
 
 use std::collections::VecDeque;
-use std::io::Read;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -47,18 +46,14 @@ pub(super) async fn run(args: &SessionArgs, cluster: &Cluster, path: &Path) -> R
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let mut text = Vec::new();
-    let done = if path == Path::new("-") {
-        std::io::stdin().lock().read_to_end(&mut text).map(drop)
-    } else {
-        std::fs::read(path).map(|read| text = read)
+    const MIB_MAX: u64 = 32;
+    let read = match path.to_str() {
+        Some("-") => text::read_all(std::io::stdin().lock(), MIB_MAX),
+        _ => text::read_file(path, MIB_MAX),
     };
-    match done {
-        Ok(()) => Ok(text),
-        Err(error) => {
-            Err(Failure::new(Status::Missing, format!("script {}: {error}", path.display())))
-        }
-    }
+    read.map_err(|error| {
+        Failure::new(Status::Missing, format!("script {}: {error}", path.display()))
+    })
 }
 
 /// Parses one request from each line. Blank lines and lines that begin with `#` have none.
