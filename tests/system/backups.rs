@@ -24,6 +24,7 @@ use crate::support::{test, until};
 use crate::{ending, locks};
 
 mod from_stores;
+mod pipes;
 mod unreadable;
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -32,6 +33,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("backups::an_unreadable_transfer_stops_the_node", unreadable::after_a_transfer),
         test("backups::all_that_was_acknowledged_is_in_the_new_cluster", chat),
         test("backups::tokens_of_locks_do_not_return", tokens),
+        test("backups::pipes_work_in_place_of_files", pipes::write_check_and_restore),
     ];
     tests.extend(from_stores::tests());
     tests

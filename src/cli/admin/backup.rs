@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -16,8 +16,8 @@ use crate::node;
 use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
 use crate::storage::wal;
-use crate::text::terminal::harmless;
-use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError};
+use crate::text::{self, terminal::harmless};
+use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError, stream};
 
 /// Back up a cluster to a file.
 ///
@@ -32,7 +32,7 @@ use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError};
 /// See docs/lost-majority.md.
 ///
 /// The file appears under its name only when it is complete and synced. An existing file is never
-/// overwritten.
+/// overwritten. With `--to -` the backup goes to standard output, and the summary to standard error.
 ///
 /// If the cluster uses TLS, the client needs a name that the cluster file lists in `admins`.
 #[derive(clap::Args)]
@@ -40,11 +40,12 @@ use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError};
 Examples:
   indelible backup -f room.toml --to room-1217.backup
   indelible backup --check room-1217.backup
+  indelible backup -f room.toml --to - | gzip > room.backup.gz
   indelible backup --from-store store-2 --to last.backup    # after a majority is lost")]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// File to write. It must not exist yet
+    /// File to write, which must not exist yet; or a pipe, or `-` for standard output
     #[arg(
         long,
         env = "INDELIBLE_BACKUP_TO",
@@ -57,8 +58,8 @@ pub(crate) struct BackupArgs {
     #[arg(long, env = "INDELIBLE_FROM_STORE", value_name = "DIR", num_args = 1..)]
     #[arg(conflicts_with = "check")]
     from_store: Vec<PathBuf>,
-    /// Verify a backup instead, and report its content or where it is damaged. This needs no
-    /// cluster
+    /// Verify a backup instead, and report its content or where it is damaged; `-` is standard
+    /// input. This needs no cluster
     #[arg(long, env = "INDELIBLE_CHECK", value_name = "FILE", conflicts_with = "to")]
     check: Option<PathBuf>,
 }
@@ -80,7 +81,7 @@ pub(crate) struct BackupArgs {
 Example:
   indelible restore room-1217.backup -f room2.toml --id 0 --store /var/lib/indelible/0")]
 pub(crate) struct RestoreArgs {
-    /// File that `indelible backup` has written
+    /// File that `indelible backup` has written; or a pipe, or `-` for standard input
     #[arg(value_name = "BACKUP")]
     backup: PathBuf,
     #[command(flatten)]
@@ -113,20 +114,36 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
     let fetched = crate::cli::runtime()?.block_on(fetch(&cluster, target))?;
-    crate::cli::write_line(&format!(
-        "{}: {}, all below slot {}, {} entries, {}, from node {} in {:.1} s",
-        target.display(),
-        harmless(cluster.name.as_bytes()),
-        fetched.below,
-        fetched.entries,
-        size(fetched.bytes),
-        fetched.from.0,
-        start.elapsed().as_secs_f64()
-    ))
+    report(
+        target,
+        &format!(
+            "{}: {}, all below slot {}, {} entries, {}, from node {} in {:.1} s",
+            target.display(),
+            harmless(cluster.name.as_bytes()),
+            fetched.below,
+            fetched.entries,
+            size(fetched.bytes),
+            fetched.from.0,
+            start.elapsed().as_secs_f64()
+        ),
+    )
+}
+
+/// Prints the summary of a backup, but never into the backup.
+fn report(target: &Path, line: &str) -> Result<(), Failure> {
+    if !stream::is_stdout(target) {
+        return crate::cli::write_line(line);
+    }
+    logging::print(line);
+    Ok(())
 }
 
 /// Writes a backup. A signal that ends the command first removes the unfinished file.
 async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Failure> {
+    // A write to a full pipe blocks this thread, so a handler would never run.
+    if stream::is_stream(target) {
+        return Ok(backup::fetch(cluster, target).await?);
+    }
     let on = |kind| signal(kind).map_err(|error| Failure::system(&error));
     let (mut interrupt, mut terminate) =
         (on(SignalKind::interrupt())?, on(SignalKind::terminate())?);
@@ -148,15 +165,18 @@ fn from_stores(paths: &[PathBuf], flags: &ClusterArgs, target: &Path) -> Result<
     }
     check_service(&stores, service, flags.service())?;
     let recovered = stores.back_up(service.machine, target)?;
-    crate::cli::write_line(&format!(
-        "{}: {name} ({}), {} slots decided and {} accepted, {} entries, {}",
-        target.display(),
-        service.name,
-        recovered.decided,
-        recovered.accepted,
-        recovered.entries,
-        size(recovered.bytes)
-    ))?;
+    report(
+        target,
+        &format!(
+            "{}: {name} ({}), {} slots decided and {} accepted, {} entries, {}",
+            target.display(),
+            service.name,
+            recovered.decided,
+            recovered.accepted,
+            recovered.entries,
+            size(recovered.bytes)
+        ),
+    )?;
     if let Some(why) = recovered.incomplete {
         let why = harmless(why.as_bytes());
         logging::print(&format!("indelible: warning: acknowledged writes may be missing: {why}"));
@@ -190,8 +210,6 @@ fn check(path: &Path) -> Result<(), Failure> {
     let mut reader = Reader::open(path)?;
     while reader.page()?.is_some() {}
     let (header, bytes) = (reader.header(), reader.bytes());
-    let made = UNIX_EPOCH.checked_add(Duration::from_millis(header.made_ms));
-    let made = made.unwrap_or(UNIX_EPOCH);
     crate::cli::write_line(&format!(
         "{}: {} ({}), all below slot {}, {} entries, {}, made at {}",
         path.display(),
@@ -200,7 +218,7 @@ fn check(path: &Path) -> Result<(), Failure> {
         header.snapshot.applied,
         header.snapshot.archive.entries,
         size(bytes),
-        humantime::format_rfc3339_seconds(made)
+        text::date(Duration::from_millis(header.made_ms))
     ))
 }
 

@@ -45,8 +45,8 @@ pub struct Fetched {
     pub bytes: u64,
 }
 
-/// Writes a backup of a running cluster to this file, which must not exist. It holds everything
-/// that any client was told before the call.
+/// Writes a backup of a running cluster to this file, which must not exist, or to a pipe. The path
+/// `-` is standard output. The backup holds everything that any client was told before the call.
 ///
 /// # Errors
 ///
@@ -81,7 +81,7 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
                 continue;
             }
         };
-        (next, moved) = (page.next, Instant::now());
+        next = page.next;
         let entries = page.entries.into_iter().map(|entry| (entry.slot, entry.body));
         let entries: Page = entries.filter(|(slot, _)| *slot < archive.end).collect();
         for (slot, body) in &entries {
@@ -96,6 +96,8 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
         if !entries.is_empty() {
             file.add(&entries)?;
         }
+        // The time that a slow pipe takes is not the replica's.
+        moved = Instant::now();
     }
     Ok(Fetched { from, below, entries: archive.entries, bytes: file.finish()? })
 }

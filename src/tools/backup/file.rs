@@ -2,10 +2,10 @@
 //!
 //! Each piece has a checksum that continues that of the piece before. So a piece that is damaged,
 //! missing or out of place is found. The snapshot names the extent of the archive, so the end of
-//! the file is known as well.
+//! the file is known as well: a reader refuses the stream of a writer that was killed.
 
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Read, Write};
+use std::io::{self, BufReader, BufWriter, IsTerminal, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use super::stream::{self, Input};
 use super::{Error, unfinished};
 use crate::paxos::Slot;
 use crate::rsm::{Extent, Snapshot};
@@ -23,8 +24,11 @@ const MAGIC: [u8; 8] = *b"INDELBAK";
 
 const VERSION: u8 = 1;
 
-/// The length of the checksum and the length in front of each piece.
-const HEAD_BYTES: u64 = 8;
+/// The maximum size of the header, which holds the state of the cluster.
+const HEADER_BYTES_MAX: u32 = 256 << 20;
+
+/// The maximum size of a page of the archive.
+const PAGE_BYTES_MAX: u32 = 32 << 20;
 
 /// The first piece of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,39 +48,48 @@ pub struct Header {
 /// A page of the archive.
 pub(super) type Page = Vec<(Slot, Bytes)>;
 
-/// A backup that is being written. It gets its name at the end. Dropping it removes it.
+/// A backup that is being written. A file gets its name at the end, and dropping it removes it.
 #[derive(Debug)]
 pub(super) struct Writer {
     target: PathBuf,
-    temporary: NamedTempFile,
+    /// The unfinished file; `None` for a stream.
+    temporary: Option<NamedTempFile>,
     file: BufWriter<File>,
     checksum: u32,
     bytes: u64,
 }
 
 impl Writer {
-    /// Creates the file beside its target, which must not exist.
+    /// Opens a stream, or creates a file beside its target, which must not exist.
     pub(super) fn create(target: &Path) -> Result<Writer, Error> {
-        if target.symlink_metadata().is_ok() {
-            return Err(Error::Exists(target.to_owned()));
-        }
         let io = |error| Error::io(target, error);
-        let temporary = unfinished::create(target).map_err(io)?;
-        let file = BufWriter::new(temporary.as_file().try_clone().map_err(io)?);
-        let target = target.to_owned();
-        let mut writer = Writer { target, temporary, file, checksum: 0, bytes: 0 };
-        writer.write(&MAGIC)?;
-        writer.write(&[VERSION])?;
-        Ok(writer)
+        let (file, temporary) = if stream::is_stream(target) {
+            (stream::open_output(target).map_err(io)?, None)
+        } else if target.symlink_metadata().is_ok() {
+            return Err(Error::Exists(target.to_owned()));
+        } else {
+            let temporary = unfinished::create(target).map_err(io)?;
+            (temporary.as_file().try_clone().map_err(io)?, Some(temporary))
+        };
+        if file.is_terminal() {
+            return Err(io(io::Error::other("a terminal gets no backup: use a pipe or a file")));
+        }
+        let (target, file) = (target.to_owned(), BufWriter::new(file));
+        Ok(Writer { target, temporary, file, checksum: 0, bytes: 0 })
     }
 
     /// Adds the header, or a page of the archive.
     pub(super) fn add(&mut self, piece: &impl Serialize) -> Result<(), Error> {
+        let max = if self.bytes == 0 { HEADER_BYTES_MAX } else { PAGE_BYTES_MAX };
         let body = codec::encode(piece);
-        let length = u32::try_from(body.len()).map_err(|_| {
-            let error = std::io::Error::other("a state of more than 4 GiB has no backup");
-            Error::io(&self.target, error)
-        })?;
+        let Some(length) = u32::try_from(body.len()).ok().filter(|length| *length <= max) else {
+            let why = format!("a state or an entry of more than {} MiB has no backup", max >> 20);
+            return Err(Error::io(&self.target, io::Error::other(why)));
+        };
+        if self.bytes == 0 {
+            self.write(&MAGIC)?;
+            self.write(&[VERSION])?;
+        }
         self.checksum = checksum(self.checksum, length, &body);
         self.write(&self.checksum.to_le_bytes())?;
         self.write(&length.to_le_bytes())?;
@@ -88,15 +101,20 @@ impl Writer {
         self.file.write_all(bytes).map_err(|error| Error::io(&self.target, error))
     }
 
-    /// Makes the file durable and gives it its name. Returns its size in bytes.
+    /// Makes a file durable and gives it its name. Returns the size of the backup in bytes.
     pub(super) fn finish(self) -> Result<u64, Error> {
         let Writer { target, temporary, mut file, bytes, .. } = self;
-        file.flush().map_err(|error| Error::io(&target, error))?;
-        match sync::name(temporary, &target) {
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
+        let finished = file.flush().and_then(|()| match temporary {
+            Some(temporary) => sync::name(temporary, &target),
+            // The shell has redirected standard output to a file.
+            None if file.get_ref().metadata()?.is_file() => sync::data(file.get_ref()),
+            None => Ok(()),
+        });
+        match finished {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(Error::Exists(target))
             }
-            named => named.map(|()| bytes).map_err(|error| Error::io(&target, error)),
+            finished => finished.map(|()| bytes).map_err(|error| Error::io(&target, error)),
         }
     }
 }
@@ -112,47 +130,63 @@ fn checksum(before: u32, length: u32, body: &[u8]) -> u32 {
 /// A backup that is read from its beginning to its end. Each piece is checked.
 #[derive(Debug)]
 pub struct Reader {
-    path: PathBuf,
-    file: BufReader<File>,
-    /// The number of bytes read.
-    at: u64,
-    /// The size of the file in bytes.
-    bytes: u64,
-    checksum: u32,
+    pieces: Pieces,
+    /// The size in bytes, unless the backup comes through a pipe.
+    size: Option<u64>,
     header: Header,
     /// The extent of all pages read.
     extent: Extent,
 }
 
 impl Reader {
-    /// Opens a backup, and reads its header.
+    /// Opens a backup, and reads its header. The path `-` is standard input.
     ///
     /// # Errors
     ///
     /// If the file cannot be read, is no backup, or is damaged there.
     pub fn open(path: &Path) -> Result<Reader, Error> {
-        let io = |error| Error::io(path, error);
-        let file = File::open(path).map_err(io)?;
-        let metadata = file.metadata().map_err(io)?;
-        let mut file = BufReader::new(file);
-        let mut begin = [0; MAGIC.len() + 1];
-        if !metadata.is_file() || metadata.len() < begin.len() as u64 {
+        Reader::begin(path, Input::open(path).map_err(|error| Error::io(path, error))?)
+    }
+
+    /// Like [`Reader::open`], for a backup that will be [rewound](Reader::rewind). A pipe is copied
+    /// to a file without a name, on the disk of the future folder `beside`.
+    pub(super) fn open_twice(path: &Path, beside: &Path) -> Result<Reader, Error> {
+        let mut input = Input::open(path).map_err(|error| Error::io(path, error))?;
+        if !input.file.metadata().is_ok_and(|it| it.is_file()) {
+            let folder = beside.ancestors().find(|it| it.is_dir()).unwrap_or(Path::new("."));
+            let copy = tempfile::tempfile_in(folder).map_err(|error| Error::io(folder, error))?;
+            input.copy = Some(copy);
+        }
+        Reader::begin(path, input)
+    }
+
+    /// Begins again, after the whole backup was read.
+    pub(super) fn rewind(self) -> Result<Reader, Error> {
+        let Pieces { path, input, at, .. } = self.pieces;
+        let Input { file, copy } = input.into_inner();
+        let mut file = copy.unwrap_or(file);
+        let back = SeekFrom::Current(-at.cast_signed());
+        file.seek(back).map_err(|error| Error::io(&path, error))?;
+        Reader::begin(&path, Input { file, copy: None })
+    }
+
+    fn begin(path: &Path, input: Input) -> Result<Reader, Error> {
+        let metadata = input.file.metadata().map_err(|error| Error::io(path, error))?;
+        if metadata.is_dir() || input.file.is_terminal() {
             return Err(Error::Foreign(path.to_owned()));
         }
-        file.read_exact(&mut begin).map_err(io)?;
-        let [magic @ .., found] = begin;
-        if magic != MAGIC {
-            return Err(Error::Foreign(path.to_owned()));
+        let input = BufReader::new(input);
+        let mut pieces = Pieces { path: path.to_owned(), input, at: 0, checksum: 0 };
+        match pieces.read(MAGIC.len() as u32 + 1)?.strip_prefix(&MAGIC) {
+            Some([VERSION]) => (),
+            Some(&[found]) => {
+                return Err(Error::Newer { path: path.to_owned(), found, known: VERSION });
+            }
+            _ => return Err(Error::Foreign(path.to_owned())),
         }
-        if found != VERSION {
-            return Err(Error::Newer { path: path.to_owned(), found, known: VERSION });
-        }
-        let mut pieces =
-            Pieces { path, file: &mut file, at: begin.len() as u64, bytes: metadata.len() };
-        let (checksum, header) = pieces.next(0)?;
-        let at = pieces.at;
-        let (path, extent) = (path.to_owned(), Extent::default());
-        Ok(Reader { path, file, at, bytes: metadata.len(), checksum, header, extent })
+        let header = pieces.next(HEADER_BYTES_MAX)?;
+        let size = metadata.is_file().then_some(metadata.len());
+        Ok(Reader { pieces, size, header, extent: Extent::default() })
     }
 
     /// The header of the backup.
@@ -161,10 +195,10 @@ impl Reader {
         &self.header
     }
 
-    /// The size of the file in bytes.
+    /// The size of the file in bytes. For a pipe, the number of bytes read up to now.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.size.unwrap_or(self.pieces.at)
     }
 
     /// Returns the next page of the archive, or `None` at the end of the backup.
@@ -173,69 +207,69 @@ impl Reader {
     ///
     /// If the file cannot be read, or is damaged there.
     pub fn page(&mut self) -> Result<Option<Vec<(Slot, Bytes)>>, Error> {
-        let whole = self.header.snapshot.archive;
+        let (whole, begin) = (self.header.snapshot.archive, self.pieces.at);
         if self.extent == whole {
-            return match self.at == self.bytes {
+            return match self.pieces.read(1)?.is_empty() {
                 true => Ok(None),
-                false => Err(self.damaged(self.at, "more follows than belongs to it")),
+                false => Err(self.pieces.damaged(begin, "more follows than belongs to it")),
             };
         }
-        let begin = self.at;
-        let Reader { path, file, at, bytes, checksum, .. } = self;
-        let mut pieces = Pieces { path, file, at: *at, bytes: *bytes };
-        let (next, page): (u32, Page) = pieces.next(*checksum)?;
-        (*at, *checksum) = (pieces.at, next);
+        let page: Page = self.pieces.next(PAGE_BYTES_MAX)?;
         for (slot, body) in &page {
             if *slot < self.extent.end || self.extent.entries == whole.entries {
-                return Err(self.damaged(begin, "its entries are out of order"));
+                return Err(self.pieces.damaged(begin, "its entries are out of order"));
             }
             self.extent = self.extent.then(*slot, body);
         }
         Ok(Some(page))
     }
-
-    fn damaged(&self, at: u64, what: &str) -> Error {
-        Error::Damaged { path: self.path.clone(), at, what: what.to_owned() }
-    }
 }
 
 /// The unread pieces of a backup.
-struct Pieces<'a> {
-    path: &'a Path,
-    file: &'a mut BufReader<File>,
+#[derive(Debug)]
+struct Pieces {
+    path: PathBuf,
+    input: BufReader<Input>,
+    /// The number of bytes read.
     at: u64,
-    bytes: u64,
+    /// The checksum of the last piece.
+    checksum: u32,
 }
 
-impl Pieces<'_> {
-    /// Reads the next piece. Returns its checksum, too.
-    fn next<T: DeserializeOwned>(&mut self, before: u32) -> Result<(u32, T), Error> {
+impl Pieces {
+    /// Reads the next piece, which may have `max` bytes.
+    fn next<T: DeserializeOwned>(&mut self, max: u32) -> Result<T, Error> {
         let begin = self.at;
-        let damaged = |what: &str| Error::Damaged {
-            path: self.path.to_owned(),
-            at: begin,
-            what: what.to_owned(),
+        let head = self.read(8)?;
+        let &[found, length] = head.as_chunks().0 else {
+            return Err(self.damaged(begin, "it is cut short"));
         };
-        let io = |error| Error::io(self.path, error);
-        let left = (self.bytes - begin).checked_sub(HEAD_BYTES);
-        let left = left.ok_or_else(|| damaged("it is cut short"))?;
-        let (mut found, mut length) = ([0; 4], [0; 4]);
-        self.file.read_exact(&mut found).map_err(io)?;
-        self.file.read_exact(&mut length).map_err(io)?;
-        let length = u32::from_le_bytes(length);
-        // A damaged length must not take all memory.
-        if u64::from(length) > left {
-            return Err(damaged("it is cut short"));
+        let (found, length) = (u32::from_le_bytes(found), u32::from_le_bytes(length));
+        if length > max {
+            let what = format!("a part claims to be longer than the limit of {} MiB", max >> 20);
+            return Err(self.damaged(begin, &what));
         }
-        let mut body = vec![0; length as usize];
-        self.file.read_exact(&mut body).map_err(io)?;
-        let checksum = checksum(before, length, &body);
-        if checksum != u32::from_le_bytes(found) {
-            return Err(damaged("its checksum does not match"));
+        let body = self.read(length)?;
+        if body.len() < length as usize {
+            return Err(self.damaged(begin, "it is cut short"));
         }
-        let piece = codec::decode(&body).map_err(|error| damaged(&error.to_string()))?;
-        self.at = begin + HEAD_BYTES + u64::from(length);
-        Ok((checksum, piece))
+        if checksum(self.checksum, length, &body) != found {
+            return Err(self.damaged(begin, "its checksum does not match"));
+        }
+        self.checksum = found;
+        codec::decode(&body).map_err(|error| self.damaged(begin, &error.to_string()))
+    }
+
+    /// Reads `count` bytes, or fewer at the end. Memory grows only with the bytes that arrive.
+    fn read(&mut self, count: u32) -> Result<Vec<u8>, Error> {
+        let mut bytes = Vec::new();
+        let read = self.input.by_ref().take(count.into()).read_to_end(&mut bytes);
+        self.at += read.map_err(|error| Error::io(&self.path, error))? as u64;
+        Ok(bytes)
+    }
+
+    fn damaged(&self, at: u64, what: &str) -> Error {
+        Error::Damaged { path: self.path.clone(), at, what: what.to_owned() }
     }
 }
 

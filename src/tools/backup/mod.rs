@@ -18,6 +18,7 @@ mod file;
 mod logs;
 mod restore;
 mod stores;
+pub(crate) mod stream;
 mod unfinished;
 
 use std::io;

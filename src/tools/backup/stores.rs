@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::file::{Header, Writer};
+use super::file::{Header, Page, Writer};
 use super::logs::{Log, Logs};
 use super::{Error, own_service};
 use crate::cluster::{Cluster, Service};
@@ -224,11 +224,12 @@ impl Stores {
         target: &Path,
     ) -> Result<Recovered, StoresError> {
         let mut snapshots = std::mem::take(&mut self.snapshots).into_iter();
+        let mut file = Writer::create(target)?;
         loop {
             // The default is the empty state, whose archive in memory cannot fail.
             let (store, files) = snapshots.next().unwrap_or_default();
-            match self.write(files, machine(), target) {
-                Ok(recovered) => return Ok(recovered),
+            match self.write(files, machine(), &mut file) {
+                Ok(recovered) => return Ok(Recovered { bytes: file.finish()?, ..recovered }),
                 Err(Failed::Final(error)) => return Err(error),
                 Err(Failed::Archive(error)) if error.is_unreadable() => {
                     return Err(StoresError::Unreadable { store, error });
@@ -238,15 +239,14 @@ impl Stores {
         }
     }
 
-    /// Writes the backup that begins at the snapshot in `files`.
+    /// Writes the backup that begins at the snapshot in `files`. The caller finishes the file.
     fn write<M: StateMachine>(
         &self,
         files: RecoveredFiles,
         machine: M,
-        target: &Path,
+        file: &mut Writer,
     ) -> Result<Recovered, Failed> {
         let service = self.service_of_backup(machine.service())?.to_owned();
-        let mut file = Writer::create(target)?;
         let mut executor = match node::replay::<M, ()>(&AcceptorState::default(), files, machine) {
             Ok(executor) => executor,
             Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
@@ -268,13 +268,20 @@ impl Stores {
             .or_else(|| self.minority(Some(adopted.last()?.members()?)))
             .or_else(|| self.logs.decided_beyond(executor.applied()));
 
+        // A pipe cannot take back what it got, so the archive is checked before the first byte.
+        copy(executor.archive_mut(), |_| Ok(()))?;
         let snapshot = executor.snapshot();
         let cluster = self.name().to_owned();
         // `restore` estimates from this date how far the old cluster went on without these stores.
         file.add(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
-        copy(executor.archive_mut(), &mut file)?;
+        copy(executor.archive_mut(), |page| file.add(page)).map_err(|failed| match failed {
+            Failed::Archive(error) => {
+                Failed::from(Error::io(Path::new("archive"), io::Error::other(error)))
+            }
+            failed => failed,
+        })?;
         let (accepted, entries) = (adopted.len() as u64, executor.archive().extent().entries);
-        Ok(Recovered { decided, accepted, entries, bytes: file.finish()?, incomplete })
+        Ok(Recovered { decided, accepted, entries, bytes: 0, incomplete })
     }
 
     /// Returns the service for the header of a backup that a state machine of this name makes.
@@ -314,8 +321,11 @@ fn snapshots_in(
     }))
 }
 
-/// Adds all entries of an archive to a backup, and checks them against its extent.
-fn copy(archive: &mut Archive, file: &mut Writer) -> Result<(), Failed> {
+/// Passes all pages of an archive to `add`, and checks them against its extent.
+fn copy(
+    archive: &mut Archive,
+    mut add: impl FnMut(&Page) -> Result<(), Error>,
+) -> Result<(), Failed> {
     archive.flush().map_err(Failed::Archive)?;
     let mut copied = Extent::default();
     while copied != archive.extent() {
@@ -326,7 +336,7 @@ fn copy(archive: &mut Archive, file: &mut Writer) -> Result<(), Failed> {
             return Err(Failed::Archive(Arc::new(ArchiveError::io(Path::new("archive"), error))));
         }
         copied = copied.and_all(&page);
-        file.add(&page)?;
+        add(&page)?;
     }
     Ok(())
 }
