@@ -8,6 +8,10 @@ use crate::paxos::{
     Ballot, Chain, Claim, Envelope, Ground, Incarnation, Message, NodeId, Observed, Record, Slot,
 };
 
+/// The maximum length of a line that readers accept.
+#[cfg(feature = "cli")]
+pub(crate) const LINE_BYTES_MAX: usize = 1 << 20;
+
 /// A line of a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -353,6 +353,10 @@ macro_rules! messages {
         }
 
         impl Message {
+            /// All results of [`Message::kind`].
+            #[cfg(feature = "cli")]
+            pub(crate) const KINDS: &[&str] = &[$(stringify!($name),)*];
+
             /// The name of the message's type, for traces.
             #[must_use]
             pub fn kind(&self) -> &'static str {

@@ -6,17 +6,20 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use indelible::cluster::Service;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{BUSY, CONFIG, DISK, EXISTS, MISSING, UNAVAILABLE, USAGE};
-use crate::support::{Child, PATIENCE, Run, TestCluster, test, until};
+use crate::support::{Child, PATIENCE, PROGRAM, Run, TestCluster, command, options, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("bad_input::statuses_are_those_of_the_table", statuses),
         test("bad_input::a_taken_port_and_a_store_in_use", taken),
         test("bad_input::foreign_bytes_end_their_connection_only", foreign_bytes),
+        test("bad_input::huge_files_get_a_message_within_1_gib", huge_files),
+        test("bad_input::likely_mistakes_get_a_question_or_a_hint", mistakes),
     ]
 }
 
@@ -29,6 +32,69 @@ const OWN: &str = "--cluster-file=cluster.toml --id=0";
 fn fails(rig: &TestCluster, line: &str, status: i32, words: &str) -> Result<(), Failed> {
     let why = rig.offline(line).run()?.fails(status, words)?.err;
     assert!(status == USAGE || why.trim().lines().count() == 1, "{line}: several lines: {why}");
+    Ok(())
+}
+
+/// Fails if a reader has no limit, or believes a length, a range or a time in its file.
+async fn huge_files() -> Result<(), Failed> {
+    let rig = TestCluster::formatted(1)?;
+    let huge = |name: &str, beginning: &[u8]| {
+        let mut file = fs::File::create(rig.path(name))?;
+        file.write_all(beginning).and_then(|()| file.set_len(3 << 30))
+    };
+    huge("zeros", b"")?;
+    huge("long.backup", b"INDELBAK\x01\0\0\0\0\0\0\0\xb0")?;
+    let started = |members: u16, at: u64| {
+        format!(
+            "{{\"started\":{{\"node\":0,\"incarnation\":1,\"promised\":null,\"chain\":null,\
+             \"mark\":0,\"pledges\":0,\"incarnations\":[],\"applied\":0,\"members\":{members}}}}}\n\
+             {{\"at\":{at}}}\n"
+        )
+    };
+    let learned = "{\"recorded\":[0,{\"learned\":{\"first\":0,\"end\":9000000000000}}]}\n";
+    fs::write(rig.path("late.trace"), started(3, u64::MAX))?;
+    fs::write(rig.path("wide.trace"), started(u16::MAX, 1))?;
+    fs::write(rig.path("range.trace"), started(3, 1) + learned + "{\"synced\":1}\n")?;
+    fs::write(rig.path("unsynced.trace"), started(3, 1) + &learned.repeat(50_001))?;
+    let capped = |line: &str| {
+        let mut shell = command("sh", "-c");
+        shell.args(["ulimit -v 1048576; exec \"$@\"", "sh"]).wrap(&rig.offline(line)).run()
+    };
+    capped("replay --trace range.trace")?.prints(0, "8999999999999")?;
+    for (line, status, words) in [
+        ("backup --check /dev/zero", DISK, "this is no backup"),
+        ("backup --check long.backup", DISK, "longer than the limit of 256 MiB"),
+        ("replay --scene zeros", DISK, "larger than the limit of 1 MiB"),
+        ("replay --trace /dev/zero", DISK, "longer than 1048576 bytes"),
+        ("audit --trace zeros", DISK, "longer than 1048576 bytes"),
+        ("replay --trace late.trace", DISK, "line 2: the time is after the year 9999"),
+        ("replay --trace wide.trace", DISK, "at most 64 members"),
+        ("replay --trace unsynced.trace", DISK, "more than 50000 lines"),
+    ] {
+        capped(line)?.fails(status, words)?;
+    }
+    Ok(())
+}
+
+/// Fails if a terminal removes the member of a variable without asking, if it asks about an id
+/// that was typed, or if `lock list` takes its lock without a hint.
+async fn mistakes() -> Result<(), Failed> {
+    let mut rig = TestCluster::new(options(1), |it| it.with_service(Service::Lock))?;
+    rig.up().await?;
+    let remove = |id: &str| {
+        let mut remove = command(PROGRAM, &format!("remove {id} -f"));
+        remove.arg(rig.cluster_file()).env("INDELIBLE_ID", "0");
+        rexpect::session::spawn_command(remove, Some(PATIENCE.as_secs() * 1000))
+    };
+    let mut terminal = remove("")?;
+    terminal.exp_string("Remove node 0 permanently? [y/N]")?;
+    terminal.send_line("")?;
+    terminal.exp_string("nothing has changed")?;
+    assert!(!remove("7")?.exp_eof()?.contains("[y/N]"));
+    for (line, name) in [("lock list -f cluster.toml", "list"), ("lock -f cluster.toml ls", "ls")] {
+        let output = rig.offline(line).run()?.prints(0, name)?;
+        assert!(output.err.contains("type `indelible lock ls`"), "{}", output.err);
+    }
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::panic::{self, AssertUnwindSafe};
 use serde_json::json;
 
 use super::Script;
+use super::script::COMMANDS;
 use crate::text;
 
 /// Runs a script, and returns what happens as JSON, one object a line. The caller must keep the
@@ -16,7 +17,7 @@ use crate::text;
 /// If the file is no text, or if a command is wrong. The error names the line.
 pub fn lines(title: &str, file: &[u8]) -> Result<String, String> {
     let text = text::decode(file).map_err(|error| error.to_string())?;
-    let commands = commands(&text);
+    let commands = commands(&text)?;
     if commands.lines().all(|line| line.trim().is_empty() || line.starts_with('#')) {
         return Err("there is no command: begin with `cluster 3`".to_owned());
     }
@@ -40,14 +41,33 @@ pub fn lines(title: &str, file: &[u8]) -> Result<String, String> {
     Ok(lines)
 }
 
-/// Returns the script without its output. Each line keeps its number.
-fn commands(text: &str) -> String {
-    let mut is_output = false;
-    let command = |line: &str| {
-        is_output = (is_output || line.trim_end() == "---") && !line.trim().is_empty();
-        if is_output { "\n".to_owned() } else { format!("{}\n", line.trim_end()) }
-    };
-    text.lines().map(command).collect()
+/// Returns the script without the output that golden tests record after `---`. Each line keeps its
+/// number. Comments begin with `#` in the first column.
+fn commands(text: &str) -> Result<String, String> {
+    let (mut commands, mut is_output) = (String::new(), false);
+    for (number, line) in (1..).zip(text.lines()) {
+        let word = line.split([' ', '\t']).next().unwrap_or_default();
+        if is_output && (word.starts_with(['#', '(']) || COMMANDS.contains(&word)) {
+            return Err(format!(
+                "line {number}: the lines after `---` are recorded output, and do not run: remove \
+                 the `---`, or put an empty line after it"
+            ));
+        }
+        let line = line.trim();
+        // The runner of golden tests would drop the error of such a command.
+        if line.split(['#', '/']).next().is_some_and(|command| command.contains('!')) && !is_output
+        {
+            return Err(format!("line {number}: `!` has no meaning in a scene"));
+        }
+        is_output = (is_output || line == "---") && !line.is_empty();
+        match line.strip_prefix("//") {
+            _ if is_output => (),
+            Some(comment) => commands += &format!("#{comment}"),
+            None => commands += line,
+        }
+        commands.push('\n');
+    }
+    Ok(commands)
 }
 
 /// Returns an error of the language in one line.
@@ -60,7 +80,8 @@ fn plain(error: &str) -> String {
     }
 }
 
-fn message(panic: &(dyn Any + Send)) -> String {
+/// Returns the message of a panic.
+pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
     text.unwrap_or_else(|| "the nodes cannot do this".to_owned())
@@ -93,11 +114,52 @@ mod tests {
             ("crash n0\n", "line 1: there is no cluster: begin with `cluster 3`"),
             ("cluster 100\n", "line 1: a cluster has 1 to 9 nodes"),
             ("cluster 3\n\ntick \u{e4}\n", "line 3 column 6: this is not a command: tick \u{e4}"),
+            ("cluster 3 4\n", "line 1: `cluster` takes one number"),
+            ("cluster 3 window=1 window=2\n", "line 1: `window=` is given twice"),
+            ("cluster 3 joiners=7\n", "line 1: a scene has at most 9 nodes"),
+            ("settle\n", "line 1: there is no cluster"),
+            ("cluster 3\nsettle n1\n", "line 2: `settle` takes no argument"),
+            ("cluster 3\ntick n0 20 to=n1\n", "line 2: `tick` has no setting `to=`"),
+            ("cluster 3\ntick 20\n", "line 2: a node is missing"),
+            ("cluster 3\npropose n0\n", "line 2: a request is missing"),
+            ("cluster 3\ndrop n1\n", "line 2: `n1` is no kind of message"),
+            ("cluster 3\ndrop to=n3\n", "line 2: there is no node n3"),
+            ("cluster 3\npartition n0 n1-n5\n", "line 2: there is no node n5"),
+            ("cluster 3\nhandover n0 n4\n", "line 2: there is no node n4"),
+            ("cluster 3\ncrash n0 n1\npropose n1 a1\n", "line 3: n1 is down"),
+            ("cluster 3\nn1: settle\n", "line 2: `NAME:` and `[TAG]` have no meaning"),
+            ("cluster 3\n!crash n9\n", "line 2: `!` has no meaning"),
+            ("cluster 3\n---\ncrash n1\n", "line 3: the lines after `---`"),
+            ("cluster 3\nskip n0 99999999999\n", "line 2: not a number from 0 to 10000"),
+            (&format!("cluster 3\ntick n0 20\n{}", "hold\nreplay\n".repeat(40)), "at most 100000"),
             ("cluster 3\nsettle\0\n", "line 2: there is a zero byte"),
         ];
         for (script, expected) in cases {
             let error = lines("mine", script.as_bytes()).expect_err(script);
             assert!(error.contains(expected), "{script:?}: {error}");
         }
+    }
+
+    /// Fails if a comment is dropped because of its place.
+    #[test]
+    fn every_comment_is_shown() {
+        let script = "  # first\n  cluster 3 # second\n// third\ntick n0 20\n# fourth\n";
+        let played = lines("mine", script.as_bytes()).expect("plays");
+        for word in ["first", "second", "third", "fourth"] {
+            assert!(played.contains(word), "{word}: {played}");
+        }
+    }
+
+    /// Fails if a golden script is refused as a scene, or if the manual lacks a command.
+    #[test]
+    fn the_golden_scripts_play_and_the_manual_has_all_commands() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/scripts");
+        for entry in std::fs::read_dir(folder).expect("a folder") {
+            let path = entry.expect("an entry").path();
+            let played = lines("golden", &std::fs::read(&path).expect("a script"));
+            assert_eq!(played.err(), None, "{}", path.display());
+        }
+        let manual = include_str!("../../../docs/replay.md");
+        assert_eq!(COMMANDS.iter().find(|name| !manual.contains(&format!("`{name}"))), None);
     }
 }

@@ -317,6 +317,15 @@ impl Rig {
         self.disks.len() / 2 + 1
     }
 
+    /// Refuses a scene that would use up the memory: `hold` and `replay` double the messages.
+    pub(super) fn check_size(&self) -> Result<(), String> {
+        const MOMENTS_MAX: usize = 100_000;
+        if self.timeline.moments() + self.flying.len() + self.held.len() > MOMENTS_MAX {
+            return Err(format!("a scene has at most {MOMENTS_MAX} events and messages"));
+        }
+        Ok(())
+    }
+
     /// Checks all invariants over the disks and the running nodes.
     pub(super) fn check(&mut self) -> Result<(), invariants::Broken> {
         let images: Vec<AcceptorState> = self.disks.iter().map(SharedWal::image).collect();

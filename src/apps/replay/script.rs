@@ -9,10 +9,48 @@ use goldenscript::{Command, Context, Runner};
 use super::moment::Moment;
 use super::rig::Rig;
 use super::show;
-use crate::paxos::{Change, Digest, Envelope, Incarnation, Input, NodeId, ReadId, Seat, Slot};
+use crate::paxos::{
+    Change, Digest, Envelope, Incarnation, Input, Message, NodeId, ReadId, Seat, Slot,
+};
 
 /// The maximum number of nodes. The page shows a row for each.
 const MEMBERS_MAX: usize = 9;
+
+/// The maximum number of arguments of all commands together. Each command checks all disks, so a
+/// long scene is slow.
+const WORDS_MAX: usize = 5000;
+
+/// The highest slot, and the highest number of slots to skip.
+const SLOT_MAX: u64 = 10_000;
+
+const NO_CLUSTER: &str = "there is no cluster: begin with `cluster 3`";
+
+/// The commands. docs/replay.md explains them.
+pub(super) const COMMANDS: [&str; 23] = [
+    "cluster",
+    "tick",
+    "propose",
+    "read",
+    "reset",
+    "skip",
+    "trim",
+    "install",
+    "handover",
+    "change",
+    "heal",
+    "deliver",
+    "settle",
+    "drop",
+    "hold",
+    "replay",
+    "flying",
+    "partition",
+    "crash",
+    "restart",
+    "checkpoint",
+    "status",
+    "disk",
+];
 
 type Outcome = Result<String, Box<dyn Error>>;
 
@@ -22,6 +60,8 @@ pub struct Script {
     rig: Rig,
     /// The number of commands up to now.
     commands: usize,
+    /// The number of their words.
+    words: usize,
     /// The comments that are still to come, each with the number of commands before it.
     notes: VecDeque<(usize, String)>,
 }
@@ -30,11 +70,15 @@ impl Runner for Script {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> Outcome {
-        while let Some((_, note)) = self.notes.pop_front_if(|(before, _)| *before == self.commands)
-        {
-            self.rig.timeline.note(note.trim());
-        }
+        self.show_notes();
         self.commands += 1;
+        self.words += 1 + command.args.len();
+        if self.words > WORDS_MAX {
+            return Err(format!("the commands of a scene have at most {WORDS_MAX} words").into());
+        }
+        if context.prefix.is_some() || !context.tags.is_empty() {
+            return Err("`NAME:` and `[TAG]` have no meaning in a scene".into());
+        }
         self.rig.timeline.begin_command(context.silent);
         let mut args = command.consume_args();
         let mut words: Vec<&str> = Vec::new();
@@ -43,10 +87,14 @@ impl Runner for Script {
             words.push(word);
         }
         while let Some(pair) = args.next_key() {
+            if keys.iter().any(|(key, _)| *key == pair.0) {
+                return Err(format!("`{}=` is given twice", pair.0).into());
+            }
             keys.push(pair);
         }
         let out = self.dispatch(&command.name, &words, &keys)?;
         self.rig.check()?;
+        self.rig.check_size()?;
         Ok(out)
     }
 }
@@ -66,7 +114,16 @@ impl Script {
     pub(super) fn run_all(&mut self, text: &str) -> io::Result<Vec<Moment>> {
         self.notes = notes(text);
         goldenscript::generate(self, text)?;
+        self.show_notes();
         Ok(self.rig.timeline.finish())
+    }
+
+    /// Shows the comments that precede the next command, or the end.
+    fn show_notes(&mut self) {
+        while let Some((_, note)) = self.notes.pop_front_if(|(before, _)| *before == self.commands)
+        {
+            self.rig.timeline.note(note.trim());
+        }
     }
 
     /// Returns the number of commands that have begun.
@@ -76,47 +133,74 @@ impl Script {
 
     /// Returns a node of the present cluster.
     fn node(&self, word: &str) -> Result<NodeId, Box<dyn Error>> {
-        let (node, nodes) = (node(word)?, self.rig.nodes());
+        let number = word.strip_prefix('n').and_then(|number| number.parse().ok());
+        let node = NodeId(number.ok_or_else(|| format!("not a node: {word}"))?);
+        let nodes = self.rig.nodes();
         match nodes.last() {
             Some(last) if node > *last => {
                 Err(format!("there is no node {node}: the nodes are n0 to {last}").into())
             }
             Some(_) => Ok(node),
-            None => Err("there is no cluster: begin with `cluster 3`".into()),
+            None => Err(NO_CLUSTER.into()),
         }
     }
 
+    /// Returns one or more nodes.
+    fn nodes(&self, words: &[&str]) -> Result<Vec<NodeId>, Box<dyn Error>> {
+        match words {
+            [] => Err("a node is missing, such as n0".into()),
+            words => words.iter().map(|word| self.node(word)).collect(),
+        }
+    }
+
+    /// Returns a node that runs, or all of them for `all`.
+    fn running(&self, word: &str) -> Result<Vec<NodeId>, Box<dyn Error>> {
+        if word == "all" {
+            return Ok(self.rig.living());
+        }
+        let node = self.node(word)?;
+        self.rig.replica(node).ok_or(format!("{node} is down, so this would have no effect"))?;
+        Ok(vec![node])
+    }
+
     fn dispatch(&mut self, name: &str, words: &[&str], keys: &[(&str, &str)]) -> Outcome {
+        let takes_keys = matches!(name, "cluster" | "deliver" | "drop" | "hold" | "crash");
+        let takes_words = !matches!(name, "settle" | "replay" | "flying" | "status");
+        match (words, keys) {
+            _ if !COMMANDS.contains(&name) => (),
+            _ if name != "cluster" && self.rig.nodes().is_empty() => return Err(NO_CLUSTER.into()),
+            ([word, ..], _) if !takes_words => {
+                return Err(format!("`{name}` takes no argument, but `{word}` follows").into());
+            }
+            (_, [(key, _), ..]) if !takes_keys => {
+                return Err(format!("`{name}` has no setting `{key}=`").into());
+            }
+            _ => (),
+        }
         match name {
             "cluster" => self.cluster(words, keys),
             "tick" => self.tick(words),
             "propose" => self.propose(words),
-            "read" => self.turn(words, |word| Ok(Input::Read(ReadId(word.parse()?)))),
-            "reset" => self.turn(words, |word| Ok(Input::Reset(node(word)?))),
-            "skip" => self.turn(words, |word| Ok(Input::Skip(word.parse()?))),
-            "trim" => self.turn(words, |word| Ok(Input::Trim(Slot(word.parse()?)))),
-            "install" => self.turn(words, |word| Ok(Input::Install(Slot(word.parse()?)))),
-            "handover" => self.turn(words, |word| Ok(Input::Handover(node(word)?))),
+            "read" => self.turn(words, |_, word| Ok(Input::Read(ReadId(word.parse()?)))),
+            "reset" => self.turn(words, |it, word| Ok(Input::Reset(it.node(word)?))),
+            "skip" => self.turn(words, |_, word| Ok(Input::Skip(slot(word)?.0))),
+            "trim" => self.turn(words, |_, word| Ok(Input::Trim(slot(word)?))),
+            "install" => self.turn(words, |_, word| Ok(Input::Install(slot(word)?))),
+            "handover" => self.turn(words, |it, word| Ok(Input::Handover(it.node(word)?))),
             "change" => self.change(words),
-            "heal" => {
-                let node = self.node(first(words)?)?;
-                Ok(self.rig.turn(node, vec![Input::Heal]))
-            }
-            "deliver" => Ok(self.rig.deliver(&Filter::new(words, keys)?)),
+            "heal" => self.each(words, |rig, node| Ok(rig.turn(node, vec![Input::Heal]))),
+            "deliver" => Ok(self.rig.deliver(&self.filter(words, keys)?)),
             "settle" => Ok(self.rig.settle()),
-            "drop" => Ok(self.rig.lose(&Filter::new(words, keys)?)),
-            "hold" => Ok(self.rig.hold(&Filter::new(words, keys)?)),
+            "drop" => Ok(self.rig.lose(&self.filter(words, keys)?)),
+            "hold" => Ok(self.rig.hold(&self.filter(words, keys)?)),
             "replay" => Ok(self.rig.replay()),
             "flying" => Ok(self.rig.flying()),
             "partition" => self.partition(words),
             "crash" => self.crash(words, keys),
-            "restart" => {
-                let node = self.node(first(words)?)?;
-                self.rig.restart(node)
-            }
+            "restart" => self.each(words, Rig::restart),
             "checkpoint" => self.checkpoint(words),
             "status" => Ok(self.rig.status()),
-            "disk" => Ok(self.rig.disk(self.node(first(words)?)?)),
+            "disk" => self.each(words, |rig, node| Ok(rig.disk(node))),
             unknown => Err(format!("no such command: {unknown}").into()),
         }
     }
@@ -125,7 +209,8 @@ impl Script {
     /// [recalls=true]` creates a new cluster whose nodes all have empty disks. Joiners start by
     /// `restart`. With `recalls`, a node that starts asks the others about its store first.
     fn cluster(&mut self, words: &[&str], keys: &[(&str, &str)]) -> Outcome {
-        let members: usize = first(words)?.parse()?;
+        let [members] = words else { return Err("`cluster` takes one number, such as 3".into()) };
+        let members: usize = members.parse()?;
         if !(1..=MEMBERS_MAX).contains(&members) {
             return Err(format!("a cluster has 1 to {MEMBERS_MAX} nodes").into());
         }
@@ -137,13 +222,16 @@ impl Script {
                 "window" => self.rig.limits.window_runs = value.parse()?,
                 "slots" => self.rig.limits.window_slots = value.parse()?,
                 "skip" => {
-                    let slots = value.split(',').map(|slot| Ok(Slot(slot.parse()?)));
-                    self.rig.skip_slots = slots.collect::<Result<_, Box<dyn Error>>>()?;
+                    self.rig.skip_slots = value.split(',').map(slot).collect::<Result<_, _>>()?;
                 }
                 "chunk" => self.rig.limits.chunk_bytes = value.parse()?,
                 "recalls" => self.rig.recalls = value.parse()?,
                 "joiners" => {
-                    self.rig = std::mem::take(&mut self.rig).with_joiners(value.parse()?);
+                    let joiners: usize = value.parse()?;
+                    if joiners > MEMBERS_MAX - members {
+                        return Err(format!("a scene has at most {MEMBERS_MAX} nodes").into());
+                    }
+                    self.rig = std::mem::take(&mut self.rig).with_joiners(joiners);
                 }
                 unknown => return Err(format!("no such setting: {unknown}").into()),
             }
@@ -176,7 +264,7 @@ impl Script {
         let elapsed = ticks.parse()?;
         let nodes = match nodes {
             ["all"] => self.rig.living(),
-            some => some.iter().map(|word| self.node(word)).collect::<Result<Vec<_>, _>>()?,
+            some => self.nodes(some)?,
         };
         let turns =
             nodes.into_iter().map(|node| self.rig.turn(node, vec![Input::Tick { elapsed }]));
@@ -185,7 +273,11 @@ impl Script {
 
     /// `propose NODE REQUEST...` proposes requests that arrive together, such as `a1 a2 b1`.
     fn propose(&mut self, words: &[&str]) -> Outcome {
-        let (at, requests) = words.split_first().ok_or("at which node?")?;
+        let [at, requests @ ..] = words else { return Err("at which node?".into()) };
+        if requests.is_empty() {
+            return Err("a request is missing, such as a1".into());
+        }
+        self.running(at)?;
         let at = self.node(at)?;
         let requests = requests.iter().map(|word| show::request(word));
         let requests = requests.collect::<Option<Vec<_>>>().ok_or("a letter and a number")?;
@@ -196,8 +288,7 @@ impl Script {
     /// `checkpoint NODE SLOT HASH` sets the state hash of that node, or of `all`, at that slot.
     fn checkpoint(&mut self, words: &[&str]) -> Outcome {
         let [at, slot, hash] = words else { return Err("a node, a slot and a hash".into()) };
-        let nodes = if *at == "all" { self.rig.living() } else { vec![self.node(at)?] };
-        let slot = Slot(slot.parse()?);
+        let (nodes, slot) = (self.running(at)?, Slot(slot.parse()?));
         let digest = Digest { slot, hash: u64::from_str_radix(hash, 16)? };
         nodes.into_iter().for_each(|node| self.rig.checkpoint(node, digest));
         Ok(String::new())
@@ -207,73 +298,82 @@ impl Script {
     fn turn(
         &mut self,
         words: &[&str],
-        input: impl Fn(&str) -> Result<Input, Box<dyn Error>>,
+        input: impl Fn(&Script, &str) -> Result<Input, Box<dyn Error>>,
     ) -> Outcome {
         let [at, word] = words else { return Err("a node and one word more".into()) };
-        let nodes = if *at == "all" { self.rig.living() } else { vec![self.node(at)?] };
-        let input = input(word)?;
+        let (nodes, input) = (self.running(at)?, input(self, word)?);
         Ok(nodes.into_iter().map(|node| self.rig.turn(node, vec![input.clone()])).collect())
+    }
+
+    /// Runs a command for each of the named nodes.
+    fn each(&mut self, words: &[&str], run: impl Fn(&mut Rig, NodeId) -> Outcome) -> Outcome {
+        self.nodes(words)?.into_iter().map(|node| run(&mut self.rig, node)).collect()
     }
 
     /// `partition n0-n1 n2` drops all messages between groups. Without groups it heals the network.
     fn partition(&mut self, groups: &[&str]) -> Outcome {
-        let group = |word: &&str| word.split('-').map(node).collect::<Result<Vec<_>, _>>();
+        let group = |word: &&str| word.split('-').map(|word| self.node(word)).collect();
         self.rig.partition(groups.iter().map(group).collect::<Result<_, _>>()?);
         Ok(String::new())
     }
 
-    /// `crash NODE` crashes the node now. `crash NODE commit=K` crashes it during its next commit,
+    /// `crash NODE...` crashes the nodes now. With `commit=K`, each crashes during its next commit,
     /// after K records were written.
     fn crash(&mut self, words: &[&str], keys: &[(&str, &str)]) -> Outcome {
-        let node = self.node(first(words)?)?;
-        match keys {
-            [] => Ok(self.rig.crash(node)),
+        self.each(words, |rig, node| match keys {
+            [] => Ok(rig.crash(node)),
             [("commit", written)] => {
-                self.rig.cut_power(node, written.parse()?);
+                rig.cut_power(node, written.parse()?);
                 Ok(String::new())
             }
-            other => Err(format!("how can it crash so: {other:?}").into()),
+            _ => Err("the only setting of `crash` is `commit=`".into()),
+        })
+    }
+
+    fn filter(&self, words: &[&str], keys: &[(&str, &str)]) -> Result<Filter, Box<dyn Error>> {
+        let kind = |word: &&str| {
+            let known = Message::KINDS.iter().find(|kind| kind.eq_ignore_ascii_case(word));
+            known.copied().ok_or_else(|| {
+                format!(
+                    "`{word}` is no kind of message: select nodes with `from=` and `to=`, and \
+                     kinds among {}",
+                    Message::KINDS.join(", ")
+                )
+            })
+        };
+        let kinds = words.iter().map(kind).collect::<Result<_, _>>()?;
+        let mut filter = Filter { kinds, from: None, to: None };
+        for (key, value) in keys {
+            match *key {
+                "from" => filter.from = Some(self.node(value)?),
+                "to" => filter.to = Some(self.node(value)?),
+                unknown => return Err(format!("no such filter: {unknown}").into()),
+            }
         }
+        Ok(filter)
     }
 }
 
 /// Selects messages under way by kind, sender and receiver. An empty filter selects all.
 #[derive(Debug, Default)]
 pub(super) struct Filter {
-    kinds: Vec<String>,
+    kinds: Vec<&'static str>,
     from: Option<NodeId>,
     to: Option<NodeId>,
 }
 
 impl Filter {
-    fn new(words: &[&str], keys: &[(&str, &str)]) -> Result<Filter, Box<dyn Error>> {
-        let kinds = words.iter().map(|word| (*word).to_owned()).collect();
-        let mut filter = Filter { kinds, from: None, to: None };
-        for (key, value) in keys {
-            match *key {
-                "from" => filter.from = Some(node(value)?),
-                "to" => filter.to = Some(node(value)?),
-                unknown => return Err(format!("no such filter: {unknown}").into()),
-            }
-        }
-        Ok(filter)
-    }
-
     pub(super) fn takes(&self, letter: &Envelope) -> bool {
         let kind = letter.message.kind();
-        (self.kinds.is_empty() || self.kinds.iter().any(|known| known == kind))
+        (self.kinds.is_empty() || self.kinds.contains(&kind))
             && self.from.is_none_or(|node| node == letter.from)
             && self.to.is_none_or(|node| node == letter.to)
     }
 }
 
-fn node(word: &str) -> Result<NodeId, Box<dyn Error>> {
-    let number = word.strip_prefix('n').ok_or_else(|| format!("not a node: {word}"))?;
-    Ok(NodeId(number.parse()?))
-}
-
-fn first<'a>(words: &[&'a str]) -> Result<&'a str, Box<dyn Error>> {
-    words.first().copied().ok_or_else(|| "a word is missing".into())
+fn slot(word: &str) -> Result<Slot, Box<dyn Error>> {
+    let slot = word.parse().ok().filter(|slot| *slot <= SLOT_MAX);
+    Ok(Slot(slot.ok_or(format!("not a number from 0 to {SLOT_MAX}: {word}"))?))
 }
 
 /// Returns the comments of a script, each with the number of commands before it. An empty comment
@@ -287,6 +387,9 @@ fn notes(text: &str) -> VecDeque<(usize, String)> {
             continue;
         }
         let Some(comment) = line.strip_prefix('#') else {
+            // A comment behind a command explains that command.
+            let behind = line.split_once('#').or_else(|| line.split_once("//"));
+            notes.extend(behind.map(|(_, comment)| (commands, comment.to_owned())));
             commands += 1;
             continue;
         };

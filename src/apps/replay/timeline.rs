@@ -79,6 +79,11 @@ impl Observer for AtNode<'_> {
 
 /// Time: steps, waves and brief commands.
 impl Timeline {
+    /// Returns the number of moments up to now.
+    pub(super) fn moments(&self) -> usize {
+        self.moments.len()
+    }
+
     /// Begins a step with a comment of the script.
     pub(super) fn note(&mut self, text: &str) {
         self.end_brief();

@@ -12,6 +12,11 @@ use crate::paxos::{Ballot, Incarnation, Slot};
 /// The number of slots that the page needs at most. Of a long log, it shows the end.
 const SLOTS_SHOWN: u64 = 40;
 
+/// Returns the end of a range of slots. A damaged trace may name billions of them.
+fn shown(first: Slot, end: Slot) -> impl Iterator<Item = Slot> {
+    (first.0.max(end.0.saturating_sub(SLOTS_SHOWN))..end.0).map(Slot)
+}
+
 /// A disk with what is being written to it.
 #[derive(Debug, Default)]
 pub(super) struct TracedDisk {
@@ -72,6 +77,9 @@ impl TracedDisk {
         self.marks = self.next;
         self.cells.extend(self.changed.drain(..));
         self.cells = self.cells.split_off(&self.marks.trimmed);
+        while self.cells.len() as u64 > 2 * SLOTS_SHOWN {
+            self.cells.pop_first();
+        }
         self.waiting.clear();
         self.is_shown = false;
     }
@@ -102,10 +110,10 @@ impl TracedDisk {
             }
         } else {
             // The trace does not name the ballots of older slots.
-            let known = Slot(mark.0.saturating_sub(SLOTS_SHOWN)).0..mark.0;
-            let voted = chain.map_or(0..0, |chain| chain.from.max(mark).0..chain.end.0);
-            let voted = voted.map(|slot| (Slot(slot), chain.map(|chain| chain.ballot)));
-            let cells = known.map(|slot| (Slot(slot), None)).chain(voted).collect();
+            let known = shown(Slot(0), mark).map(|slot| (slot, None));
+            let voted = chain.into_iter().flat_map(|chain| shown(chain.from.max(mark), chain.end));
+            let voted = voted.map(|slot| (slot, chain.map(|chain| chain.ballot)));
+            let cells = known.chain(voted).collect();
             *self = TracedDisk { store: Some(incarnation), cells, ..TracedDisk::default() };
         }
         (self.marks.promised, self.marks.mark) = (promised, mark);
@@ -144,16 +152,15 @@ impl Marks {
         held: &BTreeMap<Slot, Option<Ballot>>,
         written: &Written,
     ) -> Vec<(Slot, Option<Ballot>)> {
-        let from = |first: Slot, end: Slot| (first.0..end.0).map(Slot);
         match written {
             Written::Promised(ballot) => self.promised = self.promised.max(Some(*ballot)),
             Written::Accepted { ballot, first, end, .. } => {
                 self.promised = self.promised.max(Some(*ballot));
-                return from(self.mark.max(*first), *end).map(|it| (it, Some(*ballot))).collect();
+                return shown(self.mark.max(*first), *end).map(|it| (it, Some(*ballot))).collect();
             }
             Written::Learned { first, end } => {
                 let is_new = |slot: &Slot| *slot >= self.mark || !held.contains_key(slot);
-                let cells = from(*first, *end).filter(is_new).map(|slot| (slot, None)).collect();
+                let cells = shown(*first, *end).filter(is_new).map(|slot| (slot, None)).collect();
                 self.mark = self.mark.max(*end);
                 return cells;
             }
@@ -170,7 +177,7 @@ impl Marks {
                 self.promised = self.promised.max(*promised);
                 let voted = chain.map(|chain| (chain.from.max(self.mark), chain.end, chain.ballot));
                 let cells =
-                    |(first, end, ballot)| from(first, end).map(move |it| (it, Some(ballot)));
+                    |(first, end, ballot)| shown(first, end).map(move |it| (it, Some(ballot)));
                 return voted.into_iter().flat_map(cells).collect();
             }
             _ => {}

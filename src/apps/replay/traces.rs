@@ -3,16 +3,16 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::narration;
 use super::recorder::{DOWN, Recorder};
 use super::recording::Recording;
-use crate::node::trace::Line;
+use crate::node::trace::{LINE_BYTES_MAX, Line};
 use crate::paxos::NodeId;
-use crate::text::{ReadError, Reader};
+use crate::text::{self, ReadError, Reader};
 
 /// The reason why traces cannot be played.
 #[derive(Debug, thiserror::Error)]
@@ -35,8 +35,12 @@ pub enum Error {
     },
 }
 
-/// The maximum length of a line in bytes.
-const LINE_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of members. The page shows a row for each.
+const MEMBERS_MAX: u16 = 64;
+
+/// The maximum number of events of a node with the same time, and of records without a sync. The
+/// recorder holds these in memory.
+const PENDING_MAX: u32 = 50_000;
 
 /// A trace that ends this long before another one shows that its node has ended. A node that runs
 /// has a heartbeat to write every 50 ms, and others may take over soon after its end.
@@ -53,6 +57,10 @@ struct Trace {
     /// The next line; `None` at the end.
     next: Option<Line>,
     is_over: bool,
+    /// The number of events since the time has last advanced.
+    simultaneous: u32,
+    /// The number of records since the last sync.
+    unsynced: u32,
 }
 
 /// Merges the traces of a cluster, and returns the end of the run as JSON, one object a line.
@@ -108,7 +116,7 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
 
 fn scene(nodes: &[NodeId], begin_us: u64, recording: &Recording) -> String {
     let names = narration::nodes(nodes);
-    let begin = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_micros(begin_us));
+    let begin = text::date(Duration::from_micros(begin_us));
     let first = recording.first();
     let part = if first > 1 { " It shows the end of the run." } else { "" };
     let note = format!(
@@ -132,7 +140,17 @@ impl Trace {
         let failed = |error| Error::Io { path: path.to_owned(), error };
         let lines = Reader::new(File::open(path).map_err(failed)?, LINE_BYTES_MAX);
         let (path, node) = (path.to_owned(), NodeId(u16::MAX));
-        let mut trace = Trace { path, lines, node, members: 0, us: 0, next: None, is_over: false };
+        let mut trace = Trace {
+            path,
+            lines,
+            node,
+            members: 0,
+            us: 0,
+            next: None,
+            is_over: false,
+            simultaneous: 0,
+            unsynced: 0,
+        };
         trace.advance()?;
         match trace.next {
             Some(_) => Ok(trace),
@@ -147,6 +165,9 @@ impl Trace {
     fn advance(&mut self) -> Result<(), Error> {
         let mut start = None;
         while let Some(line) = self.read()? {
+            if let Some(why) = self.past_limit(&line) {
+                return Err(self.wrong(&format!("line {}: {why}", self.lines.last_line())));
+            }
             match line {
                 Line::Started(started) => {
                     if self.members > 0 && self.node != started.node {
@@ -175,6 +196,25 @@ impl Trace {
             }
         }
         Ok(())
+    }
+
+    /// Counts a line. Returns the reason if no node writes such a trace.
+    fn past_limit(&mut self, line: &Line) -> Option<String> {
+        self.simultaneous += 1;
+        match line {
+            Line::At(us) if Duration::from_micros(*us) > text::DATE_MAX => {
+                return Some("the time is after the year 9999".to_owned());
+            }
+            Line::Started(started) if started.members > MEMBERS_MAX => {
+                return Some(format!("the page shows at most {MEMBERS_MAX} members"));
+            }
+            Line::At(us) if *us > self.us => self.simultaneous = 0,
+            Line::Recorded(..) => self.unsynced += 1,
+            Line::Synced(_) | Line::Started(_) => self.unsynced = 0,
+            _ => {}
+        }
+        let is_past = self.simultaneous.max(self.unsynced) > PENDING_MAX;
+        is_past.then(|| format!("more than {PENDING_MAX} lines follow without a time or a sync"))
     }
 
     /// Returns the next line; `None` at the end, which may be torn.

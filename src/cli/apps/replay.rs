@@ -1,12 +1,15 @@
 //! `indelible replay`: a web page that plays how the protocol works.
 
-use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use crate::apps::replay::{from_script, traces};
 use crate::apps::{replay, web};
 use crate::cli::common::exit::{Failure, Status};
+use crate::text;
+
+/// The maximum size of a scene.
+const SCENE_MIB_MAX: u64 = 1;
 
 /// Generate a web page that explains the protocol, step by step.
 ///
@@ -44,7 +47,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long, env = "INDELIBLE_REPLAY_TRACE", value_name = "FILE", num_args = 1..)]
     #[arg(value_delimiter = ',', conflicts_with_all = ["seed", "scene"])]
     trace: Vec<PathBuf>,
-    /// Play this script. It has the commands of the scenes in `tests/golden/scripts`
+    /// Play this script. docs/replay.md lists the commands
     #[arg(long, env = "INDELIBLE_REPLAY_SCENE", value_name = "FILE", conflicts_with = "seed")]
     scene: Option<PathBuf>,
 }
@@ -73,9 +76,14 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     }
     // The page shows why a run fails, and the error why a script does.
     std::panic::set_hook(Box::new(|_| ()));
-    let lines = lines(args);
+    let lines = std::panic::catch_unwind(|| lines(args));
     drop(std::panic::take_hook());
-    let lines = lines?;
+    let lines = lines.map_err(|panic| {
+        Failure::new(
+            Status::Internal,
+            format!("cannot play this: {}", from_script::message(&*panic)),
+        )
+    })??;
     let page = web::page("Paxos, step by step", &lines);
     let written = out.write_all(page.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| Failure::system(&error))
@@ -96,7 +104,7 @@ fn lines(args: &ReplayArgs) -> Result<String, Failure> {
 }
 
 fn own(path: &Path) -> Result<String, Failure> {
-    let file = fs::read(path).map_err(|error| unread(path, &error))?;
+    let file = text::read_file(path, SCENE_MIB_MAX).map_err(|error| unread(path, &error))?;
     let title = path.file_stem().unwrap_or_default().to_string_lossy();
     let lines = from_script::lines(&title, &file);
     lines.map_err(|why| Failure::new(Status::Usage, format!("{}: {why}", path.display())))

@@ -1,15 +1,16 @@
 //! `indelible audit --trace`: checks traces line by line.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::table::table;
-use crate::node::trace::Line;
+use crate::node::trace::{LINE_BYTES_MAX, Line};
 use crate::text::terminal::harmless;
+use crate::text::{ReadError, Reader};
 use crate::tools::audit::trace::{Broken, Replay, Replayed, Rule};
 
 /// A trace that was checked, to its end or to the first line that breaks a rule.
@@ -40,11 +41,13 @@ pub(super) fn run(paths: &[PathBuf], is_json: bool) -> Result<(), Failure> {
 fn check(path: &Path) -> Result<CheckedTrace, Failure> {
     let name = path.display().to_string();
     let failed = |error| Failure::file(path, &error);
-    let mut reader = BufReader::with_capacity(1 << 20, File::open(path).map_err(failed)?);
-    let (mut replay, mut line) = (Replay::default(), Vec::new());
+    let mut reader = Reader::new(File::open(path).map_err(failed)?, LINE_BYTES_MAX);
+    let mut replay = Replay::default();
     loop {
-        line.clear();
-        reader.read_until(b'\n', &mut line).map_err(failed)?;
+        let mut line = reader.next().unwrap_or(Ok(Vec::new())).map_err(|error| match error {
+            ReadError::Input(error) => failed(error),
+            ReadError::Line(why) => Failure::new(Status::Disk, format!("{name}: no trace: {why}")),
+        })?;
         if line.pop_if(|last| *last == b'\n').is_none() {
             let (replayed, torn) = (replay.replayed(), line.len());
             return Ok(CheckedTrace { name, replayed, torn, broken: None });
