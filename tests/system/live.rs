@@ -7,19 +7,24 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Stdio};
 
+use futures_util::{SinkExt, StreamExt};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::time::timeout;
+use tokio_tungstenite::connect_async;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use crate::browser::Browser;
 use crate::need::Need;
-use crate::support::{Child, Output, Run, data, exit, indelible, test, test_if, until};
+use crate::support::{Child, Output, PATIENCE, Run, data, exit, indelible, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Browser, Need::Program("chromedriver")];
     vec![
         test_if("live::a_person_breaks_nodes_and_checks_their_disks", needs, breaks),
+        test("live::the_news_count_only_nodes_that_vote", wipes),
         test("live::a_run_is_a_page_and_its_traces_are_too", plays_traces),
     ]
 }
@@ -97,6 +102,19 @@ async fn breaks() -> Result<(), Failed> {
     browser.wait_for(&news("leads. 5 of 5"))?;
     assert_eq!(browser.spoken(".acts button")?, ("button".to_owned(), "Kill node 0".to_owned()));
 
+    // The window of a browser on a screen of 1366 × 768.
+    let laptop = json!({ "width": 1366, "height": 650, "deviceScaleFactor": 1, "mobile": false });
+    browser.command("Emulation.setDeviceMetricsOverride", &laptop)?;
+    browser
+        .wait_for("(it => it.scrollHeight <= it.clientHeight)(document.querySelector('main'))")?;
+    click(&browser, "Send one line, slowly")?;
+    let current = "document.querySelector('#steps [aria-current]').textContent";
+    browser.wait_for(&format!("{current}.includes('You send one line')"))?;
+    let is_decided =
+        "/You send one line.*majority: slot/s.test(document.querySelector('#steps').textContent)";
+    browser.wait_for(is_decided)?;
+    click(&browser, "1")?;
+
     let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
     assert_eq!(browser.run("return document.documentElement.scrollWidth")?, json!(320));
@@ -120,6 +138,39 @@ async fn breaks() -> Result<(), Failed> {
     click(&browser, "Close")?;
     browser.wait_for(&news("leads. 5 of 5"))?;
     drop(browser);
+    live.end().await
+}
+
+/// Fails if a wiped node counts as a voter before it has recovered, or never again; or if a
+/// visitor behind a proxy may press buttons.
+async fn wipes() -> Result<(), Failed> {
+    let live = Live::start()?;
+    let mut request = format!("ws://{}/socket", live.address).into_client_request()?;
+    let (mut tab, _) = connect_async(request.clone()).await?;
+    request.headers_mut().insert("x-forwarded-for", "192.0.2.7".parse()?);
+    let (mut visitor, _) = connect_async(request).await?;
+    let first = visitor.next().await.ok_or("no message")??;
+    assert!(first.to_text()?.contains("\"may_press\":false"));
+    drop(visitor);
+    let mut press = async |presses: &[&str], expected: &str| {
+        for press in presses {
+            tab.send((*press).into()).await?;
+        }
+        let waiting = async {
+            while !tab.next().await.ok_or("closed")??.to_text()?.contains(expected) {}
+            Ok::<_, Failed>(())
+        };
+        timeout(PATIENCE, waiting).await.map_err(|_| format!("no news: {expected}"))?
+    };
+    press(&[], "leads. 5 of 5").await?;
+    let kills = [r#"{"kill":2}"#, r#"{"kill":3}"#, r#"{"kill":4}"#];
+    let (wipe, starts) = ([r#"{"wipe":2}"#], [r#""start_all""#]);
+    press(&[&kills[..], &wipe].concat(), "3 of 5 nodes run, but a wiped node").await?;
+    press(&starts, "leads. 5 of 5").await?;
+    press(&[], "what the others have reported").await?;
+    press(&kills[1..], "leads. 3 of 5").await?;
+    let wipes = [r#""kill_all""#, r#"{"wipe":0}"#, r#"{"wipe":1}"#, r#"{"wipe":3}"#];
+    press(&wipes, "3 of 5 disks are wiped").await?;
     live.end().await
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -24,6 +25,7 @@ use crate::apps::replay::recorder::{DOWN, Recorder};
 use crate::apps::web::guard::Guard;
 use crate::apps::web::live::{self, Feed, NodeState, Press, State};
 use crate::apps::web::site;
+use crate::node::trace::{Line, Written};
 use crate::paxos::{NodeId, Slot};
 use crate::tools::load::storm::Storm;
 use crate::tools::local::{self, Rig};
@@ -45,6 +47,19 @@ const WRITTEN_US: u64 = 5_000;
 /// More moments than this in one look are summed up.
 const MOMENTS_MAX: usize = 200;
 
+/// The maximum size of a tab's write buffer. Its first message holds the whole recording.
+const UNSENT_BYTES_MAX: usize = 16 << 20;
+
+/// A button of the page. [`Press`] is released, and gets no new variants.
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Button {
+    /// Stops the load, and sends a single line.
+    SendOne,
+    #[serde(untagged)]
+    Press(Press),
+}
+
 /// The cluster, and what the page knows of it.
 struct Live<'o> {
     options: &'o Options,
@@ -57,6 +72,8 @@ struct Live<'o> {
     starts: u32,
     up: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
+    /// The nodes whose disks were wiped, and that do not vote again yet.
+    wiped: BTreeSet<NodeId>,
     links: Links,
     /// The leader that was ordered to kill itself.
     doomed: Option<NodeId>,
@@ -100,7 +117,10 @@ pub async fn play(
             _ = interrupt.recv() => break,
             _ = terminate.recv() => break,
             _ = hangup.recv() => break,
-            Some(press) = presses.recv() => live.obey(press).await?,
+            Some(button) = presses.recv() => match button {
+                Button::SendOne => live.send_one(),
+                Button::Press(press) => live.obey(press).await?,
+            },
             _ = look.tick() => live.look().await,
         }
     }
@@ -116,7 +136,7 @@ fn serve(
     listener: TcpListener,
     address: SocketAddr,
     feed: Arc<Feed>,
-    presses: mpsc::UnboundedSender<Press>,
+    presses: mpsc::UnboundedSender<Button>,
     ending: CancellationToken,
 ) -> io::Result<JoinHandle<()>> {
     listener.set_nonblocking(true)?;
@@ -125,10 +145,13 @@ fn serve(
         let served = runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             let routes = live::routes(Arc::clone(&feed));
-            site::serve(listener, Guard::new(&[], &[]), routes, ending, move |tab| {
-                live::attend(tab, address.ip(), Arc::clone(&feed), presses.clone())
-            })
-            .await
+            let on_tab = move |tab: site::Tab, headers| {
+                let may_press = live::may_press(tab.from.ip(), address, &headers);
+                live::serve_tab(tab, Arc::clone(&feed), may_press.then(|| presses.clone()))
+            };
+            let guard = Guard::new(&[], &[]);
+            site::serve_tabs(listener, guard, routes, ending, UNSENT_BYTES_MAX, on_tab).await;
+            io::Result::Ok(())
         });
         if let Err(error) = served {
             tracing::warn!(target: LOG_TARGET, "the page ends: {error}");
@@ -153,6 +176,7 @@ impl<'o> Live<'o> {
             starts: 0,
             up: BTreeSet::new(),
             paused: BTreeSet::new(),
+            wiped: BTreeSet::new(),
             links: Links::default(),
             doomed: None,
             rate,
@@ -214,6 +238,7 @@ impl<'o> Live<'o> {
                 if let Some(node) = node(id) {
                     self.kill(&[node], "You wipe the disk of");
                     self.rig.wipe(node)?;
+                    self.wiped.insert(node);
                     self.start(node, Rig::replace)?;
                 }
             }
@@ -285,6 +310,13 @@ impl<'o> Live<'o> {
         self.recorder.cut(now_us(), unreachable, format!("Node {} {does}.", node.0));
     }
 
+    fn send_one(&mut self) {
+        self.set_rate(0);
+        // The page plays slowly from this sentence on.
+        self.note("You send one line.".to_owned());
+        self.storm.send_one();
+    }
+
     fn set_rate(&mut self, rate: u32) {
         self.rate = rate;
         self.storm.set_rate(rate);
@@ -337,6 +369,9 @@ impl<'o> Live<'o> {
         }
         events.sort_by_key(|(us, _, _)| *us);
         for (us, node, line) in events {
+            if let Line::Recorded(_, Written::Imported { .. }) = line {
+                self.wiped.remove(&node);
+            }
             self.recorder.hear(us, node, &line);
         }
     }
@@ -384,7 +419,7 @@ impl<'o> Live<'o> {
             is_cut: self.links.are_cut(node),
         };
         let nodes: Vec<NodeState> = (0..NODES).map(NodeId).map(state).collect();
-        let (news, is_bad) = news::of(&nodes, self.recorder.leader());
+        let (news, is_bad) = news::of(&nodes, &self.wiped, self.recorder.leader());
         let (rate, is_lossy) = (self.rate, self.links.is_lossy());
         self.feed.set(State { nodes, rate, is_lossy, news, is_bad });
     }

@@ -1,12 +1,15 @@
 //! The page of the live view: sends the steps of running nodes to all tabs, and takes their orders.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use axum::Router;
-use axum::extract::ws::{Message, WebSocket};
+use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
+use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use axum::response::Html;
 use axum::routing::get;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{broadcast, mpsc};
@@ -15,6 +18,7 @@ use super::site::{self, File, Tab};
 use super::{PAGE, STYLE};
 use crate::apps::replay::Moment;
 use crate::apps::replay::recording::Recording;
+use crate::net::limits::RateLimit;
 
 const SCRIPT: &str = concat!(
     include_str!("page/model.js"),
@@ -28,6 +32,9 @@ const TITLE: &str = "Five nodes, live";
 
 /// The number of messages that a tab may be behind. A tab that is slower connects again.
 const BEHIND_MAX: usize = 100;
+
+/// The number of messages of any kind that a tab may send in 10 s.
+const MESSAGES_MAX: u32 = 100;
 
 /// An order from the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -158,10 +165,10 @@ fn head() -> String {
 
 /// Returns the files of the page.
 pub fn routes(feed: Arc<Feed>) -> Router {
-    let style = ("<style>{style}</style>", r#"<link rel="stylesheet" href="/ink.css">"#);
+    let style = ("<style>{style}</style>", r#"<link rel="stylesheet" href="ink.css">"#);
     let script = (
         r#"<script type="module">{script}</script>"#,
-        r#"<script type="module" src="/live.js"></script>"#,
+        r#"<script type="module" src="live.js"></script>"#,
     );
     let run = head() + &json!({ "t": 0, "frame": [] }).to_string();
     let page = PAGE
@@ -184,20 +191,48 @@ fn is_here(browser: IpAddr, own: IpAddr) -> bool {
     browser.to_canonical().is_loopback() || browser.to_canonical() == own.to_canonical()
 }
 
+/// Whether a request comes from a browser on this machine, and not from a proxy on it. A proxy
+/// names its client in a header, or passes on the address at which the browser reached it.
+pub(crate) fn may_press(browser: IpAddr, own: SocketAddr, headers: &HeaderMap) -> bool {
+    let is_of_proxy = |name: &str| {
+        matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-")
+    };
+    let is_direct = |value: &HeaderValue| {
+        let Ok(uri) = Uri::try_from(value.as_bytes()) else { return false };
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let is_own = |ip: IpAddr| ip == own.ip() && uri.port_u16().unwrap_or(80) == own.port();
+        host.eq_ignore_ascii_case("localhost")
+            || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || is_own(ip))
+    };
+    is_here(browser, own.ip())
+        && !headers.keys().any(|name| is_of_proxy(name.as_str()))
+        && [header::HOST, header::ORIGIN].iter().filter_map(|it| headers.get(it)).all(is_direct)
+}
+
 /// Serves a tab until it closes. Only a browser on this machine may press buttons.
 pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::UnboundedSender<Press>) {
-    let Tab { mut socket, from, ending } = tab;
-    let may_press = is_here(from.ip(), own);
+    let presses = is_here(tab.from.ip(), own).then_some(presses);
+    serve_tab(tab, feed, presses).await;
+}
+
+/// Serves a tab until it closes. Without `orders`, the tab only watches.
+pub(crate) async fn serve_tab<Order: DeserializeOwned>(
+    tab: Tab,
+    feed: Arc<Feed>,
+    orders: Option<mpsc::UnboundedSender<Order>>,
+) {
+    let Tab { mut socket, ending, .. } = tab;
     let (first, mut news) = {
         let shown = feed.shown();
         let mut state = json!(shown.state);
-        state["may_press"] = may_press.into();
+        state["may_press"] = orders.is_some().into();
         let first = json!({ "state": state, "all": shown.recording.lines() });
         (first.to_string(), feed.news.subscribe())
     };
     if !send_text(&mut socket, &first).await {
         return;
     }
+    let mut rate = RateLimit::new(MESSAGES_MAX, Duration::from_secs(10));
     loop {
         tokio::select! {
             () = ending.cancelled() => return,
@@ -209,12 +244,18 @@ pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::Unbou
             }
             message = socket.recv() => {
                 let Some(Ok(message)) = message else { return };
-                if let Message::Text(text) = message
-                    && may_press
-                    && let Ok(press) = serde_json::from_str(&text)
+                if rate.try_take().is_err() {
+                    let reason = format!("More than {MESSAGES_MAX} messages in 10 s.").into();
+                    let frame = CloseFrame { code: close_code::POLICY, reason };
+                    // The connection ends either way.
+                    let _ = socket.send(Message::Close(Some(frame))).await;
+                    return;
+                }
+                if let (Message::Text(text), Some(orders)) = (message, &orders)
+                    && let Ok(order) = serde_json::from_str(&text)
                 {
                     // The demonstration may be about to end.
-                    let _ = presses.send(press);
+                    let _ = orders.send(order);
                 }
             }
         }
@@ -229,21 +270,31 @@ async fn send_text(socket: &mut WebSocket, text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Fails if a person at another machine can press buttons, or if one at this machine cannot.
+    /// Fails if a person at another machine can press buttons, directly or through a proxy, or if
+    /// one at this machine cannot.
     #[test]
     fn only_a_browser_on_this_machine_may_press() {
         let cases = [
-            ("127.0.0.1", "0.0.0.0", true),
-            ("::1", "::", true),
-            ("::ffff:127.0.0.1", "::", true),
-            ("10.0.0.1", "10.0.0.1", true),
-            ("10.0.0.2", "10.0.0.1", false),
-            ("10.0.0.1", "0.0.0.0", false),
-            ("::ffff:10.0.0.2", "::", false),
+            ("127.0.0.1", "0.0.0.0:90", "host=127.0.0.1:90 origin=http://127.0.0.1:90", true),
+            ("::1", "[::]:90", "host=[::1]:90", true),
+            ("::ffff:127.0.0.1", "[::]:90", "host=localhost:9999", true),
+            ("10.0.0.1", "10.0.0.1:90", "host=10.0.0.1:90", true),
+            ("10.0.0.2", "10.0.0.1:90", "host=localhost:90", false),
+            ("10.0.0.1", "0.0.0.0:90", "", false),
+            ("::ffff:10.0.0.2", "[::]:90", "", false),
+            ("127.0.0.1", "127.0.0.1:90", "host=127.0.0.1:90 x-forwarded-for=10.0.0.2", false),
+            ("127.0.0.1", "127.0.0.1:90", "host=127.0.0.1:90 origin=http://10.0.0.1", false),
+            ("127.0.0.1", "127.0.0.1:90", "host=10.0.0.1", false),
+            ("10.0.0.1", "10.0.0.1:90", "host=10.0.0.1:8080", false),
         ];
-        for (browser, own, expected) in cases {
-            let parse = |text: &str| text.parse().expect(text);
-            assert_eq!(is_here(parse(browser), parse(own)), expected, "{browser} at {own}");
+        for (browser, own, headers, expected) in cases {
+            let pairs = headers.split(' ').filter_map(|pair| pair.split_once('='));
+            let header = |(name, value): (&str, &'static str)| {
+                (name.parse().expect("a name"), HeaderValue::from_static(value))
+            };
+            let (browser, own) = (browser.parse().expect(browser), own.parse().expect(own));
+            let found = may_press(browser, own, &pairs.map(header).collect());
+            assert_eq!(found, expected, "{browser} at {own} with {headers}");
         }
     }
 }

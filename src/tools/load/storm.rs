@@ -53,6 +53,8 @@ struct Shared {
     rate: Option<u32>,
     /// The earliest time of the next message, with such a rate.
     due: Option<Instant>,
+    /// Whether one message may be sent beyond that rate.
+    has_extra: bool,
 }
 
 impl Shared {
@@ -94,6 +96,11 @@ impl Storm {
     /// Makes all clients together send this number of messages a second.
     pub fn set_rate(&self, rate: u32) {
         self.shared.borrow_mut().rate = Some(rate);
+    }
+
+    /// Makes a client send one message beyond the rate.
+    pub(crate) fn send_one(&self) {
+        self.shared.borrow_mut().has_extra = true;
     }
 
     /// Returns the messages that were acknowledged up to now.
@@ -199,7 +206,7 @@ async fn wait(shared: &RefCell<Shared>) {
 impl Shared {
     /// Returns the time until a client should check again, or `None` if it may send now.
     fn pause(&mut self) -> Option<Duration> {
-        let rate = self.rate.filter(|_| !self.is_over)?;
+        let rate = self.rate.filter(|_| !self.is_over && !std::mem::take(&mut self.has_extra))?;
         // After a pause, the clients catch up for a short time only.
         let due = self.due.max(Instant::now().checked_sub(POLL_INTERVAL))?;
         match due.checked_duration_since(Instant::now()) {

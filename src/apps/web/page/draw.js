@@ -84,16 +84,17 @@ function drawKey(list) {
   list.replaceChildren(...Object.entries(STATES).map(entry));
 }
 
-const ROW = 50, TOP = 30, LEFT = 62;
+const TOP = 30, LEFT = 62;
 
 /** Draws the steps around `now`. What comes later stays hidden. */
 function drawDiagram(svg, steps, lines, now, count, colour) {
   const width = svg.clientWidth, column = width < 500 ? 78 : 112;
+  const row = parseFloat(getComputedStyle(svg).getPropertyValue("--row"));
   const room = Math.max(2, Math.floor((width - LEFT) / column));
   const place = step => lines.places[step];
   const first = Math.max(0, Math.min(place(now) - Math.ceil(room * .7) + 1, place(steps.length - 1) + 1 - room));
-  const x = step => LEFT + (place(step) - first + .4) * column, y = node => TOP + node * ROW;
-  const height = TOP + count * ROW - 14;
+  const x = step => LEFT + (place(step) - first + .4) * column, y = node => TOP + node * row;
+  const height = TOP + count * row - 14;
   const draw = (tag, attributes, text) => {
     const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
     for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);

@@ -2,11 +2,18 @@
 
 const STEPS_MAX = 1500, STEPS_KEPT = 1000;
 
+/** The note with which the way of a single line begins. */
+const SENT_ONE = "You send one line.";
+
 let socket, isFollowing = true;
+/** While a single line is played: the time of the next step, or 0 until its first step is here. */
+let slowUntil;
 /** What the nodes do now, whichever step the page shows. */
 let now = { nodes: [], may_press: false, rate: 1, is_lossy: false, news: "", is_bad: false };
 
 function press(what) {
+  slowUntil = what === "send_one" ? 0 : undefined;
+  if (slowUntil === 0) KEYS.End();
   if (now.may_press && socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify(what));
 }
 
@@ -34,7 +41,7 @@ const dialog = make("dialog");
 $("title").after(news);
 $("grid").closest("section").after(breaks);
 document.querySelector("header").append(
-  make("a", { href: "/run.html", download: "run.html", className: "quiet", textContent: "Save this run as a page" }),
+  make("a", { href: "run.html", download: "run.html", className: "quiet", textContent: "Save this run as a page" }),
   check,
 );
 document.body.append(dialog);
@@ -49,6 +56,7 @@ function drawBreaks() {
   rates.setAttribute("aria-labelledby", "rates");
   updateChildren(breaks, now.may_press ? [
     make("h3", { id: "break", textContent: "Break it" }),
+    button("Send one line, slowly", "send_one"),
     button("Kill the leader", "kill_leader"),
     button("Kill it in mid-write", "kill_in_mid_write"),
     button("Kill all", "kill_all"),
@@ -115,7 +123,13 @@ document.querySelector(".hint").textContent = "Arrow keys step. 0 to 4 pick a no
 /** Moves on to the newest step, faster if many wait. */
 setInterval(() => {
   const behind = scene.steps.length - 1 - index;
-  if (isFollowing && behind > 0) show(index + Math.ceil(behind / 6));
+  if (!isFollowing || behind <= 0) return;
+  if (slowUntil === undefined || behind > 100) show(index + Math.ceil(behind / 6));
+  else if (Date.now() >= slowUntil) {
+    show(index + 1);
+    const step = scene.steps[index];
+    if (slowUntil > 0 || step.note === SENT_ONE) slowUntil = Date.now() + readingTime(step);
+  }
 }, 120);
 
 function addLines(text) {
@@ -152,10 +166,10 @@ function receive({ all, more, state, proof }) {
 }
 
 function connect() {
-  socket = new WebSocket(`${location.protocol.replace("http", "ws")}//${location.host}/socket`);
+  socket = new WebSocket(new URL("socket", location.href).href.replace("http", "ws"));
   socket.addEventListener("message", ({ data }) => receive(JSON.parse(data)));
-  socket.addEventListener("close", () => {
-    now = { ...now, news: "No connection to the demonstration.", is_bad: true };
+  socket.addEventListener("close", ({ reason }) => {
+    now = { ...now, news: `No connection to the demonstration. ${reason}`, is_bad: true };
     drawNews();
     setTimeout(connect, 1000);
   });

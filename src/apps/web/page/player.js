@@ -86,16 +86,17 @@ function slotsToShow(cluster) {
   return Array.from({ length: count }, (_, at) => first + at);
 }
 
+const readingTime = ({ note, text }) => 700 + 45 * (note.length + text.length);
+
 /** Shows step after step. Each stays for as long as its words take to read. */
 function play() {
   if (index === scene.steps.length - 1) show(0);
   const next = () => {
-    const { note, text } = scene.steps[index];
     timer = setTimeout(() => {
       show(index + 1);
       if (index < scene.steps.length - 1) next();
       else stop();
-    }, 700 + 45 * (note.length + text.length));
+    }, readingTime(scene.steps[index]));
   };
   next();
   $("play").textContent = "Pause";
