@@ -29,6 +29,25 @@ pub struct Archive {
 /// The number of bytes that an entry needs in a message in addition to its body.
 const ENTRY_BYTES: usize = 24;
 
+/// The entries that a service reads in queries: a whole archive, or its share of one.
+pub(crate) trait Pages {
+    /// Some entries from a slot on, in order: about `bytes_max` bytes at most, but at least one.
+    fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)>;
+
+    /// The slot after the last entry.
+    fn end(&self) -> Slot;
+}
+
+impl Pages for Archive {
+    fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
+        Archive::page(self, from, bytes_max)
+    }
+
+    fn end(&self) -> Slot {
+        self.extent.end
+    }
+}
+
 impl Clone for Box<dyn ArchiveStore> {
     fn clone(&self) -> Box<dyn ArchiveStore> {
         self.clone_box()

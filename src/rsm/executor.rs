@@ -214,6 +214,11 @@ impl<M: StateMachine> Executor<M> {
         Bytes::from(self.call("query").run(|| self.machine.query(query, &self.archive)))
     }
 
+    /// Returns an archive entry as subscribers get it.
+    pub(crate) fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
+        Call::of("shown").at(slot).run(|| self.machine.shown(slot, entry))
+    }
+
     /// The next deadline of the service, in milliseconds since 1970.
     pub(crate) fn deadline(&self) -> Option<u64> {
         self.call("deadline").run(|| self.machine.deadline())

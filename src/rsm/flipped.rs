@@ -72,6 +72,10 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
         self.machine.query(query, archive)
     }
 
+    fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
+        self.machine.shown(slot, entry)
+    }
+
     fn snapshot(&self) -> Vec<u8> {
         self.machine.snapshot()
     }

@@ -60,6 +60,13 @@ pub trait StateMachine {
     /// be shorter than 1 MiB, like a reply.
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8>;
 
+    /// Returns an archive entry as subscribers get it, so that a service can withhold content. The
+    /// archive itself, state transfers, backups and audits keep the original. A state machine that
+    /// wraps another must forward this method.
+    fn shown(&self, _slot: Slot, entry: Bytes) -> Bytes {
+        entry
+    }
+
     /// The whole state except the archive. A snapshot must be small, and identical on every node
     /// that has applied the same commands: a node whose snapshot differs from the majority's stops.
     /// The call blocks the node, so keep the state below about 10 MB.

@@ -149,11 +149,7 @@ impl StateMachine for Chat {
         let Some(Message { sender, text }) = Message::decode(command) else {
             return command.clone();
         };
-        let mut name = Vec::with_capacity(sender.len());
-        for chunk in sender.utf8_chunks() {
-            name.extend_from_slice(chunk.valid().replace(is_harmful, " ").as_bytes());
-            name.extend_from_slice(chunk.invalid());
-        }
+        let name = clean_name(&sender);
         if name == sender {
             command.clone()
         } else {
@@ -195,6 +191,16 @@ impl StateMachine for Chat {
             bytes => Err(format!("{bytes} bytes of state, but the chat service has none")),
         }
     }
+}
+
+/// Replaces each harmful character of a name with a blank.
+pub(super) fn clean_name(sender: &[u8]) -> Vec<u8> {
+    let mut name = Vec::with_capacity(sender.len());
+    for chunk in sender.utf8_chunks() {
+        name.extend_from_slice(chunk.valid().replace(is_harmful, " ").as_bytes());
+        name.extend_from_slice(chunk.invalid());
+    }
+    name
 }
 
 fn page(ask: HistoryAsk, archive: &Archive) -> History {

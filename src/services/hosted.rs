@@ -7,6 +7,7 @@ use super::lock::Locks;
 use super::poll::Polls;
 use super::table;
 use crate::cluster::Service;
+use crate::paxos::Slot;
 use crate::rsm::{Archive, Context, Guard, StateMachine};
 
 /// The state machine of one of the services.
@@ -109,6 +110,10 @@ macro_rules! delegate {
                 self.inner().query(query, archive)
             }
 
+            fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
+                self.inner().shown(slot, entry)
+            }
+
             fn snapshot(&self) -> Vec<u8> {
                 self.inner().snapshot()
             }
@@ -136,7 +141,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::paxos::Slot;
     use crate::rsm::Caller;
     use crate::services::chat::Message;
     use crate::services::lock;

@@ -5,6 +5,7 @@
 //! | [`chat`] | the chat room, whose client is the plain [`Client`](crate::client::Client) |
 //! | [`lock`] | the lock service: state machine, messages and client |
 //! | [`poll`] | the poll service: state machine, messages, client and supervisor |
+//! | `all` | all three on one log, with a room that has names, moderation and polls of its own |
 //! | `table` | the table of services: all that the program and its tools know about each |
 //! | [`hosted`] | the state machine of a service that is chosen at run time |
 //!
@@ -15,6 +16,7 @@
 //! all other modules here except `client` and `supervisor`, which run outside the state machine and
 //! use sockets, files and clocks.
 
+pub(crate) mod all;
 pub mod chat;
 #[doc(hidden)]
 pub mod hosted;

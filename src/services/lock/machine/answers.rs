@@ -8,16 +8,26 @@ use super::Locks;
 use super::graph::LAST;
 use super::waiting::Entry;
 use crate::paxos::{ClientId, Slot};
-use crate::rsm::Archive;
+use crate::rsm::archive::Pages;
 use crate::services::lock::messages::{
     Answer, Broken, Line, PAGE_BYTES_MAX, Question, ServiceMessage, Wait,
 };
+use crate::wire::codec;
 
 /// An upper bound on the size of an item of a page, in bytes, without its names and labels.
 const ITEM_BYTES: usize = 96;
 
 impl Locks {
-    pub(super) fn answer(&self, question: Question, archive: &Archive) -> Answer {
+    /// Answers a query, with the service's own archive entries from `archive`.
+    pub(crate) fn query_in(&self, query: &[u8], archive: &impl Pages) -> Vec<u8> {
+        let answer = match Question::decode(query) {
+            Some(question) => self.answer(question, archive),
+            None => Answer::Unreadable,
+        };
+        codec::encode(&answer)
+    }
+
+    fn answer(&self, question: Question, archive: &impl Pages) -> Answer {
         match question {
             Question::Show { name } => self.show(&name),
             Question::List { after, prefix } => self.list(after.as_ref(), &prefix),
@@ -75,9 +85,9 @@ impl Locks {
     }
 }
 
-fn breaks(from: Slot, archive: &Archive) -> Answer {
+fn breaks(from: Slot, archive: &impl Pages) -> Answer {
     let page = archive.page(from, PAGE_BYTES_MAX);
-    let next = page.last().map(|(slot, _)| slot.next()).filter(|end| *end < archive.extent().end);
+    let next = page.last().map(|(slot, _)| slot.next()).filter(|end| *end < archive.end());
     let records = page.into_iter();
     let records = records.filter_map(|(slot, body)| Some((slot, Broken::decode(&body)?))).collect();
     Answer::Breaks { records, next }

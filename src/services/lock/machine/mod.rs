@@ -15,9 +15,7 @@ use bytes::Bytes;
 use self::graph::{Graph, InOrder, LAST};
 use self::table::Table;
 use self::waiting::{Entry, LockRequest, Waiting};
-use super::messages::{
-    Answer, Ask, Broken, Edge, Hold, Line, Mode, Question, Refusal, Said, ServiceMessage, Told,
-};
+use super::messages::{Ask, Broken, Edge, Hold, Line, Mode, Refusal, Said, ServiceMessage, Told};
 use super::messages::{EDGES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX, NAMES_MAX, REASON_BYTES_MAX};
 use crate::cluster::Service;
 use crate::paxos::{ClientId, Slot};
@@ -80,13 +78,9 @@ impl StateMachine for Locks {
         self.grant_waiters(context, &touched);
     }
 
-    /// Answers a [`Question`] with an [`Answer`].
+    /// Answers a [`Question`](super::Question) with an [`Answer`](super::Answer).
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
-        let answer = match Question::decode(query) {
-            Some(question) => self.answer(question, archive),
-            None => Answer::Unreadable,
-        };
-        codec::encode(&answer)
+        self.query_in(query, archive)
     }
 
     fn snapshot(&self) -> Vec<u8> {

@@ -9,9 +9,10 @@ mod steps;
 
 use bytes::Bytes;
 
-use super::{Answer, Ask, Locks, Mode, Question, Said, ServiceMessage, Told};
+use super::{Ask, Locks, Mode, Said, ServiceMessage, Told};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
+use crate::services::lock::{Answer, Question};
 
 /// A lock service with its own archive. Each command takes one slot.
 #[derive(Default)]

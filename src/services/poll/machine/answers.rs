@@ -9,11 +9,21 @@ use bytes::Bytes;
 use super::Polls;
 use super::{Poll, PollId, Row, Settled};
 use crate::paxos::Slot;
-use crate::rsm::Archive;
+use crate::rsm::archive::Pages;
 use crate::services::poll::messages::{Answer, PAGE_BYTES_MAX, Question, ServiceMessage};
+use crate::wire::codec;
 
 impl Polls {
-    pub(super) fn answer(&self, question: Question, archive: &Archive) -> Answer {
+    /// Answers a query, with the service's own archive entries from `archive`.
+    pub(crate) fn query_in(&self, query: &[u8], archive: &impl Pages) -> Vec<u8> {
+        let answer = match Question::decode(query) {
+            Some(question) => self.answer(question, archive),
+            None => Answer::Unreadable,
+        };
+        codec::encode(&answer)
+    }
+
+    fn answer(&self, question: Question, archive: &impl Pages) -> Answer {
         match question {
             Question::Show { poll } => Answer::Show(self.show(poll, archive)),
             Question::List { after } => self.list(after, archive),
@@ -29,7 +39,7 @@ impl Polls {
         }
     }
 
-    fn show(&self, id: PollId, archive: &Archive) -> Option<Poll> {
+    fn show(&self, id: PollId, archive: &impl Pages) -> Option<Poll> {
         if let Some(poll) = self.polls.get(&id) {
             return Some(poll.clone());
         }
@@ -40,7 +50,7 @@ impl Polls {
         page_after(before, archive, 1).into_iter().find(|poll| poll.id == id)
     }
 
-    fn list(&self, after: PollId, archive: &Archive) -> Answer {
+    fn list(&self, after: PollId, archive: &impl Pages) -> Answer {
         let (mut rows, seen) = self.rows_of_archive(after, archive, |poll| Some(poll.row(None)));
         if seen < self.settled() {
             return Answer::Page { rows, next: (seen > after).then_some(seen) };
@@ -52,7 +62,7 @@ impl Polls {
 
     /// Returns the results of the polls that asked this name, up to the first poll that is still
     /// open. So a client that stores results can continue after its last one.
-    fn results(&self, name: &Bytes, after: PollId, archive: &Archive) -> Answer {
+    fn results(&self, name: &Bytes, after: PollId, archive: &impl Pages) -> Answer {
         let row = |poll: &Poll| poll.answers.contains_key(name).then(|| poll.row(Some(name)));
         let (mut rows, seen) = self.rows_of_archive(after, archive, row);
         if seen < self.settled() {
@@ -67,7 +77,7 @@ impl Polls {
     fn rows_of_archive(
         &self,
         after: PollId,
-        archive: &Archive,
+        archive: &impl Pages,
         row: impl Fn(&Poll) -> Option<Row>,
     ) -> (Vec<Row>, PollId) {
         if after >= self.settled() {
@@ -80,15 +90,15 @@ impl Polls {
 }
 
 /// The archived polls after this one, from as many entries as fit into `bytes_max`.
-fn page_after(id: PollId, archive: &Archive, bytes_max: usize) -> Vec<Poll> {
+fn page_after(id: PollId, archive: &impl Pages, bytes_max: usize) -> Vec<Poll> {
     let entries = archive.page(slot_after(id, archive), bytes_max);
     let polls = entries.iter().filter_map(|(_, body)| Settled::decode(body));
     polls.flat_map(|settled| settled.0).filter(|poll| poll.id > id).collect()
 }
 
 /// Returns a slot from which the next archive entry is the first with a poll after this one.
-fn slot_after(id: PollId, archive: &Archive) -> Slot {
-    let (mut low, mut high) = (0, archive.extent().end.0);
+fn slot_after(id: PollId, archive: &impl Pages) -> Slot {
+    let (mut low, mut high) = (0, archive.end().0);
     while low < high {
         let middle = low + (high - low) / 2;
         let entry = archive.page(Slot(middle), 1).into_iter().next();

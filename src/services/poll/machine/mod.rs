@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::messages::{Answer, Ask, Question, Refusal, Said, ServiceMessage, Told};
+use super::messages::{Ask, Refusal, Said, ServiceMessage, Told};
 use super::messages::{
     ENTRY_BYTES_MAX, FOR_MS_MAX, NAME_BYTES_MAX, NAMES_MAX, QUESTION_BYTES_MAX, UNSETTLED_MAX,
 };
@@ -94,13 +94,9 @@ impl StateMachine for Polls {
         self.settle(context);
     }
 
-    /// Answers a [`Question`] with an [`Answer`].
+    /// Answers a [`Question`](super::Question) with an [`Answer`](super::Answer).
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
-        let answer = match Question::decode(query) {
-            Some(question) => self.answer(question, archive),
-            None => Answer::Unreadable,
-        };
-        codec::encode(&answer)
+        self.query_in(query, archive)
     }
 
     fn snapshot(&self) -> Vec<u8> {

@@ -6,10 +6,10 @@ mod steps;
 
 use bytes::Bytes;
 
-use super::{Answer, Ask, Poll, PollId, Polls, Question, Row, Said, Settled, Told};
+use super::{Ask, Poll, PollId, Polls, Row, Said, Settled, Told};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
-use crate::services::poll::messages::ServiceMessage;
+use crate::services::poll::messages::{Answer, Question, ServiceMessage};
 
 /// A poll service with its own archive. Each command takes one slot.
 #[derive(Default)]

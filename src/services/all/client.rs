@@ -1,0 +1,208 @@
+//! Typed calls to the room.
+//!
+//! Like those of [`Client`], the calls wait until a majority answers; the caller adds a timeout. To
+//! pipeline commands in order, submit [`Command::encode`] on the client and pass each result to
+//! [`reply`]. To follow the room, subscribe on the client and use
+//! [`Event::decode`](super::Event::decode).
+
+use bytes::Bytes;
+
+use super::messages::{Holder, IdempotencyKey, NewPoll, PAGE_ITEMS_MAX, PollId};
+use super::{Actor, Answer, Command, Line, Lines, Member, Name, Poll, Query, Refusal, Reply};
+use crate::client::{self, Client, Options};
+use crate::cluster::Cluster;
+use crate::paxos::Slot;
+use crate::wire::service_message::ServiceMessage;
+
+/// The maximum number of queries with which one call fills a page of history.
+const QUERIES_MAX: usize = 16;
+
+/// The reason why a call failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    /// The room has refused the command, which has no effect.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The session cannot be used, or the command is too long.
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    /// The reply is not the expected one, or is not kept any more. The outcome is unknown.
+    #[error("the cluster's answer cannot be read: run the same release on clients and nodes")]
+    Unreadable,
+}
+
+/// A session with the room. Clones share the session, and it serves any number of actors.
+#[derive(Clone, Debug)]
+pub(crate) struct RoomClient(pub(crate) Client);
+
+/// Decodes the reply to a command. A refusal becomes an error.
+pub(crate) fn reply(reply: &client::Reply) -> Result<Reply, Error> {
+    let decoded = reply.body.as_deref().and_then(|body| Reply::decode(reply.slot, body));
+    match decoded.ok_or(Error::Unreadable)? {
+        Reply::Refused(refusal) => Err(refusal.into()),
+        reply => Ok(reply),
+    }
+}
+
+impl RoomClient {
+    /// Opens a new session. Must be called within a tokio runtime.
+    pub(crate) fn open(cluster: &Cluster) -> RoomClient {
+        RoomClient(Client::open_service(super::NAME, cluster, client::new_id(), Options::default()))
+    }
+
+    /// Sends any command. A refusal becomes an error.
+    pub(crate) async fn send(&self, command: &Command) -> Result<Reply, Error> {
+        reply(&self.0.submit(command.encode()).await?.reply().await?)
+    }
+
+    /// Adds a line. Returns its slot, and whether the key had added it before.
+    pub(crate) async fn say(
+        &self,
+        by: Actor,
+        text: Bytes,
+        key: Option<IdempotencyKey>,
+    ) -> Result<(Slot, bool), Error> {
+        match self.send(&Command::Say { by, key, text }).await? {
+            Reply::Said { slot, is_repeat } => Ok((slot, is_repeat)),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Claims a name: see [`Command::Claim`].
+    pub(crate) async fn claim(&self, by: Actor) -> Result<Member, Error> {
+        self.member(&Command::Claim { by }).await
+    }
+
+    /// Confirms a claim: see [`Command::Identify`].
+    pub(crate) async fn identify(&self, by: Actor) -> Result<Member, Error> {
+        self.member(&Command::Identify { by }).await
+    }
+
+    /// Hides a line, as its author or as a moderator.
+    pub(crate) async fn hide(&self, by: Actor, line: Slot) -> Result<(), Error> {
+        let claim = self.line(line).await?.ok_or(Refusal::NoSuchLine)?.claim;
+        self.send(&Command::Hide { by, line, claim }).await.map(drop)
+    }
+
+    /// Opens a poll. Returns its id, and whether the key had opened it before.
+    pub(crate) async fn open_poll(
+        &self,
+        by: Actor,
+        poll: NewPoll,
+        key: Option<IdempotencyKey>,
+    ) -> Result<(PollId, bool), Error> {
+        match self.send(&Command::Open { by, key, poll }).await? {
+            Reply::Opened { poll, is_repeat } => Ok((poll, is_repeat)),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Votes. Returns the recorded choice, which is the first one of this name.
+    pub(crate) async fn vote(&self, by: Actor, poll: PollId, choice: u8) -> Result<u8, Error> {
+        match self.send(&Command::Vote { by, poll, choice }).await? {
+            Reply::Voted { choice } => Ok(choice),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Closes a poll, unless it is closed, and returns it with its outcome.
+    pub(crate) async fn close_poll(&self, by: Actor, poll: PollId) -> Result<Poll, Error> {
+        self.send(&Command::Close { by, poll }).await?;
+        self.poll(poll).await?.ok_or(Error::Unreadable)
+    }
+
+    /// Sends one query for lines: [`Query::Before`], [`Query::From`] or [`Query::Search`].
+    pub(crate) async fn lines(&self, query: &Query) -> Result<Lines, Error> {
+        match self.query(query).await? {
+            Answer::Lines(lines) => Ok(lines),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Returns the line in a slot, if there is one.
+    pub(crate) async fn line(&self, slot: Slot) -> Result<Option<Line>, Error> {
+        let mut page = self.lines(&Query::From { from: slot, limit: 1 }).await?;
+        Ok(page.lines.pop().filter(|(found, _)| *found == slot).map(|(_, line)| line))
+    }
+
+    /// Returns the last lines below a slot, or the newest. With a term, returns only lines that
+    /// match it. Repeats the query while it finds nothing, a bounded number of times, so the page
+    /// may still be short or empty: see [`Lines`].
+    pub(crate) async fn before(
+        &self,
+        before: Option<Slot>,
+        limit: u32,
+        term: Option<&str>,
+    ) -> Result<Lines, Error> {
+        let query = |before| match term {
+            Some(term) => Query::Search { term: term.to_owned(), before, limit },
+            None => Query::Before { before, limit },
+        };
+        let mut page = self.lines(&query(before)).await?;
+        for _ in 1..QUERIES_MAX {
+            if !page.lines.is_empty() || page.first == Slot(0) {
+                break;
+            }
+            let Lines { lines, first, .. } = self.lines(&query(Some(page.first))).await?;
+            page = Lines { lines, first, ..page };
+        }
+        Ok(page)
+    }
+
+    /// Returns up to `each` lines below a slot, and up to `each` lines from it on.
+    pub(crate) async fn around(&self, slot: Slot, each: u32) -> Result<Lines, Error> {
+        let mut page = self.before(Some(slot), each, None).await?;
+        let later = self.lines(&Query::From { from: page.next, limit: each }).await?;
+        page.lines.extend(later.lines);
+        // `end` stays the earlier one, so that a feed from there misses no hide of these lines.
+        Ok(Lines { next: later.next, ..page })
+    }
+
+    /// Sends one query for polls: [`Query::OpenPolls`] or [`Query::Polls`].
+    pub(crate) async fn polls(&self, query: &Query) -> Result<Vec<Poll>, Error> {
+        match self.query(query).await? {
+            Answer::Polls(polls) => Ok(polls),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Returns a poll, open or closed.
+    pub(crate) async fn poll(&self, poll: PollId) -> Result<Option<Poll>, Error> {
+        Ok(self.polls(&Query::Poll(poll)).await?.pop())
+    }
+
+    /// Returns all claimed and blocked names.
+    pub(crate) async fn names(&self) -> Result<Vec<(Name, Holder)>, Error> {
+        let mut names: Vec<(Name, Holder)> = Vec::new();
+        loop {
+            let after = names.last().map(|(name, _)| name.folded.clone()).unwrap_or_default();
+            let Answer::Names(page) = self.query(&Query::Names { after }).await? else {
+                return Err(Error::Unreadable);
+            };
+            let is_last = page.len() < PAGE_ITEMS_MAX;
+            names.extend(page);
+            if is_last {
+                return Ok(names);
+            }
+        }
+    }
+
+    /// Returns up to [`PAGE_ITEMS_MAX`] hidden slots from this one on, ascending.
+    pub(crate) async fn hidden(&self, from: Slot) -> Result<Vec<Slot>, Error> {
+        match self.query(&Query::Hidden { from }).await? {
+            Answer::Hidden(slots) => Ok(slots),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    async fn member(&self, command: &Command) -> Result<Member, Error> {
+        match self.send(command).await? {
+            Reply::Member(member) => Ok(member),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    async fn query(&self, query: &Query) -> Result<Answer, Error> {
+        Answer::decode(&self.0.query(query.encode()).await?).ok_or(Error::Unreadable)
+    }
+}

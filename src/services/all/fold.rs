@@ -1,0 +1,74 @@
+//! Folding: the forms in which names and search terms are compared.
+//!
+//! Folding uses Unicode tables, which change between releases of Rust and of a crate. So `apply`
+//! never folds: the node that admits a command writes the folded name into it. Unicode keeps the
+//! decompositions of assigned characters stable, so a claim stays valid after an upgrade.
+
+use bytes::Bytes;
+use unicode_normalization::UnicodeNormalization;
+
+use super::messages::NAME_BYTES_MAX;
+
+/// Returns the form in which names are compared. Names have the same form if they differ only in
+/// case, blanks, Unicode composition, compatibility forms or invisible characters.
+///
+/// The result is cut once it is too long for a claim, so it never equals a claimed name by the cut.
+pub(crate) fn fold_name(name: &[u8]) -> Bytes {
+    if name.is_ascii() {
+        let visible = name.iter().filter(|byte| byte.is_ascii_graphic());
+        return visible.map(u8::to_ascii_lowercase).take(NAME_BYTES_MAX + 1).collect();
+    }
+    let name = String::from_utf8_lossy(name);
+    let visible = name.nfkd().filter(|char| !is_invisible(*char));
+    // The second pass orders marks that an invisible character has kept apart.
+    let mut chars = visible.nfkd().flat_map(fold_case).nfkc();
+    let mut folded = String::new();
+    while folded.len() <= NAME_BYTES_MAX
+        && let Some(char) = chars.next()
+    {
+        folded.push(char);
+    }
+    folded.into()
+}
+
+/// Returns the form in which a search compares texts: without case, and composed.
+pub(super) fn fold_text(text: &[u8]) -> String {
+    let text = String::from_utf8_lossy(text);
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
+    }
+    text.chars().flat_map(fold_case).nfc().collect()
+}
+
+/// Maps all cases of a letter to one. The detour over upper case joins `ß` with `ss`, and both
+/// forms of the Greek sigma.
+fn fold_case(char: char) -> impl Iterator<Item = char> {
+    char.to_lowercase().flat_map(char::to_uppercase).flat_map(char::to_lowercase)
+}
+
+/// Whether a character shows nothing: a blank, a control character, one of Unicode's default
+/// ignorable code points, or the empty Braille pattern.
+fn is_invisible(char: char) -> bool {
+    char.is_whitespace()
+        || char.is_control()
+        || matches!(
+            u32::from(char),
+            0xad | 0x34f
+                | 0x61c
+                | 0x115f..=0x1160
+                | 0x17b4..=0x17b5
+                | 0x180b..=0x180f
+                | 0x200b..=0x200f
+                | 0x202a..=0x202e
+                | 0x2060..=0x206f
+                | 0x2800
+                | 0x3164
+                | 0xfe00..=0xfe0f
+                | 0xfeff
+                | 0xffa0
+                | 0xfff0..=0xfffb
+                | 0x1bca0..=0x1bca3
+                | 0x1d173..=0x1d17a
+                | 0xe0000..=0xe0fff
+        )
+}

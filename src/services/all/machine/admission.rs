@@ -1,0 +1,77 @@
+//! The rules that a node applies to a command before it proposes it: rights, and folded names.
+
+use bytes::Bytes;
+
+use super::super::fold::fold_name;
+use super::super::{Actor, Command, Name, Proof};
+use crate::rsm::{Caller, StateMachine};
+use crate::services::chat::{self, Chat, Message};
+use crate::services::lock::Locks;
+use crate::services::poll::Polls;
+use crate::wire::service_tag::{CHAT, LOCK, POLL};
+
+/// Checks the rights of a client with a certificate. Each service has its own rule.
+pub(super) fn guard(caller: &Caller<'_>, command: &[u8]) -> Result<(), String> {
+    match command.split_first() {
+        Some((&LOCK, ask)) => Locks::default().guard()(caller, ask),
+        Some((&POLL, ask)) => Polls::default().guard()(caller, ask),
+        Some((&CHAT, message)) => Chat.guard()(caller, message),
+        _ if caller.is_admin() => Ok(()),
+        _ => Command::decode(command).map_or(Ok(()), |command| guard_room(caller, command)),
+    }
+}
+
+/// Everybody acts under their own name. Only admins make statements that the room cannot check.
+fn guard_room(caller: &Caller<'_>, mut command: Command) -> Result<(), String> {
+    if matches!(command, Command::Hide { .. }) {
+        caller.must_be_admin_to("hide lines")?;
+    }
+    let (by, _) = parties(&mut command);
+    if by.is_moderator {
+        caller.must_be_admin_to("act as a moderator")?;
+    }
+    if matches!(by.proof, Proof::Login | Proof::Token) {
+        caller.must_be_admin_to("act for a login or an API token")?;
+    }
+    caller.may_speak_as(&by.name.shown)
+}
+
+/// Returns the command of the room for a message of the chat service.
+pub(super) fn admit_chat(message: &[u8]) -> Option<Bytes> {
+    let Message { sender, text } = Message::decode(message)?;
+    let mut name = Name { shown: sender, folded: Bytes::new() };
+    clean(&mut name);
+    let by = Actor { name, proof: Proof::None, is_moderator: false };
+    Some(Command::Say { by, key: None, text }.encode())
+}
+
+/// Returns a command of the room with clean names, or `None` if it needs no change.
+pub(super) fn admit_room(command: &[u8]) -> Option<Bytes> {
+    let mut command = Command::decode(command)?;
+    let (by, other) = parties(&mut command);
+    let has_changed = clean(&mut by.name) | other.is_some_and(clean);
+    has_changed.then(|| command.encode())
+}
+
+/// Cleans a name as the chat service does, and folds it. Returns whether that has changed it.
+fn clean(name: &mut Name) -> bool {
+    let shown = chat::clean_name(&name.shown);
+    let (folded, is_same) = (fold_name(&shown), shown == name.shown);
+    let has_changed = !is_same || folded != name.folded;
+    *name = Name { shown: shown.into(), folded };
+    has_changed
+}
+
+/// Returns the actor of a command, and the other name in it.
+fn parties(command: &mut Command) -> (&mut Actor, Option<&mut Name>) {
+    match command {
+        Command::Free { by, name } | Command::Block { by, name } => (by, Some(name)),
+        Command::Say { by, .. }
+        | Command::Claim { by }
+        | Command::Identify { by }
+        | Command::Hide { by, .. }
+        | Command::Open { by, .. }
+        | Command::Vote { by, .. }
+        | Command::Close { by, .. } => (by, None),
+    }
+}

@@ -1,0 +1,178 @@
+//! The history of the room: the hidden lines, and pages of lines in both directions.
+//!
+//! An archive is read only forwards, and slots say nothing about the number of entries between
+//! them. So the state divides the archive into *blocks* of a bounded size, and keeps the first slot
+//! of each. A query reads a bounded number of blocks, however long or sparse the log is.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::super::fold::fold_text;
+use super::super::messages::PAGE_ITEMS_MAX;
+use super::super::{Event, Line, Lines};
+use super::hashed::{SlotSet, hash_of};
+use crate::paxos::Slot;
+use crate::rsm::Archive;
+use crate::services::chat::{self, PAGE_BYTES_MAX};
+use crate::wire::client::Entry;
+use crate::wire::service_tag;
+
+/// The maximum size of a block with more than one entry, in bytes.
+const BLOCK_BYTES: u64 = 64 << 10;
+
+/// The size that an entry counts in addition to its body: no less than it does in a page.
+const ENTRY_BYTES: u64 = 32;
+
+/// The number of blocks that are read at once. The newest block may be almost empty.
+const BLOCKS_PER_READ: usize = 2;
+
+/// The maximum number of reads of one query.
+const READS_MAX: usize = 2;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct History {
+    /// The first slot of each block.
+    blocks: SlotSet,
+    /// The size of the last block.
+    block_bytes: u64,
+    /// The slot after the last entry. During a state transfer, the archive itself may be longer.
+    end: Slot,
+    pub(super) hidden: SlotSet,
+}
+
+impl History {
+    /// Notes a new archive entry of any service.
+    pub(super) fn note(&mut self, slot: Slot, body_bytes: u64) {
+        let bytes = body_bytes + ENTRY_BYTES;
+        if self.blocks.is_empty() || self.block_bytes + bytes > BLOCK_BYTES {
+            self.blocks.insert(slot, ());
+            self.block_bytes = 0;
+        }
+        self.block_bytes += bytes;
+        self.end = slot.next();
+    }
+
+    pub(super) fn end(&self) -> Slot {
+        self.end
+    }
+
+    /// Returns an entry as readers get it: a hidden line has no text.
+    pub(super) fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
+        let hidden = self.hidden.contains_key(&slot).then(|| self.line(slot, &entry)).flatten();
+        hidden.map_or(entry, |line| Event::Line(line).encode())
+    }
+
+    /// Returns the last lines below a slot. With a term, returns only lines that contain it.
+    pub(super) fn before(
+        &self,
+        before: Option<Slot>,
+        limit: u32,
+        term: Option<&str>,
+        archive: &Archive,
+    ) -> Lines {
+        let term = term.map(|term| fold_text(term.as_bytes()));
+        let next = before.map_or(self.end, |before| before.min(self.end));
+        let (mut page, mut first) = (Page::new(limit), next);
+        'reads: for _ in 0..READS_MAX {
+            let blocks = self.blocks.range(..first).rev().take(BLOCKS_PER_READ);
+            let Some((&start, ())) = blocks.last() else { break };
+            for (slot, entry) in read(archive, start, first).into_iter().rev() {
+                let is_wanted = |line: &Line| term.as_ref().is_none_or(|term| matches(line, term));
+                if self.line(slot, &entry).filter(is_wanted).is_some_and(|it| !page.add(slot, it)) {
+                    first = slot.next();
+                    break 'reads;
+                }
+            }
+            first = start;
+        }
+        if self.blocks.range(..first).next().is_none() {
+            first = Slot(0);
+        }
+        page.lines.reverse();
+        Lines { lines: page.lines, first, next, end: self.end }
+    }
+
+    /// Returns the first lines from a slot on.
+    pub(super) fn from(&self, first: Slot, limit: u32, archive: &Archive) -> Lines {
+        let mut page = Page::new(limit);
+        let (entries, mut next) = self.forward(first, archive);
+        for (slot, entry) in entries {
+            if self.line(slot, &entry).is_some_and(|line| !page.add(slot, line)) {
+                next = slot;
+                break;
+            }
+        }
+        Lines { lines: page.lines, first, next, end: self.end }
+    }
+
+    /// Answers the query of the chat service, without the hidden lines.
+    pub(super) fn chat(&self, from: Slot, archive: &Archive) -> chat::History {
+        let (mut entries, next) = self.forward(from, archive);
+        entries.retain(|(slot, _)| !self.hidden.contains_key(slot));
+        let message = |(slot, entry): &(Slot, Bytes)| {
+            Some(Entry { slot: *slot, body: service_tag::untagged(service_tag::CHAT, entry)? })
+        };
+        let entries = entries.iter().filter_map(message).collect();
+        chat::History { entries, next: (next < self.end).then_some(next) }
+    }
+
+    pub(super) fn hash(&self) -> u64 {
+        hash_of(&[self.blocks.hash(), self.block_bytes, self.end.0, self.hidden.hash()])
+    }
+
+    /// Reads one page of entries. Returns them, and the slot at which the next page begins.
+    fn forward(&self, from: Slot, archive: &Archive) -> (Vec<(Slot, Bytes)>, Slot) {
+        let mut entries = archive.page(from, PAGE_BYTES_MAX);
+        entries.retain(|(slot, _)| *slot < self.end);
+        let next = entries.last().map_or(self.end.max(from), |(slot, _)| slot.next());
+        (entries, next)
+    }
+
+    /// Decodes an entry that is a line, and removes its text if it is hidden.
+    fn line(&self, slot: Slot, entry: &[u8]) -> Option<Line> {
+        let line = Event::decode(entry)?.into_line()?;
+        Some(if self.hidden.contains_key(&slot) { Line { text: None, ..line } } else { line })
+    }
+}
+
+/// The lines of an answer, up to its limits.
+struct Page {
+    lines: Vec<(Slot, Line)>,
+    limit: usize,
+    bytes: usize,
+}
+
+impl Page {
+    fn new(limit: u32) -> Page {
+        Page { lines: Vec::new(), limit: (limit as usize).clamp(1, PAGE_ITEMS_MAX), bytes: 0 }
+    }
+
+    /// Adds a line, unless the page is full. The first line always fits.
+    fn add(&mut self, slot: Slot, line: Line) -> bool {
+        self.bytes += line.sender.len() + line.text.as_ref().map_or(0, Bytes::len);
+        let is_full = self.lines.len() >= self.limit || self.bytes > PAGE_BYTES_MAX;
+        let fits = self.lines.is_empty() || !is_full;
+        if fits {
+            self.lines.push((slot, line));
+        }
+        fits
+    }
+}
+
+/// Reads all entries in `first..end`. That takes one page, unless an entry is larger than a block.
+fn read(archive: &Archive, mut first: Slot, end: Slot) -> Vec<(Slot, Bytes)> {
+    let mut entries = Vec::new();
+    while first < end {
+        let page = archive.page(first, BLOCKS_PER_READ * BLOCK_BYTES as usize);
+        let Some((last, _)) = page.last() else { break };
+        first = last.next();
+        entries.extend(page.into_iter().filter(|(slot, _)| *slot < end));
+    }
+    entries
+}
+
+/// Whether a line is not hidden, and its text or its sender contains a folded term.
+fn matches(line: &Line, term: &str) -> bool {
+    let has_term = |text: &Bytes| fold_text(text).contains(term);
+    line.text.as_ref().is_some_and(|text| has_term(text) || has_term(&line.sender))
+}

@@ -1,0 +1,181 @@
+//! The state machine of the service `all`. The guarantees are in the [parent module](super).
+//!
+//! Invariant: a slot has at most one archive entry, and the history notes each entry. So all
+//! entries pass through [`All::archive`].
+
+mod admission;
+mod hashed;
+mod history;
+mod keys;
+mod names;
+mod polls;
+mod room;
+mod wrapped;
+
+use bytes::Bytes;
+
+use self::hashed::hash_of;
+use self::room::Room;
+use self::wrapped::{Stored, Wrapped};
+use super::{Answer, Command, Query, Refusal, Reply};
+use crate::paxos::Slot;
+use crate::rsm::{Archive, Context, Guard, StateMachine};
+use crate::services::chat::{self, HistoryAsk};
+use crate::services::lock::Locks;
+use crate::services::poll::Polls;
+use crate::wire::codec;
+use crate::wire::service_tag::{self, CHAT, LOCK, POLL};
+
+/// The first byte of a snapshot.
+const SNAPSHOT_VERSION: u8 = 1;
+
+/// The state of a room, of the lock service and of the poll service.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct All {
+    room: Room,
+    locks: Wrapped<Locks, LOCK>,
+    polls: Wrapped<Polls, POLL>,
+    /// The number of wake-ups in a row in which polls of the room were due, but the poll service
+    /// took the slot's archive entry. Each moves the room's deadline by a millisecond, because a
+    /// leader proposes only one wake-up for each deadline.
+    postponed: u64,
+}
+
+impl StateMachine for All {
+    fn service(&self) -> &'static str {
+        super::NAME
+    }
+
+    fn admit(&self, command: &Bytes) -> Bytes {
+        let admitted = match command.split_first() {
+            Some((&LOCK, _)) => admit_inner(self.locks.machine(), command),
+            Some((&POLL, _)) => admit_inner(self.polls.machine(), command),
+            Some((&CHAT, message)) => admission::admit_chat(message),
+            _ => admission::admit_room(command),
+        };
+        admitted.unwrap_or_else(|| command.clone())
+    }
+
+    fn guard(&self) -> Guard {
+        admission::guard
+    }
+
+    fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        self.room.keys.expire(context.time_ms);
+        let (reply, entry) = match command.split_first() {
+            Some((&LOCK, ask)) => self.locks.step(context, |it, context| it.apply(context, ask)),
+            Some((&POLL, ask)) => self.polls.step(context, |it, context| it.apply(context, ask)),
+            _ => {
+                let command = Command::decode(command).ok_or(Refusal::Unreadable);
+                match command.and_then(|command| self.room.apply(context, command)) {
+                    Ok((reply, event)) => (reply.encode(), event.map(|event| event.encode())),
+                    Err(refusal) => (Reply::Refused(refusal).encode(), None),
+                }
+            }
+        };
+        self.archive(context, entry);
+        reply
+    }
+
+    fn end(&mut self, context: &mut Context<'_>) {
+        let ((), entry) = self.locks.step(context, Locks::end);
+        self.archive(context, entry);
+        let ((), entry) = self.polls.step(context, Polls::end);
+        self.archive(context, entry);
+    }
+
+    fn deadline(&self) -> Option<u64> {
+        let room = self.room.polls.deadline().map(|at_ms| at_ms.saturating_add(self.postponed));
+        room.into_iter().chain(self.polls.machine().deadline()).min()
+    }
+
+    fn wake(&mut self, context: &mut Context<'_>) {
+        let ((), mut entry) = self.polls.step(context, Polls::wake);
+        if self.room.polls.deadline().is_some_and(|at_ms| at_ms <= context.time_ms) {
+            if entry.is_some() {
+                self.postponed += 1;
+            } else {
+                self.postponed = 0;
+                entry = self.room.polls.close_due(context).map(|event| event.encode());
+            }
+        }
+        self.archive(context, entry);
+    }
+
+    fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
+        match query.split_first() {
+            Some((&LOCK, ask)) => self.locks.machine().query_in(ask, &self.locks.view(archive)),
+            Some((&POLL, ask)) => self.polls.machine().query_in(ask, &self.polls.view(archive)),
+            Some((&CHAT, ask)) => codec::encode(&match codec::decode(ask) {
+                Ok(HistoryAsk { from }) => self.room.history.chat(from, archive),
+                Err(_) => chat::History::default(),
+            }),
+            _ => codec::encode(&match Query::decode(query) {
+                Some(query) => self.room.answer(query, archive),
+                None => Answer::Unreadable,
+            }),
+        }
+    }
+
+    fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
+        self.room.history.shown(slot, entry)
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        let (locks, polls) = (self.locks.stored(), self.polls.stored());
+        codec::encode(&(SNAPSHOT_VERSION, &self.room, locks, polls, self.postponed))
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        Some(hash_of(&[self.room.hash(), self.locks.hash(), self.polls.hash(), self.postponed]))
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) {
+        self.try_restore(snapshot).expect("a snapshot of the service `all`");
+    }
+
+    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        let Some(state) = snapshot.strip_prefix(&[SNAPSHOT_VERSION]) else {
+            return Err(format!("it is not version {SNAPSHOT_VERSION} of the state of `all`"));
+        };
+        let (room, locks, polls, postponed): (Room, Stored, Stored, u64) =
+            codec::decode(state).map_err(|error| error.to_string())?;
+        let (locks, polls) = (Wrapped::restored(locks)?, Wrapped::restored(polls)?);
+        *self = All { room, locks, polls, postponed };
+        Ok(())
+    }
+}
+
+impl All {
+    /// Appends the entry of this slot, if there is one.
+    fn archive(&mut self, context: &mut Context<'_>, entry: Option<Bytes>) {
+        let Some(entry) = entry else { return };
+        // The archive would drop a second entry silently.
+        assert!(self.room.history.end() <= context.at, "a slot has one archive entry at most");
+        self.room.history.note(context.at, entry.len() as u64);
+        context.archive.append(context.at, entry);
+    }
+}
+
+/// Lets the machine of locks or polls admit a tagged command. Returns `None` if it stays as it is.
+fn admit_inner(machine: &impl StateMachine, command: &Bytes) -> Option<Bytes> {
+    let ask = command.slice(1..);
+    let admitted = machine.admit(&ask);
+    (admitted != ask).then(|| service_tag::tagged(command[0], &admitted))
+}
+
+/// Builds the state of a room whose archive has the lines of a chat cluster.
+#[derive(Debug, Default)]
+pub(crate) struct ChatImport(All);
+
+impl ChatImport {
+    /// Notes the next entry of the new archive.
+    pub(crate) fn add(&mut self, slot: Slot, entry: &[u8]) {
+        self.0.room.history.note(slot, entry.len() as u64);
+    }
+
+    /// Returns the state after all entries.
+    pub(crate) fn snapshot(&self) -> Vec<u8> {
+        self.0.snapshot()
+    }
+}

@@ -1,0 +1,207 @@
+//! The polls of the room.
+//!
+//! The state holds the open polls with their votes. A closed poll is an archive entry without its
+//! votes, and the state keeps only the slot of that entry.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::super::messages::{
+    CHOICE_BYTES_MAX, CHOICES_MAX, ClosedBy, FOR_MS_MAX, NewPoll, OPEN_POLLS_MAX,
+    OPEN_POLLS_PER_NAME_MAX, Outcome, PAGE_POLLS_MAX, PollId, QUESTION_BYTES_MAX, VOTES_MAX,
+};
+use super::super::{Actor, ClaimId, Event, Name, Poll, Refusal};
+use super::hashed::{HashedMap, hash_of};
+use crate::paxos::Slot;
+use crate::rsm::{Archive, Context};
+
+/// The limit of open polls for moderators.
+const WITH_RESERVE: usize = OPEN_POLLS_MAX + OPEN_POLLS_MAX / 4;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct RoomPolls {
+    /// The open polls, each with the folded name of its asker.
+    open: HashedMap<PollId, (Poll, Bytes)>,
+    /// The votes in open polls, by poll and folded name.
+    votes: HashedMap<(PollId, Bytes), Vote>,
+    /// The slot of the archive entry of each closed poll.
+    closed: HashedMap<PollId, Slot>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Vote {
+    claim: Option<ClaimId>,
+    choice: u8,
+}
+
+impl RoomPolls {
+    /// Opens a poll, and returns it.
+    pub(super) fn open(
+        &mut self,
+        context: &Context<'_>,
+        (by, claim): (&Actor, Option<ClaimId>),
+        new: NewPoll,
+    ) -> Result<Poll, Refusal> {
+        by.name.check()?;
+        check(&new)?;
+        let own = self.open.values().filter(|(_, asker)| *asker == by.name.folded).count();
+        if !by.is_moderator && own >= OPEN_POLLS_PER_NAME_MAX {
+            return Err(Refusal::PollQuota);
+        }
+        if self.open.len() >= if by.is_moderator { WITH_RESERVE } else { OPEN_POLLS_MAX } {
+            return Err(Refusal::TooManyPolls);
+        }
+        let poll = Poll {
+            id: PollId(self.last() + 1),
+            slot: context.at,
+            asker: by.name.shown.clone(),
+            claim,
+            question: new.question,
+            choices: new.choices,
+            opened_ms: context.time_ms,
+            closes_ms: new.for_ms.map(|for_ms| context.time_ms.saturating_add(for_ms)),
+            voted: 0,
+            outcome: None,
+        };
+        self.open.insert(poll.id, (poll.clone(), by.name.folded.clone()));
+        Ok(poll)
+    }
+
+    /// Records a vote. Returns the recorded choice, and the event if the vote is new.
+    pub(super) fn vote(
+        &mut self,
+        now_ms: u64,
+        (name, claim): (&Name, Option<ClaimId>),
+        id: PollId,
+        choice: u8,
+    ) -> Result<(u8, Option<Event>), Refusal> {
+        name.check()?;
+        let (mut poll, asker) = self.open_poll(id)?.cloned().ok_or(Refusal::PollClosed)?;
+        let key = (id, name.folded.clone());
+        match self.votes.get(&key) {
+            Some(vote) if claim.is_some() && vote.claim == claim => return Ok((vote.choice, None)),
+            Some(_) => return Err(Refusal::NameHasVoted),
+            None if is_due(&poll, now_ms) => return Err(Refusal::PollClosed),
+            None if usize::from(choice) >= poll.labels().len() => {
+                return Err(Refusal::NoSuchChoice);
+            }
+            None if self.votes.len() >= VOTES_MAX => return Err(Refusal::TooManyVotes),
+            None => self.votes.insert(key, Vote { claim, choice }),
+        }
+        poll.voted += 1;
+        let event = Event::Voted { poll: id, voted: poll.voted };
+        self.open.insert(id, (poll, asker));
+        Ok((choice, Some(event)))
+    }
+
+    /// Closes a poll for its asker or a moderator. Returns the event, unless the poll was closed.
+    /// `claim` is the result of the check of the actor's name.
+    pub(super) fn close_by_hand(
+        &mut self,
+        context: &Context<'_>,
+        (by, claim): (&Actor, Result<Option<ClaimId>, Refusal>),
+        id: PollId,
+    ) -> Result<Option<Event>, Refusal> {
+        let Some((poll, asker)) = self.open_poll(id)? else { return Ok(None) };
+        let closed_by = match *asker == by.name.folded && claim == Ok(poll.claim) {
+            true => ClosedBy::Asker,
+            false if by.is_moderator => ClosedBy::Moderator,
+            false => return Err(Refusal::NotAsker),
+        };
+        Ok(self.close(context, &[id], closed_by))
+    }
+
+    /// Closes all polls whose time has ended. Returns the event, if there are any.
+    pub(super) fn close_due(&mut self, context: &Context<'_>) -> Option<Event> {
+        let due = self.all_open().filter(|poll| is_due(poll, context.time_ms));
+        let due: Vec<PollId> = due.map(|poll| poll.id).collect();
+        self.close(context, &due, ClosedBy::Deadline)
+    }
+
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.all_open().filter_map(|poll| poll.closes_ms).min()
+    }
+
+    /// Returns the choices in open polls that were made under this claim of a name.
+    pub(super) fn votes_of(&self, name: &Name, claim: ClaimId) -> Vec<(PollId, u8)> {
+        let own = |id: &PollId| {
+            let vote = self.votes.get(&(*id, name.folded.clone()))?;
+            (vote.claim == Some(claim)).then_some((*id, vote.choice))
+        };
+        self.open.keys().filter_map(own).collect()
+    }
+
+    pub(super) fn all_open(&self) -> impl Iterator<Item = &Poll> {
+        self.open.values().map(|(poll, _)| poll)
+    }
+
+    /// Returns a poll, open or closed.
+    pub(super) fn find(&self, id: PollId, archive: &Archive) -> Option<Poll> {
+        if let Some((poll, _)) = self.open.get(&id) {
+            return Some(poll.clone());
+        }
+        let (_, entry) = archive.page(*self.closed.get(&id)?, 0).pop()?;
+        let Event::Closed(polls) = Event::decode(&entry)? else { return None };
+        polls.into_iter().find(|poll| poll.id == id)
+    }
+
+    /// Returns a page of the polls below an id, newest first.
+    pub(super) fn page(&self, before: Option<PollId>, archive: &Archive) -> Vec<Poll> {
+        let end = before.map_or(u64::MAX, |id| id.0).min(self.last() + 1);
+        let ids = (1..end).rev().take(PAGE_POLLS_MAX);
+        ids.filter_map(|id| self.find(PollId(id), archive)).collect()
+    }
+
+    pub(super) fn hash(&self) -> u64 {
+        hash_of(&[self.open.hash(), self.votes.hash(), self.closed.hash()])
+    }
+
+    /// The id of the newest poll, or 0.
+    fn last(&self) -> u64 {
+        (self.open.len() + self.closed.len()) as u64
+    }
+
+    /// Returns an open poll with its asker, or `None` if the poll is closed.
+    fn open_poll(&self, id: PollId) -> Result<Option<&(Poll, Bytes)>, Refusal> {
+        let exists = (1..=self.last()).contains(&id.0);
+        if exists { Ok(self.open.get(&id)) } else { Err(Refusal::NoSuchPoll) }
+    }
+
+    /// Counts and drops the votes of these polls. The caller archives the event in this slot.
+    fn close(&mut self, context: &Context<'_>, ids: &[PollId], by: ClosedBy) -> Option<Event> {
+        let mut polls = Vec::new();
+        for id in ids {
+            let Some((poll, _)) = self.open.remove(id) else { continue };
+            let mut counts = vec![0; poll.labels().len()];
+            let votes = self.votes.range((*id, Bytes::new())..(PollId(id.0 + 1), Bytes::new()));
+            let voters: Vec<_> = votes.map(|(key, _)| key.clone()).collect();
+            for vote in voters.iter().filter_map(|key| self.votes.remove(key)) {
+                counts[usize::from(vote.choice)] += 1;
+            }
+            self.closed.insert(*id, context.at);
+            let outcome = Some(Outcome { closed_ms: context.time_ms, closed_by: by, counts });
+            polls.push(Poll { outcome, ..poll });
+        }
+        (!polls.is_empty()).then_some(Event::Closed(polls))
+    }
+}
+
+fn is_due(poll: &Poll, now_ms: u64) -> bool {
+    poll.closes_ms.is_some_and(|closes_ms| closes_ms <= now_ms)
+}
+
+/// Returns the first rule that a new poll breaks.
+fn check(NewPoll { question, choices, for_ms }: &NewPoll) -> Result<(), Refusal> {
+    let texts: BTreeSet<&str> = choices.iter().map(|choice| choice.trim_ascii()).collect();
+    let is_long = choices.iter().any(|choice| choice.len() > CHOICE_BYTES_MAX);
+    let cases = [
+        (question.trim_ascii().is_empty(), Refusal::EmptyQuestion),
+        (question.len() > QUESTION_BYTES_MAX, Refusal::LongQuestion),
+        (choices.len() == 1 || choices.len() > CHOICES_MAX, Refusal::ChoiceCount),
+        (is_long || texts.contains("") || texts.len() < choices.len(), Refusal::BadChoice),
+        (for_ms.is_some_and(|for_ms| !(1..=FOR_MS_MAX).contains(&for_ms)), Refusal::BadDuration),
+    ];
+    cases.into_iter().find(|(is_so, _)| *is_so).map_or(Ok(()), |(_, refusal)| Err(refusal))
+}

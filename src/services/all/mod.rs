@@ -1,0 +1,87 @@
+//! The service `all`: a room, locks and polls on one log.
+//!
+//! | module | content |
+//! |---|---|
+//! | `machine` | the state machine, [`All`], which wraps those of locks and polls and adds the room |
+//! | [`messages`] | the room's commands, replies, queries, answers, archive entries and limits |
+//! | `refusal` | the reasons for which the room refuses a command |
+//! | `fold` | the comparison of names and of search terms |
+//! | [`client`] | typed calls to the room |
+//!
+//! The first byte of a command, a query or an entry selects the service: see [`service_tag`]. The
+//! room also takes the commands and queries of the chat service, as those of an actor without a
+//! proof. The reply to such a command is empty, or a [`Refusal`].
+//!
+//! # Names
+//!
+//! Anybody may write under a name that nobody has claimed. A claimed name needs its owner's
+//! [`Proof`]. Each claim has an id, the slot in which it was made, and lines and polls record that
+//! id. So a person who claims a freed name gets no rights over the lines, polls and votes of its
+//! former owner. A moderator frees and blocks names.
+//!
+//! # Trust
+//!
+//! Gateways authenticate moderators, logins and tokens, and the room believes them. With TLS, only
+//! admins may send such commands. Without TLS, everybody who reaches a node is an admin.
+//!
+//! # Hiding
+//!
+//! The archive never changes. The state holds the slots of hidden lines, and a node removes their
+//! text whenever it serves a reader: in queries, and in feeds through
+//! [`shown`](crate::StateMachine::shown). [`Event::Hidden`] reaches readers that have the line
+//! already.
+//!
+//! # Polls
+//!
+//! A poll of the room takes one vote from each name until it closes. Until then, only the
+//! number of votes is visible. The archive never holds who voted, or how. These polls have their
+//! own ids, and are independent of those of the [poll service](super::poll).
+//!
+//! # Limits
+//!
+//! At a limit the room refuses, and never evicts. Moderators have a reserve above the limits of
+//! names, hidden lines and open polls.
+
+#![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports, reason = "serves the program"))]
+
+pub(crate) mod client;
+mod fold;
+mod machine;
+pub(crate) mod messages;
+mod refusal;
+
+pub(crate) use fold::fold_name;
+pub(crate) use machine::{All, ChatImport};
+pub(crate) use messages::{
+    Actor, Answer, ClaimId, Command, Event, Line, Lines, Member, Name, Poll, Proof, Query, Reply,
+    SecretHash,
+};
+pub(crate) use refusal::Refusal;
+
+use super::chat::Message;
+use super::{lock, poll};
+use crate::wire::client::Entry;
+use crate::wire::service_tag;
+
+/// The name of the service, in cluster files, stores and handshakes.
+pub(crate) const NAME: &str = "all";
+
+/// Returns the line of an executed log for an archive entry. Lines, broken locks and results of the
+/// poll service look as they do in a cluster of that service alone.
+pub(crate) fn logged(entry: &Entry) -> Option<String> {
+    let inner = || Entry { slot: entry.slot, body: entry.body.slice(1..) };
+    match *entry.body.first()? {
+        service_tag::LOCK => lock::logged(&inner()),
+        service_tag::POLL => poll::logged(&inner()),
+        _ => Event::decode(&entry.body)?.logged(entry.slot),
+    }
+}
+
+/// Returns the line that a decided command asks for. The room may have refused it, or have taken it
+/// for a repeat.
+pub(crate) fn message_of_command(command: &[u8]) -> Option<Message> {
+    match Command::decode(command)? {
+        Command::Say { by, text, .. } => Some(Message { sender: by.name.shown, text }),
+        _ => None,
+    }
+}
