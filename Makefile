@@ -15,7 +15,7 @@ SKIPPED := $(CURDIR)/target/skipped-tests.txt
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 
-.PHONY: build demo test all-tests test-build seeds cases lint quick check licenses soak sim \
+.PHONY: build run tools lint-scripts demo test all-tests test-build seeds cases lint quick check licenses soak sim \
 	sabotage bench bench-growth bench-transfer bench-waits bench-peers bench-check rivals man \
 	released dist clean
 
@@ -24,6 +24,12 @@ build:
 	@if ! [ $(BUILT) -ef $(BINARY) ]; then \
 		mkdir -p $(dir $(BINARY)) && cp $(BUILT) $(BINARY).new && mv $(BINARY).new $(BINARY); \
 	fi
+
+# Chat, polls and locks on three nodes, and their web page. The stores stay in data/team.
+run:
+	@echo "Building first: several minutes when nothing is built yet, seconds after that."
+	@$(MAKE) --no-print-directory build
+	@exec $(BINARY) local data/team --service all --web
 
 # Servers are killed while messages flow, and the proof is read from the disks.
 demo:
@@ -62,11 +68,23 @@ lint:
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features
 
+# The same for JavaScript, Python and shell (Debian: shellcheck, npm, python3-venv).
+lint-scripts: tools
+	tests/lint/run
+
+# The linters, and the Python packages that some tests need.
+tools: target/venv/requirements.txt target/node/package.json
+target/venv/requirements.txt: tests/lint/requirements.txt
+	python3 -m venv $(@D) && $(@D)/bin/pip install --quiet --requirement $< && cp $< $@
+target/node/package.json: tests/lint/package.json
+	mkdir -p $(@D) && cp $< $@ && cd $(@D) && npm install --silent --ignore-scripts || \
+		{ rm -f $(CURDIR)/$@; exit 1; }
+
 # The checks that need neither the release build nor real processes.
 quick: lint
 	$(CARGO) test --locked --lib --test tidy --test golden --test released_paths
 
-check: lint test cases
+check: lint lint-scripts test cases
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --document-private-items
 	$(BENCH) --no-run
 
