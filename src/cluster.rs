@@ -38,6 +38,9 @@ use access::Rights;
 /// The maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = 63;
 
+/// The maximum size of a cluster file in MiB.
+const FILE_MIB_MAX: u64 = 1;
+
 /// The default election timeout of the chat and lock services.
 pub const ELECTION_DEFAULT: Duration = Duration::from_millis(400);
 
@@ -416,7 +419,8 @@ impl FileNode {
 
 /// Reads a cluster file with this parser.
 fn read_as<T>(path: &Path, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, Error> {
-    let file = std::fs::read(path).map_err(|error| Error::Io { path: path.to_owned(), error })?;
+    let file = text::read_file(path, FILE_MIB_MAX);
+    let file = file.map_err(|error| Error::Io { path: path.to_owned(), error })?;
     let text = text::decode(&file).map_err(|error| error.to_string());
     let parsed = text.and_then(|text| parse(&text));
     parsed.map_err(|reason| Error::Bad { path: path.to_owned(), reason })

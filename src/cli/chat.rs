@@ -8,6 +8,7 @@ mod awaited;
 mod batch;
 mod history;
 mod interactive;
+mod lines;
 mod piped;
 mod status_line;
 mod terminal;
@@ -21,13 +22,16 @@ use tokio::sync::mpsc;
 use super::common::exit::{Failure, Status};
 use super::common::message_loss::LossArgs;
 use super::common::remote::RemoteArgs;
-use crate::client::{self, Client, Options, Page};
+use super::common::unanswered;
+use crate::client::{self, Client, Options, Page, Reply};
 use crate::cluster::{Cluster, Service};
 use crate::net::tls;
 use crate::paxos::Slot;
+use crate::services::all::Refusal;
 use crate::services::chat::Message;
 use crate::tools::local::{driver, tied};
 use awaited::Awaited;
+use lines::Format;
 
 /// Send messages to the chat room, or print its log.
 ///
@@ -47,7 +51,8 @@ use awaited::Awaited;
 /// and latencies.
 ///
 /// Exit status: 69 if no answer arrives within --wait; 78 if only another cluster answers; 64 if a
-/// line was too long. Such a line is reported and skipped; the others are sent.
+/// line was too long. Such a line is reported and skipped; the others are sent. 77 if the room
+/// refuses the messages, as it does for a name that is claimed or blocked on its page.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -69,6 +74,10 @@ pub(super) struct ChatArgs {
     /// Print only the last LINES lines of the log so far, and what follows
     #[arg(long, env = "INDELIBLE_TAIL", value_name = "LINES", conflicts_with = "from")]
     tail: Option<usize>,
+    /// Begin each line with its date and time, in the zone of this machine (TZ). Only a cluster
+    /// with `service = "all"` records times
+    #[arg(long, env = "INDELIBLE_TIMES")]
+    times: bool,
     /// Timeout: exit after this long without an answer
     #[arg(long, env = "INDELIBLE_WAIT", default_value = "30s", value_name = "DUR")]
     wait: humantime::Duration,
@@ -94,6 +103,10 @@ pub(super) struct ChatArgs {
 const ANONYMOUS: &str = "anon";
 
 impl ChatArgs {
+    fn format(&self) -> Format {
+        if self.times { Format::Timed } else { Format::Plain }
+    }
+
     /// Opens a client with a new session.
     fn client(&self, cluster: &Cluster) -> Client {
         let id = client::new_id();
@@ -107,6 +120,14 @@ pub(super) fn run(mut args: ChatArgs) -> Result<(), Failure> {
         tied::die_with(parent).map_err(|error| Failure::system(&error))?;
     }
     let cluster = args.cluster.cluster_of(Service::Chat)?;
+    if args.times && !cluster.runs_all() {
+        let line = format!(
+            "cluster \"{}\" records no times: leave out --times. A cluster with service = \"all\" \
+             does, and docs/room.md shows how to move the room to one",
+            cluster.name
+        );
+        return Err(Failure::new(Status::Config, line));
+    }
     if let (ANONYMOUS, Some(tls)) = (args.name.as_str(), tls::installed(&cluster.identity())) {
         args.name = tls.name();
     }
@@ -159,21 +180,15 @@ async fn start(args: &ChatArgs, cluster: &Cluster, client: &Client) -> Result<St
             awaited.end().await?
         }
     };
-    let pages = client.subscribe(from).await;
+    let pages = args.format().subscribe(client, from).await;
     let pages = pages.map_err(|error| Failure::new(Status::Internal, error))?;
     Ok(Start { from, pages })
 }
 
-/// Returns the lines of a page, each with a newline.
-fn lines(page: &Page) -> String {
-    let mut lines = String::new();
-    for entry in &page.entries {
-        if let Some(message) = Message::decode(&entry.body) {
-            lines.push_str(&message.printed(entry.slot));
-            lines.push('\n');
-        }
-    }
-    lines
+/// Returns the slot of a message. Fails if the room has refused it.
+fn accepted(reply: &Reply) -> Result<Slot, Failure> {
+    let refusal = reply.body.as_deref().and_then(Refusal::of_reply);
+    refusal.map_or(Ok(reply.slot), |why| Err(unanswered::by_room(&why.to_string())))
 }
 
 /// Writes to standard output and flushes it.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::directory::{Directory, current};
 use super::link::{Link, LinkError};
 use super::{Page, Present, View};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{ALL, Cluster, Member};
 use crate::net::tls;
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
 use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, SnapshotPart, ToNode};
@@ -383,13 +383,19 @@ impl Probe {
     /// nobody reads them. A page that does not arrive is requested again, since the node may drop
     /// messages as a test fault.
     ///
+    /// The page is as the archive has it. In a cluster of all services, that includes hidden lines,
+    /// so a client with a certificate must be an admin.
+    ///
     /// # Errors
     ///
     /// Fails if the page does not arrive in time, for example because the node has applied nothing
     /// from that slot on, or if the entry of that slot does not fit into a frame. The probe cannot
     /// be used afterwards.
     pub async fn page(&mut self, from: Slot) -> Result<Page, LinkError> {
-        let question = ToNode::Subscribe { from };
+        let question = match self.service() {
+            Some(ALL) => ToNode::SubscribeRaw { from },
+            Some(_) | None => ToNode::Subscribe { from },
+        };
         if self.due != Some(from) {
             self.link.writer.say(&question);
         }
@@ -400,6 +406,7 @@ impl Probe {
             FromNode::EntryTooLong { slot } if slot == from => {
                 Some(Err(format!("the archive entry of slot {slot} does not fit into a frame")))
             }
+            FromNode::Done { id: 0, result: Err(why) } => Some(Err(why)),
             _ => None,
         });
         let page = hearing.await?.map_err(|why| LinkError::Broken(self.address.clone(), why))?;
@@ -441,7 +448,7 @@ impl Probe {
             }
             if quiet >= repeat {
                 asked_at = Instant::now();
-                if matches!(question, ToNode::Subscribe { .. }) {
+                if matches!(question, ToNode::Subscribe { .. } | ToNode::SubscribeRaw { .. }) {
                     self.asked += 1;
                     self.link
                         .writer

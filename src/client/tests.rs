@@ -97,6 +97,7 @@ impl Scene {
                 | ToNode::Guests { .. }
                 | ToNode::Handover { .. }
                 | ToNode::Snapshot { .. }
+                | ToNode::SubscribeRaw { .. }
                 | ToNode::Change { .. } => panic!("not from a client"),
                 ToNode::Leave => panic!("not while there is a next request"),
             }

@@ -67,6 +67,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         (next, page.into_iter().map(|(slot, body)| Entry { slot, body }).collect())
     }
 
+    /// Like [`Node::entries`], but each entry is as the state machine shows it to readers.
+    pub(crate) fn shown_entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
+        let (next, entries) = self.entries(from, bytes_max);
+        let shown = |Entry { slot, body }| Entry { slot, body: self.executor.shown(slot, body) };
+        (next, entries.into_iter().map(shown).collect())
+    }
+
     /// The protocol's state, for tests and the simulator.
     #[must_use]
     pub fn replica(&self) -> &Replica {

@@ -12,14 +12,16 @@
 
 use std::time::Duration;
 
-use super::chat::{self, Chat};
+use super::all::{self, All};
+use super::chat::{self, Chat, Message};
 use super::hosted::BoxedMachine;
 use super::lock::{self, Locks};
 use super::poll::{self, Polls};
-use crate::cluster::{Cluster, Service};
+use crate::cluster::{ALL, Cluster, ELECTION_DEFAULT, Service};
 #[cfg(doc)]
 use crate::rsm::StateMachine;
 use crate::wire::client::Entry;
+use crate::wire::service_tag;
 
 /// A row of the table: the description of one service.
 #[derive(Debug)]
@@ -32,6 +34,10 @@ pub(crate) struct ServiceSpec {
     pub(crate) machine: fn() -> BoxedMachine,
     /// Decodes an archive entry into a line of `--log-file`.
     pub(crate) line_of: fn(&Entry) -> Option<String>,
+    /// Decodes an archive entry that is a line of the chat.
+    pub(crate) message_of_entry: fn(&[u8]) -> Option<Message>,
+    /// Decodes a command that asks for a line of the chat.
+    pub(crate) message_of_command: fn(&[u8]) -> Option<Message>,
     /// The default election timeout.
     pub(crate) election: Duration,
     /// Whether each archive entry equals the command that was decided in its slot.
@@ -45,12 +51,14 @@ pub(crate) struct ServiceSpec {
 }
 
 /// All services. The first is the default.
-static SERVICES: [ServiceSpec; 3] = [
+static SERVICES: [ServiceSpec; 4] = [
     ServiceSpec {
         name: Service::Chat.name(),
         service: Service::Chat,
         machine: || BoxedMachine::new(Chat),
         line_of: chat::logged,
+        message_of_entry: Message::decode,
+        message_of_command: Message::decode,
         election: Service::Chat.election(),
         archives_commands: true,
         has_fencing_tokens: false,
@@ -62,6 +70,8 @@ static SERVICES: [ServiceSpec; 3] = [
         service: Service::Lock,
         machine: || BoxedMachine::new(Locks::default()),
         line_of: lock::logged,
+        message_of_entry: |_| None,
+        message_of_command: |_| None,
         election: Service::Lock.election(),
         archives_commands: false,
         has_fencing_tokens: true,
@@ -73,11 +83,26 @@ static SERVICES: [ServiceSpec; 3] = [
         service: Service::Poll,
         machine: || BoxedMachine::new(Polls::default()),
         line_of: poll::logged,
+        message_of_entry: |_| None,
+        message_of_command: |_| None,
         election: Service::Poll.election(),
         archives_commands: false,
         has_fencing_tokens: false,
         has_supervisor: true,
         example: "indelible poll client -f FILE --name ann --results ann.results",
+    },
+    ServiceSpec {
+        name: ALL,
+        service: Service::Chat,
+        machine: || BoxedMachine::new(All::default()),
+        line_of: all::logged,
+        message_of_entry: |entry| Message::decode(service_tag::split_line(entry)?.1),
+        message_of_command: all::message_of_command,
+        election: ELECTION_DEFAULT,
+        archives_commands: false,
+        has_fencing_tokens: true,
+        has_supervisor: true,
+        example: "indelible chat -f FILE --name ann",
     },
 ];
 
@@ -89,7 +114,7 @@ pub(crate) fn named(name: &str) -> Option<&'static ServiceSpec> {
     SERVICES.iter().find(|spec| spec.name == name)
 }
 
-/// Lists the names of all services for a message: `chat, lock or poll`.
+/// Lists the names of all services for a message: `chat, lock, poll or all`.
 pub(crate) fn names() -> String {
     let [others @ .., last] = SERVICES.each_ref().map(|spec| spec.name);
     format!("{} or {last}", others.join(", "))
@@ -127,7 +152,8 @@ pub(crate) struct UnknownService(String);
 impl ServiceSpec {
     /// Returns a cluster that has no file with this service and its defaults.
     pub(crate) fn configure(&self, cluster: Cluster) -> Cluster {
-        Cluster { service: self.service, election: self.election, ..cluster }
+        let cluster = Cluster { service: self.service, election: self.election, ..cluster };
+        if self.name == ALL { cluster.with_all_services() } else { cluster }
     }
 }
 
@@ -153,7 +179,7 @@ mod tests {
             assert_eq!(split(&cluster.identity()), ("a/b", spec));
             assert_eq!(cluster.election, cluster.service.election());
         }
-        assert_eq!(names(), "chat, lock or poll");
+        assert_eq!(names(), "chat, lock, poll or all");
     }
 
     /// Fails if a cluster with such a name loses a part of it.

@@ -13,7 +13,8 @@ pub enum ToNode {
     /// Asks for a request to be decided. Answered by `Reply` or by `Rejected`. `Queued` comes
     /// before a `Reply` that takes long, and always for clients of protocol 3.
     Request(Request),
-    /// Subscribes to the archive from a slot on, including all later entries.
+    /// Subscribes to the archive from a slot on, including all later entries. Each entry is as the
+    /// state machine shows it to readers.
     Subscribe {
         /// The first slot that the client wants.
         from: Slot,
@@ -96,6 +97,12 @@ pub enum ToNode {
         seen: u32,
         /// The change.
         change: Change,
+    },
+    /// Like `Subscribe`, but with the entries as stored, for backups and comparisons. A client without
+    /// that right is answered by `Done`, with the reason.
+    SubscribeRaw {
+        /// The first slot that the client wants.
+        from: Slot,
     },
 }
 

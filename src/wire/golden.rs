@@ -305,6 +305,7 @@ fn to_node(album: &mut Album) {
         ToNode::Snapshot { id: 11, from: 5 },
         ToNode::Members { id: 12 },
         ToNode::Change { id: 13, seen: 2, change: Change::Remove(NODE) },
+        ToNode::SubscribeRaw { from: Slot(9) },
     ];
     for message in others.into_iter().chain(orders) {
         let name = match &message {
@@ -327,6 +328,7 @@ fn to_node(album: &mut Album) {
             ToNode::Snapshot { .. } => "snapshot",
             ToNode::Members { .. } => "members",
             ToNode::Change { .. } => "change",
+            ToNode::SubscribeRaw { .. } => "subscribe raw",
         };
         album.add(&format!("to node {name}"), &message);
     }

@@ -57,6 +57,9 @@ const FORK_CHECK: u16 = 5;
 /// The first protocol in which a node reports that a reply does not fit into a frame.
 const TOO_LONG: u16 = 5;
 
+/// The first protocol in which a client can ask for the entries that are hidden from readers.
+const RAW_ARCHIVE: u16 = 5;
+
 /// The newest protocol that this release supports. Protocols 3 and 4 are released, and closed.
 pub const NEWEST: u16 = 5;
 
@@ -156,6 +159,7 @@ impl Since for ToNode {
             ToNode::Handover { .. } => HANDOVER,
             ToNode::Snapshot { .. } => BACKUP,
             ToNode::Members { .. } | ToNode::Change { .. } => CHANGING,
+            ToNode::SubscribeRaw { .. } => RAW_ARCHIVE,
         }
     }
 }

@@ -119,7 +119,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
         &format!(
             "{}: {}, all below slot {}, {} entries, {}, from node {} in {:.1} s",
             target.display(),
-            harmless(cluster.name.as_bytes()),
+            harmless(cluster.short_name().as_bytes()),
             fetched.below,
             fetched.entries,
             size(fetched.bytes),
@@ -232,7 +232,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         "{}: node {} of {}, begins at slot {begin}",
         args.store.display(),
         node.0,
-        harmless(cluster.name.as_bytes())
+        harmless(cluster.short_name().as_bytes())
     ))
 }
 

@@ -11,7 +11,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::message_loss::LossArgs;
 use crate::cli::common::remote::RemoteArgs;
 use crate::client::{self, Client, Options};
-use crate::cluster::{Cluster, MEMBERS_MAX, Service};
+use crate::cluster::{ALL, Cluster, MEMBERS_MAX, Service};
 use crate::net::tls;
 use crate::tools::load::{Amount, Load, Tally, Work};
 use crate::tools::local::{self, Rig};
@@ -30,7 +30,8 @@ Examples:
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Start NODES nodes on this machine and measure these
+    /// Start NODES nodes on this machine and measure these. With --service all, they run all
+    /// services
     #[arg(long, env = "INDELIBLE_LOCAL", value_name = "NODES")]
     local: Option<u16>,
     /// Folder for the stores of --local. If it cannot be written, a temporary folder is used
@@ -95,7 +96,10 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
         allow_faults: false,
         log: "warn".to_owned(),
     };
-    let mut rig = Rig::format_as(options, |cluster| cluster.with_service(args.service()))?;
+    let runs_all = args.cluster.offline().service().is_some_and(|spec| spec.name == ALL);
+    let mut rig = Rig::format_as(options, |cluster| {
+        if runs_all { cluster.with_all_services() } else { cluster }.with_service(args.service())
+    })?;
     rig.start_all()?;
     rig.ready(READY).await?;
     measure(rig.cluster(), args).await

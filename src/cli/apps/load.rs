@@ -10,6 +10,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
             Error::Request(client, error) => unanswered::by_error(&client, &error),
+            Error::Refused(why) => unanswered::by_room(&why),
             Error::Panicked(error) => Failure::new(Status::Internal, error),
         }
     }

@@ -17,7 +17,7 @@ use super::piped::print_notice;
 use super::status_line::clock;
 use crate::cli::common::exit::Failure;
 use crate::cli::common::unanswered;
-use crate::client::{Client, Error, Refused, Ticket};
+use crate::client::{Client, Error, Refused, Reply, Ticket};
 use crate::paxos::Slot;
 use crate::text::terminal::harmless;
 
@@ -52,8 +52,8 @@ pub(super) struct Awaited {
 type Answered = Pin<Box<dyn Future<Output = Result<Answer, Error>>>>;
 
 pub(super) enum Answer {
-    /// The request with this number was applied in this slot.
-    Decided(u64, Slot),
+    /// The request with this number has this reply.
+    Decided(u64, Reply),
     /// The log ends there.
     End(Slot),
 }
@@ -100,10 +100,7 @@ impl Awaited {
     pub(super) fn add(&mut self, ticket: Ticket) {
         self.sent += 1;
         let number = ticket.number;
-        self.push(async move {
-            let reply = ticket.reply().await?;
-            Ok(Answer::Decided(number, reply.slot))
-        });
+        self.push(async move { Ok(Answer::Decided(number, ticket.reply().await?)) });
     }
 
     /// Adds a question for the end of the log.
@@ -166,7 +163,8 @@ impl Awaited {
         }
         self.go_on();
         match answer {
-            Answer::Decided(number, slot) => {
+            Answer::Decided(number, reply) => {
+                let slot = super::accepted(&reply)?;
                 self.through = self.through.max(slot.next());
                 if self.verbose {
                     print_notice(&format!("#{number} decided in slot {slot}"));

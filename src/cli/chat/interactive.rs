@@ -117,7 +117,7 @@ impl Interactive<'_> {
                 },
                 Some((place, page)) = paging => {
                     self.seen = page.next;
-                    let lines = super::lines(&page);
+                    let lines = self.args.format().lines(&page);
                     if !lines.is_empty() {
                         place.send(lines);
                     }
@@ -190,8 +190,9 @@ impl Interactive<'_> {
     async fn on_reply(&mut self, reply: Result<Reply, Error>) -> Result<(), Failure> {
         let reply = reply.map_err(|error| unanswered::by_error(&self.client, &error))?;
         self.acknowledged_at = Instant::now();
-        self.own_last = self.own_last.max(Some(reply.slot));
-        if let Some(pending) = self.pending.take()
+        let pending = self.pending.take();
+        self.own_last = self.own_last.max(Some(super::accepted(&reply)?));
+        if let Some(pending) = pending
             && self.args.verbose
         {
             let line = format!("-- #{} decided in slot {}", pending.number, reply.slot);

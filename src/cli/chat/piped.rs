@@ -163,7 +163,7 @@ impl Pipe<'_> {
     }
 
     async fn print(&mut self, page: &Page) -> Result<(), Failure> {
-        self.out.print(super::lines(page)).await?;
+        self.out.print(self.args.format().lines(page)).await?;
         self.awaited.on_seen(page.next);
         Ok(())
     }

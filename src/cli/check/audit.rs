@@ -152,7 +152,8 @@ fn audit(
         books.push(Book { ledger, archive, is_whole, applied, digest, snapshots });
     }
     let members = named.map_or(heard, |cluster| cluster.members());
-    match audit::compare(members, &books, acknowledged) {
+    let service = service(opened).unwrap_or(table::DEFAULT);
+    match audit::compare_as(service, members, &books, acknowledged) {
         Ok(proof) => Ok(proof),
         Err(Failed::Refuted(refuted)) => Err(Ended::Refuted(refuted)),
         Err(Failed::Shelf(error)) => Err(node::Error::<wal::Error>::Shelf(Arc::new(error)).into()),

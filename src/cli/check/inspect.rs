@@ -9,9 +9,8 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::node::{self, Pace, Storage};
 use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::Executor;
-use crate::services::chat::Message;
 use crate::services::hosted::BoxedMachine;
-use crate::services::table;
+use crate::services::table::{self, ServiceSpec};
 use crate::storage::wal::{self, Contents};
 
 /// Read the store of a stopped member.
@@ -28,7 +27,7 @@ pub(crate) struct InspectArgs {
     /// Folder of the store
     #[arg(value_name = "STORE")]
     store: PathBuf,
-    /// Print the decided chat lines only, as `SLOT SENDER: text`
+    /// Print the decided chat lines only, as `SLOT SENDER: text`, also the hidden ones
     #[arg(long, env = "INDELIBLE_ENTRIES")]
     entries: bool,
     /// Print all chat lines in the store only: those that are decided, and those that are accepted
@@ -45,12 +44,12 @@ const PAGE_BYTES: usize = 1 << 20;
 pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let storage = Storage::read(&args.store)?;
     let service = table::of_store(&storage.wal.identity().cluster, storage.wal.service());
-    let machine = service.map(|it| it.machine).map_err(|unknown| {
+    let service = service.map_err(|unknown| {
         let store = args.store.display();
         let advice = format!("`indelible audit --no-replay {store}` shows its promise and slots");
         Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
     })?;
-    let state = storage.wal.state();
+    let (machine, state) = (service.machine, storage.wal.state());
     // This store knows that everything below its mark is decided.
     let beside = storage.found::<wal::Error>(Pace::NEVER)?;
     let (executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {
@@ -62,9 +61,9 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let store = &storage.wal;
     let mut out = io::BufWriter::new(io::stdout().lock());
     let printed = if args.held {
-        print_held(&mut out, &executor, &state)
+        print_held(&mut out, service, &executor, &state)
     } else if args.entries {
-        print_entries(&mut out, &executor, executor.applied())
+        print_entries(&mut out, service, &executor, executor.applied())
     } else if args.json {
         print_json(&mut out, store, &state, &executor)
     } else {
@@ -99,6 +98,7 @@ fn holes(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Vec<(Slot,
 /// Prints the lines below a slot.
 fn print_entries(
     out: &mut impl Write,
+    service: &ServiceSpec,
     executor: &Executor<BoxedMachine>,
     end: Slot,
 ) -> io::Result<()> {
@@ -108,7 +108,7 @@ fn print_entries(
         let Some((last, _)) = page.last() else { break };
         next = last.next();
         for (slot, body) in page.iter().filter(|(slot, _)| *slot < end) {
-            if let Some(message) = Message::decode(body) {
+            if let Some(message) = (service.message_of_entry)(body) {
                 writeln!(out, "{}", message.printed(*slot))?;
             }
         }
@@ -118,14 +118,15 @@ fn print_entries(
 
 fn print_held(
     out: &mut impl Write,
+    service: &ServiceSpec,
     executor: &Executor<BoxedMachine>,
     state: &AcceptorState,
 ) -> io::Result<()> {
     let begin = begin(executor, state);
-    print_entries(out, executor, begin)?;
+    print_entries(out, service, executor, begin)?;
     for (slot, vote) in state.votes(begin) {
         if let Some(request) = vote.command.request()
-            && let Some(message) = Message::decode(&request.body)
+            && let Some(message) = (service.message_of_command)(&request.body)
         {
             writeln!(out, "{}", message.printed(slot))?;
         }
@@ -230,6 +231,7 @@ fn describe(command: &Command) -> String {
 mod tests {
     use super::*;
     use crate::paxos::{ClientId, Record, Request, RequestNumber};
+    use crate::services::chat::Message;
 
     fn said(number: u64) -> Command {
         let message = Message { sender: "ann".into(), text: number.to_string().into() };
@@ -255,7 +257,7 @@ mod tests {
         assert_eq!((state.mark(), decided(&executor, &state)), (Slot(2), Slot(5)));
         assert_eq!(holes(&executor, &state), []);
         let mut held = Vec::new();
-        print_held(&mut held, &executor, &state).expect("a vector takes all");
+        print_held(&mut held, table::DEFAULT, &executor, &state).expect("a vector takes all");
         let held = String::from_utf8(held).expect("text");
         assert_eq!(held, "0 ann: 0\n1 ann: 1\n2 ann: 2\n3 ann: 3\n4 ann: 4\n");
     }

@@ -21,6 +21,9 @@ use crate::tools::verify::{Error, Verdict, verify};
 /// first slot on. An unfinished last line, blank lines and blanks at the end of a line do not
 /// count.
 ///
+/// With `service = "all"`, the output of `chat` lacks hidden lines and those of locks and polls:
+/// check it with `audit --acks`.
+///
 /// Exit status 0 if the logs are identical or prefixes of the longest, 1 if they differ, and 69 if
 /// no majority of the cluster answered.
 #[derive(clap::Args)]

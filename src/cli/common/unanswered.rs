@@ -61,6 +61,12 @@ pub(crate) fn by_error(client: &Client, error: &Error) -> Failure {
     Failure::new(status, harmless(error.to_string().as_bytes()))
 }
 
+/// Returns the failure of a message that the chat room has refused for this reason.
+pub(crate) fn by_room(why: &str) -> Failure {
+    let why = harmless(why.as_bytes());
+    Failure::new(Status::NotOwner, format!("the room refuses the message: {why}"))
+}
+
 /// Returns the exit status for a client that a member refuses.
 pub(crate) fn status(refused: &Refused) -> Status {
     status_of(Reason::parse(&refused.cause), refused.is_final)

@@ -22,7 +22,7 @@ use crate::paxos::{ClientId, NodeId, Slot};
 use crate::rsm::call::Call;
 use crate::server::Shared;
 use crate::server::event_loop::PAGE_BYTES;
-use crate::server::event_loop::jobs::Job;
+use crate::server::event_loop::jobs::{Job, Reading};
 use crate::server::event_loop::progress::Pulse;
 use crate::server::transport::Frames;
 use crate::wire::client::{FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
@@ -88,7 +88,7 @@ struct Reader {
     speaker: Option<Speaker>,
     shared: Shared,
     replies: ReplyQueue,
-    subscribe: mpsc::Sender<Slot>,
+    subscribe: mpsc::Sender<(Slot, Reading)>,
     /// The encoded snapshot that the client is reading.
     snapshot: Bytes,
 }
@@ -138,8 +138,18 @@ impl Reader {
             ToNode::Lease { id, session } => Event::Lease { id, session },
             ToNode::Query { id, body } => Event::Query { id, body },
             // A witness has no archive. The client then calls another node.
-            ToNode::Subscribe { .. } if self.shared.is_witness => return None,
-            ToNode::Subscribe { from } => return self.subscribe.send(from).await.ok(),
+            ToNode::Subscribe { .. } | ToNode::SubscribeRaw { .. } if self.shared.is_witness => {
+                return None;
+            }
+            ToNode::Subscribe { from } => {
+                return self.subscribe.send((from, Reading::Filtered)).await.ok();
+            }
+            ToNode::SubscribeRaw { from } => {
+                return match self.must_be_admin_to("read the archive with its hidden lines") {
+                    Ok(()) => self.subscribe.send((from, Reading::Raw)).await.ok(),
+                    result => self.replies.tell(&FromNode::Done { id: 0, result }).then_some(()),
+                };
+            }
             ToNode::Pulse => return Some(()),
             ToNode::Status { id } => {
                 let (answer, status) = oneshot::channel();
@@ -235,7 +245,7 @@ impl Reader {
 struct Feeder {
     shared: Shared,
     replies: ReplyQueue,
-    subscribed: mpsc::Receiver<Slot>,
+    subscribed: mpsc::Receiver<(Slot, Reading)>,
     subscription: Subscription,
     /// The leader that was last reported to the client.
     leader: Option<NodeId>,

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use super::reply_queue::ReplyQueue;
 use crate::paxos::Slot;
 use crate::server::event_loop::PAGE_BYTES;
-use crate::server::event_loop::jobs::JobQueue;
+use crate::server::event_loop::jobs::{JobQueue, Reading};
 use crate::wire::client::{Entry, FromNode};
 use crate::wire::frame;
 
@@ -18,6 +18,7 @@ pub(crate) struct Subscription {
     replies: ReplyQueue,
     /// The first slot of the next page, if the client has subscribed.
     next: Option<Slot>,
+    reading: Reading,
     /// The pending fetch of the page that begins at `next`.
     fetch: Option<Fetch>,
 }
@@ -28,15 +29,15 @@ type Fetch = Pin<Box<dyn Future<Output = Fetched> + Send>>;
 
 impl Subscription {
     pub(crate) fn new(jobs: JobQueue, replies: ReplyQueue) -> Subscription {
-        Subscription { jobs, replies, next: None, fetch: None }
+        Subscription { jobs, replies, next: None, reading: Reading::Filtered, fetch: None }
     }
 
     /// Moves to the page that begins at this slot. Clients repeat their request when a page is
     /// late. The pending fetch of that page then goes on: on a busy node, a new one would be late
     /// again.
-    pub(crate) fn seek(&mut self, from: Slot) {
-        if self.next != Some(from) {
-            self.next = Some(from);
+    pub(crate) fn seek(&mut self, (from, reading): (Slot, Reading)) {
+        if (self.next, self.reading) != (Some(from), reading) {
+            (self.next, self.reading) = (Some(from), reading);
             self.fetch = None;
         }
     }
@@ -50,10 +51,10 @@ impl Subscription {
     pub(crate) fn fetch_next(&mut self, applied: Slot) {
         let Some(next) = self.next.filter(|next| *next < applied) else { return };
         if self.fetch.is_none() {
-            let (jobs, replies) = (self.jobs.clone(), self.replies.clone());
+            let (jobs, replies, reading) = (self.jobs.clone(), self.replies.clone(), self.reading);
             self.fetch = Some(Box::pin(async move {
                 replies.has_room().await;
-                jobs.page(next).await
+                jobs.page(next, reading).await
             }));
         }
     }
@@ -94,18 +95,18 @@ mod tests {
         let (_client, replies) = client().await;
         let mut subscription = Subscription::new(jobs, replies);
         for _ in 0..3 {
-            subscription.seek(Slot(0));
+            subscription.seek((Slot(0), Reading::Filtered));
             subscription.fetch_next(END);
             let sending = timeout(Duration::from_millis(1), subscription.send_page());
             sending.await.expect_err("the node has not answered");
         }
-        let Job::Page(Slot(0), answer) = inbox.recv().await.expect("asked").job else {
+        let Job::Page(Slot(0), _, answer) = inbox.recv().await.expect("asked").job else {
             panic!("not a request for the first page")
         };
         answer.send((END, Vec::new())).expect("the fetch still waits");
         subscription.send_page().await.expect("sent");
         assert!(subscription.is_idle());
-        subscription.seek(Slot(0));
+        subscription.seek((Slot(0), Reading::Filtered));
         subscription.fetch_next(END);
         assert!(!subscription.is_idle(), "a page that got lost is fetched again");
     }

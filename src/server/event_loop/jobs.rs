@@ -35,7 +35,7 @@ pub(crate) enum Job {
     /// An event from a client, whose answers go to this queue.
     Ask(Event, ReplyQueue),
     /// A request for a page of the archive from this slot on.
-    Page(Slot, oneshot::Sender<(Slot, Vec<Entry>)>),
+    Page(Slot, Reading, oneshot::Sender<(Slot, Vec<Entry>)>),
     /// A request for the node's status.
     Status(oneshot::Sender<NodeStatus>),
     /// A request for a snapshot of everything that is applied, for a backup.
@@ -56,6 +56,15 @@ pub(crate) enum Job {
     Fail(Arc<ArchiveError>),
     /// An order to settle the log and end.
     Stop,
+}
+
+/// The entries that a page of the archive has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// Those that the state machine shows to readers.
+    Filtered,
+    /// All, as they are stored.
+    Raw,
 }
 
 /// A queued job with its share of the budget, which is released when the job is handled.
@@ -102,9 +111,9 @@ impl JobQueue {
 
     /// Fetches a page of the archive from this slot on. Returns the first slot of the next page,
     /// and the entries. Returns `None` if the node has stopped.
-    pub(crate) async fn page(&self, first: Slot) -> Option<(Slot, Vec<Entry>)> {
+    pub(crate) async fn page(&self, first: Slot, reading: Reading) -> Option<(Slot, Vec<Entry>)> {
         let (answer, page) = oneshot::channel();
-        self.push(Job::Page(first, answer), 0).await?;
+        self.push(Job::Page(first, reading, answer), 0).await?;
         page.await.ok()
     }
 

@@ -38,7 +38,7 @@ use crate::server::transport::address_book::AddressBook;
 use crate::wire::client::{FromNode, Order, Role};
 use crate::wire::protocol;
 use batching::Batcher;
-use jobs::{Job, Waiting};
+use jobs::{Job, Reading, Waiting};
 use peer_network::{DECIDE_DELAY, PeerNetwork};
 use peers::Peers;
 use progress::Publisher;
@@ -304,7 +304,10 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     fn after(&mut self, job: Job) {
         // Send errors are ignored: the asker is gone, and needs no answer.
         match job {
-            Job::Page(from, page) => {
+            Job::Page(from, Reading::Filtered, page) => {
+                let _ = page.send(self.node.shown_entries(from, PAGE_BYTES));
+            }
+            Job::Page(from, Reading::Raw, page) => {
                 let _ = page.send(self.node.entries(from, PAGE_BYTES));
             }
             Job::Status(status) => {

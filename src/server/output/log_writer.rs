@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::log_file::{Error, LogFile};
 use crate::paxos::Slot;
-use crate::server::event_loop::jobs::JobQueue;
+use crate::server::event_loop::jobs::{JobQueue, Reading};
 
 const LOG_TARGET: &str = "indelible::server::log_writer";
 
@@ -120,7 +120,7 @@ impl Writer {
     async fn catch_up(&mut self) -> Result<bool, Error> {
         let applied = *self.applied.borrow_and_update();
         while self.log.next() < applied {
-            let Some((next, entries)) = self.jobs.page(self.log.next()).await else {
+            let Some((next, entries)) = self.jobs.page(self.log.next(), Reading::Raw).await else {
                 return Ok(false);
             };
             self.log.take(next, &entries)?;

@@ -15,6 +15,7 @@ use super::refuted::{Exhibit, Refuted, body, value};
 use crate::paxos::{Command, Slot};
 use crate::rsm::ArchiveError;
 use crate::services::chat::Message;
+use crate::services::table::ServiceSpec;
 
 /// A client's acknowledgement of a message: the line and the slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,12 +34,13 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Compares all archives with each other, with the logs, and with the acknowledgements, which are
 /// sorted by slot. Returns the number of slots that have an entry.
 pub(super) fn merge(
+    service: &ServiceSpec,
     books: &[Book<'_>],
     configurations: &Configurations,
     acknowledged: &[Acknowledged],
 ) -> Result<u64, Failed> {
     let cursors = books.iter().map(Cursor::new).collect();
-    let mut merge = Merge { books, configurations, cursors, told: acknowledged };
+    let mut merge = Merge { service, books, configurations, cursors, told: acknowledged };
     let mut entries = 0;
     while let Some(slot) = merge.next_slot()? {
         merge.stand(Some(slot), &[])?;
@@ -78,6 +80,7 @@ impl<'b, 'a> Cursor<'b, 'a> {
 }
 
 struct Merge<'b, 'a> {
+    service: &'b ServiceSpec,
     books: &'b [Book<'a>],
     configurations: &'b Configurations,
     cursors: Vec<Cursor<'b, 'a>>,
@@ -157,14 +160,14 @@ impl Merge<'_, '_> {
         bodies: &[Option<Bytes>],
     ) -> bool {
         let held = match bodies.get(at) {
-            Some(Some(body)) => Some(body),
+            Some(Some(body)) => (self.service.message_of_entry)(body),
             Some(None) | None if told.slot < book.applied => None,
             Some(None) | None => {
-                book.ledger.state().vote(told.slot).and_then(|vote| request(&vote.command))
+                let vote = book.ledger.state().vote(told.slot);
+                vote.and_then(|vote| (self.service.message_of_command)(request(&vote.command)?))
             }
         };
         let told = Message::read(told.line.as_bytes()).map(|(_, message)| message);
-        let held = held.and_then(|body| Message::decode(body));
         told.zip(held).is_some_and(|(told, held)| told.is_like(&held))
     }
 
@@ -188,7 +191,8 @@ impl Merge<'_, '_> {
 
     fn entry(&self, at: usize, slot: Slot, bodies: &[Option<Bytes>]) -> Exhibit {
         let held = bodies.get(at).and_then(Option::as_ref);
-        let held = held.map_or("no entry".to_owned(), |it| body(slot, it));
+        let line = held.and_then(|it| (self.service.message_of_entry)(it)).map(|it| it.encode());
+        let held = line.as_ref().or(held).map_or("no entry".to_owned(), |it| body(slot, it));
         let ledger = &self.books[at].ledger;
         ledger.note(format!("its archive has {held} in slot {slot}"))
     }

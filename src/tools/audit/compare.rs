@@ -12,6 +12,7 @@ use super::refuted::Refuted;
 use super::slots::{self, Slots};
 use crate::paxos::{Digest, NodeId, Record, Slot};
 use crate::rsm::{ArchiveError, ArchiveStore, Rolling};
+use crate::services::table::{self, ServiceSpec};
 
 /// The contents of one store: its log, archive, state hash and snapshots.
 #[derive(Clone, Debug)]
@@ -83,6 +84,16 @@ pub enum Failed {
 pub fn compare(
     members: u16,
     books: &[Book<'_>],
+    acknowledged: Vec<Acknowledged>,
+) -> Result<Proof, Failed> {
+    compare_as(table::DEFAULT, members, books, acknowledged)
+}
+
+/// Like [`compare`], for stores whose lines this service has encoded.
+pub(crate) fn compare_as(
+    service: &ServiceSpec,
+    members: u16,
+    books: &[Book<'_>],
     mut acknowledged: Vec<Acknowledged>,
 ) -> Result<Proof, Failed> {
     let mut nodes: Vec<_> = books.iter().map(|book| book.ledger.node()).collect();
@@ -100,7 +111,7 @@ pub fn compare(
     let decided = ends.max().unwrap_or_default();
     let slots = slots::sweep(&ledgers, &configurations, decided)?;
     acknowledged.sort_by_key(|it| it.slot);
-    let entries = archives::merge(books, &configurations, &acknowledged)?;
+    let entries = archives::merge(service, books, &configurations, &acknowledged)?;
     let states = states(books)?;
     let mut read = Read::default();
     ledgers.iter().for_each(|ledger| read.add(ledger.counts()));

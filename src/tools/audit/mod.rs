@@ -34,6 +34,8 @@ mod tests;
 pub mod trace;
 
 pub use archives::Acknowledged;
+#[cfg(feature = "cli")]
+pub(crate) use compare::compare_as;
 pub use compare::{Book, Failed, Proof, compare};
 pub use ledger::{Ledger, Read};
 pub use refuted::{Exhibit, Place, Refuted};

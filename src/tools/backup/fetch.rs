@@ -61,7 +61,7 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     let listed = table::of(&cluster);
     let own = probe.service().and_then(|name| own_service(listed, name));
     file.add(&Header {
-        cluster: cluster.name.clone(),
+        cluster: cluster.short_name().to_owned(),
         service: own.unwrap_or(listed.name).to_owned(),
         made_ms: since.as_millis() as u64,
         snapshot,

@@ -13,6 +13,7 @@
 //! - The old cluster went on after the backup. The token of a lock is its slot, so a new cluster of
 //!   locks must begin above every slot of the old one.
 
+mod conversion;
 mod fetch;
 mod file;
 mod logs;

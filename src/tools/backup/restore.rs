@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::file::{Header, Reader};
+use super::conversion::Conversion;
+use super::file::{Header, Page, Reader};
 use super::{Error, own_service};
 use crate::cluster::Cluster;
 use crate::paxos::{Digest, NodeId, Slot};
@@ -27,6 +28,7 @@ const PAGES_TO_SYNC: u64 = 256;
 /// needs it: the old cluster went on after the backup, and the tokens of its locks must not return.
 ///
 /// The backup of an application's own service is copied as it is, and the store records its name.
+/// The backup of a chat cluster also fits a cluster of all services: its lines keep their slots.
 ///
 /// # Errors
 ///
@@ -43,16 +45,24 @@ pub fn restore(
     if store.join("identity").exists() {
         return Err(wal::Error::Exists(store.to_owned()).into());
     }
-    let mut reader = Reader::open(backup)?;
+    let mut reader = Reader::open_twice(backup, store)?;
     let spec = table::of(cluster);
-    let service = reader.header().service.clone();
-    check_service(&service, cluster, spec)?;
-    check_name(reader.header(), cluster)?;
-    check_state(reader.header(), spec)?;
-    let begin = begin(reader.header(), spec, first)?;
-    while reader.page()?.is_some() {}
+    let header = reader.header().clone();
+    let mut conversion = Conversion::of(&header, cluster);
+    // A converted backup is of a cluster with another identity, and without fencing tokens.
+    if conversion.is_none() {
+        check_service(&header.service, cluster, spec)?;
+        check_name(&header, cluster)?;
+        check_state(&header, spec)?;
+    }
+    let begin = begin(&header, spec.has_fencing_tokens && conversion.is_none(), first)?;
+    while next_page(&mut reader, conversion.as_mut())?.is_some() {}
 
-    let snapshot = Snapshot { applied: begin, ..reader.header().snapshot.clone() };
+    let snapshot = Snapshot { applied: begin, ..header.snapshot };
+    let (snapshot, service) = match conversion {
+        Some(conversion) => (conversion.snapshot(snapshot)?, spec.name),
+        None => (snapshot, header.service.as_str()),
+    };
     let state = codec::encode(&snapshot);
     let mut hash = Rolling::default();
     hash.mix(&state);
@@ -60,12 +70,12 @@ pub fn restore(
     let members = cluster.nodes.iter().map(|member| (member.id, member.witness)).collect();
     let identity = Identity::of_first_store(&cluster.identity(), node);
     Store::format_restored(store, &identity, options, (&Members(members), beginning), || {
-        Store::record_service(store, &identity.cluster, &service)?;
+        Store::record_service(store, &identity.cluster, service)?;
         DiskArchive::format(store)?;
         let mut archive = DiskArchive::open(store, identity.fingerprint())?;
-        let mut reader = Reader::open(backup)?;
-        let mut pages = 0_u64;
-        while let Some(page) = reader.page()? {
+        let mut reader = reader.rewind()?;
+        let (mut conversion, mut pages) = (Conversion::of(reader.header(), cluster), 0_u64);
+        while let Some(page) = next_page(&mut reader, conversion.as_mut())? {
             archive.append(&page)?;
             pages += 1;
             if pages.is_multiple_of(PAGES_TO_SYNC) {
@@ -77,12 +87,23 @@ pub fn restore(
     Ok(begin)
 }
 
+/// Reads the next page of the archive, as the new cluster stores it.
+fn next_page(
+    reader: &mut Reader,
+    conversion: Option<&mut Conversion>,
+) -> Result<Option<Page>, Error> {
+    match (reader.page()?, conversion) {
+        (Some(page), Some(conversion)) => conversion.page(page).map(Some),
+        (page, _) => Ok(page),
+    }
+}
+
 /// Refuses a cluster that runs another service than the backup.
 fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result<(), Error> {
     if service == spec.name || own_service(spec, service).is_some() {
         return Ok(());
     }
-    let runs = format!("cluster {:?} runs the {} service", cluster.name, spec.name);
+    let runs = format!("cluster {:?} runs the {} service", cluster.short_name(), spec.name);
     Err(Error::Misfit(match table::named(service) {
         Some(_) => format!(
             "the backup is of the {service} service, but {runs}: change `service` in the cluster \
@@ -98,11 +119,11 @@ fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result
 
 /// Refuses a cluster that old clients and members could take for theirs.
 fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
-    if header.cluster == cluster.name {
+    if header.cluster == cluster.short_name() {
         return Err(Error::Misfit(format!(
             "the cluster is called {:?} like that of the backup: give it another name, or members \
              and clients of both would meet",
-            cluster.name
+            cluster.short_name()
         )));
     }
     Ok(())
@@ -124,14 +145,14 @@ fn check_state(header: &Header, spec: &ServiceSpec) -> Result<(), Error> {
 }
 
 /// Returns the first slot of the new log.
-fn begin(header: &Header, spec: &ServiceSpec, first: Option<Slot>) -> Result<Slot, Error> {
+fn begin(header: &Header, has_tokens: bool, first: Option<Slot>) -> Result<Slot, Error> {
     let end = header.snapshot.applied;
     match first {
         Some(first) if first < end => Err(Error::FirstSlot(format!(
             "the backup holds all below slot {end}, so the new log cannot begin at slot {first}"
         ))),
         Some(first) => Ok(first),
-        None if spec.has_fencing_tokens => Err(Error::FirstSlot(missing(header))),
+        None if has_tokens => Err(Error::FirstSlot(missing(header))),
         None => Ok(end),
     }
 }
@@ -238,7 +259,7 @@ mod tests {
             ("chat", &cluster("room", Service::Chat), None, "give it another name"),
             ("chat", &locks, None, "is of the chat service, but cluster \"hall\" runs the lock"),
             ("lock", &hall, None, "is of the lock service, but cluster \"hall\" runs the chat"),
-            ("kv", &locks, None, "is of the service \"kv\", which is not chat, lock or poll"),
+            ("kv", &locks, None, "is of the service \"kv\", which is not chat, lock, poll or all"),
             ("chat", &hall, Some(Slot(8)), "cannot begin at slot 8"),
             ("lock", &locks, None, "Add --first-slot "),
             ("poll", &cluster("hall", Service::Poll), None, "cannot read the state in the backup"),

@@ -22,6 +22,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 
 use crate::client::{self, Client, Refused};
+use crate::services::all::Refusal;
 use crate::services::chat::Message;
 use crate::services::lock::{Ask, Mode, Said, ServiceMessage};
 
@@ -92,6 +93,9 @@ pub enum Error {
     /// A request of this client can never succeed. [`Client::refusal`] may name the cause.
     #[error("{1}")]
     Request(Client, client::Error),
+    /// The chat room refuses the messages, for this reason.
+    #[error("{0}")]
+    Refused(String),
     /// The task of a client panicked.
     #[error(transparent)]
     Panicked(#[from] JoinError),
@@ -162,8 +166,7 @@ impl Loop {
             tally.sent += 1;
             let answer = timeout(limit, self.ask(number)).await.unwrap_or(Ok(None));
             // A client without a reply sends nothing more.
-            let Some(()) = answer.map_err(|error| Error::Request(self.client.clone(), error))?
-            else {
+            let Some(()) = answer? else {
                 tally.refusal = self.client.refusal();
                 break;
             };
@@ -197,10 +200,15 @@ impl Loop {
     }
 
     /// Sends one request and waits for the answer; `None` if the answer is not the expected one.
-    async fn ask(&self, number: u64) -> Result<Option<()>, client::Error> {
-        let Work::Chat(size) = self.load.work else { return self.lock_and_unlock().await };
-        self.client.submit(self.message(number, size)).await?.reply().await?;
-        Ok(Some(()))
+    async fn ask(&self, number: u64) -> Result<Option<()>, Error> {
+        let failed = |error| Error::Request(self.client.clone(), error);
+        let Work::Chat(size) = self.load.work else {
+            return self.lock_and_unlock().await.map_err(failed);
+        };
+        let ticket = self.client.submit(self.message(number, size)).await.map_err(failed)?;
+        let reply = ticket.reply().await.map_err(failed)?;
+        let refusal = reply.body.as_deref().and_then(Refusal::of_reply);
+        refusal.map_or(Ok(Some(())), |why| Err(Error::Refused(why.to_string())))
     }
 
     async fn lock_and_unlock(&self) -> Result<Option<()>, client::Error> {

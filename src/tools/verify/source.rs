@@ -11,7 +11,8 @@ use super::compare::Lines;
 use crate::client::{LinkError, Page, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::Slot;
-use crate::services::chat::{LOGGED_BYTES_MAX, logged};
+use crate::services::chat::LOGGED_BYTES_MAX;
+use crate::services::table;
 use crate::text::{ReadError, Reader};
 use crate::wire::client::{Entry, Role};
 
@@ -34,6 +35,7 @@ pub(super) struct Live<'a> {
     member: &'a Member,
     cluster: &'a Cluster,
     timeout: Duration,
+    line_of: fn(&Entry) -> Option<String>,
     /// Connection, or the reason why there is none.
     probe: Result<Probe, LinkError>,
     /// End of the log: what the replica had executed when it was asked first.
@@ -127,8 +129,8 @@ impl<'a> Live<'a> {
             Ok(probe)
         };
         let probe = dialling.await;
-        let page = Vec::new().into_iter();
-        Live { runtime, member, cluster, timeout, probe, end, is_witness, next, page }
+        let (page, line_of) = (Vec::new().into_iter(), table::of(cluster).line_of);
+        Live { runtime, member, cluster, timeout, line_of, probe, end, is_witness, next, page }
     }
 
     /// Whether the replica is a witness, which executes nothing.
@@ -147,7 +149,7 @@ impl<'a> Live<'a> {
                 return Err(error.clone());
             }
             let entries = self.page.by_ref().take_while(|entry| entry.slot < self.end);
-            if let Some(text) = entries.filter_map(|entry| logged(&entry)).next() {
+            if let Some(text) = entries.filter_map(|entry| (self.line_of)(&entry)).next() {
                 *line = text.into_bytes();
                 return Ok(true);
             }

@@ -1,0 +1,67 @@
+//! The output of `chat`: a line for each message, with its time if the user wants it.
+
+use std::fmt::Write;
+
+use time::{OffsetDateTime, UtcOffset};
+use tokio::sync::mpsc;
+
+use crate::client::{Client, Error, Page};
+use crate::paxos::Slot;
+use crate::services::chat::Message;
+use crate::wire::service_tag;
+
+/// The form of the lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    /// `SLOT NAME: text`.
+    Plain,
+    /// `2026-12-26 14:03:07 SLOT NAME: text`. Only a cluster of all services records times.
+    Timed,
+}
+
+/// Replaces the time of a line that was restored from a chat cluster.
+const NO_TIME: &str = "---------- --:--:--";
+
+impl Format {
+    /// Subscribes to the pages that [`Format::lines`] takes.
+    pub(super) async fn subscribe(
+        self,
+        client: &Client,
+        from: Slot,
+    ) -> Result<mpsc::Receiver<Page>, Error> {
+        match self {
+            Format::Plain => client.subscribe(from).await,
+            Format::Timed => client.subscribe_tagged(from).await,
+        }
+    }
+
+    /// Returns the lines of a page, each with a newline.
+    pub(super) fn lines(self, page: &Page) -> String {
+        let mut lines = String::new();
+        for entry in &page.entries {
+            let line = match self {
+                Format::Plain => Some((0, &entry.body[..])),
+                Format::Timed => service_tag::split_line(&entry.body),
+            };
+            let Some((time_ms, message)) = line else { continue };
+            let Some(message) = Message::decode(message) else { continue };
+            if self == Format::Timed {
+                // A string takes all.
+                let _ = write!(lines, "{} ", local_time(time_ms).as_deref().unwrap_or(NO_TIME));
+            }
+            lines.push_str(&message.printed(entry.slot));
+            lines.push('\n');
+        }
+        lines
+    }
+}
+
+/// Returns a log time in the zone of this process, with the offset that applied at that time.
+fn local_time(time_ms: u64) -> Option<String> {
+    let seconds = i64::try_from(time_ms / 1000).ok().filter(|_| time_ms > 0)?;
+    let utc = OffsetDateTime::from_unix_timestamp(seconds).ok()?;
+    let at = utc.checked_to_offset(UtcOffset::local_offset_at(utc).unwrap_or(UtcOffset::UTC))?;
+    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
+    let (hour, minute, second) = at.to_hms();
+    Some(format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}"))
+}

@@ -1,0 +1,55 @@
+//! Converts the backup of a chat cluster for a cluster of all services.
+//!
+//! Each line keeps its slot, and has no time. A chat cluster has no state beside its archive, so
+//! the new state holds only the index of these lines.
+
+use bytes::Bytes;
+
+use super::Error;
+use super::file::{Header, Page};
+use crate::cluster::{Cluster, Service};
+use crate::rsm::{Extent, Snapshot};
+use crate::services::all::ChatImport;
+use crate::services::chat::Message;
+use crate::wire::service_tag;
+
+/// The state of the new cluster, as far as the backup is converted.
+#[derive(Default)]
+pub(super) struct Conversion {
+    import: ChatImport,
+    archive: Extent,
+}
+
+impl Conversion {
+    /// Returns a conversion, if this backup needs one for this cluster.
+    pub(super) fn of(header: &Header, cluster: &Cluster) -> Option<Conversion> {
+        (header.service == Service::Chat.name() && cluster.runs_all()).then(Conversion::default)
+    }
+
+    /// Converts the next page of the archive.
+    pub(super) fn page(&mut self, page: Page) -> Result<Page, Error> {
+        let convert = |(slot, body): (_, Bytes)| {
+            Message::decode(&body).ok_or_else(foreign)?;
+            let entry = service_tag::line(0, &body);
+            self.import.add(slot, &entry);
+            self.archive = self.archive.then(slot, &entry);
+            Ok((slot, entry))
+        };
+        page.into_iter().map(convert).collect()
+    }
+
+    /// Converts the snapshot, after all pages.
+    pub(super) fn snapshot(self, snapshot: Snapshot) -> Result<Snapshot, Error> {
+        if !snapshot.machine.is_empty() {
+            return Err(foreign());
+        }
+        Ok(Snapshot { archive: self.archive, machine: self.import.snapshot().into(), ..snapshot })
+    }
+}
+
+/// Release 0.2.0 names the chat service in the backup of any application.
+fn foreign() -> Error {
+    let why = "the backup holds other data than chat messages, so it is of an application's own \
+               service: remove `service` from the cluster file";
+    Error::Misfit(why.to_owned())
+}
