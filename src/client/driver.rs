@@ -74,6 +74,11 @@ pub(super) enum DriverRequest {
     End {
         on_ended: oneshot::Sender<()>,
     },
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "it serves the HTTP API"))]
+    KeepAlive {
+        after: u64,
+        on_alive: oneshot::Sender<Result<(), super::Error>>,
+    },
     Subscribe {
         from: Slot,
         feed: mpsc::Sender<Page>,
@@ -633,6 +638,7 @@ fn grant(session: &mut Session, wish: DriverRequest, now: Instant) -> Option<ToN
         }
         DriverRequest::Ask(asked) => Some(session.ask(asked, now)),
         DriverRequest::End { on_ended } => session.end(on_ended, now),
+        DriverRequest::KeepAlive { after, on_alive } => session.keep_alive(after, on_alive, now),
         DriverRequest::Subscribe { from, feed } => Some(session.subscribe(from, feed, now)),
         DriverRequest::CopyTo(_) | DriverRequest::Leave { .. } => None,
     }

@@ -8,8 +8,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::Error;
 use crate::wire::client::ToNode;
 
 /// The client's knowledge of its session's lease.
@@ -45,13 +47,15 @@ pub(super) struct Keeper {
     due: Option<Instant>,
     /// Whether the client has asked to end the session and waits for the confirmation.
     is_ending: bool,
+    /// The callers that wait for the next renewal.
+    callers: Vec<oneshot::Sender<Result<(), Error>>>,
 }
 
 impl Keeper {
     /// Creates the keeper of a session with this time to live; zero means for ever.
     pub(super) fn new(ttl: Duration) -> Keeper {
         let (lease, asked) = (Lease::None, BTreeMap::new());
-        Keeper { ttl, lease, asked, last: 0, due: None, is_ending: false }
+        Keeper { ttl, lease, asked, last: 0, due: None, is_ending: false, callers: Vec::new() }
     }
 
     pub(super) fn ttl(&self) -> Duration {
@@ -79,7 +83,35 @@ impl Keeper {
         let Some(said) = self.asked.remove(&id).filter(|_| self.is_kept()) else { return false };
         self.asked = self.asked.split_off(&id);
         self.extend(said);
+        self.answer_callers(&Ok(()));
         true
+    }
+
+    /// Returns a keep-alive with an id above `after`, for a caller that waits for its answer.
+    pub(super) fn renew(
+        &mut self,
+        after: u64,
+        caller: oneshot::Sender<Result<(), Error>>,
+        now: Instant,
+    ) -> Option<ToNode> {
+        self.callers.push(caller);
+        if !self.is_kept() {
+            self.answer_callers(&Err(Error::UnknownSession));
+        }
+        // Answers to earlier keep-alives must not count.
+        self.asked.clear();
+        self.last = self.last.max(after);
+        self.ask(now)
+    }
+
+    /// Whether a caller waits for a renewal.
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.callers.is_empty()
+    }
+
+    fn answer_callers(&mut self, result: &Result<(), Error>) {
+        // A caller may have stopped waiting.
+        self.callers.drain(..).for_each(|caller| drop(caller.send(result.clone())));
     }
 
     fn extend(&mut self, said: Instant) {
@@ -98,6 +130,7 @@ impl Keeper {
         self.lease = Lease::Over;
         self.asked.clear();
         self.is_ending = false;
+        self.answer_callers(&Err(Error::UnknownSession));
     }
 
     /// Repeats the keep-alive soon, because the node does not accept it yet.
@@ -137,7 +170,7 @@ impl Keeper {
             self.due = Some(now + again.min(SOON));
             return Some(ToNode::End);
         }
-        self.due = Some(now + again);
+        self.due = Some(now + if self.is_awaited() { again.min(SOON) } else { again });
         self.last += 1;
         self.asked.insert(self.last, now);
         if self.asked.len() > ASKED_MAX {
@@ -196,6 +229,28 @@ mod tests {
         assert_eq!(keeper.overdue(asked_at + SOON), None);
         keeper.on_busy(asked_at);
         asked(keeper.overdue(asked_at + SOON));
+    }
+
+    /// Fails if a caller gets the answer to an earlier keep-alive or to that of another client, if
+    /// its keep-alive is not repeated soon, or if it waits for a session that is over.
+    #[test]
+    fn a_caller_gets_the_answer_to_its_own_keep_alive() {
+        let (start, mut keeper) = (Instant::now(), Keeper::new(TTL * 100));
+        keeper.on_applied(start);
+        let earlier = asked(keeper.introduce(start));
+        let (caller, mut answer) = oneshot::channel();
+        assert_eq!(asked(keeper.renew(70, caller, start)), 71);
+        assert!(!keeper.on_alive(earlier) && answer.try_recv().is_err());
+        let repeated = asked(keeper.overdue(start + SOON));
+        assert!(keeper.on_alive(repeated));
+        assert_eq!(answer.try_recv(), Ok(Ok(())));
+        for _before_and_after_the_end in 0..2 {
+            let (caller, mut answer) = oneshot::channel();
+            if keeper.renew(0, caller, start).is_some() {
+                keeper.on_over();
+            }
+            assert_eq!(answer.try_recv(), Ok(Err(Error::UnknownSession)));
+        }
     }
 
     /// Fails if an ended session comes back to life, if the end is sent only once or as rarely as a

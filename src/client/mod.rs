@@ -368,6 +368,18 @@ impl Client {
         ended.await.map_err(|_| Error::Closed)
     }
 
+    /// Sends a keep-alive, and waits until a leader has renewed the lease. The session needs a time
+    /// to live, and another client may have begun it.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn keep_alive(&self) -> Result<(), Error> {
+        let (on_alive, alive) = oneshot::channel();
+        // Nodes send answers to the last connection of a session. With a random id, the answer to
+        // another client's keep-alive does not count for this one.
+        let wish = DriverRequest::KeepAlive { after: fastrand::u64(..u64::MAX / 2), on_alive };
+        self.wishes.send(wish).await.map_err(|_| Error::Closed)?;
+        alive.await.unwrap_or(Err(Error::Closed))
+    }
+
     /// Closes the client for good, and lets the cluster forget the session if that is safe and the
     /// leader is connected. Forgetting is safe if all requests are answered, none was sent over
     /// more than one connection, and the session has no time to live. The effects of the requests

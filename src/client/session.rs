@@ -134,6 +134,16 @@ impl Session {
         self.keeper.end(now)
     }
 
+    /// Renews the lease for a caller that waits, and returns the message to send now.
+    pub(super) fn keep_alive(
+        &mut self,
+        after: u64,
+        on_alive: oneshot::Sender<Result<(), Error>>,
+        now: Instant,
+    ) -> Option<ToNode> {
+        self.keeper.renew(after, on_alive, now)
+    }
+
     pub(super) fn lease(&self) -> Lease {
         self.keeper.lease()
     }
@@ -228,7 +238,8 @@ impl Session {
 
     /// Whether any request or query is unanswered.
     pub(super) fn is_waiting(&self) -> bool {
-        !self.requests.is_empty() || self.questions.are_open() || !self.on_ended.is_empty()
+        let has_callers = !self.on_ended.is_empty() || self.keeper.is_awaited();
+        !self.requests.is_empty() || self.questions.are_open() || has_callers
     }
 
     pub(super) fn retried(&self) -> u64 {
