@@ -47,7 +47,7 @@ impl Guard {
     }
 
     /// Returns the reason to refuse a request with these headers.
-    fn refusal(&self, headers: &HeaderMap) -> Option<String> {
+    pub(crate) fn refusal(&self, headers: &HeaderMap) -> Option<String> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
         let name = name_of(host);

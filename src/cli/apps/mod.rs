@@ -1,5 +1,6 @@
 //! Commands for the applications, the simulator and the load generator.
 
+pub(super) mod api;
 pub(super) mod bench;
 pub(crate) mod demo;
 pub(super) mod grade;

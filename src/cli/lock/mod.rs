@@ -13,7 +13,7 @@ mod output;
 mod own_wait;
 mod printer;
 mod script;
-mod signals;
+pub(super) mod signals;
 mod tied;
 
 use std::ffi::OsString;

@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::common::exit::Failure;
 
 /// Signals that end a process.
-const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
+pub(crate) const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
 
 /// Signals that `lock` passes on to its command.
 pub(super) const PASSED_ON: [Signal; 6] =
@@ -52,7 +52,9 @@ pub(crate) fn interrupted() -> Result<impl Future<Output = Failure>, Failure> {
 }
 
 /// Resolves with the first of these signals, to a failure with the exit status for that signal.
-pub(super) fn ended_by(signals: &[Signal]) -> Result<impl Future<Output = Failure>, Failure> {
+pub(crate) fn ended_by(
+    signals: &[Signal],
+) -> Result<impl Future<Output = Failure> + use<>, Failure> {
     let mut signals = Signals::open(signals)?;
     Ok(async move { Failure::silent(status_of(signals.next().await)) })
 }

@@ -1,0 +1,91 @@
+#!/usr/bin/env python3
+"""Does fenced work under a lock, through the HTTP API: fenced.py DATABASE GATEWAY...
+
+The work is to count in an SQLite database. The lock makes workers take turns. It cannot stop a
+worker that was paused and has lost the lock meanwhile, so the database keeps the highest fencing
+token that it has seen, and refuses writes with a lower one.
+
+If the gateways need a token, put its secret into the variable API_SECRET.
+"""
+
+import http.client
+import itertools
+import json
+import os
+import sqlite3
+import sys
+import time
+import urllib.error
+import urllib.request
+import uuid
+from typing import Any
+
+TTL_MS = 10_000
+STEPS = 3
+ATTEMPTS = 8
+
+
+class Failed(Exception):
+    """The work cannot go on."""
+
+
+def call(gateways: list[str], method: str, path: str) -> tuple[int, Any]:
+    """Returns the status and the JSON of the answer. Any gateway serves any call."""
+    secret = os.environ.get("API_SECRET")
+    headers = {"Authorization": f"Bearer {secret}"} if secret else {}
+    cause = ""
+    for gateway in itertools.islice(itertools.cycle(gateways), ATTEMPTS):
+        request = urllib.request.Request(gateway.rstrip("/") + path, None, headers, method=method)
+        try:
+            with urllib.request.urlopen(request, timeout=15) as answer:
+                return answer.status, json.loads(answer.read() or "null")
+        except urllib.error.HTTPError as error:
+            if error.code < 500 and error.code != 429:
+                return error.code, json.load(error)
+            cause = str(error)
+        except (OSError, http.client.HTTPException) as error:
+            cause = str(error)
+        time.sleep(0.5)  # The outcome is unknown, but every call for a hold is safe to repeat.
+    raise Failed(f"no gateway answers: {cause}")
+
+
+def confirm(gateways: list[str], method: str, path: str) -> int:
+    """Acquires or renews a hold, and returns its fencing token."""
+    while True:
+        sent = time.monotonic()
+        status, answer = call(gateways, method, path)
+        if status == 200 and time.monotonic() < sent + answer["ttl_ms"] / 1000:
+            return int(answer["token"])
+        if status not in (200, 423):  # 423: still in the queue.
+            raise Failed(answer["message"])
+
+
+def count(database: sqlite3.Connection, token: int) -> int:
+    """Adds one to the counter, unless a later holder has written. Returns the new value."""
+    with database:
+        database.execute("CREATE TABLE IF NOT EXISTS counter (id PRIMARY KEY, value, token)")
+        database.execute("INSERT OR IGNORE INTO counter VALUES (1, 0, 0)")
+        update = "UPDATE counter SET value = value + 1, token = :token WHERE token <= :token"
+        if database.execute(update, {"token": token}).rowcount == 0:
+            raise Failed(f"the database has seen a higher token than {token}")
+        return int(database.execute("SELECT value FROM counter").fetchone()[0])
+
+
+def work(database: sqlite3.Connection, gateways: list[str]) -> None:
+    hold = f"/v1/locks/counter/holds/{uuid.uuid4()}"  # Each hold needs a new id.
+    try:
+        token = confirm(gateways, "PUT", f"{hold}?ttl_ms={TTL_MS}&wait_ms={TTL_MS}")
+        for _ in range(STEPS):
+            print(f"token {token}: the counter is {count(database, token)}", flush=True)
+            confirm(gateways, "POST", hold)
+    finally:
+        call(gateways, "DELETE", hold)
+
+
+if __name__ == "__main__":
+    if len(sys.argv) < 3:
+        sys.exit(__doc__)
+    try:
+        work(sqlite3.connect(sys.argv[1]), sys.argv[2:])
+    except Failed as failure:
+        sys.exit(f"fenced.py: {failure}")

@@ -1,0 +1,113 @@
+//! The errors of the API: a stable code for programs, and a message for people.
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::services::all::Refusal;
+
+/// The kind of an error. Only `unavailable` leaves the outcome of a call unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Code {
+    BadRequest,
+    Unsupported,
+    Unauthorized,
+    Forbidden,
+    NameTaken,
+    NotFound,
+    NoService,
+    MethodNotAllowed,
+    Timeout,
+    Busy,
+    BeyondEnd,
+    HoldOver,
+    TooLong,
+    UnsupportedType,
+    KeyReused,
+    Waiting,
+    Limit,
+    Unavailable,
+    /// The HTTP server sends this code itself.
+    #[expect(dead_code, reason = "it completes the schema")]
+    Overloaded,
+}
+
+/// The body of every answer with a status of 400 or above.
+#[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub(super) struct Error {
+    pub(super) error: Code,
+    /// The cause and a remedy. The wording may change.
+    pub(super) message: String,
+}
+
+impl Code {
+    /// Returns an error of this kind.
+    pub(super) fn with(self, message: impl Into<String>) -> Error {
+        Error { error: self, message: message.into() }
+    }
+
+    fn status(self) -> StatusCode {
+        match self {
+            Code::BadRequest | Code::Unsupported => StatusCode::BAD_REQUEST,
+            Code::Unauthorized => StatusCode::UNAUTHORIZED,
+            Code::Forbidden | Code::NameTaken => StatusCode::FORBIDDEN,
+            Code::NotFound | Code::NoService => StatusCode::NOT_FOUND,
+            Code::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
+            Code::Timeout => StatusCode::REQUEST_TIMEOUT,
+            Code::Busy | Code::BeyondEnd => StatusCode::CONFLICT,
+            Code::HoldOver => StatusCode::GONE,
+            Code::TooLong => StatusCode::PAYLOAD_TOO_LARGE,
+            Code::UnsupportedType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            Code::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
+            Code::Waiting => StatusCode::LOCKED,
+            Code::Limit => StatusCode::TOO_MANY_REQUESTS,
+            Code::Unavailable | Code::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
+
+impl Error {
+    /// Returns the error for a reply that does not fit its request.
+    pub(super) fn unexpected() -> Error {
+        Code::Unavailable.with(
+            "the gateway cannot read the cluster's reply: run the same version on both. The \
+             outcome of this call is unknown",
+        )
+    }
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Error {
+        let code = match refusal {
+            Refusal::NameTaken | Refusal::NameOfToken | Refusal::NameBlocked => Code::NameTaken,
+            Refusal::NotAsker => Code::Forbidden,
+            Refusal::NoSuchPoll => Code::NotFound,
+            Refusal::KeyReused => Code::KeyReused,
+            Refusal::KeyQuota
+            | Refusal::TooManyKeys
+            | Refusal::TooManyNames
+            | Refusal::PollQuota
+            | Refusal::TooManyPolls => Code::Limit,
+            _ => Code::BadRequest,
+        };
+        code.with(refusal.to_string())
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let extra = match self.error {
+            Code::Unauthorized => Some((header::WWW_AUTHENTICATE, "Bearer")),
+            Code::Limit | Code::Unavailable => Some((header::RETRY_AFTER, "1")),
+            _ => None,
+        };
+        let mut response = (self.error.status(), Json(self)).into_response();
+        response
+            .headers_mut()
+            .extend(extra.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response
+    }
+}

@@ -1,0 +1,224 @@
+//! The parts of a request: path, query and body. Each fault of these becomes a JSON error.
+
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Uri, header};
+use futures_util::StreamExt;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+use utoipa::IntoParams;
+
+use super::digest;
+use super::error::{Code, Error};
+use super::service::Service;
+use crate::net::http::READ_TIMEOUT;
+use crate::services::all::messages::IdempotencyKey;
+use crate::text;
+
+/// The maximum size of a body. The longest text fits even if JSON escapes all its letters.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// The maximum length of an idempotency key, and of the id of a hold.
+const ID_BYTES_MAX: usize = 128;
+
+/// The variable segments of the path.
+pub(super) struct Segments<T>(pub(super) T);
+
+/// The parameters of the query, except for `name`, which belongs to the caller.
+pub(super) struct Params<T>(pub(super) T);
+
+/// The query of a route without parameters.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NoParams {}
+
+/// The header that makes a call safe to repeat.
+#[derive(IntoParams)]
+#[into_params(names("Idempotency-Key"), parameter_in = Header)]
+pub(super) struct Key(
+    /// For ten minutes, a call with the same key and content has no effect and gets the first
+    /// answer. Needs a cluster with `service = "all"`.
+    #[param(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
+    Option<IdempotencyKey>,
+);
+
+/// The body of a request, as UTF-8 with LF as the line end.
+pub(super) struct Body {
+    pub(super) kind: Kind,
+    pub(super) text: String,
+}
+
+/// The content type of a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Json,
+    Text,
+    /// The type is missing, or that of a form, which curl and Python declare for any data.
+    Undeclared,
+}
+
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segments<T> {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
+        let path = Path::from_request_parts(parts, state).await;
+        path.map(|Path(path)| Segments(path)).map_err(|why| Code::BadRequest.with(why.body_text()))
+    }
+}
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        let pairs = parts.uri.query().unwrap_or_default().split('&');
+        let pairs: Vec<&str> = pairs.filter(|pair| !pair.starts_with("name=")).collect();
+        // A part of a valid query is valid.
+        let uri: Uri = format!("/?{}", pairs.join("&")).parse().unwrap_or_default();
+        let query = Query::try_from_uri(&uri).map_err(|why| {
+            let why = std::error::Error::source(&why).map(ToString::to_string);
+            Code::BadRequest.with(format!("bad query: {}", why.unwrap_or_default()))
+        });
+        Ok(Params(query?.0))
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Key {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Key, Error> {
+        let Some(key) = parts.headers.get("idempotency-key") else { return Ok(Key(None)) };
+        check_id("an Idempotency-Key", key.as_bytes())?;
+        Ok(Key(Some(IdempotencyKey(digest([key.as_bytes()])))))
+    }
+}
+
+impl Key {
+    /// Returns the key, unless the service could not honour it.
+    pub(super) fn for_service(self, service: &Service) -> Result<Option<IdempotencyKey>, Error> {
+        if self.0.is_some() && !service.is_room() {
+            return Err(Code::Unsupported.with(
+                "only a cluster with service = \"all\" remembers keys: leave out Idempotency-Key",
+            ));
+        }
+        Ok(self.0)
+    }
+}
+
+impl<S: Send + Sync> FromRequest<S> for Body {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, _: &S) -> Result<Body, Error> {
+        let kind = Kind::of(request.headers())?;
+        let bytes = timeout(READ_TIMEOUT, read(request)).await.map_err(|_| {
+            Code::Timeout.with(format!("the body has not arrived within {READ_TIMEOUT:?}"))
+        })??;
+        let text = text::decode(&bytes)
+            .map_err(|why| Code::BadRequest.with(format!("the body is not text: {why}")))?;
+        Ok(Body { kind, text })
+    }
+}
+
+async fn read(request: Request) -> Result<Vec<u8>, Error> {
+    let too_long = || Code::TooLong.with(format!("a body has at most {BODY_BYTES_MAX} bytes"));
+    let declared = request.headers().get(header::CONTENT_LENGTH);
+    let declared = declared.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    if declared > Some(BODY_BYTES_MAX) {
+        return Err(too_long());
+    }
+    let (mut chunks, mut bytes) = (request.into_body().into_data_stream(), Vec::new());
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|why| Code::BadRequest.with(format!("bad body: {why}")))?;
+        if bytes.len() + chunk.len() > BODY_BYTES_MAX {
+            return Err(too_long());
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes)
+}
+
+impl Kind {
+    fn of(headers: &HeaderMap) -> Result<Kind, Error> {
+        if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+            return Err(Code::UnsupportedType.with("send the body without a Content-Encoding"));
+        }
+        let declared = headers.get(header::CONTENT_TYPE).map_or(&[][..], |it| it.as_bytes());
+        let declared = String::from_utf8_lossy(declared).to_ascii_lowercase();
+        match declared.split(';').next().unwrap_or_default().trim() {
+            "application/json" => Ok(Kind::Json),
+            "text/plain" => Ok(Kind::Text),
+            "" | "application/x-www-form-urlencoded" => Ok(Kind::Undeclared),
+            other => Err(Code::UnsupportedType.with(format!(
+                "the content type is {other:?}: send application/json, or a line as text/plain"
+            ))),
+        }
+    }
+}
+
+/// Parses a JSON object.
+pub(super) fn json<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+    // serde would also take the fields of a struct from an array.
+    if !text.trim_start().starts_with('{') {
+        return Err(Code::BadRequest.with("bad JSON: expected an object, as in {\"key\": 1}"));
+    }
+    serde_json::from_str(text).map_err(|why| Code::BadRequest.with(format!("bad JSON: {why}")))
+}
+
+/// Returns the value of a field in a query or a form.
+pub(super) fn field(form: &str, name: &str) -> Result<Option<String>, Error> {
+    let mut values = form.split('&').filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+    let Some(value) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err(Code::BadRequest.with(format!("`{name}` is given twice")));
+    }
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let (mut rest, mut bytes) = (value.as_bytes(), Vec::new());
+    while let [first, after @ ..] = rest {
+        rest = after;
+        if let (b'%', [high, low, after @ ..]) = (first, after)
+            && let (Some(high), Some(low)) = (digit(high), digit(low))
+        {
+            bytes.push((high * 16 + low) as u8);
+            rest = after;
+        } else {
+            bytes.push(if *first == b'+' { b' ' } else { *first });
+        }
+    }
+    let value = String::from_utf8(bytes);
+    value.map(Some).map_err(|_| Code::BadRequest.with(format!("`{name}` is not UTF-8")))
+}
+
+/// Checks the length of a key or an id that the caller has chosen.
+pub(super) fn check_id(what: &str, id: &[u8]) -> Result<(), Error> {
+    if (1..=ID_BYTES_MAX).contains(&id.len()) {
+        return Ok(());
+    }
+    Err(Code::BadRequest.with(format!("{what} has 1 to {ID_BYTES_MAX} bytes, not {}", id.len())))
+}
+
+/// Checks a text that others will read. Of the control characters, it may have only `allowed`.
+pub(super) fn check_text(
+    what: &str,
+    text: &str,
+    bytes_max: usize,
+    allowed: &[char],
+) -> Result<(), Error> {
+    if text.trim().is_empty() {
+        return Err(Code::BadRequest.with(format!("{what} is empty")));
+    }
+    if text.len() > bytes_max {
+        let message = format!("{what} has {} bytes, and the limit is {bytes_max}", text.len());
+        return Err(Code::TooLong.with(message));
+    }
+    match text.chars().find(|char| char.is_control() && !allowed.contains(char)) {
+        Some(char) => {
+            Err(Code::BadRequest.with(format!("{what} has the control character {char:?}")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Converts a name or a text of the cluster for JSON. Bytes that are not UTF-8 become U+FFFD.
+pub(super) fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -1,0 +1,357 @@
+//! The routes for locks. A *hold* is a session of the lock service with a single request.
+//!
+//! The id of that session is a hash of the caller's name, the names of the locks and an id that the
+//! caller has drawn. So every gateway finds the session, and none has to remember it.
+//!
+//! Invariant: a call answers 200 only after a keep-alive of its own was answered, and a later read
+//! has shown that the session holds all names. The stored reply to the request proves nothing: the
+//! lock may have been broken since, and a repeated request renews no lease.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep_until};
+use utoipa::{IntoParams, ToSchema};
+
+use super::caller::{Caller, Writer};
+use super::error::{Code, Error};
+use super::input::{NoParams, Params, Segments, check_id, check_text, lossy};
+use super::service::{CALL_TIMEOUT, Service, decode, unavailable};
+use super::{Gateway, digest};
+use crate::client::{self, Client};
+use crate::net::tls;
+use crate::paxos::{ClientId, Slot};
+use crate::services::lock::client::TTL_DEFAULT;
+use crate::services::lock::messages::{NAME_BYTES_MAX, NAMES_MAX};
+use crate::services::lock::{self, Answer, Ask, By, Mode, Question, Said, ServiceMessage, names};
+
+/// The range of a time to live. A session with none could never be ended.
+const TTL_MS: RangeInclusive<u64> = 1000..=24 * 60 * 60 * 1000;
+
+/// The maximum time that one call waits. HTTP clients and proxies commonly give up after 10 s.
+const WAIT_MAX: Duration = Duration::from_secs(8);
+
+/// The interval at which a waiting call asks for its state. Another call for the same hold may get
+/// the notice of the grant.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct HoldPath {
+    /// The names of the locks, with commas between them. The hold gets all of them or none.
+    #[param(min_length = 1, example = "backup")]
+    names: String,
+    /// An id that the caller draws at random for each new hold.
+    #[param(min_length = 1, max_length = 128, example = "7f3a9c")]
+    id: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct AcquireParams {
+    /// The time without a call after which the hold ends. The first value of a hold stays.
+    #[param(minimum = 1000, maximum = 86_400_000, default = 10_000)]
+    ttl_ms: Option<u64>,
+    /// Queues the hold, and waits this long, but at most 8 s and a third of the time to live.
+    wait_ms: Option<u64>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ListParams {
+    /// Lists only names that begin with this text.
+    prefix: Option<String>,
+    /// The `next` of the previous page.
+    after: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ShowParams {
+    /// A fencing token to check.
+    token: Option<u64>,
+}
+
+/// A hold that has its locks.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Grant {
+    /// The fencing token. Each later grant of one of the names has a higher one. It can be 0.
+    token: u64,
+    /// The time for which the locks are held, counted from when the caller sent this call.
+    ttl_ms: u64,
+}
+
+/// The holder of a lock.
+#[derive(Serialize, ToSchema)]
+struct Holder {
+    /// The name of a caller of this API, or the label of `indelible lock`.
+    label: String,
+    /// The fencing token.
+    token: u64,
+    /// The time of the grant, in milliseconds since 1970.
+    since_ms: u64,
+    ttl_ms: u64,
+}
+
+/// The state of a lock.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Lock {
+    name: String,
+    /// Null if the lock is free.
+    #[schema(required)]
+    holder: Option<Holder>,
+    /// The number of requests that wait for the lock.
+    waiting: u64,
+    /// Whether the lock is held with the token of the query. Absent without such a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    current: Option<bool>,
+}
+
+/// A page of held locks, ascending by name.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Locks {
+    locks: Vec<Lock>,
+    /// The value of `after` for the next page; null at the end.
+    #[schema(required)]
+    next: Option<String>,
+}
+
+/// Acquire locks
+///
+/// Repeat the call with the same id after 423 and 503. After 409 and 410, draw a new id.
+#[utoipa::path(
+    put, path = "/v1/locks/{names}/holds/{id}", params(HoldPath, AcquireParams),
+    responses(
+        (status = 200, description = "The hold has all its locks.", body = Grant),
+        (status = 409, description = "Without `wait_ms`: a lock is held.", body = Error),
+        (status = 410, description = "The hold is over.", body = Error),
+        (status = 423, description = "The hold is still in the queue.", body = Error),
+    )
+)]
+pub(super) async fn acquire(
+    State(gateway): State<Arc<Gateway>>,
+    Writer(caller): Writer,
+    Segments(path): Segments<HoldPath>,
+    Params(AcquireParams { ttl_ms, wait_ms }): Params<AcquireParams>,
+) -> Result<Json<Grant>, Error> {
+    if ttl_ms.is_some_and(|ttl_ms| !TTL_MS.contains(&ttl_ms)) {
+        let message = format!("ttl_ms is from {} to {}", TTL_MS.start(), TTL_MS.end());
+        return Err(Code::BadRequest.with(message));
+    }
+    let ttl = ttl_ms.map_or(TTL_DEFAULT, Duration::from_millis);
+    let wait = Duration::from_millis(wait_ms.unwrap_or(0));
+    let until = Instant::now() + wait.min(ttl / 3).min(WAIT_MAX);
+    let _permit = wait_ms.map(|_| gateway.waits.enter()).transpose()?;
+    let hold = Hold::open(gateway.locks()?, &caller, &path, ttl)?;
+    let mut notices = hold.client.notices();
+    hold.request(&caller, if wait_ms.is_some() { Mode::Queue } else { Mode::Now }).await?;
+    loop {
+        let waiting = match hold.renew().await {
+            Err(error) if error.error == Code::Waiting && Instant::now() < until => error,
+            other => return other,
+        };
+        tokio::select! {
+            Ok(_) = notices.recv() => {}
+            () = sleep_until(until.min(Instant::now() + POLL_INTERVAL)) => {}
+            () = gateway.dismisses(&caller) => return Err(waiting),
+        }
+    }
+}
+
+/// Renew a hold
+///
+/// The call never acquires a lock anew.
+#[utoipa::path(
+    post, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
+    responses(
+        (status = 200, description = "The hold has all its locks.", body = Grant),
+        (status = 410, description = "The hold is over, or has never begun.", body = Error),
+        (status = 423, description = "The hold is still in the queue.", body = Error),
+    )
+)]
+pub(super) async fn renew(
+    State(gateway): State<Arc<Gateway>>,
+    Writer(caller): Writer,
+    Segments(path): Segments<HoldPath>,
+    _: Params<NoParams>,
+) -> Result<Json<Grant>, Error> {
+    Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?.renew().await
+}
+
+/// Release locks, or leave the queue
+#[utoipa::path(
+    delete, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
+    responses((status = 204, description = "The hold is over, or has never begun."))
+)]
+pub(super) async fn release(
+    State(gateway): State<Arc<Gateway>>,
+    Writer(caller): Writer,
+    Segments(path): Segments<HoldPath>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, Error> {
+    let hold = Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?;
+    hold.call(hold.client.end()).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List the held locks
+#[utoipa::path(
+    get, path = "/v1/locks", operation_id = "list_locks", params(ListParams),
+    responses((status = 200, description = "One page.", body = Locks))
+)]
+pub(super) async fn list(
+    State(gateway): State<Arc<Gateway>>,
+    _: Caller,
+    Params(ListParams { prefix, after }): Params<ListParams>,
+) -> Result<Json<Locks>, Error> {
+    let (prefix, after) = (prefix.unwrap_or_default().into(), after.map(Bytes::from));
+    let answer = gateway.locks()?.query(Question::List { after, prefix }.encode()).await?;
+    let Answer::List { locks, next } = answer else { return Err(Error::unexpected()) };
+    let locks = locks.into_iter().map(|(name, hold, waiting)| Lock {
+        name: lossy(&name),
+        holder: Some(hold.into()),
+        waiting,
+        current: None,
+    });
+    Ok(Json(Locks { locks: locks.collect(), next: next.as_deref().map(lossy) }))
+}
+
+/// Show a lock, or check a fencing token
+#[utoipa::path(
+    get, path = "/v1/locks/{lock}", operation_id = "show_lock",
+    params(("lock" = String, Path, min_length = 1, example = "backup"), ShowParams),
+    responses((status = 200, description = "The lock, held or free.", body = Lock))
+)]
+pub(super) async fn show(
+    State(gateway): State<Arc<Gateway>>,
+    _: Caller,
+    Segments(name): Segments<String>,
+    Params(ShowParams { token }): Params<ShowParams>,
+) -> Result<Json<Lock>, Error> {
+    let Ok([name]) = <[Bytes; 1]>::try_from(lock_names(&name)?) else {
+        return Err(Code::BadRequest.with("ask for one lock at a time"));
+    };
+    let answer = gateway.locks()?.query(Question::Show { name: name.clone() }.encode()).await?;
+    let Answer::Show { holder, waiting, left_out } = answer else {
+        return Err(Error::unexpected());
+    };
+    let current = token.map(|token| holder.as_ref().is_some_and(|it| it.token == Slot(token)));
+    let (holder, waiting) = (holder.map(Holder::from), waiting.len() as u64 + left_out);
+    Ok(Json(Lock { name: lossy(&name), holder, waiting, current }))
+}
+
+impl From<lock::Hold> for Holder {
+    fn from(lock::Hold { label, token, since_ms, ttl_ms, .. }: lock::Hold) -> Holder {
+        Holder { label: lossy(&label), token: token.0, since_ms, ttl_ms }
+    }
+}
+
+/// Parses a list of names as the command line does, and sorts it.
+fn lock_names(list: &str) -> Result<Vec<Bytes>, Error> {
+    let mut names = names::list(list.as_bytes());
+    if names.len() > NAMES_MAX {
+        return Err(Code::BadRequest.with(format!("a hold has at most {NAMES_MAX} names")));
+    }
+    for name in &names {
+        check_text("the name of a lock", &lossy(name), NAME_BYTES_MAX, &[])?;
+    }
+    names.sort();
+    names.dedup();
+    Ok(names)
+}
+
+/// The session of a hold, for the duration of one call.
+struct Hold<'a> {
+    locks: &'a Service,
+    names: Vec<Bytes>,
+    session: ClientId,
+    client: Client,
+}
+
+impl<'a> Hold<'a> {
+    /// Connects to the session. `ttl` has an effect only if this call begins the session.
+    fn open(
+        locks: &'a Service,
+        caller: &Caller,
+        path: &HoldPath,
+        ttl: Duration,
+    ) -> Result<Hold<'a>, Error> {
+        check_id("the id of a hold", path.id.as_bytes())?;
+        let names = lock_names(&path.names)?;
+        let parts = [b"hold", caller.name.as_bytes(), path.id.as_bytes()];
+        let hash = digest(parts.into_iter().chain(names.iter().map(|name| &name[..])));
+        let session = tls::session_id(&locks.cluster().identity(), ClientId(hash));
+        Ok(Hold { locks, names, session, client: locks.open(session, ttl) })
+    }
+
+    /// Sends the only request of the session. A repeat gets the stored reply.
+    async fn request(&self, caller: &Caller, mode: Mode) -> Result<(), Error> {
+        let ask = Ask::Lock { names: self.names.clone(), label: caller.name.clone().into(), mode };
+        let reply = self.call(async { self.client.submit(ask.encode()).await?.reply().await });
+        let (name, by) = match decode(&reply.await?.body.unwrap_or_default())? {
+            Said::Granted { .. } | Said::Queued { .. } => return Ok(()),
+            Said::Busy { name, by } => (lossy(&name), by),
+            _ => return Err(Error::unexpected()),
+        };
+        // The session holds nothing, and otherwise ends after its time to live.
+        let _ = self.call(self.client.end()).await;
+        Err(Code::Busy.with(match by {
+            By::Held(holder) => format!("{name} is held by {}", lossy(&holder.label)),
+            By::Reserved(waiter) => format!("{name} is reserved for {}", lossy(&waiter.label)),
+        }))
+    }
+
+    /// Renews the lease, and then reads what the session holds.
+    async fn renew(&self) -> Result<Json<Grant>, Error> {
+        self.call(self.client.keep_alive()).await?;
+        let mine = Question::Mine { session: self.session, after: None };
+        // All names of a request fit into one page.
+        let Answer::Mine { mut held, waits, .. } = self.locks.query(mine.encode()).await? else {
+            return Err(Error::unexpected());
+        };
+        if let Some(lock::Wait { ahead, .. }) = waits {
+            return Err(Code::Waiting.with(format!(
+                "the hold is number {} in the queue: repeat the call to keep that place, or \
+                 DELETE the hold",
+                ahead + 1
+            )));
+        }
+        let has_all = held.len() == self.names.len();
+        let (name, token) = held.pop().filter(|_| has_all).ok_or_else(over)?;
+        // The session has the time to live of its first call, which may differ from this call's.
+        match self.locks.query(Question::Check { name, token }.encode()).await? {
+            Answer::Check { current: true, holder: Some(holder) } => {
+                Ok(Json(Grant { token: token.0, ttl_ms: holder.ttl_ms }))
+            }
+            Answer::Check { .. } => Err(over()),
+            _ => Err(Error::unexpected()),
+        }
+    }
+
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, client::Error>>,
+    ) -> Result<T, Error> {
+        match self.client.within(CALL_TIMEOUT, call).await {
+            Some(Ok(done)) => Ok(done),
+            Some(Err(client::Error::UnknownSession)) => Err(over()),
+            Some(Err(_)) | None => Err(unavailable(&self.client)),
+        }
+    }
+}
+
+fn over() -> Error {
+    Code::HoldOver.with(
+        "this hold was refused, released or broken, has expired, or has never begun: stop the \
+         work under it, and PUT a hold with a new id",
+    )
+}

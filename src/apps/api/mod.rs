@@ -1,0 +1,219 @@
+//! The HTTP API for lines, locks and polls. `docs/http-api.md` is its manual.
+//!
+//! | module | content |
+//! |---|---|
+//! | `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
+//! | `openapi` | their description, which is generated from them |
+//! | `input`, `caller`, `error` | the parts of a request, its sender, and the errors |
+//! | `tokens` | the tokens file |
+//! | `service` | the clients of the cluster that all calls share |
+//!
+//! **Architecture invariant:** a gateway keeps no state that a later call needs, so any call may go
+//! to any gateway.
+//!
+//! Nodes see only the gateway's certificate. So each command is built here with the caller's name,
+//! and no route sends a command that needs the rights of an operator.
+
+mod caller;
+mod error;
+mod hook;
+mod input;
+mod lines;
+mod locks;
+mod openapi;
+mod polls;
+mod service;
+mod stream;
+mod tokens;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, Method, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post, put};
+use sha2::{Digest, Sha256};
+use tokio::net::TcpListener;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+use self::caller::Caller;
+use self::error::{Code, Error};
+use self::service::Service;
+use self::stream::Feed;
+use self::tokens::Tokens;
+pub(crate) use self::tokens::{TokenFile, TokenFileError};
+use super::web::guard::Guard;
+use crate::cluster::{self, Cluster};
+use crate::net::http;
+use crate::services::all;
+
+/// The maximum number of open streams.
+const STREAMS_MAX: usize = 256;
+
+/// The maximum number of calls at a time. A call for a hold has its own connection to the leader,
+/// and a node accepts 1,024 connections from one address.
+const CALLS_MAX: usize = 512;
+
+/// The maximum number of calls that wait for a lock. They must leave room for renewals.
+const WAITS_MAX: usize = CALLS_MAX / 2;
+
+const LIMITS: http::Limits = http::Limits { connections: 1024, bytes_per_second: None };
+
+/// The state that all calls share.
+#[derive(Debug)]
+struct Gateway {
+    lines: Option<Service>,
+    locks: Option<Service>,
+    polls: Option<Service>,
+    feed: Feed,
+    /// The current tokens; `None` if callers need none.
+    tokens: Option<watch::Receiver<Tokens>>,
+    guard: Guard,
+    calls: Limit,
+    waits: Limit,
+    streams: Limit,
+    ending: CancellationToken,
+}
+
+/// A limit on concurrent work.
+#[derive(Debug)]
+struct Limit {
+    permits: Arc<Semaphore>,
+    refusal: String,
+}
+
+/// Serves the services of these clusters until `ending` is cancelled. Without `tokens`, everybody
+/// who reaches the listener may call. `hosts` are the DNS names under which it may be called.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    clusters: &[Cluster],
+    mut tokens: Option<TokenFile>,
+    hosts: &[String],
+    ending: CancellationToken,
+) {
+    let service = |wanted: cluster::Service, name_in_all| {
+        let own = clusters.iter().find(|it| it.service == wanted && !it.runs_all());
+        let all = || Some(Service::new(name_in_all, clusters.iter().find(|it| it.runs_all())?));
+        own.map(|cluster| Service::new(wanted.name(), cluster)).or_else(all)
+    };
+    let gateway = Arc::new(Gateway {
+        lines: service(cluster::Service::Chat, all::NAME),
+        locks: service(cluster::Service::Lock, cluster::Service::Lock.name()),
+        polls: service(cluster::Service::Poll, all::NAME),
+        feed: Feed::default(),
+        tokens: tokens.as_ref().map(TokenFile::subscribe),
+        guard: Guard::new(hosts, &[]),
+        calls: Limit::new(CALLS_MAX, "calls in progress"),
+        waits: Limit::new(WAITS_MAX, "calls that wait for locks"),
+        streams: Limit::new(STREAMS_MAX, "open streams"),
+        ending: ending.clone(),
+    });
+    let following = async {
+        if let Some(file) = &mut tokens {
+            let room = gateway.lines.as_ref().filter(|lines| lines.is_room());
+            let reserving = tokens::reserve_names(file.subscribe(), room);
+            tokio::join!(file.follow(), reserving);
+        }
+    };
+    let serving = http::serve(listener, routes(&gateway), LIMITS, ending.clone());
+    tokio::join!(serving, ending.run_until_cancelled(following));
+}
+
+fn routes(gateway: &Arc<Gateway>) -> Router {
+    let hold = put(locks::acquire).post(locks::renew).delete(locks::release);
+    let no_method = async |method: Method| {
+        Code::MethodNotAllowed.with(format!("this route has no {method}: see the header Allow"))
+    };
+    // The path may hold a secret, so no message quotes it.
+    let no_route = async || Code::NotFound.with("no such route: /v1/openapi.json lists the routes");
+    Router::new()
+        .route("/v1/lines", get(lines::read).post(lines::append))
+        .route("/v1/locks", get(locks::list))
+        .route("/v1/locks/{names}", get(locks::show))
+        .route("/v1/locks/{names}/holds/{id}", hold)
+        .route("/v1/polls", post(polls::open))
+        .route("/v1/polls/{id}", get(polls::show))
+        .route("/v1/polls/{id}/close", post(polls::close))
+        .route("/hooks/{*secret}", post(hook::post))
+        .route("/v1/openapi.json", get(openapi::document))
+        .method_not_allowed_fallback(no_method)
+        .fallback(no_route)
+        .layer(from_fn_with_state(Arc::clone(gateway), admit))
+        .with_state(Arc::clone(gateway))
+}
+
+/// Refuses calls of foreign web pages and calls past the limit, and adds the headers to answers.
+async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {
+    let permit = match gateway.guard.refusal(request.headers()) {
+        Some(refusal) => Err(Code::Forbidden.with(refusal.trim_end())),
+        None => gateway.calls.enter(),
+    };
+    let mut response = match permit {
+        Ok(_permit) => next.run(request).await,
+        Err(error) => error.into_response(),
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+impl Gateway {
+    fn lines(&self) -> Result<&Service, Error> {
+        self.lines.as_ref().ok_or_else(|| no_service("chat"))
+    }
+
+    fn locks(&self) -> Result<&Service, Error> {
+        self.locks.as_ref().ok_or_else(|| no_service("lock"))
+    }
+
+    fn polls(&self) -> Result<&Service, Error> {
+        self.polls.as_ref().ok_or_else(|| no_service("poll"))
+    }
+
+    /// Resolves when a long call must end: the gateway stops, or the caller's token is removed.
+    async fn dismisses(&self, caller: &Caller) {
+        self.ending.run_until_cancelled(caller.revoked(self)).await;
+    }
+}
+
+fn no_service(service: &str) -> Error {
+    Code::NoService.with(format!(
+        "this gateway has no {service} service: start it with the file of a cluster whose service \
+         is \"all\" or \"{service}\""
+    ))
+}
+
+impl Limit {
+    fn new(count: usize, what: &str) -> Limit {
+        let refusal = format!("this gateway has {count} {what}: retry later, or call another one");
+        Limit { permits: Arc::new(Semaphore::new(count)), refusal }
+    }
+
+    fn enter(&self) -> Result<OwnedSemaphorePermit, Error> {
+        Arc::clone(&self.permits).try_acquire_owned().map_err(|_| Code::Limit.with(&self.refusal))
+    }
+}
+
+/// Returns 128 bits of the SHA-256 hash of a list of byte strings. Gateways of all releases must
+/// agree on it, since it names holds and keys.
+fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hash.finalize()[..16].iter().fold(0, |number, byte| number << 8 | u128::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    /// Fails if the hash changes, with which a gateway would lose the holds of an older one.
+    #[test]
+    fn the_digest_is_stable() {
+        assert_eq!(super::digest([&b"a"[..], b"bc"]), 0x3faf_a1cf_2f19_a7c1_129b_eb20_cf09_83f7);
+    }
+}

@@ -1,0 +1,83 @@
+//! The OpenAPI document: the annotations of the routes, and what all routes have in common.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
+use utoipa::openapi::{self, Content, Ref, ResponseBuilder};
+use utoipa::{OpenApi, PartialSchema};
+
+use super::{Gateway, hook, lines, locks, polls};
+
+/// The errors that any route may answer.
+const ERRORS: [(&str, &str); 7] = [
+    ("400", "Bad input, or a feature that this cluster lacks."),
+    ("401", "The token is missing or unknown."),
+    ("403", "The caller lacks the right, or its name belongs to somebody else."),
+    ("404", "No such route or poll, or the gateway lacks the service."),
+    ("413", "The body, a text or a name is too long."),
+    ("429", "A limit is reached. Retry later."),
+    ("503", "No majority has answered. The outcome is unknown."),
+];
+
+/// The further errors of routes that take a body.
+const BODY_ERRORS: [(&str, &str); 2] =
+    [("408", "The body has not arrived in time."), ("415", "The content type is wrong.")];
+
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "Indelible", description = "A replicated log, locks with fencing tokens, polls."),
+    paths(
+        lines::append,
+        lines::read,
+        locks::acquire,
+        locks::renew,
+        locks::release,
+        locks::list,
+        locks::show,
+        polls::open,
+        polls::show,
+        polls::close,
+        hook::post,
+    )
+)]
+struct Document;
+
+/// Answers with the document, which needs no token. It describes this gateway: with tokens or not.
+pub(super) async fn document(State(gateway): State<Arc<Gateway>>) -> Json<openapi::OpenApi> {
+    let (mut document, has_tokens) = (Document::openapi(), gateway.tokens.is_some());
+    // A relative address also holds behind a proxy, under a sub-path.
+    document.servers = Some(vec![openapi::Server::new("..")]);
+    if has_tokens {
+        let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+        document.components.get_or_insert_default().add_security_scheme("token", scheme);
+        document.security = Some(vec![SecurityRequirement::new("token", [""; 0])]);
+    }
+    for item in document.paths.paths.values_mut() {
+        let operations = [&mut item.get, &mut item.put, &mut item.post, &mut item.delete];
+        operations.into_iter().flatten().for_each(|operation| complete(operation, has_tokens));
+    }
+    Json(document)
+}
+
+/// Adds the common errors and parameters.
+fn complete(operation: &mut Operation, has_tokens: bool) {
+    let of_body = BODY_ERRORS.iter().filter(|_| operation.request_body.is_some());
+    for (status, description) in ERRORS.iter().chain(of_body) {
+        let content = Content::new(Some(Ref::from_schema_name("Error")));
+        let response = ResponseBuilder::new().content("application/json", content);
+        let response = response.description(*description).build();
+        operation.responses.responses.insert((*status).to_owned(), response.into());
+    }
+    // Only the webhook has a security requirement of its own.
+    if !has_tokens && operation.security.is_none() {
+        let name = ParameterBuilder::new().name("name").parameter_in(ParameterIn::Query);
+        let name = name.description(Some("The name of the caller, by default `api`."));
+        operation
+            .parameters
+            .get_or_insert_default()
+            .push(name.schema(Some(String::schema())).build());
+    }
+}

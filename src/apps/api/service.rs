@@ -1,0 +1,144 @@
+//! The gateway's clients of one service. All calls share them, so their requests are pipelined.
+//!
+//! A client that fails a call is replaced. So the gateway stops to resend a request soon after it
+//! has answered 503, long before the request's idempotency key expires.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+
+use super::error::{Code, Error};
+use crate::client::{self, Client, Lease, Options, Probe};
+use crate::cluster::Cluster;
+use crate::paxos::{ClientId, Slot};
+use crate::services::all::{self, Command, Reply};
+use crate::wire::codec;
+
+/// The time after which a call without an answer of the cluster fails.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time to live of the session for commands. The nodes then forget that of a dead gateway.
+const SESSION_TTL: Duration = Duration::from_secs(60);
+
+/// The timeout of one attempt to ask the leader for the end of the log.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The delay between two such attempts.
+const PROBE_BACKOFF: Duration = Duration::from_millis(50);
+
+/// A service of a cluster.
+#[derive(Debug)]
+pub(super) struct Service {
+    name: &'static str,
+    cluster: Cluster,
+    /// The client for commands, from the first one on.
+    writer: Shared,
+    /// The client for queries, whose long answers thus delay no command.
+    reader: Shared,
+}
+
+type Shared = Mutex<Option<Arc<Client>>>;
+
+impl Service {
+    pub(super) fn new(name: &'static str, cluster: &Cluster) -> Service {
+        Service { name, cluster: cluster.clone(), writer: None.into(), reader: None.into() }
+    }
+
+    pub(super) fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Whether this is the room of an `all` cluster, which takes [`Command`]s.
+    pub(super) fn is_room(&self) -> bool {
+        self.name == all::NAME
+    }
+
+    /// Opens a client that no other call shares.
+    pub(super) fn open(&self, id: ClientId, ttl: Duration) -> Client {
+        Client::open_service(self.name, &self.cluster, id, Options { ttl, ..Options::default() })
+    }
+
+    /// Sends a command, and returns its slot and the reply.
+    pub(super) async fn submit(&self, command: Bytes) -> Result<(Slot, Bytes), Error> {
+        let client = self.client(&self.writer, SESSION_TTL);
+        let reply = async { client.submit(command).await?.reply().await };
+        let reply = call_shared(&self.writer, &client, reply).await?;
+        Ok((reply.slot, reply.body.ok_or_else(Error::unexpected)?))
+    }
+
+    /// Sends a command to the room of an `all` cluster.
+    pub(super) async fn command(&self, command: &Command) -> Result<Reply, Error> {
+        match decode(&self.submit(command.encode()).await?.1)? {
+            Reply::Refused(refusal) => Err(refusal.into()),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Performs a linearizable read.
+    pub(super) async fn query<A: serde::de::DeserializeOwned>(
+        &self,
+        query: Bytes,
+    ) -> Result<A, Error> {
+        let client = self.client(&self.reader, Duration::ZERO);
+        decode(&call_shared(&self.reader, &client, client.query(query)).await?)
+    }
+
+    /// Returns a slot above that of every acknowledged command.
+    pub(super) async fn end_of_log(&self) -> Result<Slot, Error> {
+        let client = self.client(&self.reader, Duration::ZERO);
+        let ask = async || {
+            let leader = client.standing().borrow().leader?;
+            let mut probe = Probe::find_node(&self.cluster, leader, PROBE_TIMEOUT).await.ok()?;
+            probe.frontier().await.ok()?
+        };
+        let asking = async {
+            loop {
+                if let Ok(Some(end)) = timeout(PROBE_TIMEOUT, ask()).await {
+                    return Ok(end);
+                }
+                sleep(PROBE_BACKOFF).await;
+            }
+        };
+        call_shared(&self.reader, &client, asking).await
+    }
+
+    fn client(&self, shared: &Shared, ttl: Duration) -> Arc<Client> {
+        let mut shared = lock(shared);
+        shared.take_if(|client| client.standing().borrow().lease == Lease::Over);
+        Arc::clone(shared.get_or_insert_with(|| Arc::new(self.open(client::new_id(), ttl))))
+    }
+}
+
+async fn call_shared<T>(
+    shared: &Shared,
+    client: &Arc<Client>,
+    call: impl Future<Output = Result<T, client::Error>>,
+) -> Result<T, Error> {
+    if let Some(Ok(done)) = client.within(CALL_TIMEOUT, call).await {
+        return Ok(done);
+    }
+    lock(shared).take_if(|current| Arc::ptr_eq(current, client));
+    Err(unavailable(client))
+}
+
+/// Returns the error for a call that this client could not complete.
+pub(super) fn unavailable(client: &Client) -> Error {
+    let cause = client.refusal().map_or_else(
+        || "no majority of the cluster has answered in time".to_owned(),
+        |refusal| refusal.cause,
+    );
+    Code::Unavailable.with(format!(
+        "{cause}. The outcome of this call is unknown: repeat it with the same key or id"
+    ))
+}
+
+/// Decodes a reply or an answer.
+pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    codec::decode(bytes).map_err(|_| Error::unexpected())
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

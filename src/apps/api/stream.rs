@@ -1,0 +1,244 @@
+//! Streams of lines as server-sent events. The id of an event is the slot after its line.
+//!
+//! The gateway has one subscription, the [`Feed`], whose events it encodes once for all streams. A
+//! stream that is behind the feed reads pages, and only after its client has taken the last one. So
+//! streams cost the nodes little, and a client that does not read holds little memory.
+//!
+//! Invariant: a stream has sent exactly the lines from its start to its cursor, in order.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use serde::Serialize;
+use serde_json::json;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Semaphore, broadcast, mpsc};
+use tokio::time::{sleep, timeout};
+
+use super::Gateway;
+use super::caller::Caller;
+use super::error::Error;
+use super::lines::{self, Line, check_within};
+use super::service::{Service, lock};
+use crate::client::{self, Page};
+use crate::paxos::Slot;
+use crate::services::all::Event;
+
+pub(super) const CONTENT_TYPE: &str = "text/event-stream";
+
+/// The interval of the comments that keep proxies from closing an idle stream.
+const HEARTBEAT: Duration = Duration::from_secs(15);
+
+/// The time for which the answer waits for a check of the start. Then it is 200 in any case, since
+/// an `EventSource` gives up for good after an error.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The delay before a failed read is repeated, and the interval at which the feed checks its state.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// The number of the feed's chunks that are kept for slow streams.
+const CHUNKS_MAX: usize = 32;
+
+/// The size at which a stream that reads pages cuts a chunk. A chunk has at least one line.
+const CATCH_UP_BYTES: usize = 32 << 10;
+
+/// The maximum number of streams that read a page at the same time.
+const READS_MAX: usize = 4;
+
+/// The subscription that all streams share. It runs only while there are streams.
+#[derive(Debug)]
+pub(super) struct Feed {
+    /// The channel of the running subscription, and the slot at which its next chunk begins.
+    running: Mutex<Option<(broadcast::Sender<Arc<Chunk>>, Slot)>>,
+    reads: Semaphore,
+}
+
+/// The encoded events of the slots `first..next`.
+#[derive(Debug)]
+struct Chunk {
+    first: Slot,
+    next: Slot,
+    bytes: Bytes,
+    /// The slot of each event, and its offset in `bytes`.
+    offsets: Vec<(Slot, usize)>,
+}
+
+/// The task behind one answer.
+struct Stream<'a> {
+    gateway: &'a Arc<Gateway>,
+    service: &'a Service,
+    output: &'a mpsc::Sender<Bytes>,
+}
+
+/// Answers with a stream that begins at this slot, or at the end of the log.
+pub(super) async fn open(
+    gateway: Arc<Gateway>,
+    caller: Caller,
+    from: Option<Slot>,
+) -> Result<Response, Error> {
+    let permit = gateway.streams.enter()?;
+    let end = timeout(CHECK_TIMEOUT, gateway.lines()?.end_of_log()).await.ok().and_then(Result::ok);
+    if let (Some(from), Some(end)) = (from, end) {
+        check_within(from, end)?;
+    }
+    let (output, events) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let (_permit, Ok(service)) = (permit, gateway.lines()) else { return };
+        let stream = Stream { gateway: &gateway, service, output: &output };
+        tokio::select! {
+            biased;
+            () = gateway.dismisses(&caller) => {}
+            () = output.closed() => {}
+            _ = stream.run(from, end) => {}
+        }
+    });
+    let events = futures_util::stream::unfold(events, async |mut events| {
+        let heartbeat = Some(Bytes::from_static(b":\n\n"));
+        let next = timeout(HEARTBEAT, events.recv()).await.unwrap_or(heartbeat)?;
+        Some((Ok::<_, Infallible>(next), events))
+    });
+    // The second header keeps nginx from buffering the events.
+    let headers = [("content-type", CONTENT_TYPE), ("x-accel-buffering", "no")];
+    Ok((headers, Body::from_stream(events)).into_response())
+}
+
+impl Stream<'_> {
+    /// Sends events until the client is gone, or the log turns out to be another one. A client that
+    /// reconnects then gets the error.
+    async fn run(&self, from: Option<Slot>, mut end: Option<Slot>) -> Option<()> {
+        self.send(Bytes::from_static(b"retry: 1000\n\n")).await?;
+        let end = loop {
+            match end {
+                Some(end) => break end,
+                None => end = self.service.end_of_log().await.ok(),
+            }
+        };
+        let mut cursor = from.unwrap_or(end);
+        check_within(cursor, end).ok()?;
+        if from.is_none() {
+            // Without an id, a client that reconnects before the first line would skip lines.
+            let mut start = b"event: start\n".to_vec();
+            write_event(&mut start, cursor, &json!({ "next": cursor.0 }));
+            self.send(start.into()).await?;
+        }
+        let (mut chunks, fed) = self.gateway.feed.join(self.gateway, end);
+        self.catch_up(&mut cursor, end.max(fed)).await?;
+        loop {
+            let chunk = match chunks.recv().await {
+                Ok(chunk) => chunk,
+                Err(RecvError::Lagged(_)) => continue,
+                Err(RecvError::Closed) => return None,
+            };
+            self.catch_up(&mut cursor, chunk.first).await?;
+            if let Some((_, offset)) = chunk.offsets.iter().find(|(slot, _)| *slot >= cursor) {
+                self.send(chunk.bytes.slice(offset..)).await?;
+            }
+            cursor = cursor.max(chunk.next);
+        }
+    }
+
+    /// Reads and sends pages until the cursor has reached `target`. All slots below it are decided.
+    async fn catch_up(&self, cursor: &mut Slot, target: Slot) -> Option<()> {
+        while *cursor < target {
+            let room = self.output.reserve().await.ok()?;
+            let _permit = self.gateway.feed.reads.acquire().await.ok()?;
+            let Ok(page) = lines::page(self.service, *cursor, lines::LIMIT_DEFAULT).await else {
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+            *cursor = if page.more { Slot(page.next) } else { target.max(Slot(page.next)) };
+            let mut bytes = Vec::new();
+            for line in &page.lines {
+                if bytes.len() >= CATCH_UP_BYTES {
+                    *cursor = Slot(line.slot);
+                    break;
+                }
+                write_event(&mut bytes, Slot(line.slot).next(), line);
+            }
+            room.send(bytes.into());
+        }
+        Some(())
+    }
+
+    async fn send(&self, bytes: Bytes) -> Option<()> {
+        self.output.send(bytes).await.ok()
+    }
+}
+
+impl Default for Feed {
+    fn default() -> Feed {
+        Feed { running: None.into(), reads: Semaphore::new(READS_MAX) }
+    }
+}
+
+impl Feed {
+    /// Returns the chunks to come, and the slot at which they begin. Starts the subscription at
+    /// `end` unless it runs.
+    fn join(&self, gateway: &Arc<Gateway>, end: Slot) -> (broadcast::Receiver<Arc<Chunk>>, Slot) {
+        let mut running = lock(&self.running);
+        let (chunks, next) = running.get_or_insert_with(|| {
+            let gateway = Arc::clone(gateway);
+            tokio::spawn(async move {
+                gateway.feed.run(&gateway, end).await;
+                // This ends the streams that are left. Their clients reconnect.
+                *lock(&gateway.feed.running) = None;
+            });
+            (broadcast::Sender::new(CHUNKS_MAX), end)
+        });
+        (chunks.subscribe(), *next)
+    }
+
+    /// Publishes chunks until no stream is left, or the nodes refuse the subscription for good, as
+    /// those of a restored cluster do.
+    async fn run(&self, gateway: &Gateway, from: Slot) -> Option<()> {
+        let service = gateway.lines().ok()?;
+        let client = service.open(client::new_id(), Duration::ZERO);
+        let mut pages = client.subscribe(from).await.ok()?;
+        while !client.refusal().is_some_and(|refusal| refusal.is_final) {
+            let chunk = match timeout(RETRY_DELAY, pages.recv()).await {
+                Ok(page) => Some(Chunk::of(service, &page?)),
+                Err(_) => None,
+            };
+            let mut running = lock(&self.running);
+            let (chunks, next) = running.as_mut().filter(|(it, _)| it.receiver_count() > 0)?;
+            if let Some(chunk) = chunk {
+                *next = chunk.next;
+                chunks.send(Arc::new(chunk)).ok()?;
+            }
+        }
+        None
+    }
+}
+
+impl Chunk {
+    fn of(service: &Service, page: &Page) -> Chunk {
+        let (mut bytes, mut offsets) = (Vec::new(), Vec::new());
+        for entry in &page.entries {
+            let (offset, id) = (bytes.len(), entry.slot.next());
+            match service.is_room().then(|| Event::decode(&entry.body)) {
+                None => Line::of_chat(entry).iter().for_each(|it| write_event(&mut bytes, id, it)),
+                Some(Some(Event::Line(line))) => {
+                    write_event(&mut bytes, id, &Line::new(entry.slot, line));
+                }
+                Some(Some(Event::Hidden { line, .. })) => {
+                    bytes.extend(b"event: hidden\n");
+                    write_event(&mut bytes, id, &json!({ "slot": line.0 }));
+                }
+                Some(_) => continue,
+            }
+            offsets.push((entry.slot, offset));
+        }
+        Chunk { first: page.first, next: page.next, bytes: bytes.into(), offsets }
+    }
+}
+
+/// Appends the id and the data of an event, and its end. JSON escapes all line ends.
+fn write_event(bytes: &mut Vec<u8>, id: Slot, data: &impl Serialize) {
+    bytes.extend(format!("id: {id}\ndata: ").as_bytes());
+    serde_json::to_writer(&mut *bytes, data).expect("strings and numbers, written to memory");
+    bytes.extend(b"\n\n");
+}

@@ -1,0 +1,258 @@
+//! The tokens file, whose lines are `NAME SECRET [read]`.
+//!
+//! Only hashes of the secrets stay in memory. No error quotes a line, since any word of a bad line
+//! may be a secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fmt, io};
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::digest;
+use super::error::Code;
+use super::service::Service;
+use crate::services::all::{Actor, Command, Name, Proof};
+use crate::text::{self, escape::is_harmful};
+
+/// The interval at which the file is read. A change counts once two reads agree, so that a file is
+/// not used while an editor writes it.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The length below which a secret can be guessed.
+const SECRET_BYTES_SAFE: usize = 16;
+
+/// The maximum size of the file.
+const FILE_MIB_MAX: u64 = 1;
+
+const FORMAT: &str = "a line is `NAME SECRET` or `NAME SECRET read`, with blanks between the words";
+
+/// The tokens by their secrets.
+pub(super) type Tokens = BTreeMap<SecretHash, Token>;
+
+/// The hash of a secret.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SecretHash(u128);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Token {
+    pub(super) name: String,
+    pub(super) may_write: bool,
+}
+
+/// A tokens file and its last valid content.
+#[derive(Debug)]
+pub(crate) struct TokenFile {
+    path: PathBuf,
+    tokens: watch::Sender<Tokens>,
+    /// The version of the file that was parsed last, valid or not.
+    version: Version,
+    hangups: Signal,
+}
+
+/// The hash of a file's content; `None` if it cannot be read.
+type Version = Option<u128>;
+
+/// The reason why a tokens file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TokenFileError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{0}")]
+    Bad(String),
+}
+
+impl SecretHash {
+    pub(super) fn of(secret: &str) -> SecretHash {
+        SecretHash(digest([secret.as_bytes()]))
+    }
+}
+
+impl fmt::Debug for SecretHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretHash(..)")
+    }
+}
+
+impl TokenFile {
+    /// Reads the file, and handles SIGHUP from now on. Must be called within a tokio runtime.
+    pub(crate) fn read(path: &Path) -> Result<TokenFile, TokenFileError> {
+        let bytes = text::read_file(path, FILE_MIB_MAX)?;
+        let tokens = parse(&bytes).map_err(TokenFileError::Bad)?;
+        if tokens.is_empty() {
+            return Err(TokenFileError::Bad(format!("the file has no token: {FORMAT}")));
+        }
+        Ok(TokenFile {
+            path: path.to_owned(),
+            tokens: watch::Sender::new(tokens),
+            version: Some(digest([&bytes[..]])),
+            hangups: signal(SignalKind::hangup())?,
+        })
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Tokens> {
+        self.tokens.subscribe()
+    }
+
+    /// Reloads the file when it changes, and at SIGHUP. After an error, the former tokens stay.
+    pub(super) async fn follow(&mut self) {
+        // A pipe can be read only once.
+        if !self.path.is_file() {
+            return;
+        }
+        let mut seen = self.version;
+        loop {
+            let is_ordered = timeout(POLL_INTERVAL, self.hangups.recv()).await.is_ok();
+            let bytes =
+                text::read_file(&self.path, FILE_MIB_MAX).map_err(|error| error.to_string());
+            let version = bytes.as_deref().ok().map(|bytes| digest([bytes]));
+            let is_stable = std::mem::replace(&mut seen, version) == version;
+            if !is_ordered && (!is_stable || version == self.version) {
+                continue;
+            }
+            self.version = version;
+            let path = self.path.display();
+            match bytes.and_then(|bytes| parse(&bytes)) {
+                Ok(tokens) => {
+                    let count = tokens.len();
+                    self.tokens.send_replace(tokens);
+                    tracing::info!("{path} was reloaded. Tokens: {count}");
+                }
+                Err(why) => tracing::error!("{path}: {why}. All former tokens remain valid"),
+            }
+        }
+    }
+}
+
+/// Claims the names of the tokens in the room, now and after each reload, so that nobody can claim
+/// them on the page.
+pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, room: Option<&Service>) {
+    let Some(room) = room else { return };
+    loop {
+        let names: BTreeSet<String> =
+            tokens.borrow_and_update().values().map(|token| token.name.clone()).collect();
+        for name in names {
+            let claim = Command::Claim { by: Actor::new(&name, Proof::Token) };
+            while let Err(error) = room.command(&claim).await {
+                if error.error != Code::Unavailable {
+                    tracing::warn!("the token {name:?} cannot write lines: {}", error.message);
+                    break;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        if tokens.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Checks the name of a caller.
+pub(super) fn check_name(name: &str) -> Result<(), String> {
+    if name.contains(is_harmful) {
+        return Err("the name has a control character".to_owned());
+    }
+    Name::new(name).check().map_err(|refusal| refusal.to_string())
+}
+
+fn parse(file: &[u8]) -> Result<Tokens, String> {
+    let mut tokens = Tokens::new();
+    for (number, line) in (1..).zip(text::decode(file).map_err(|it| it.to_string())?.lines()) {
+        // Files that were joined have a byte order mark in the middle.
+        let words = line.trim_start_matches('\u{feff}').split_whitespace();
+        let words: Vec<&str> = words.take_while(|word| !word.starts_with('#')).collect();
+        if words.is_empty() {
+            continue;
+        }
+        let (secret, token) = parse_line(&words).map_err(|why| format!("line {number}: {why}"))?;
+        if secret.len() < SECRET_BYTES_SAFE {
+            tracing::warn!(
+                "the secret in line {number} of the tokens file is short enough to be guessed: \
+                 `openssl rand -hex 16` makes a good one"
+            );
+        }
+        if tokens.insert(SecretHash::of(secret), token.clone()).is_some_and(|old| old != token) {
+            return Err(format!("line {number}: an earlier line has the same secret"));
+        }
+    }
+    Ok(tokens)
+}
+
+fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, Token), String> {
+    let is_read = |word: &str| word.eq_ignore_ascii_case("read");
+    let (name, secret, may_write) = match *words {
+        [name, secret] => (name, secret, true),
+        [name, secret, right] if is_read(right) => (name, secret, false),
+        _ => return Err(FORMAT.to_owned()),
+    };
+    let has_separator = name.ends_with([',', ';', ':', '=']) || secret.ends_with([',', ';']);
+    // A header of a table would become a token that everybody can guess.
+    let is_header = ["secret", "token"].iter().any(|it| secret.eq_ignore_ascii_case(it))
+        && name.eq_ignore_ascii_case("name");
+    if has_separator || is_header || is_read(secret) {
+        return Err(FORMAT.to_owned());
+    }
+    if [name, secret].iter().any(|word| word.starts_with(['"', '\'', '“', '„', '‘'])) {
+        return Err("write name and secret without quotes".to_owned());
+    }
+    if !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("the secret has a character outside of ASCII, perhaps an invisible one".into());
+    }
+    check_name(name)?;
+    Ok((secret, Token { name: name.to_owned(), may_write }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the way in which a file was saved changes a name, a secret or a right.
+    #[test]
+    fn files_as_people_save_them_give_the_same_tokens() {
+        let token = |secret, name: &str, may_write| {
+            (SecretHash::of(secret), Token { name: name.to_owned(), may_write })
+        };
+        let expected = Tokens::from([token("s#1=", "zoë", true), token("s2", "bob", false)]);
+        let clean = "zoë s#1=\nbob s2 read\n";
+        let utf16 = "\u{feff}zoë s#1=\r\nbob s2 read".encode_utf16().flat_map(u16::to_le_bytes);
+        let files = [
+            clean.into(),
+            clean.repeat(2).into(),
+            clean.replace('\n', "\r").into(),
+            format!("\u{feff}{}", clean.replace('\n', " \r\n\u{feff}")).into(),
+            "# NAME SECRET\n\n  zoë\ts#1=  # cron\nbob\u{a0}s2 READ".into(),
+            utf16.collect::<Vec<u8>>(),
+        ];
+        for file in files {
+            assert_eq!(parse(&file), Ok(expected.clone()), "{}", file.escape_ascii());
+        }
+    }
+
+    /// Fails if a bad line is skipped or misread, or if its error quotes the secret.
+    #[test]
+    fn a_bad_line_is_named_and_not_quoted() {
+        let lines = [
+            "hunter2",
+            "bob,hunter2",
+            "bob, hunter2",
+            "bob: hunter2",
+            "bob = hunter2",
+            "Bob Lee hunter2",
+            "bob hunter2 readonly",
+            "bob read",
+            "bob #hunter2",
+            "bob \"hunter2\"",
+            "bob hunter2\u{200b}",
+            "b\u{1b}ob hunter2",
+            "bob first",
+            "NAME SECRET",
+        ];
+        for line in lines {
+            let why = parse(format!("ann first\n{line}\n").as_bytes()).expect_err(line);
+            assert!(why.starts_with("line 2: ") && !why.contains("hunter2"), "{line}: {why}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The flags of the HTTP API, which `web` and `local` share.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use rustix::process::Signal;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::apps::api::{self, TokenFile, TokenFileError};
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::lock::signals::{ENDING, ended_by};
+use crate::cluster::Cluster;
+use crate::server::transport::listener;
+
+#[derive(clap::Args)]
+pub(crate) struct ApiArgs {
+    /// Serve the HTTP API for lines, locks and polls at this address. Without --tokens, it must be
+    /// a loopback address, such as 127.0.0.1:7081
+    #[arg(long, env = "INDELIBLE_API", value_name = "HOST:PORT")]
+    #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:7081")]
+    api: Option<String>,
+    /// File with the callers of the API, one in each line: NAME SECRET, or NAME SECRET read. It is
+    /// read again when it changes, and at SIGHUP
+    #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
+    tokens: Option<PathBuf>,
+}
+
+/// The API's port, before it is served.
+pub(crate) struct Api {
+    listener: TcpListener,
+    address: SocketAddr,
+    tokens: Option<TokenFile>,
+}
+
+impl ApiArgs {
+    pub(crate) fn is_on(&self) -> bool {
+        self.api.is_some()
+    }
+
+    /// Reads the tokens and opens the port, if the API is on. `has_entry_rules` says whether the
+    /// page has a join code or a login, which the API must not bypass. Needs a runtime.
+    pub(crate) fn open(&self, has_entry_rules: bool) -> Result<Option<Api>, Failure> {
+        let Some(wanted) = &self.api else { return Ok(None) };
+        let tokens = self.tokens.as_deref().map(|path| {
+            TokenFile::read(path).map_err(|error| match error {
+                TokenFileError::Io(error) => Failure::file(path, &error),
+                TokenFileError::Bad(why) => {
+                    Failure::new(Status::Config, format!("{}: {why}", path.display()))
+                }
+            })
+        });
+        let tokens = tokens.transpose()?;
+        let listener = listener::listen(wanted).map_err(|error| match error {
+            listener::Error::Taken(_) => {
+                let line = format!("{wanted} is in use: choose another address with --api");
+                Failure::new(Status::Unavailable, line)
+            }
+            listener::Error::Unknown(_, why) => {
+                let line = format!("--api {wanted}: {why}. Give HOST:PORT, as in 127.0.0.1:7081");
+                Failure::new(Status::Usage, line)
+            }
+            listener::Error::Other(..) => Failure::new(Status::Unavailable, error),
+        })?;
+        let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
+        let danger = if address.ip().to_canonical().is_loopback() {
+            has_entry_rules.then_some("bypass the page's join code or login")
+        } else {
+            Some("let other machines write under any name")
+        };
+        if let (Some(danger), None) = (danger, &tokens) {
+            let line = format!(
+                "--api {wanted} would {danger}: add --tokens FILE, with a line `NAME SECRET` for \
+                 each caller"
+            );
+            return Err(Failure::new(Status::Usage, line));
+        }
+        Ok(Some(Api { listener, address, tokens }))
+    }
+
+    /// Resolves when a signal asks this process to end. With --tokens, SIGHUP reloads them instead.
+    pub(crate) fn interrupted(&self) -> Result<impl Future<Output = Failure> + use<>, Failure> {
+        ended_by(if self.tokens.is_some() { &[Signal::INT, Signal::TERM] } else { &ENDING })
+    }
+}
+
+impl Api {
+    /// Returns the line that names the address.
+    pub(crate) fn line(&self) -> String {
+        format!("The API is open: http://{}/v1/openapi.json lists its routes", self.address)
+    }
+
+    /// Serves these clusters until `ending` is cancelled. `hosts` are the allowed DNS names.
+    pub(crate) async fn serve(
+        self,
+        clusters: &[Cluster],
+        hosts: &[String],
+        ending: CancellationToken,
+    ) {
+        api::serve(self.listener, clusters, self.tokens, hosts, ending).await;
+    }
+}
