@@ -3,13 +3,18 @@
 //! Any page in the same browser can send requests to this machine. A foreign page can even point
 //! its own DNS name here, and then it counts as the origin of our answers. So the host of a request
 //! must be a name that no foreign page can have, and the origin must be one of our own pages.
+//!
+//! A proxy may replace the host, or drop its port. So a page under a name that the operator allows
+//! counts as our own, whatever the host of its request is.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use axum::http::{StatusCode, uri};
+use axum::http::{Method, StatusCode, uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
@@ -21,12 +26,19 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
+/// The cause and the remedy if the request for a WebSocket arrives without its upgrade.
+pub(super) const NO_UPGRADE: &str = "A proxy does not forward WebSockets. For nginx, add: \
+    proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; \
+    proxy_set_header Connection upgrade;";
+
 /// The hosts and origins that may use a page, and the security policy of the page.
 #[derive(Clone, Debug)]
 pub struct Guard {
+    /// The allowed names, each as `NAME` or `NAME:PORT`.
     names: Vec<String>,
     others: Vec<String>,
     policy: HeaderValue,
+    warnings: Warnings,
 }
 
 impl Guard {
@@ -35,46 +47,124 @@ impl Guard {
     #[must_use]
     pub fn new(names: &[String], others: &[uri::Authority]) -> Guard {
         let others: Vec<String> = others.iter().map(ToString::to_string).collect();
-        let sockets: String = others.iter().map(|other| format!(" ws://{other}")).collect();
+        Guard::for_gateways(names, &others, false)
+    }
+
+    /// Like [`Guard::new`], and each name or gateway may also be a URL. If `is_private`, no answer
+    /// reveals the addresses of the others.
+    pub(crate) fn for_gateways(names: &[String], others: &[String], is_private: bool) -> Guard {
+        let socket = |other: &String| {
+            let scheme = if other.starts_with("https://") { "wss" } else { "ws" };
+            format!(" {scheme}://{}", authority_of(other))
+        };
+        // A policy cannot name an IPv6 address.
+        let is_unnamed = others.iter().any(|other| is_private || other.contains('['));
+        let sockets: String =
+            if is_unnamed { " ws: wss:".to_owned() } else { others.iter().map(socket).collect() };
         let policy = format!(
-            "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'{sockets}; \
-             base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+            "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; \
+             connect-src 'self'{sockets}; base-uri 'none'; form-action 'none'; \
+             frame-ancestors 'none'"
         );
         // An authority has only characters that a header may have.
         let policy = HeaderValue::from_str(&policy);
         let policy = policy.unwrap_or(HeaderValue::from_static("default-src 'none'"));
-        Guard { names: names.to_vec(), others, policy }
+        let all = |urls: &[String]| urls.iter().map(|url| authority_of(url)).collect();
+        Guard { names: all(names), others: all(others), policy, warnings: Warnings::default() }
     }
 
     /// Returns the reason to refuse a request with these headers.
     pub(crate) fn refusal(&self, headers: &HeaderMap) -> Option<String> {
-        let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-        let host = text(header::HOST).unwrap_or_default();
-        let name = name_of(host);
-        let is_allowed = |allowed: &str| allowed.eq_ignore_ascii_case(name);
-        let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        if !is_address && !is_allowed("localhost") && !self.names.iter().any(|it| is_allowed(it)) {
-            return Some(format!(
+        let host = text(headers, header::HOST);
+        self.host_refusal(&host).or_else(|| {
+            // Only browsers send an origin. They always do for a socket.
+            let origin =
+                headers.contains_key(header::ORIGIN).then(|| text(headers, header::ORIGIN));
+            self.origin_refusal(&host, &origin?)
+        })
+    }
+
+    fn host_refusal(&self, host: &str) -> Option<String> {
+        let name = split(host).0;
+        let is_named = name == "localhost" || self.names.iter().any(|it| split(it).0 == name);
+        (!is_named && address(name).is_none()).then(|| {
+            format!(
                 "This page answers to IP addresses and localhost. To use {name}, start it with \
                  --host {name}.\n"
-            ));
+            )
+        })
+    }
+
+    fn origin_refusal(&self, host: &str, origin: &str) -> Option<String> {
+        if !origin.contains("://") {
+            return Some(format!("Only pages of {host} may connect here.\n"));
         }
-        // Only browsers send an origin. They always do for a socket.
-        if !headers.contains_key(header::ORIGIN) {
-            return None;
-        }
-        let origin = text(header::ORIGIN).and_then(|origin| origin.split_once("://"));
-        let origin = origin.map_or("", |(_, origin)| origin);
-        let own = self.others.iter().map(String::as_str).chain([host]);
-        let is_own = own.into_iter().any(|own| own.eq_ignore_ascii_case(origin));
-        (!is_own).then(|| format!("Only pages of {host} may connect here.\n"))
+        let page = authority_of(origin);
+        let (name, port) = split(&page);
+        let is_local = |name: &str| name == "localhost" || address(name).is_some_and(is_loopback);
+        let is_other = |other: &String| {
+            let other = split(other);
+            other.1 == port && (other.0 == name || is_local(other.0) && is_local(name))
+        };
+        let is_named = |allowed: &String| *allowed == page || allowed == name;
+        let is_own = page == authority_of(host)
+            || self.others.iter().any(is_other)
+            || self.names.iter().any(is_named);
+        (!is_own).then(|| {
+            format!(
+                "Only pages of {host} may connect here. If {origin} is a proxy for this page or \
+                 another gateway, start this one with --host {page}.\n"
+            )
+        })
     }
 }
 
-/// Returns a host without its port.
-fn name_of(host: &str) -> &str {
+/// Returns the value of a header in lower case, cut to the maximum length of a DNS name.
+fn text(headers: &HeaderMap, name: HeaderName) -> String {
+    let value = headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    value[..value.len().min(300)].to_ascii_lowercase()
+}
+
+/// Returns the `HOST` or `HOST:PORT` of a URL in lower case, without a default port.
+fn authority_of(url: &str) -> String {
+    let (scheme, rest) = url.trim().split_once("://").unwrap_or(("http", url.trim()));
+    let authority = rest.split('/').next().unwrap_or_default();
+    let default = if scheme == "https" { ":443" } else { ":80" };
+    authority.strip_suffix(default).unwrap_or(authority).to_ascii_lowercase()
+}
+
+/// Splits a host into its name and its port.
+fn split(host: &str) -> (&str, Option<&str>) {
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
-    host.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(host, |(name, _)| name)
+    let parts = host.rsplit_once(':').filter(|(_, port)| is_port(port));
+    parts.map_or((host, None), |(name, port)| (name, Some(port)))
+}
+
+fn address(name: &str) -> Option<IpAddr> {
+    name.trim_matches(['[', ']']).parse().ok()
+}
+
+/// Whether `localhost` stands for this address.
+fn is_loopback(address: IpAddr) -> bool {
+    address == IpAddr::from([127, 0, 0, 1]) || address.is_ipv6() && address.is_loopback()
+}
+
+/// A log of refusals for the operator. Pages retry, so each text is logged once a minute.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Warnings(Arc<Mutex<BTreeMap<String, Instant>>>);
+
+impl Warnings {
+    /// The maximum number of different texts in a minute.
+    const MAX: usize = 20;
+
+    pub(super) fn log(&self, text: &str) {
+        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        logged.retain(|_, at| at.elapsed() < Duration::from_secs(60));
+        if logged.len() < Warnings::MAX && !logged.contains_key(text) {
+            logged.insert(text.to_owned(), Instant::now());
+            tracing::warn!("refused a page: {}", text.trim_end());
+        }
+    }
 }
 
 /// Refuses requests of foreign pages, and adds the headers to each answer.
@@ -83,9 +173,25 @@ pub(super) async fn check(
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = match guard.refusal(request.headers()) {
+    let headers = request.headers();
+    // Scripts hold no data, and a page that is refused needs its own to show why.
+    let is_script = request.uri().path().rsplit_once('.').is_some_and(|(_, end)| end == "js");
+    let refusal = if is_script && request.method() == Method::GET {
+        guard.host_refusal(&text(headers, header::HOST))
+    } else {
+        guard.refusal(headers)
+    };
+    let is_upgrade = text(headers, header::CONNECTION).contains("upgrade")
+        && headers.contains_key(header::UPGRADE);
+    if headers.contains_key(header::SEC_WEBSOCKET_KEY) && !is_upgrade {
+        guard.warnings.log(NO_UPGRADE);
+    }
+    let mut response = match refusal {
         None => next.run(request).await,
-        Some(refusal) => (StatusCode::FORBIDDEN, refusal).into_response(),
+        Some(refusal) => {
+            guard.warnings.log(&refusal);
+            (StatusCode::FORBIDDEN, refusal).into_response()
+        }
     };
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, guard.policy.clone());
@@ -102,7 +208,8 @@ mod tests {
     #[test]
     fn only_own_pages_get_in() {
         let other = uri::Authority::from_static("10.0.0.2:7080");
-        let guard = Guard::new(&["room.example".to_owned()], &[other]);
+        let names = ["room.example", "https://Hall.example:8443/chat/"].map(str::to_owned);
+        let guard = Guard::new(&names, &[other, uri::Authority::from_static("127.0.0.1:7090")]);
         let cases = [
             ("127.0.0.1:7080", None, true),
             ("[::1]:7080", None, true),
@@ -120,6 +227,14 @@ mod tests {
             ("127.0.0.1:7080", Some("http://evil.example"), false),
             ("127.0.0.1:7080", Some("null"), false),
             ("evil.example", Some("http://evil.example"), false),
+            // A proxy has replaced the host, or dropped its port.
+            ("127.0.0.1:7080", Some("https://room.example"), true),
+            ("room.example", Some("http://room.example:8080"), true),
+            ("hall.example", Some("https://hall.example:8443"), true),
+            ("hall.example", Some("https://hall.example:8444"), false),
+            ("127.0.0.1:7080", Some("https://room.example.evil"), false),
+            ("127.0.0.1:7080", Some("http://localhost:7090"), true),
+            ("127.0.0.1:7080", Some("http://localhost:7091"), false),
         ];
         for (host, origin, is_allowed) in cases {
             let mut headers = HeaderMap::new();
@@ -131,6 +246,20 @@ mod tests {
             assert_eq!(refusal.is_none(), is_allowed, "{host} {origin:?}: {refusal:?}");
         }
         let policy = guard.policy.to_str().expect("text");
-        assert!(policy.contains("connect-src 'self' ws://10.0.0.2:7080;"), "{policy}");
+        assert!(policy.contains("'self' ws://10.0.0.2:7080 ws://127.0.0.1:7090;"), "{policy}");
+    }
+
+    /// Fails if a page behind TLS cannot fail over, or if a visitor without the join code learns
+    /// the other gateways from the policy.
+    #[test]
+    fn the_policy_names_other_gateways_unless_the_room_is_private() {
+        let others = ["https://b.example/chat/".to_owned()];
+        for (is_private, sockets) in
+            [(false, "'self' wss://b.example;"), (true, "'self' ws: wss:;")]
+        {
+            let guard = Guard::for_gateways(&[], &others, is_private);
+            assert!(guard.policy.to_str().is_ok_and(|policy| policy.contains(sockets)));
+            assert_eq!(guard.origin_refusal("127.0.0.1:7080", "https://b.example"), None);
+        }
     }
 }

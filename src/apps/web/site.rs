@@ -9,7 +9,7 @@ use axum::extract::ConnectInfo;
 use axum::extract::ws::{WebSocket, WebSocketUpgrade};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::from_fn_with_state;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -56,10 +56,19 @@ pub struct Tab {
     pub ending: CancellationToken,
 }
 
-/// Returns the routes of these files.
+/// Returns the routes of these files. A browser that has a file already does not get it again.
 pub fn files(files: &[File]) -> Router {
     files.iter().fold(Router::new(), |routes, &File { path, kind, text }| {
-        routes.route(path, get(move || async move { ([(header::CONTENT_TYPE, kind)], text) }))
+        let tag = format!("\"{:08x}-{}\"", crc32fast::hash(text.as_bytes()), text.len());
+        let send = move |headers: HeaderMap| async move {
+            // A proxy that compresses the file puts `W/` before the tag.
+            let known = headers.get(header::IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
+            if known.is_some_and(|tags| tags.contains(&tag)) {
+                return (StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response();
+            }
+            ([(header::CONTENT_TYPE, kind), (header::ETAG, &tag)], text).into_response()
+        };
+        routes.route(path, get(send))
     })
 }
 
@@ -101,8 +110,7 @@ pub(crate) async fn serve_tabs<F>(
         let (on_tab, tasks, ending) = (on_tab.clone(), tasks.clone(), end.clone());
         async move {
             if tasks.len() >= TABS_MAX {
-                let why = format!("This server has {TABS_MAX} open tabs, and takes no more.\n");
-                return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
+                return full();
             }
             let upgrade = upgrade
                 .max_message_size(MESSAGE_BYTES_MAX)
@@ -116,10 +124,21 @@ pub(crate) async fn serve_tabs<F>(
             })
         }
     };
-    let routes =
-        routes.route(SOCKET, get(connect)).layer(from_fn_with_state(Arc::new(guard), guard::check));
+    // A page cannot read why its WebSocket was refused, so it asks with a plain request.
+    let open = tabs.clone();
+    let diagnose = move || async move {
+        let no_upgrade = (StatusCode::UPGRADE_REQUIRED, guard::NO_UPGRADE);
+        if open.len() >= TABS_MAX { full() } else { no_upgrade.into_response() }
+    };
+    let routes = routes.route(SOCKET, get(connect).post(diagnose));
+    let routes = routes.layer(from_fn_with_state(Arc::new(guard), guard::check));
     http::serve(listener, routes, LIMITS, ending).await;
     tabs.close();
     // A tab that is late loses its connection.
     let _ = timeout(http::GRACE, tabs.wait()).await;
+}
+
+fn full() -> Response {
+    let why = format!("This server has {TABS_MAX} open tabs, and takes no more.\n");
+    (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
 }

@@ -55,6 +55,11 @@ impl Asker {
         *self.answered.borrow()
     }
 
+    /// Returns the reason why all members refuse the gateway, if they do.
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.client.refusal().filter(|refused| refused.is_final).map(|refused| refused.cause)
+    }
+
     /// Returns the leader, if it is known.
     pub(super) fn leader(&self) -> Option<NodeId> {
         self.client.standing().borrow().leader

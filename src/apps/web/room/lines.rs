@@ -1,138 +1,151 @@
 //! The newest lines of the room, which the gateway reads once for all tabs.
 //!
 //! So the nodes send each line once, however many pages are open, and the gateway encodes it once.
-//! If lines come faster than anybody can read, pages get only the newest ones, about once a second.
-//! They load older lines on demand.
+//! If lines come faster than anybody can read, pages get only the newest ones, and load older lines
+//! on demand. `feed` reads them from the nodes.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, PoisonError};
 
 use axum::extract::ws::Utf8Bytes;
-use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{broadcast, watch};
 
-use super::asker::{self, Asker};
-use super::frames::{self, Line, ToPage};
-use super::nodes::Nodes;
-use crate::cluster::Cluster;
-use crate::paxos::Slot;
-use crate::services::chat::History;
+use super::frames::{Line, PART_BYTES, ToPage};
+use super::history::{PAGE_LINES, Span, fitting};
+use super::socket::Out;
+use crate::services::all::ClaimId;
 
-/// The number of slots that a new page shows, and that it gets when it asks for older ones.
-pub(super) const SLOTS: u64 = 200;
+/// The maximum number of encoded messages that are kept.
+const MESSAGES_MAX: usize = 64;
 
-/// The number of slots that the gateway keeps, for pages that come back.
-const KEPT: u64 = 1000;
+/// The maximum number of hides or revocations that a tab may be behind.
+const BACKLOG_MAX: usize = 1024;
 
-/// The number of slots that pages get at once in a flood, which nobody can read.
-const FLOOD: u64 = 50;
-
-/// The time between an answer and the next question. In a calm room, it is short if a tab has just
-/// sent a line.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
-
-/// The same, if the answer has more than [`CALM`] lines.
-const BUSY_PAUSE: Duration = Duration::from_millis(250);
-
-/// The number of lines that people can read one by one as they come.
-const CALM: usize = 5;
-
-/// All lines in `first..next`.
+/// All visible lines in `first..next`.
 #[derive(Debug, Default)]
-pub(super) struct Newest {
-    first: Slot,
-    next: Slot,
+struct Newest {
+    first: u64,
+    next: u64,
     lines: VecDeque<Line>,
-    /// The last messages, with their first slot. Most tabs need the same ones.
-    messages: Mutex<Option<(Slot, Vec<Utf8Bytes>)>>,
+    /// The messages since the last change, by their first slot. Most tabs need the same ones.
+    messages: Mutex<BTreeMap<u64, (u64, Utf8Bytes)>>,
 }
 
 impl Newest {
-    /// Returns the messages for a page that shows everything below a slot, and the slot below which
-    /// it shows everything then. Returns `None` if there are no more lines. If the next ones are
-    /// not kept any more, the messages begin later.
-    pub(super) fn after(&self, shown: Slot) -> Option<(Slot, Vec<Utf8Bytes>)> {
-        let first = shown.max(self.first);
-        if first >= self.next {
-            return None;
-        }
+    /// Returns the next message for a page that shows everything below a slot, and the slot below
+    /// which it shows everything then. Returns `None` if there are no more lines. If the next ones
+    /// are not kept any more, the message begins later.
+    fn after(&self, shown: u64) -> Option<(u64, Utf8Bytes)> {
+        let first = Some(shown.max(self.first)).filter(|first| *first < self.next)?;
         let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = messages.take().filter(|(known, _)| *known == first);
-        let (_, texts) = messages.insert(known.unwrap_or_else(|| (first, self.encode(first))));
-        Some((self.next, texts.clone()))
+        if messages.len() >= MESSAGES_MAX {
+            messages.pop_first();
+        }
+        Some(messages.entry(first).or_insert_with(|| self.encode(first)).clone())
     }
 
-    fn encode(&self, first: Slot) -> Vec<Utf8Bytes> {
-        let lines = self.lines.iter().filter(|(slot, ..)| *slot >= first.0).cloned();
-        let parts = frames::parts((first.0, self.next.0), lines).into_iter();
-        parts.map(|(first, next, lines)| ToPage::Lines(first, next, lines).text()).collect()
+    fn encode(&self, first: u64) -> (u64, Utf8Bytes) {
+        let mut rest = self.lines.range(self.lines.partition_point(|line| line.slot < first)..);
+        let count = fitting(rest.clone(), PART_BYTES);
+        let lines = rest.by_ref().take(count).cloned().collect();
+        let next = rest.next().map_or(self.next, |line| line.slot);
+        (next, ToPage::Lines(first, next, lines).text())
     }
 
-    /// Returns the first slot that a new page shows.
-    pub(super) fn begin(&self) -> Slot {
-        self.first.max(Slot(self.next.0.saturating_sub(SLOTS)))
+    /// Returns the first slot of a new page, whose lines must fit into a size.
+    fn begin(&self, bytes_max: usize) -> u64 {
+        let count = fitting(self.lines.iter().rev().take(PAGE_LINES as usize), bytes_max);
+        self.lines.iter().rev().nth(count).map_or(self.first, |line| line.slot + 1)
     }
 
-    /// Adds the lines in `first..next`, and keeps those of this number of slots. Lines that do not
-    /// follow the present ones replace them.
-    fn add(&mut self, (first, next): (Slot, Slot), lines: Vec<Line>, kept: u64) {
+    /// Adds lines, and keeps this number. Lines that do not follow the present ones replace them.
+    fn add(&mut self, Span { first, next, lines }: Span, kept: usize) {
         if first != self.next {
             *self = Newest { first, ..Newest::default() };
         }
         self.messages = Mutex::default();
         self.lines.extend(lines);
         self.next = next;
-        self.first = self.first.max(Slot(next.0.saturating_sub(kept)));
-        while self.lines.pop_front_if(|(slot, ..)| *slot < self.first.0).is_some() {}
+        if let Some(last) = self.lines.drain(..self.lines.len().saturating_sub(kept)).next_back() {
+            self.first = last.slot + 1;
+        }
+    }
+
+    fn hide(&mut self, slots: &[u64]) {
+        self.lines.retain(|line| !slots.contains(&line.slot));
+        self.messages = Mutex::default();
     }
 }
 
-/// Reads the newest lines for ever, and soon after each notification. They are `None` until a node
-/// has shown its log.
-pub(super) async fn read(
-    (cluster, asker, nodes): (Cluster, Asker, Nodes),
-    said: Arc<Notify>,
-    publish: watch::Sender<Option<Newest>>,
-) {
-    let end = nodes.end().await;
-    let mut from = Slot(end.0.saturating_sub(KEPT));
-    publish.send_replace(Some(Newest { first: from, next: from, ..Newest::default() }));
-    let add = |range, lines, kept| {
-        publish.send_modify(|newest| newest.get_or_insert_default().add(range, lines, kept));
-    };
-    // Any node shows its log, also when there is no majority to answer questions.
-    let subscriber = asker::open(&cluster);
-    let Ok(mut pages) = subscriber.subscribe(from).await else { return };
-    while from < end
-        && let Some(page) = pages.recv().await
-    {
-        add((page.first, page.next), frames::lines(&page.entries), KEPT);
-        from = page.next;
-    }
-    drop((subscriber, pages));
+/// The newest lines, and the events that take lines and names away. Clones share them.
+#[derive(Clone, Debug)]
+pub(super) struct Lines {
+    /// `None` until a node has shown its log.
+    newest: watch::Sender<Option<Newest>>,
+    hides: broadcast::Sender<Utf8Bytes>,
+    /// Reports each name that is freed or blocked, with the claim that has ended.
+    pub(super) revocations: broadcast::Sender<Option<ClaimId>>,
+}
 
-    let mut kept_in_flood = SLOTS;
-    loop {
-        let Some(History { entries, next: more }) = asker.history(from).await else { return };
-        let is_flood = more.is_some() || entries.len() as u64 > SLOTS;
-        if let Some(last) = entries.last() {
-            let (next, kept) = (last.slot.next(), if is_flood { kept_in_flood } else { KEPT });
-            let shown = entries.iter().filter(|entry| entry.slot.0 + kept >= next.0);
-            add((from, next), frames::lines(shown), kept);
-            from = next;
+impl Lines {
+    pub(super) fn new() -> Lines {
+        Lines {
+            newest: watch::Sender::new(None),
+            hides: broadcast::Sender::new(BACKLOG_MAX),
+            revocations: broadcast::Sender::new(BACKLOG_MAX),
         }
-        if is_flood {
-            let end = nodes.next_end().await;
-            // After a burst, people want to see where it began.
-            kept_in_flood = if end.since(from) > KEPT { FLOOD } else { SLOTS };
-            from = from.max(Slot(end.0.saturating_sub(kept_in_flood)));
-        } else if entries.len() > CALM {
-            kept_in_flood = SLOTS;
-            sleep(BUSY_PAUSE).await;
-        } else {
-            sleep(PAUSE.0).await;
-            let _ = timeout(PAUSE.1 - PAUSE.0, said.notified()).await;
+    }
+
+    /// Adds lines, and keeps this number.
+    pub(super) fn add(&self, span: Span, kept: usize) {
+        self.newest.send_modify(|newest| newest.get_or_insert_default().add(span, kept));
+    }
+
+    /// Removes lines here, and from all open pages.
+    pub(super) fn hide(&self, slots: Vec<u64>) {
+        self.newest.send_modify(|newest| newest.get_or_insert_default().hide(&slots));
+        // There may be no tab.
+        let _ = self.hides.send(ToPage::Hidden(slots).text());
+    }
+
+    /// Returns the slot after the newest line. Waits until the gateway follows the log.
+    pub(super) async fn end(&self) -> u64 {
+        let mut newest = self.newest.subscribe();
+        let newest = newest.wait_for(Option::is_some).await;
+        newest.ok().and_then(|newest| Some(newest.as_ref()?.next)).unwrap_or_default()
+    }
+
+    /// Returns the messages about the lines that are hidden from now on.
+    pub(super) fn hides(&self) -> broadcast::Receiver<Utf8Bytes> {
+        self.hides.subscribe()
+    }
+
+    /// Sends a page the lines from a slot on, or else the newest that fit into a size, and the
+    /// hides. One queue takes both, so no line follows its hide. Returns if a hide was missed.
+    pub(super) async fn send(
+        &self,
+        (mut shown, bytes_max): (Option<u64>, usize),
+        mut hides: broadcast::Receiver<Utf8Bytes>,
+        out: &Out,
+    ) {
+        let mut newest = self.newest.subscribe();
+        loop {
+            let news = newest.borrow_and_update().as_ref().and_then(|newest| {
+                newest.after(*shown.get_or_insert_with(|| newest.begin(bytes_max)))
+            });
+            if let Some((next, text)) = news {
+                shown = Some(next);
+                out.send_text(text).await;
+                newest.mark_changed();
+            }
+            tokio::select! {
+                biased;
+                hide = hides.recv() => match hide {
+                    Ok(text) => out.send_text(text).await,
+                    Err(_) => return,
+                },
+                _ = newest.changed() => {}
+            }
         }
     }
 }
@@ -141,15 +154,16 @@ pub(super) async fn read(
 mod tests {
     use super::*;
 
-    fn lines(slots: std::ops::Range<u64>) -> Vec<Line> {
-        slots.map(|slot| (slot, "ann".to_owned(), slot.to_string())).collect()
+    fn span(first: u64, next: u64, slots: impl IntoIterator<Item = u64>) -> Span {
+        let line = |slot| Line { slot, name: "ann".to_owned(), text: "hi".to_owned(), time: None };
+        Span { first, next, lines: slots.into_iter().map(line).collect() }
     }
 
     /// Returns the slots of the message: its range, and those of its lines.
     fn sent(newest: &Newest, shown: u64) -> Option<(u64, u64, Vec<u64>)> {
-        let (_, texts) = newest.after(Slot(shown))?;
-        let message: serde_json::Value = serde_json::from_str(&texts[0]).expect("JSON");
-        let (first, next, lines): (u64, u64, Vec<Line>) =
+        let (_, text) = newest.after(shown)?;
+        let message: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        let (first, next, lines): (u64, u64, Vec<(u64, String, String)>) =
             serde_json::from_value(message["lines"].clone()).expect("lines");
         Some((first, next, lines.into_iter().map(|(slot, ..)| slot).collect()))
     }
@@ -159,14 +173,25 @@ mod tests {
     #[test]
     fn a_page_gets_each_line_once() {
         let mut newest = Newest::default();
-        newest.add((Slot(0), Slot(3)), lines(0..3), 4);
+        newest.add(span(0, 3, 0..3), 4);
         assert_eq!(sent(&newest, 0), Some((0, 3, vec![0, 1, 2])));
         assert_eq!(sent(&newest, 3), None);
-        newest.add((Slot(3), Slot(6)), lines(3..6), 4);
+        newest.add(span(3, 6, 3..6), 4);
         assert_eq!(sent(&newest, 3), Some((3, 6, vec![3, 4, 5])));
         assert_eq!(sent(&newest, 5), Some((5, 6, vec![5])), "not the message of another tab");
         assert_eq!(sent(&newest, 1), Some((2, 6, vec![2, 3, 4, 5])), "slot 1 is not kept");
-        newest.add((Slot(9), Slot(10)), lines(9..10), 4);
+        newest.add(span(9, 10, 9..10), 4);
         assert_eq!(sent(&newest, 6), Some((9, 10, vec![9])));
+    }
+
+    /// Fails if slots count in place of lines, or if an encoded message outlives a hide.
+    #[test]
+    fn lines_count_and_a_hidden_one_leaves_the_cache() {
+        let mut newest = Newest::default();
+        newest.add(span(0, 9000, [1, 4000]), 4);
+        assert_eq!((newest.begin(usize::MAX), newest.begin(1)), (0, 2));
+        assert_eq!(sent(&newest, 0), Some((0, 9000, vec![1, 4000])));
+        newest.hide(&[4000]);
+        assert_eq!(sent(&newest, 0), Some((0, 9000, vec![1])));
     }
 }

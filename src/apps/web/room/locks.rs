@@ -8,7 +8,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::board::Board;
-use super::frames::{HeldLock, Silent, shown};
+use super::frames::{HeldLock, Silent};
+use super::text::shown;
 use crate::cluster::Cluster;
 use crate::services::lock::client::{LockClient, Terms};
 use crate::services::lock::{Answer, Question};

@@ -3,70 +3,76 @@
 //! A gateway serves pages, and talks to the nodes as a client. It keeps nothing: a page owns its
 //! session, and goes on at another gateway when this one ends.
 //!
-//! The parts: `tab` is the task of an open tab. `session` connects it with the room, and `voter`
-//! with the poll service. `lines`, `nodes`, `polls`, `people` and `locks` ask the clusters once for
-//! all tabs, and `board` encodes once what they find. `asker` is the client that asks the room.
-//! `frames` has the messages between page and gateway.
-//!
-//! A tab costs the nodes nothing while its person only reads: it connects with its first line.
+//! | modules | job |
+//! |---|---|
+//! | `frames`, `text`, `files` | the messages between page and gateway, people's text, the page |
+//! | `entry` | admits pages and moderators |
+//! | `tab`, `socket` | the task of an open tab, and its connection |
+//! | `session`, `person`, `voter`, `history` | a tab's lines, actions, votes and questions |
+//! | `feed`, `lines`, `nodes`, `polls`, `people`, `locks` | ask the clusters once for all tabs |
+//! | `asker`, `board` | the client that asks the room; a value that is encoded once for all tabs |
+//! | `log_id` | notices that the log is another one |
 
 mod asker;
 mod board;
+mod entry;
+mod feed;
+mod files;
 mod frames;
+mod history;
 mod lines;
 mod locks;
+mod log_id;
 mod nodes;
 mod people;
+mod person;
 mod polls;
 mod session;
+mod socket;
 mod tab;
+mod text;
 mod voter;
 
 use std::io;
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use axum::http::uri::Authority;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::guard::Guard;
-use super::site::{self, File};
+use super::site;
 use crate::cluster::Cluster;
 use crate::net::dns::limit_unsent;
+use crate::services::all::client::RoomClient;
 use asker::Asker;
 use board::Board;
-use frames::{HeldLock, People, Silent, ToPage, VERSION};
-use lines::Newest;
+use entry::Entry;
+pub(crate) use entry::{Rules, Secret};
+use frames::{Greeting, HeldLock, People, Silent, ToPage, VERSION};
+use lines::Lines;
 use nodes::Nodes;
 use people::Here;
 use polls::Polls;
 
 /// The maximum number of bytes that wait unsent in the socket of a tab. On a slow link, each answer
 /// waits behind them.
-const UNSENT_BYTES_MAX: u32 = 32 << 10;
+const UNSENT_BYTES_MAX: u32 = 16 << 10;
 
-const HTML: &str = "text/html; charset=utf-8";
-const STYLE: &str = "text/css; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
+/// The maximum size of a tab's write buffer, and so of a message to it.
+const BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// The page and its parts.
-const FILES: [File; 8] = [
-    File { path: "/", kind: HTML, text: include_str!("../page/room.html") },
-    File {
-        path: "/room.css",
-        kind: STYLE,
-        text: concat!(include_str!("../page/shared.css"), include_str!("../page/room.css")),
-    },
-    File { path: "/room.js", kind: SCRIPT, text: include_str!("../page/room.js") },
-    File { path: "/session.js", kind: SCRIPT, text: include_str!("../page/session.js") },
-    File { path: "/link.js", kind: SCRIPT, text: include_str!("../page/link.js") },
-    File { path: "/log.js", kind: SCRIPT, text: include_str!("../page/log.js") },
-    File { path: "/panels.js", kind: SCRIPT, text: include_str!("../page/panels.js") },
-    File { path: "/texts.js", kind: SCRIPT, text: include_str!("../page/texts.js") },
-];
+/// The maximum number of searches that the nodes work on for this gateway at a time.
+const SEARCHES_MAX: usize = 2;
 
-/// The clusters behind a page. Without polls or locks, the page does not show them.
+const NOT_FOUND: &str = "The room has no such page. If a proxy shows the room under a path, it \
+    must remove that path. In nginx, end the address of proxy_pass with a slash.\n";
+
+/// The clusters behind a page. Without polls or locks, the page does not show them. A chat cluster
+/// that runs all services provides both.
 #[derive(Clone, Debug)]
 pub struct Clusters {
     /// The chat room.
@@ -77,75 +83,100 @@ pub struct Clusters {
     pub locks: Option<Cluster>,
 }
 
-/// The state that all tabs share.
-#[derive(Debug)]
+/// The operator's settings of a gateway.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Settings {
+    /// The names under which browsers may open the page.
+    pub(crate) hosts: Vec<String>,
+    /// The other gateways, each as `HOST:PORT` or as the URL of its page.
+    pub(crate) others: Vec<String>,
+    pub(crate) rules: Rules,
+}
+
+/// The state that all tabs share. It belongs to one log, and is replaced with it.
 struct Hub {
     clusters: Clusters,
     others: Vec<String>,
+    entry: Arc<Entry>,
     asker: Asker,
+    /// The session of all tabs with the room of an `all` cluster.
+    room: Option<RoomClient>,
+    searches: Semaphore,
     /// Notified when a tab has sent a line.
     said: Arc<Notify>,
     nodes: Nodes,
-    lines: watch::Receiver<Option<Newest>>,
-    polls: watch::Receiver<Arc<Polls>>,
-    /// Notified when the polls may have changed.
-    polls_news: Arc<Notify>,
+    lines: Lines,
+    polls: Arc<Polls>,
     people: watch::Receiver<Board<People>>,
     here: Arc<Here>,
     locks: watch::Receiver<Board<Vec<HeldLock>>>,
     silent: watch::Receiver<Board<Silent>>,
+    /// The tasks that ask the clusters. They end when the hub is dropped.
+    _tasks: JoinSet<()>,
 }
 
 impl Hub {
-    fn open(clusters: Clusters, others: &[Authority]) -> Hub {
-        let (publish_polls, polls) = watch::channel(Arc::default());
+    fn open(mut clusters: Clusters, others: Vec<String>, entry: Arc<Entry>) -> Hub {
+        let (chat, mut tasks) = (clusters.chat.clone(), JoinSet::new());
+        let room = chat.runs_all().then(|| RoomClient::open(&chat));
+        if room.is_some() {
+            (clusters.polls, clusters.locks) = (Some(chat.clone()), Some(chat.clone()));
+        }
         let (publish_people, people) = watch::channel(Board::default());
         let (publish_locks, locks) = watch::channel(Board::default());
         let (publish_silent, silent) = watch::channel(Board::default());
-        let publish_silent = Arc::new(publish_silent);
-        let (publish_people, polls_news) = (Arc::new(publish_people), Arc::new(Notify::new()));
+        let (publish_people, publish_silent) = (Arc::new(publish_people), Arc::new(publish_silent));
         let here = Here::new(Arc::clone(&publish_people));
-        if let Some(cluster) = clusters.polls.clone() {
-            let news = Arc::clone(&polls_news);
-            let publish_silent = Arc::clone(&publish_silent);
-            let watching =
-                polls::watch(cluster, publish_polls, publish_people, publish_silent, news);
-            tokio::spawn(watching);
-        }
+        let polls = Arc::new(Polls::new(clusters.polls.as_ref(), room.clone()));
+        tasks.spawn(Arc::clone(&polls).watch(publish_people, Arc::clone(&publish_silent)));
         if let Some(cluster) = clusters.locks.clone() {
-            tokio::spawn(locks::watch(cluster, publish_locks, publish_silent));
+            tasks.spawn(locks::watch(cluster, publish_locks, publish_silent));
         }
-        let (asker, said) = (Asker::open(&clusters.chat), Arc::new(Notify::new()));
-        let nodes = Nodes::watch(&clusters.chat, &asker);
-        let (publish_lines, lines) = watch::channel(None);
-        let room = (clusters.chat.clone(), asker.clone(), nodes.clone());
-        tokio::spawn(lines::read(room, Arc::clone(&said), publish_lines));
-        let others = others.iter().map(ToString::to_string).collect();
+        let (asker, said, lines) = (Asker::open(&chat), Arc::new(Notify::new()), Lines::new());
+        let nodes = Nodes::watch(&chat, &asker, &mut tasks);
+        if room.is_some() {
+            tasks.spawn(feed::of_room(
+                (chat, nodes.clone()),
+                Arc::clone(&polls.news),
+                lines.clone(),
+            ));
+        } else {
+            let sources = (chat, asker.clone(), nodes.clone());
+            tasks.spawn(feed::of_chat(sources, Arc::clone(&said), lines.clone()));
+        }
         Hub {
             clusters,
             others,
+            entry,
             asker,
+            room,
+            searches: Semaphore::new(SEARCHES_MAX),
             said,
             nodes,
             lines,
             polls,
-            polls_news,
             people,
             here,
             locks,
             silent,
+            _tasks: tasks,
         }
     }
 
-    /// Returns the first message to each page.
+    /// Returns the first message to each admitted page.
     fn greeting(&self) -> ToPage {
-        ToPage::Room {
-            name: self.clusters.chat.name.clone(),
+        ToPage::Room(Greeting {
+            name: self.clusters.chat.short_name().to_owned(),
             page: VERSION,
             polls: self.clusters.polls.is_some(),
             locks: self.clusters.locks.is_some(),
             others: self.others.clone(),
-        }
+            all: self.room.is_some(),
+            moderation: self.entry.rules.moderator.is_some(),
+            login: self.entry.rules.user_header.is_some(),
+            log: self.nodes.log.borrow().text(),
+            pass: self.entry.pass(),
+        })
     }
 }
 
@@ -154,7 +185,7 @@ impl Hub {
 ///
 /// # Errors
 ///
-/// If the operating system refuses the listener.
+/// None at present: a connection that cannot be accepted is logged.
 pub async fn serve(
     listener: TcpListener,
     clusters: Clusters,
@@ -162,10 +193,38 @@ pub async fn serve(
     others: &[Authority],
     ending: CancellationToken,
 ) -> io::Result<()> {
+    let others = others.iter().map(ToString::to_string).collect();
+    let settings = Settings { hosts: hosts.to_vec(), others, rules: Rules::default() };
+    serve_with(listener, clusters, settings, ending).await;
+    Ok(())
+}
+
+/// Like [`serve`], with all settings.
+pub(crate) async fn serve_with(
+    listener: TcpListener,
+    clusters: Clusters,
+    Settings { hosts, others, rules }: Settings,
+    ending: CancellationToken,
+) {
     // Accepted connections inherit the limit.
     limit_unsent(&listener, UNSENT_BYTES_MAX);
-    let hub = Arc::new(Hub::open(clusters, others));
-    let guard = Guard::new(hosts, others);
-    let on_tab = move |tab| tab::run(Arc::clone(&hub), tab);
-    site::serve(listener, guard, site::files(&FILES), ending, on_tab).await
+    let is_private = rules.join_code.is_some() || rules.user_header.is_some();
+    let guard = Guard::for_gateways(&hosts, &others, is_private);
+    let entry = Arc::new(Entry::new(rules));
+    let open = || Arc::new(Hub::open(clusters.clone(), others.clone(), Arc::clone(&entry)));
+    let (publish, hub) = watch::channel(open());
+    let following = async {
+        loop {
+            let nodes = publish.borrow().nodes.clone();
+            nodes.until_log(|log| log.is_replaced).await;
+            tracing::warn!("the nodes have a new log under the same name: all pages start afresh");
+            publish.send_replace(open());
+        }
+    };
+    let routes = site::files(files::FILES).fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND));
+    let on_tab = move |tab, headers| tab::run(Arc::clone(&hub.borrow()), tab, headers);
+    tokio::select! {
+        () = site::serve_tabs(listener, guard, routes, ending, BUFFER_BYTES_MAX, on_tab) => {}
+        () = following => {}
+    }
 }

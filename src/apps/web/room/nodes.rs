@@ -11,10 +11,12 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::asker::Asker;
 use super::board::Board;
+use super::log_id::LogId;
 use crate::client::{self, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{NodeId, Slot};
@@ -49,6 +51,8 @@ pub(super) struct State {
     waiting_since: Option<u64>,
     /// The last change of the leader.
     change: Option<Change>,
+    /// The reason why the nodes refuse the gateway, with the remedy.
+    trouble: Option<String>,
 }
 
 /// A change of the leader.
@@ -69,17 +73,34 @@ pub(super) struct Nodes {
     pub(super) state: watch::Receiver<Board<State>>,
     /// The first slot that no node has applied.
     end: watch::Receiver<Option<Slot>>,
+    pub(super) log: watch::Receiver<LogId>,
 }
 
 impl Nodes {
     /// Watches the nodes from now on.
-    pub(super) fn watch(cluster: &Cluster, asker: &Asker) -> Nodes {
+    pub(super) fn watch(cluster: &Cluster, asker: &Asker, tasks: &mut JoinSet<()>) -> Nodes {
         let (publish, state) = watch::channel(Board::default());
         let (publish_end, end) = watch::channel(None);
         let publish = Arc::new(publish);
-        tokio::spawn(count(cluster.clone(), Arc::clone(&publish), publish_end));
-        tokio::spawn(listen(cluster.clone(), asker.clone(), publish));
-        Nodes { state, end }
+        let (publish_log, log) = watch::channel(LogId::new(cluster));
+        let room = (cluster.clone(), asker.clone());
+        tasks.spawn(count(room, Arc::clone(&publish), publish_end, publish_log));
+        tasks.spawn(listen(cluster.clone(), asker.clone(), publish));
+        Nodes { state, end, log }
+    }
+
+    /// Waits until the nodes have been counted once, but not for long.
+    pub(super) async fn counted(&self) {
+        let mut state = self.state.clone();
+        let _ = timeout(PATIENCE * 3 / 2, state.wait_for(|state| !state.nodes.is_empty())).await;
+    }
+
+    /// Waits until the id of the log meets a condition.
+    pub(super) async fn until_log(&self, condition: impl FnMut(&LogId) -> bool) {
+        let has_ended = self.log.clone().wait_for(condition).await.is_err();
+        if has_ended {
+            std::future::pending().await
+        }
     }
 
     /// Returns the end of the log, or a slot shortly before it. Waits until a node runs.
@@ -121,9 +142,10 @@ impl Nodes {
 }
 
 async fn count(
-    cluster: Cluster,
+    (cluster, asker): (Cluster, Asker),
     publish: Arc<watch::Sender<Board<State>>>,
     publish_end: watch::Sender<Option<Slot>>,
+    publish_log: watch::Sender<LogId>,
 ) {
     let mut probes = BTreeMap::new();
     loop {
@@ -139,8 +161,21 @@ async fn count(
         if end.is_some() {
             publish_end.send_replace(end);
         }
-        publish
-            .send_if_modified(|state| state.set(State { nodes, running, ..State::clone(state) }));
+        for status in statuses() {
+            publish_log.send_if_modified(|log| log.learn(status));
+        }
+        let trouble = asker.refusal().filter(|_| running.is_empty()).map(|cause| {
+            format!(
+                "The nodes refuse the gateway: {cause}. Start `web` again with the cluster's \
+                 present file and certificate."
+            )
+        });
+        if let Some(trouble) = trouble.as_ref().filter(|_| publish.borrow().trouble.is_none()) {
+            tracing::warn!("{trouble}");
+        }
+        publish.send_if_modified(|state| {
+            state.set(State { nodes, running, trouble, ..State::clone(state) })
+        });
         probes = answers.into_iter().flatten().map(|(probe, it)| (it.node, probe)).collect();
         sleep(COUNT).await;
     }
@@ -199,11 +234,10 @@ async fn listen(cluster: Cluster, asker: Asker, publish: Arc<watch::Sender<Board
         leader = leads;
         publish.send_if_modified(|state| {
             state.set(State {
-                nodes: state.nodes.clone(),
-                running: state.running.clone(),
                 leader: leads.map(|node| node.0),
                 waiting_since: None,
                 change: change.or_else(|| state.change.clone()),
+                ..State::clone(state)
             })
         });
     }

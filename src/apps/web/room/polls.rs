@@ -1,6 +1,11 @@
 //! The polls and the people who are joined, for all tabs together.
+//!
+//! There are two kinds of polls. Those of the poll service ask the names that are joined when they
+//! open. Those of the room, on `all` clusters, take latecomers. Each kind counts its ids from 1, so
+//! on `all` clusters pages see the ids of the poll service with an offset.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,111 +13,277 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::board::Board;
-use super::frames::{OpenPoll, PastPoll, People, Silent, ToPage, shown};
+use super::frames::{OpenPoll, PastPoll, People, Silent, ToPage};
 use super::nodes::now_ms;
 use super::people;
+use super::person::Person;
+use super::text::shown;
 use crate::cluster::Cluster;
-use crate::services::poll::client::{Error, PollClient, Terms};
-use crate::services::poll::{Poll, PollId, Tally};
+use crate::services::all::client::RoomClient;
+use crate::services::all::{self, Query};
+use crate::services::poll::client::{PollClient, Terms};
+use crate::services::poll::{Poll, PollId, Row, Tally};
 
 /// The shortest and the longest time between two questions.
 const LOOK: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
 
-/// The number of closed polls that pages show.
+/// The number of closed polls of each kind that pages show without asking.
 const PAST: usize = 3;
 
-/// The open polls, and the last closed ones.
+/// The number of polls of the poll service in one page of results.
+const RESULTS: u64 = 20;
+
+/// The offset of the poll service's ids on `all` clusters.
+const SERVICE_IDS: u64 = 1 << 40;
+
+/// The time limit for the room's answers.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+pub(super) const LATE: &str = "This poll asks only those who were here when it began.";
+
+/// A vote in the poll service: the poll, the name, and the hash that identifies the browser.
+pub(super) type Ballot = (PollId, Bytes, [u8; 32]);
+
+/// The state of the polls at one time.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Polls {
+pub(super) struct Snapshot {
     open: Vec<Poll>,
+    open_in_room: Vec<all::Poll>,
     past: Vec<PastPoll>,
+    /// The newest poll of the poll service.
+    last: PollId,
+    /// The number of people, if a poll of the room is open.
+    present: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Polls {
+    /// A session that only asks; `None` without a poll service.
+    client: Option<PollClient>,
+    room: Option<RoomClient>,
+    pub(super) snapshot: watch::Sender<Snapshot>,
+    /// The names that are joined; `None` until the service has answered.
+    pub(super) joined: watch::Sender<Option<BTreeSet<Bytes>>>,
+    /// Notified when the polls may have changed.
+    pub(super) news: Arc<Notify>,
+    /// The votes in open polls that came through this gateway. Anybody can join under any name in
+    /// the poll service, so an answer is shown only to the browser that gave it.
+    ballots: Mutex<BTreeSet<Ballot>>,
 }
 
 impl Polls {
-    /// Returns the polls as this person sees them.
-    pub(super) fn frame(&self, name: &str) -> ToPage {
-        let now = now_ms();
-        let open = self.open.iter().map(|poll| {
-            let own = poll.answers.get(name.as_bytes());
+    pub(super) fn new(cluster: Option<&Cluster>, room: Option<RoomClient>) -> Polls {
+        let terms = Terms { ttl: Duration::ZERO, ..Terms::default() };
+        Polls {
+            client: cluster.map(|cluster| PollClient::open(cluster, terms)),
+            room,
+            snapshot: watch::Sender::default(),
+            joined: watch::Sender::default(),
+            news: Arc::default(),
+            ballots: Mutex::default(),
+        }
+    }
+
+    pub(super) fn ballots(&self) -> MutexGuard<'_, BTreeSet<Ballot>> {
+        self.ballots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn offset(&self) -> u64 {
+        if self.room.is_some() { SERVICE_IDS } else { 0 }
+    }
+
+    /// Returns the poll of the poll service that pages know by this id, if there can be one.
+    pub(super) fn in_service(&self, id: u64) -> Option<PollId> {
+        id.checked_sub(self.offset()).map(PollId)
+    }
+
+    /// Returns the open and the last closed polls as this person sees them.
+    pub(super) fn seen_by(&self, person: &Person) -> (Vec<OpenPoll>, Vec<PastPoll>) {
+        let (snapshot, now) = (self.snapshot.borrow(), now_ms());
+        let name = Bytes::from(person.name.clone().unwrap_or_default());
+        let nameless = name.is_empty().then_some("Choose a name to vote.");
+        let of_room = snapshot.open_in_room.iter().map(|poll| {
+            let choice = person.votes.get(&poll.id).copied();
             OpenPoll {
                 id: poll.id.0,
+                question: shown(poll.question.as_bytes()),
+                choices: choices(poll),
+                asker: Some(shown(&poll.asker)),
+                latecomers: true,
+                asked: snapshot.present.max(poll.voted),
+                voted: poll.voted,
+                left: poll.closes_ms.map(|closes| closes.saturating_sub(now)),
+                mine: nameless.is_none(),
+                why: nameless,
+                answered: choice.is_some(),
+                choice,
+                answer: choice.filter(|_| poll.choices.is_empty()).map(|choice| choice == 0),
+                closable: person.is_moderator || poll.claim.is_some() && poll.claim == person.claim,
+            }
+        });
+        let of_service = snapshot.open.iter().map(|poll| {
+            let own = poll.answers.get(&name);
+            let is_own = self.ballots().contains(&(poll.id, name.clone(), person.browser));
+            let answer = own.copied().flatten().filter(|_| is_own);
+            OpenPoll {
+                id: poll.id.0 + self.offset(),
                 question: shown(&poll.question),
                 asked: poll.asked(),
                 voted: poll.voted(),
                 left: poll.closes_ms.map(|closes| closes.saturating_sub(now)),
                 mine: own.is_some(),
-                answer: own.copied().flatten(),
+                why: own.is_none().then_some(LATE),
+                answered: own.is_some_and(Option::is_some),
+                choice: answer.map(|yes| u8::from(!yes)),
+                answer,
+                closable: person.is_moderator,
+                ..OpenPoll::default()
             }
         });
-        ToPage::Polls { open: open.collect(), past: self.past.clone() }
+        (of_room.chain(of_service).collect(), snapshot.past.clone())
     }
-}
 
-/// Asks for polls and people once a second, and soon after each notification.
-pub(super) async fn watch(
-    cluster: Cluster,
-    publish: watch::Sender<Arc<Polls>>,
-    publish_people: Arc<watch::Sender<Board<People>>>,
-    publish_silent: Arc<watch::Sender<Board<Silent>>>,
-    news: Arc<Notify>,
-) {
-    // A session that only asks needs no lease.
-    let client = PollClient::open(&cluster, Terms { ttl: Duration::ZERO, ..Terms::default() });
-    let mut past = Past::default();
-    while !publish.is_closed() {
-        // Without an answer, the pages keep what they show, and report that it may be old.
-        let silent = match look(&client, &mut past).await {
-            Ok((polls, joined)) => {
-                let polls = Arc::new(polls);
-                publish.send_if_modified(|shown| {
-                    let is_news = *shown != polls;
-                    *shown = polls;
+    /// Asks for polls and people once a second, and soon after each notification.
+    pub(super) async fn watch(
+        self: Arc<Polls>,
+        publish_people: Arc<watch::Sender<Board<People>>>,
+        publish_silent: Arc<watch::Sender<Board<Silent>>>,
+    ) {
+        let Some(client) = &self.client else { return };
+        let mut past = Past::default();
+        loop {
+            // Without an answer, the pages keep what they show, and report that it may be old.
+            let seen = self.look(client, &mut past).await;
+            publish_silent.send_if_modified(|it| it.set(Silent { polls: seen.is_none(), ..**it }));
+            if let Some((snapshot, joined)) = seen {
+                self.ballots().retain(|(poll, ..)| *poll > past.up_to);
+                self.snapshot.send_if_modified(|shown| {
+                    let is_news = *shown != snapshot;
+                    *shown = snapshot;
                     is_news
                 });
                 people::publish(&publish_people, joined.iter().map(|name| shown(name)));
-                false
+                self.joined.send_replace(Some(joined));
             }
-            Err(_) => true,
-        };
-        publish_silent.send_if_modified(|it| it.set(Silent { polls: silent, ..**it }));
-        sleep(LOOK.0).await;
-        let _ = timeout(LOOK.1, news.notified()).await;
+            sleep(LOOK.0).await;
+            let _ = timeout(LOOK.1, self.news.notified()).await;
+        }
+    }
+
+    async fn look(
+        &self,
+        client: &PollClient,
+        past: &mut Past,
+    ) -> Option<(Snapshot, BTreeSet<Bytes>)> {
+        let (mut seen, mut closed) =
+            (Snapshot { last: past.up_to, ..Snapshot::default() }, Vec::new());
+        let mut after = Some(past.up_to);
+        while let Some(from) = after {
+            let (rows, next) = client.list(from).await.ok()?;
+            for row in rows {
+                seen.last = row.poll;
+                let Some(result) = self.service_result(&row) else {
+                    seen.open.extend(client.show(row.poll).await.ok()?);
+                    continue;
+                };
+                closed.push(result);
+                if seen.open.is_empty() {
+                    past.up_to = row.poll;
+                    past.last.append(&mut closed);
+                    past.last.drain(..past.last.len().saturating_sub(PAST));
+                }
+            }
+            after = next;
+        }
+        let joined = client.joined().await.ok()?;
+        seen.open_in_room = self.of_room(&Query::OpenPolls).await?;
+        if !seen.open_in_room.is_empty() {
+            seen.present = joined.len() as u64;
+        }
+        let newest = self.of_room(&Query::Polls { before: None }).await?;
+        seen.past = newest.iter().filter_map(room_result).collect();
+        seen.past.sort_by_key(|poll| std::cmp::Reverse(poll.closed));
+        seen.past.truncate(PAST);
+        seen.past.extend(past.last.iter().cloned().chain(closed).rev().take(PAST));
+        Some((seen, joined.into_iter().map(|(name, _)| name).collect()))
+    }
+
+    async fn of_room(&self, query: &Query) -> Option<Vec<all::Poll>> {
+        let Some(room) = &self.room else { return Some(Vec::new()) };
+        room.0.within(PATIENCE, room.polls(query)).await?.ok()
+    }
+
+    /// Returns a page of results: first those of the room, then those of the poll service.
+    pub(super) async fn results(&self, before: Option<u64>) -> ToPage {
+        match self.page(before).await {
+            Some((past, next)) => ToPage::Results { before, past, next },
+            None => ToPage::Sorry("The polls do not answer. Try again later.".to_owned()),
+        }
+    }
+
+    async fn page(&self, before: Option<u64>) -> Option<(Vec<PastPoll>, Option<u64>)> {
+        let Some(client) = &self.client else { return Some((Vec::new(), None)) };
+        let end = self.snapshot.borrow().last.0 + 1;
+        if self.room.is_some() && before.is_none_or(|before| before < SERVICE_IDS) {
+            let polls = self.of_room(&Query::Polls { before: before.map(PollId) }).await?;
+            let next = polls.last().map(|poll| poll.id.0).filter(|id| *id > 1);
+            let next = next.or((end > 1).then_some(end + SERVICE_IDS));
+            return Some((polls.iter().filter_map(room_result).collect(), next));
+        }
+        let before = before.map_or(end, |before| before - self.offset());
+        let first = before.saturating_sub(RESULTS).max(1);
+        let (mut past, mut after) = (Vec::new(), Some(PollId(first - 1)));
+        while let Some(from) = after.filter(|after| after.0 + 1 < before) {
+            let (rows, next) = client.list(from).await.ok()?;
+            let rows = rows.iter().filter(|row| row.poll.0 < before);
+            past.extend(rows.filter_map(|row| self.service_result(row)));
+            after = next;
+        }
+        past.reverse();
+        Some((past, (first > 1).then(|| first + self.offset())))
+    }
+
+    fn service_result(&self, row: &Row) -> Option<PastPoll> {
+        let Tally { poll, yes, no, abstained } = row.tally?;
+        let (id, question, counts) = (poll.0 + self.offset(), shown(&row.question), vec![yes, no]);
+        Some(PastPoll { id, question, counts, yes, no, abstained, ..PastPoll::default() })
+    }
+
+    /// Closes a poll of the poll service.
+    pub(super) async fn close(&self, poll: PollId) -> Result<(), String> {
+        let client = self.client.as_ref().ok_or("This room has no polls.")?;
+        let unanswered = |_| "The polls do not answer. Try again later.";
+        client.close(poll).await.map_err(unanswered)?.ok_or("No poll has this number.")?;
+        self.news.notify_one();
+        Ok(())
     }
 }
 
-/// The closed polls before the first open one.
+/// The closed polls of the poll service before the first open one.
 #[derive(Default)]
 struct Past {
     last: Vec<PastPoll>,
     up_to: PollId,
 }
 
-async fn look(client: &PollClient, past: &mut Past) -> Result<(Polls, Vec<Bytes>), Error> {
-    let (mut open, mut closed) = (Vec::new(), Vec::new());
-    let mut after = Some(past.up_to);
-    while let Some(from) = after {
-        let (rows, next) = client.list(from).await?;
-        for row in rows {
-            match row.tally {
-                Some(tally) => {
-                    closed.push(result(&row.question, &tally));
-                    if open.is_empty() {
-                        past.up_to = row.poll;
-                        past.last.append(&mut closed);
-                        past.last.drain(..past.last.len().saturating_sub(PAST));
-                    }
-                }
-                None => open.extend(client.show(row.poll).await?),
-            }
-        }
-        after = next;
-    }
-    let joined = client.joined().await?.into_iter().map(|(name, _)| name).collect();
-    let past = past.last.iter().cloned().chain(closed).rev().take(PAST).collect();
-    Ok((Polls { open, past }, joined))
+fn choices(poll: &all::Poll) -> Vec<String> {
+    poll.choices.iter().map(|choice| shown(choice.as_bytes())).collect()
 }
 
-fn result(question: &[u8], tally: &Tally) -> PastPoll {
-    let Tally { poll, yes, no, abstained } = *tally;
-    PastPoll { id: poll.0, question: shown(question), yes, no, abstained }
+fn room_result(poll: &all::Poll) -> Option<PastPoll> {
+    let outcome = poll.outcome.as_ref()?;
+    let (yes, no) = match outcome.counts[..] {
+        [yes, no] if poll.choices.is_empty() => (yes, no),
+        _ => (0, 0),
+    };
+    Some(PastPoll {
+        id: poll.id.0,
+        question: shown(poll.question.as_bytes()),
+        choices: choices(poll),
+        counts: outcome.counts.clone(),
+        closed: Some(outcome.closed_ms),
+        yes,
+        no,
+        abstained: 0,
+    })
 }

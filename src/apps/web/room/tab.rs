@@ -6,322 +6,400 @@
 //! The tab connects to the nodes with its first line. When the person has written nothing for a
 //! while, the page begins a new session, and the tab disconnects. So nodes send nothing to readers.
 
-use std::collections::VecDeque;
+use std::future::pending;
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use axum::extract::ws::{Message as Frame, Utf8Bytes, WebSocket};
+use axum::extract::ws::Utf8Bytes;
+use axum::http::HeaderMap;
 use bytes::Bytes;
-use futures_util::stream::{SplitSink, SplitStream};
-use futures_util::{SinkExt, StreamExt};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, interval, sleep_until, timeout};
+use tokio::time::{Instant, interval, timeout};
 
 use super::Hub;
-use super::asker::Asker;
-use super::frames::{self, FromPage, Hello, ToPage, VERSION};
-use super::lines::SLOTS;
-use super::people::Place;
+use super::entry::{Secret, Visitor};
+use super::frames::{Action, FromPage, Hello, ToPage, VERSION};
+use super::history::{self, Question};
+use super::log_id::LogId;
+use super::person::{Agent, Person, Request, proof, sentence};
 use super::session::Session;
-use super::voter::{Order, Voter};
+use super::socket::{self, ALIVE, ActionId, BEAT, End, Incoming, Out, Outgoing, SILENCE, throttle};
+use super::text::{check_line, check_name};
+use super::voter::Voter;
 use crate::apps::web::site;
-use crate::client::Ticket;
+use crate::client::{self, Ticket};
+use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
+use crate::services::all::{Actor, Command, Refusal};
 use crate::services::chat::Message;
-use crate::services::poll::PollId;
 
-/// The maximum number of lines that a tab may send within a period. The next ones wait in the page.
-const LINES_MAX: (usize, Duration) = (20, Duration::from_secs(5));
+/// The rate of a tab's lines. Further ones wait in the page.
+const LINES_MAX: (u32, Duration) = (20, Duration::from_secs(5));
 
-/// A sign of life, as JSON.
-const ALIVE: &str = "\"alive\"";
-
-/// The time between two signs of life.
-const BEAT: Duration = Duration::from_secs(2);
-
-/// The time without a sign of life after which a tab is gone.
-const SILENCE: Duration = Duration::from_secs(10);
+/// The rate of all messages of a tab. Further ones wait, and the page is told why.
+const MESSAGES_MAX: (u32, Duration) = (100, Duration::from_secs(5));
 
 /// The maximum number of messages that wait for a slow page.
 const OUT_MAX: usize = 64;
 
-/// The number of bytes after which the gateway pings. The pongs show that the page is still there
-/// while many lines are under way on a slow link.
-const PING_BYTES: usize = 8 << 10;
+/// The maximum size of the lines that a new page begins with: two seconds at 128 kbit/s.
+const FIRST_BYTES_MAX: usize = 32 << 10;
 
 /// The highest number that a page can count to.
 const NUMBER_MAX: u64 = 1 << 53;
 
+const BAD_SESSION: &str = "The session of this page is not valid. Load the page again.";
+
 /// Serves a tab until it closes.
-pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab) {
-    let (mut sink, mut frames) = tab.socket.split();
-    let Some(FromPage::Hello(hello)) = next(&mut frames).await else { return };
-    let Some(session) = Session::new(&hello.session, hello.after) else { return };
-    let is_sound = [hello.after, hello.next].into_iter().flatten().all(|it| it <= NUMBER_MAX);
-    if !is_sound || !send(&mut sink, hub.greeting().text(), false).await || hello.page != VERSION {
-        return;
-    }
-    let mut voter = None;
-
-    let (out, outgoing) = mpsc::channel(OUT_MAX);
-    // Lines have a queue of their own, so that answers do not wait behind them.
-    let (lines, outgoing_lines) = mpsc::channel(1);
-    let (orders, mut ordered) = mpsc::channel(OUT_MAX);
-    let (tickets, answers) = mpsc::channel(OUT_MAX);
-    let (older, asked) = mpsc::channel(1);
-    let (name, named) = watch::channel(String::new());
-    let mut reader = Reader {
-        hub: &hub,
-        session,
-        recent: VecDeque::new(),
-        place: None,
-        name,
-        tickets,
-        older,
-        orders,
-    };
-    reader.on_name(&hello.name).await;
-    let voting = async {
-        // The reader orders nothing if there are no polls.
-        if let (Some(first), Some(polls)) = (ordered.recv().await, &hub.clusters.polls) {
-            let voter = voter.insert(Voter::new(polls, first));
-            voter.run(ordered, &out, &hub.polls_news).await;
-        }
-    };
-    let has_left = tokio::select! {
-        has_left = reader.read(&mut frames) => has_left,
-        () = write(&mut sink, outgoing, outgoing_lines) => false,
-        () = feed(&hub, &hello, &lines) => false,
-        () = answer(&hub, answers, &out) => false,
-        () = check_log(&hub, &hello, &out) => false,
-        () = look_back(&hub.asker, asked, &lines) => false,
-        () = send_updates(&hub, named, &out) => false,
-        () = voting => false,
-        () = tab.ending.cancelled() => false,
-    };
-    let Reader { session, place, .. } = reader;
-    drop(place);
-    let leaving = async {
-        if has_left {
-            session.leave().await;
-        }
-    };
-    let unjoining = async {
-        if let Some(voter) = voter {
-            voter.leave().await;
-        }
-    };
-    tokio::join!(leaving, unjoining);
-}
-
-/// Returns the next message of a page; `None` if the page is gone or makes no sense.
-async fn next(frames: &mut SplitStream<WebSocket>) -> Option<FromPage> {
-    loop {
-        match timeout(SILENCE, frames.next()).await.ok()??.ok()? {
-            Frame::Text(text) => return serde_json::from_str(&text).ok(),
-            Frame::Ping(_) | Frame::Pong(_) => (),
-            Frame::Binary(_) | Frame::Close(_) => return None,
-        }
-    }
-}
-
-/// Sends a message, after a ping if `pings`. Returns false if the page is gone.
-async fn send(sink: &mut SplitSink<WebSocket, Frame>, text: Utf8Bytes, pings: bool) -> bool {
-    let sending = async {
-        if pings {
-            // The browser answers by itself, which shows that it is still there.
-            sink.feed(Frame::Ping(Bytes::new())).await?;
-        }
-        sink.send(Frame::Text(text)).await
-    };
-    matches!(timeout(SILENCE, sending).await, Ok(Ok(())))
-}
-
-async fn write(
-    sink: &mut SplitSink<WebSocket, Frame>,
-    mut outgoing: mpsc::Receiver<Utf8Bytes>,
-    mut lines: mpsc::Receiver<Utf8Bytes>,
-) {
-    let mut since_ping = 0;
-    loop {
-        let text = tokio::select! {
-            Some(text) = outgoing.recv() => text,
-            Some(text) = lines.recv() => text,
-            else => return,
+pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab, headers: HeaderMap) {
+    let (mut outgoing, mut incoming) = socket::split(tab.socket);
+    let admitting = async {
+        let hello = timeout(SILENCE, incoming.next()).await.map_err(|_| End::Lost)??;
+        let FromPage::Hello(mut hello) = hello else {
+            return Err(End::sorry("The first message must be `hello`."));
         };
-        let pings = text == ALIVE || since_ping >= PING_BYTES;
-        since_ping = text.len() + if pings { 0 } else { since_ping };
-        if !send(sink, text, pings).await {
-            return;
+        let visitor = tokio::select! {
+            admitted = hub.entry.admit((tab.from.ip(), &headers), &hello) => {
+                admitted.map_err(|(why, text)| End::With(ToPage::Locked { why, text }.text()))?
+            }
+            end = outgoing.keep_alive() => return Err(end),
+        };
+        (hello.code, hello.secret) = (None, None);
+        hub.nodes.counted().await;
+        Ok((hello, visitor))
+    };
+    let end = match tab.ending.run_until_cancelled(admitting).await.unwrap_or(Err(End::Lost)) {
+        Ok((hello, visitor)) => {
+            drop(headers);
+            let page = Page { hub: &hub, hello: &hello, visitor: &visitor };
+            page.serve(&mut outgoing, &mut incoming, tab.ending.cancelled()).await
+        }
+        Err(end) => end,
+    };
+    if let End::With(last) = end {
+        outgoing.close_with(last, incoming).await;
+    }
+}
+
+/// An admitted page.
+#[derive(Clone, Copy)]
+struct Page<'a> {
+    hub: &'a Hub,
+    hello: &'a Hello,
+    visitor: &'a Visitor,
+}
+
+impl Page<'_> {
+    async fn serve(
+        self,
+        outgoing: &mut Outgoing,
+        incoming: &mut Incoming,
+        ending: impl Future<Output = ()>,
+    ) -> End {
+        let Page { hub, hello, visitor } = self;
+        let is_sound = [hello.after, hello.next].into_iter().flatten().all(|it| it <= NUMBER_MAX);
+        let session = Session::new(&hub.clusters.chat, &hello.session, hello.after);
+        let Some(session) = session.filter(|_| is_sound) else { return End::sorry(BAD_SESSION) };
+        let mut log = hub.nodes.log.clone();
+        log.mark_unchanged();
+        if outgoing.send(hub.greeting().text()).await.is_err() || hello.page != VERSION {
+            return End::Lost;
+        }
+
+        let (out, queued) = mpsc::channel(OUT_MAX);
+        // Lines have a queue of their own, so that answers do not wait behind them.
+        let (lines, queued_lines) = mpsc::channel(1);
+        let (out, lines) = (Out(out), Out(lines));
+        let (requests, requested) = mpsc::channel(OUT_MAX);
+        let (orders, ordered) = mpsc::channel(OUT_MAX);
+        let (tickets, answers) = mpsc::channel(OUT_MAX);
+        let (questions, asked) = mpsc::channel(4);
+        let browser = visitor.key.unwrap_or_else(|| Secret::of("session", &hello.session)).0;
+        let person = watch::Sender::new(Person { browser, ..Person::default() });
+        let agent = Agent::new((hub, visitor), &person, &out, orders);
+        let polls = hub.clusters.polls.as_ref();
+        let mut voter = polls.map(|cluster| Voter::new((cluster, &hub.polls), browser, &out));
+        let limit = RateLimit::new(LINES_MAX.0, LINES_MAX.1);
+        let mut reader = Reader {
+            page: self,
+            session,
+            lines: limit,
+            asked: (String::new(), Weak::new()),
+            out: &out,
+            tickets,
+            questions,
+            requests,
+        };
+        let working = async {
+            let voting = async {
+                match &mut voter {
+                    Some(voter) => voter.run(ordered).await,
+                    None => pending().await,
+                }
+            };
+            self.until_log_is_known().await;
+            tokio::select! {
+                () = self.send_lines(&lines) => {}
+                () = history::answer(hub, asked, &lines) => {}
+                () = agent.run((&hello.name, hello.elsewhere), requested) => {}
+                () = voting => {}
+            }
+        };
+        let end = tokio::select! {
+            end = reader.read(incoming) => end,
+            end = outgoing.send_all([queued, queued_lines]) => end,
+            end = self.answer_lines(answers, &out) => end,
+            () = self.until_log_differs() => End::anew(),
+            () = working => End::Lost,
+            () = self.send_updates(log, person.subscribe(), &out) => End::Lost,
+            () = ending => End::Lost,
+        };
+        let leaving = async {
+            if matches!(end, End::Left) {
+                reader.session.leave().await;
+            }
+        };
+        let unjoining = async {
+            if let Some(voter) = voter {
+                voter.leave().await;
+            }
+        };
+        tokio::join!(leaving, unjoining);
+        end
+    }
+
+    fn is_foreign(self, log: &LogId) -> bool {
+        log.is_replaced || self.hello.log.as_ref().is_some_and(|own| log.differs_from(own))
+    }
+
+    /// Waits until the log is known to be that of the page, if the page names one. Slots, polls and
+    /// numbers of lines mean something else in another log.
+    async fn until_log_is_known(self) {
+        if self.hello.log.is_some() {
+            self.hub.nodes.until_log(|log| log.text().is_some() && !self.is_foreign(log)).await;
+        }
+    }
+
+    async fn until_log_differs(self) {
+        let Page { hub, hello, .. } = self;
+        tokio::select! {
+            () = hub.nodes.until_log(|log| self.is_foreign(log)) => {}
+            () = hub.nodes.ends_before(&hub.asker, Slot(hello.next.unwrap_or(0))),
+                if hello.next.is_some() => {}
+        }
+    }
+
+    /// Sends the lines of the room and their hides. Returns if the page must connect again.
+    async fn send_lines(self, out: &Out) {
+        let Page { hub, hello, visitor } = self;
+        // A page of an earlier release expects a fixed number of lines.
+        let bytes_max = if visitor.key.is_some() { FIRST_BYTES_MAX } else { usize::MAX };
+        let hides = hub.lines.hides();
+        tokio::select! {
+            () = hub.lines.send((hello.next, bytes_max), hides, out) => {}
+            Some(()) = self.send_earlier_hides(out) => {}
+        }
+    }
+
+    /// Sends the hides that the page may have missed while it was not connected.
+    async fn send_earlier_hides(self, out: &Out) -> Option<()> {
+        let room = self.hub.room.as_ref()?;
+        let mut from = self.hello.first.or(self.hello.next.map(|_| 0))?;
+        // All later hides come through the gateway's feed.
+        self.hub.lines.end().await;
+        loop {
+            let Ok(slots) = room.hidden(Slot(from)).await else { return Some(()) };
+            from = slots.last()?.0 + 1;
+            out.send(&ToPage::Hidden(slots.iter().map(|slot| slot.0).collect())).await;
+        }
+    }
+
+    /// Reports the outcome of the page's own lines.
+    async fn answer_lines(self, mut lines: mpsc::Receiver<Submitted>, out: &Out) -> End {
+        while let Some((ticket, refusal)) = lines.recv().await {
+            let number = ticket.number;
+            let reply = match ticket.reply().await {
+                Ok(reply) => reply,
+                // The page has numbered its lines for another log.
+                Err(client::Error::UnknownSession) => return End::anew(),
+                Err(_) => break,
+            };
+            self.hub.said.notify_one();
+            let refused = reply.body.as_deref().and_then(Refusal::of_reply);
+            let Some(why) = refusal.or(refused.map(sentence)) else {
+                out.send(&ToPage::Taken(number, reply.body.map(|_| reply.slot.0))).await;
+                continue;
+            };
+            if self.visitor.key.is_none() {
+                out.send(&ToPage::Sorry(why.clone())).await;
+            }
+            out.send(&ToPage::Refused(number, why)).await;
+        }
+        End::Lost
+    }
+
+    /// Reports each change of the nodes, polls, people and locks, and sends signs of life.
+    async fn send_updates(
+        self,
+        mut log: watch::Receiver<LogId>,
+        mut person: watch::Receiver<Person>,
+        out: &Out,
+    ) {
+        let hub = self.hub;
+        let (mut state, mut polls) = (hub.nodes.state.clone(), hub.polls.snapshot.subscribe());
+        let (mut people, mut locks) = (hub.people.clone(), hub.locks.clone());
+        let mut silent = hub.silent.clone();
+        state.mark_changed();
+        polls.mark_changed();
+        people.mark_changed();
+        locks.mark_changed();
+        silent.mark_changed();
+        let (mut beat, mut explained) = (interval(BEAT), 0);
+        loop {
+            let news = tokio::select! {
+                Ok(()) = log.changed() => Some(hub.greeting().text()),
+                Ok(()) = state.changed() => Some(state.borrow_and_update().text(ToPage::State)),
+                Ok(()) = people.changed() => Some(people.borrow_and_update().text(ToPage::People)),
+                Ok(()) = locks.changed() => Some(locks.borrow_and_update().text(ToPage::Locks)),
+                Ok(()) = silent.changed() => Some(silent.borrow_and_update().text(ToPage::Silent)),
+                _ = beat.tick() => Some(Utf8Bytes::from_static(ALIVE)),
+                Ok(()) = polls.changed() => None,
+                Ok(()) = person.changed() => None,
+            };
+            if let Some(news) = news {
+                out.send_text(news).await;
+                continue;
+            }
+            let person = person.borrow_and_update().clone();
+            let (open, past) = hub.polls.seen_by(&person);
+            // A page of an earlier release does not show why a poll has no buttons.
+            let late = open.iter().rev().find(|poll| !poll.mine && poll.id > explained);
+            let late = late.filter(|_| self.visitor.key.is_none() && person.name.is_some());
+            if let Some((id, why)) = late.and_then(|poll| Some((poll.id, poll.why?))) {
+                explained = id;
+                out.send(&ToPage::Sorry(why.to_owned())).await;
+            }
+            out.send(&ToPage::Polls { open, past }).await;
         }
     }
 }
 
-/// Reads the messages of a page.
+/// A submitted line, with the reason if the gateway has refused it.
+type Submitted = (Ticket, Option<String>);
+
+/// Reads the messages of a page, and passes them on.
 struct Reader<'a> {
-    hub: &'a Hub,
+    page: Page<'a>,
     session: Session,
-    /// The times of the last lines.
-    recent: VecDeque<Instant>,
-    place: Option<Place>,
-    name: watch::Sender<String>,
-    tickets: mpsc::Sender<Ticket>,
-    older: mpsc::Sender<u64>,
-    orders: mpsc::Sender<Order>,
+    lines: RateLimit,
+    /// The last poll that the page has asked for without an id.
+    asked: (String, Weak<ActionId>),
+    out: &'a Out,
+    tickets: mpsc::Sender<Submitted>,
+    questions: mpsc::Sender<Question>,
+    requests: mpsc::Sender<Request>,
 }
 
 impl Reader<'_> {
-    /// Returns whether the page has closed with all its lines answered.
-    async fn read(&mut self, frames: &mut SplitStream<WebSocket>) -> bool {
-        while let Some(message) = next(frames).await {
-            match message {
-                FromPage::Say(number, name, text) => {
-                    if self.on_line(number, name, text).await.is_none() {
-                        return false;
-                    }
+    async fn read(&mut self, incoming: &mut Incoming) -> End {
+        let (count, period) = MESSAGES_MAX;
+        let (mut limit, mut told_at) = (RateLimit::new(count, period), None::<Instant>);
+        loop {
+            let message = incoming.next().await;
+            if limit.try_take().is_err() {
+                if told_at.is_none_or(|at| at.elapsed() > period) {
+                    told_at = Some(Instant::now());
+                    let seconds = period.as_secs();
+                    let why = format!("A tab may send {count} messages in {seconds} s. More wait.");
+                    self.out.send(&ToPage::Sorry(why)).await;
                 }
-                // If this fails, the page gets the answer to its last question first.
-                FromPage::Older(before) => drop(self.older.try_send(before)),
-                FromPage::Name(name) => self.on_name(&name).await,
-                FromPage::Vote(poll, yes) => self.order(Order::Vote(PollId(poll), yes)).await,
-                FromPage::Ask(question, seconds) => {
-                    self.order(Order::Open { question: question.into(), seconds }).await;
-                }
-                FromPage::Session(id) => {
-                    let Some(session) = Session::new(&id, None) else { return false };
-                    mem::replace(&mut self.session, session).leave().await;
-                }
-                FromPage::Bye => return true,
-                FromPage::Hello(_) => return false,
+                throttle(&mut limit).await;
             }
-        }
-        false
-    }
-
-    /// Submits a line. Returns `None` for a line that no page of ours sends.
-    async fn on_line(&mut self, number: u64, name: String, text: String) -> Option<()> {
-        if number != self.session.last + 1 || !frames::is_name(&name) || !frames::is_line(&text) {
-            return None;
-        }
-        if self.recent.len() >= LINES_MAX.0
-            && let Some(first) = self.recent.pop_front()
-        {
-            sleep_until(first + LINES_MAX.1).await;
-        }
-        self.recent.push_back(Instant::now());
-        let message = Message { sender: name.into(), text: text.into() };
-        let ticket = self.session.submit(&self.hub.clusters.chat, message.encode()).await?;
-        self.tickets.send(ticket).await.ok()
-    }
-
-    async fn on_name(&mut self, name: &str) {
-        if !frames::is_name(name) {
-            return;
-        }
-        self.name.send_replace(name.to_owned());
-        if self.hub.clusters.polls.is_some() {
-            self.order(Order::Join(Bytes::copy_from_slice(name.as_bytes()))).await;
-        } else {
-            self.place = Some(self.hub.here.enter(name));
-        }
-    }
-
-    async fn order(&self, order: Order) {
-        if self.hub.clusters.polls.is_some() {
-            // The receiver lives as long as the tab.
-            let _ = self.orders.send(order).await;
-        }
-    }
-}
-
-/// Sends the lines of the room, in order.
-async fn feed(hub: &Hub, hello: &Hello, out: &mpsc::Sender<Utf8Bytes>) {
-    let mut newest = hub.lines.clone();
-    let mut shown = hello.next.map(Slot);
-    loop {
-        let news = newest.borrow_and_update().as_ref().and_then(|newest| {
-            let shown = *shown.get_or_insert_with(|| newest.begin());
-            newest.after(shown)
-        });
-        if let Some((next, parts)) = news {
-            shown = Some(next);
-            for part in parts {
-                if out.send(part).await.is_err() {
-                    return;
-                }
-            }
-        }
-        if newest.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Reports to a page of a former room with this name that the room has begun anew.
-async fn check_log(hub: &Hub, hello: &Hello, out: &mpsc::Sender<Utf8Bytes>) {
-    if let Some(next) = hello.next {
-        hub.nodes.ends_before(&hub.asker, Slot(next)).await;
-        let _ = out.send(ToPage::Anew.text()).await;
-    }
-    // The page closes the connection.
-    std::future::pending().await
-}
-
-/// Reports the slots of the page's own lines.
-async fn answer(hub: &Hub, mut tickets: mpsc::Receiver<Ticket>, out: &mpsc::Sender<Utf8Bytes>) {
-    while let Some(ticket) = tickets.recv().await {
-        let number = ticket.number;
-        let Ok(reply) = ticket.reply().await else { return };
-        let slot = reply.body.map(|_| reply.slot.0);
-        hub.said.notify_one();
-        if out.send(ToPage::Taken(number, slot).text()).await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Sends older lines to a page that asks for them.
-async fn look_back(asker: &Asker, mut asked: mpsc::Receiver<u64>, out: &mpsc::Sender<Utf8Bytes>) {
-    while let Some(before) = asked.recv().await {
-        let from = before.saturating_sub(SLOTS);
-        let (mut lines, mut next) = (Vec::new(), Some(Slot(from)));
-        while let Some(from) = next.filter(|next| next.0 < before) {
-            let Some(history) = asker.history(from).await else { return };
-            lines.extend(frames::lines(history.entries.iter().filter(|it| it.slot.0 < before)));
-            next = history.next;
-        }
-        for (first, next, lines) in frames::parts((from, before), lines).into_iter().rev() {
-            if out.send(ToPage::Older(first, next, lines).text()).await.is_err() {
-                return;
+            let handled = match message {
+                Ok(message) => self.on_message(message).await,
+                Err(end) => Err(end),
+            };
+            if let Err(end) = handled {
+                return end;
             }
         }
     }
-}
 
-/// Reports each change of the nodes, polls, people and locks. Sends a sign of life now and then.
-async fn send_updates(hub: &Hub, mut name: watch::Receiver<String>, out: &mpsc::Sender<Utf8Bytes>) {
-    let (mut state, mut polls) = (hub.nodes.state.clone(), hub.polls.clone());
-    let (mut people, mut locks) = (hub.people.clone(), hub.locks.clone());
-    state.mark_changed();
-    polls.mark_changed();
-    people.mark_changed();
-    locks.mark_changed();
-    let mut silent = hub.silent.clone();
-    silent.mark_changed();
-    let mut beat = interval(BEAT);
-    loop {
-        let news = tokio::select! {
-            Ok(()) = state.changed() => state.borrow_and_update().text(ToPage::State),
-            Ok(()) = polls.changed() => polls.borrow_and_update().frame(&name.borrow()).text(),
-            Ok(()) = name.changed() => polls.borrow().frame(&name.borrow_and_update()).text(),
-            Ok(()) = people.changed() => people.borrow_and_update().text(ToPage::People),
-            Ok(()) = locks.changed() => locks.borrow_and_update().text(ToPage::Locks),
-            Ok(()) = silent.changed() => silent.borrow_and_update().text(ToPage::Silent),
-            _ = beat.tick() => Utf8Bytes::from_static(ALIVE),
+    async fn on_message(&mut self, message: FromPage) -> Result<(), End> {
+        match message {
+            FromPage::Say(number, name, text) => self.on_line(number, name, text).await,
+            FromPage::Older(before) => self.ask(Question::Older(before)).await,
+            FromPage::Newer(from) => self.ask(Question::Newer(from)).await,
+            FromPage::Around(slot) => self.ask(Question::Around(slot)).await,
+            FromPage::Search { text, before } => self.ask(Question::Search { text, before }).await,
+            FromPage::Results(before) => self.ask(Question::Results(before)).await,
+            FromPage::Name(name) => self.request(Request::Name(name)).await,
+            FromPage::Moderate(secret) => self.request(Request::Moderate(secret)).await,
+            FromPage::Do(id, action) => {
+                self.request(Request::Do(ActionId::new(Some(id)), action)).await
+            }
+            FromPage::Vote(poll, yes) => {
+                let vote = Action::Vote(poll, u8::from(!yes));
+                self.request(Request::Do(ActionId::new(None), vote)).await
+            }
+            // The person has asked again, because the poll has not appeared yet.
+            FromPage::Ask(question, _)
+                if question == self.asked.0 && self.asked.1.strong_count() > 0 =>
+            {
+                Ok(())
+            }
+            FromPage::Ask(question, seconds) => {
+                let id = ActionId::new(None);
+                self.asked = (question.clone(), Arc::downgrade(&id));
+                let ask = Action::Ask { question, seconds, choices: Vec::new() };
+                self.request(Request::Do(id, ask)).await
+            }
+            FromPage::Session(id) => {
+                let session = Session::new(&self.page.hub.clusters.chat, &id, None);
+                let session = session.ok_or_else(|| End::sorry(BAD_SESSION))?;
+                mem::replace(&mut self.session, session).leave().await;
+                Ok(())
+            }
+            FromPage::Bye => Err(End::Left),
+            FromPage::Hello(_) => Err(End::sorry("A connection has only one `hello`.")),
+        }
+    }
+
+    async fn ask(&self, question: Question) -> Result<(), End> {
+        if self.questions.try_send(question).is_err() {
+            let why = "Earlier requests for lines have no answer yet. Try again in a moment.";
+            self.out.send(&ToPage::Sorry(why.to_owned())).await;
+        }
+        Ok(())
+    }
+
+    async fn request(&self, request: Request) -> Result<(), End> {
+        self.requests.send(request).await.map_err(|_| End::Lost)
+    }
+
+    async fn on_line(&mut self, number: u64, name: String, text: String) -> Result<(), End> {
+        let Page { hub, visitor, .. } = self.page;
+        if number != self.session.last + 1 {
+            return Err(End::sorry(BAD_SESSION));
+        }
+        let name = visitor.login.clone().unwrap_or(name);
+        let is_all = hub.room.is_some();
+        let refusal = check_name(&name).and_then(|()| check_line(&text, is_all)).err();
+        let line = match &refusal {
+            // A page of an earlier release would keep a refused line for ever.
+            Some(why) if visitor.key.is_none() => return Err(End::sorry(why)),
+            // A command without an effect uses up the number.
+            Some(_) => Bytes::new(),
+            None if is_all => {
+                let by = Actor::new(name, proof(visitor));
+                Command::Say { by, key: None, text: text.into() }.encode()
+            }
+            None => Message { sender: name.into(), text: text.into() }.encode(),
         };
-        if out.send(news).await.is_err() {
-            return;
-        }
+        throttle(&mut self.lines).await;
+        self.page.until_log_is_known().await;
+        let ticket = self.session.submit(&hub.clusters.chat, line).await.ok_or(End::Lost)?;
+        self.tickets.send((ticket, refusal)).await.map_err(|_| End::Lost)
     }
 }

@@ -1,17 +1,23 @@
 //! The session of a tab with the poll service: it joins under the name of the person, and votes.
+//!
+//! A name belongs to one session there. A tab that has lost it to another window joins again as
+//! soon as the name is free. Orders wait, in order, until the service answers.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ws::Utf8Bytes;
 use bytes::Bytes;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::frames::ToPage;
-use crate::cluster::Cluster;
+use super::polls::{LATE, Polls};
+use super::session;
+use super::socket::{ActionId, Out};
+use crate::cluster::{Cluster, Service};
 use crate::services::poll::client::{Error, PollClient, Terms, Vote};
-use crate::services::poll::messages::NAMES_MAX;
+use crate::services::poll::messages::{NAMES_MAX, ServiceMessage};
 use crate::services::poll::{Ask, PollId, Refusal, Said, Told};
 
 /// The time between two attempts while no majority answers.
@@ -20,140 +26,240 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// The time limit for leaving. The session then ends by itself.
 const LEAVE: Duration = Duration::from_secs(1);
 
+/// The maximum number of orders that wait.
+const WAITING_MAX: usize = 64;
+
+pub(super) const HAS_VOTED: &str = "This name has voted already, and the first vote counts.";
+
 /// A wish of the person.
 #[derive(Debug)]
 pub(super) enum Order {
-    Join(Bytes),
-    Vote(PollId, bool),
-    Open { question: Bytes, seconds: u64 },
+    /// Uses this name from now on, or none. Takes it from another window if `takes_over`.
+    Name {
+        name: Option<Bytes>,
+        takes_over: bool,
+    },
+    Vote {
+        id: Arc<ActionId>,
+        poll: PollId,
+        yes: bool,
+    },
+    Open {
+        id: Arc<ActionId>,
+        question: Bytes,
+        seconds: u64,
+    },
 }
 
 #[derive(Debug)]
-pub(super) struct Voter {
-    cluster: Cluster,
-    client: PollClient,
-    /// The name under which this tab votes, unless another window has taken it over.
+pub(super) struct Voter<'a> {
+    cluster: &'a Cluster,
+    polls: &'a Polls,
+    out: &'a Out,
+    /// The hash that identifies the browser.
+    browser: [u8; 32],
+    /// The session, from the first order on.
+    client: Option<PollClient>,
     name: Option<Bytes>,
+    /// Whether the page has been told that another window has the name.
+    is_elsewhere: bool,
     /// The orders without an answer.
     waiting: VecDeque<Order>,
+    /// Whether the page has been told that its orders wait.
+    is_delayed: bool,
 }
 
-impl Voter {
-    /// Opens a session for this order and later ones.
-    pub(super) fn new(cluster: &Cluster, first: Order) -> Voter {
-        let client = PollClient::open(cluster, Terms::default());
-        Voter { cluster: cluster.clone(), client, name: None, waiting: VecDeque::from([first]) }
+impl<'a> Voter<'a> {
+    pub(super) fn new(
+        (cluster, polls): (&'a Cluster, &'a Polls),
+        browser: [u8; 32],
+        out: &'a Out,
+    ) -> Voter<'a> {
+        let (client, name, waiting) = (None, None, VecDeque::new());
+        let (is_elsewhere, is_delayed) = (false, false);
+        Voter { cluster, polls, out, browser, client, name, is_elsewhere, waiting, is_delayed }
     }
 
-    /// Obeys the orders, and reports to the page what the person must know. Notifies `news` when
-    /// the polls have changed.
-    pub(super) async fn run(
-        &mut self,
-        mut orders: mpsc::Receiver<Order>,
-        out: &mpsc::Sender<Utf8Bytes>,
-        news: &Notify,
-    ) {
+    /// Obeys the orders, and reports to the page what the person must know.
+    pub(super) async fn run(&mut self, mut orders: mpsc::Receiver<Order>) {
+        self.waiting.extend(orders.recv().await);
         let mut again = interval(AGAIN);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            tokio::select! {
-                Some(order) = orders.recv() => self.waiting.push_back(order),
-                told = self.client.told() => match told {
-                    Told::TakenOver if self.name.take().is_some() => {
-                        // To join again would take the name from the other window.
-                        let _ = out.send(ToPage::Elsewhere.text()).await;
-                    }
-                    Told::TakenOver | Told::Office(_) => (),
-                    Told::Asked { .. } | Told::Voted { .. } | Told::Result(_) => news.notify_one(),
-                },
-                _ = again.tick() => (),
-            }
-            if self.client.is_over() {
-                self.begin_anew();
-            }
-            while let Some(order) = self.waiting.pop_front() {
-                match self.obey(&order).await {
-                    Ok(answer) => {
-                        news.notify_one();
-                        if let Some(answer) = answer {
-                            let _ = out.send(answer.text()).await;
-                        }
-                    }
-                    // A repeated vote does no harm, for the first answer of a name is final.
-                    Err(error) => {
-                        self.waiting.push_front(order);
-                        if error == Error::Over {
-                            self.begin_anew();
-                        } else {
-                            self.drop_questions(out).await;
-                        }
-                        break;
-                    }
+            self.client.take_if(|client| client.is_over());
+            let open = || PollClient::open(self.cluster, Terms::default());
+            let client = self.client.get_or_insert_with(open);
+            let told = tokio::select! {
+                Some(order) = orders.recv(), if self.waiting.len() < WAITING_MAX => {
+                    self.waiting.push_back(order);
+                    None
                 }
+                told = client.told() => Some(told),
+                _ = again.tick() => None,
+            };
+            match told {
+                Some(Told::TakenOver) => self.report_elsewhere(true).await,
+                Some(Told::Asked { .. } | Told::Voted { .. } | Told::Result(_)) => {
+                    self.polls.news.notify_one();
+                }
+                Some(Told::Office(_)) | None => {}
+            }
+            if self.work().await == Err(Error::Over) {
+                // The session has ended in a long silence.
+                self.client = None;
             }
         }
     }
 
     /// Gives up the name at once.
     pub(super) async fn leave(self) {
-        let _ = timeout(LEAVE, self.client.end()).await;
-    }
-
-    /// Begins another session, because the last one has ended in a long silence.
-    fn begin_anew(&mut self) {
-        self.client = PollClient::open(&self.cluster, Terms::default());
-        if let Some(name) = self.name.take() {
-            self.waiting.push_front(Order::Join(name));
+        if let Some(client) = self.client {
+            let _ = timeout(LEAVE, client.end()).await;
+            self.polls.news.notify_one();
         }
     }
 
-    /// Drops the questions that wait: nobody expects a poll that opens by itself much later.
-    async fn drop_questions(&mut self, out: &mpsc::Sender<Utf8Bytes>) {
-        let count = self.waiting.len();
-        self.waiting.retain(|order| !matches!(order, Order::Open { .. }));
-        if self.waiting.len() < count {
-            let text = "The polls do not answer. Your question was not asked.";
-            let _ = out.send(ToPage::Sorry(text.to_owned()).text()).await;
+    async fn report_elsewhere(&mut self, is_elsewhere: bool) {
+        // On an `all` cluster, both windows are the same person, and both can vote.
+        if !self.cluster.runs_all() && self.is_elsewhere != is_elsewhere {
+            self.is_elsewhere = is_elsewhere;
+            self.out.send(&if is_elsewhere { ToPage::Elsewhere } else { ToPage::Here }).await;
         }
     }
 
-    /// Returns the answer for the page, if it needs one.
-    async fn obey(&mut self, order: &Order) -> Result<Option<ToPage>, Error> {
-        let sorry = |text: String| Some(ToPage::Sorry(text));
-        match order {
-            Order::Join(name) => match self.client.join(name).await? {
-                Ok(()) => {
-                    self.name = Some(name.clone());
-                    Ok(None)
-                }
-                Err(refusal) => Ok(sorry(refused(refusal))),
-            },
-            Order::Vote(poll, yes) => match self.client.vote(*poll, *yes).await {
-                Ok(Vote::Recorded(_)) => Ok(None),
-                Ok(Vote::NotJoined) => Ok(Some(ToPage::Elsewhere)),
-                Ok(Vote::Late) => {
-                    let tally = self.client.show(*poll).await?.and_then(|poll| poll.tally());
-                    let result = tally.map(|it| format!(": {} yes, {} no", it.yes, it.no));
-                    let result = result.unwrap_or_default();
-                    Ok(sorry(format!("The poll was closed before{result}.")))
-                }
-                Err(Error::Foreign) => {
-                    Ok(sorry("This poll asks only those who were here when it began.".to_owned()))
-                }
-                Err(error) => Err(error),
-            },
-            Order::Open { question, seconds } => {
-                let for_ms = Some(seconds.saturating_mul(1000));
-                match self.client.ask(&Ask::Open { question: question.clone(), for_ms }).await {
-                    Ok(Said::Refused(refusal)) => Ok(sorry(refused(refusal))),
-                    Ok(_) => Ok(None),
-                    // A repetition could open the poll twice.
-                    Err(_) => {
-                        let text = "The polls do not answer. If your question is not in the list \
-                                    later, ask again.";
-                        Ok(sorry(text.to_owned()))
+    fn client(&self) -> Result<&PollClient, Error> {
+        self.client.as_ref().ok_or(Error::Over)
+    }
+
+    /// Carries out the waiting orders, until one gets no answer.
+    async fn work(&mut self) -> Result<(), Error> {
+        while let Some(order) = self.waiting.pop_front() {
+            match self.obey(&order).await {
+                Ok(outcome) => {
+                    self.polls.news.notify_one();
+                    match order {
+                        Order::Vote { id, .. } | Order::Open { id, .. } => {
+                            self.out.done(id, outcome).await;
+                        }
+                        Order::Name { .. } => self.out.sorry(outcome).await,
                     }
                 }
+                Err(error) => {
+                    self.waiting.push_front(order);
+                    if error != Error::Over {
+                        self.report_delay().await;
+                    }
+                    return Err(error);
+                }
+            }
+        }
+        self.is_delayed = false;
+        if self.name.as_ref().is_some_and(|name| self.seems_free(name)) {
+            self.join_if_free().await?;
+        }
+        Ok(())
+    }
+
+    /// Reports the delay to a page that does not show its waiting actions itself.
+    async fn report_delay(&mut self) {
+        let is_unseen = |order: &Order| match order {
+            Order::Vote { id, .. } | Order::Open { id, .. } => !id.is_from_page,
+            Order::Name { .. } => false,
+        };
+        if !self.is_delayed && self.waiting.iter().any(is_unseen) {
+            self.is_delayed = true;
+            let text =
+                "The polls do not answer. Your vote or question waits while this page is open.";
+            self.out.send(&ToPage::Sorry(text.to_owned())).await;
+        }
+    }
+
+    /// Whether the gateway's list of names, which may be old, lacks this one and has room for it.
+    fn seems_free(&self, name: &Bytes) -> bool {
+        let joined = self.polls.joined.borrow();
+        joined.as_ref().is_some_and(|joined| joined.len() < NAMES_MAX && !joined.contains(name))
+    }
+
+    async fn join_if_free(&mut self) -> Result<(), Error> {
+        let joined = self.client()?.joined().await?;
+        if !joined.iter().any(|(name, _)| Some(name) == self.name.as_ref()) {
+            self.join().await?.ok();
+            self.polls.news.notify_one();
+        }
+        Ok(())
+    }
+
+    async fn join(&mut self) -> Result<Result<(), String>, Error> {
+        let Some(name) = &self.name else { return Ok(Err("Choose a name to vote.".to_owned())) };
+        let outcome = self.client()?.join(name).await?;
+        match outcome {
+            Ok(()) => self.report_elsewhere(false).await,
+            Err(Refusal::TooManyNames) => {}
+            Err(_) => self.name = None,
+        }
+        Ok(outcome.map_err(refused))
+    }
+
+    /// Returns the outcome of an order, or an error if it must be repeated.
+    async fn obey(&mut self, order: &Order) -> Result<Result<(), String>, Error> {
+        match order {
+            Order::Name { name, takes_over } => {
+                self.name.clone_from(name);
+                self.is_elsewhere = !takes_over;
+                if name.is_none() {
+                    self.client()?.ask(&Ask::Leave).await?;
+                }
+                let outcome =
+                    if name.is_some() && *takes_over { self.join().await? } else { Ok(()) };
+                // Polls of the room need no joined name.
+                Ok(if self.cluster.runs_all() { Ok(()) } else { outcome })
+            }
+            Order::Vote { poll, yes, .. } => self.vote(*poll, *yes).await,
+            Order::Open { id, question, seconds } => {
+                let for_ms = Some(seconds.saturating_mul(1000));
+                let open = Ask::Open { question: question.clone(), for_ms }.encode();
+                let opening = session::once((Service::Poll.name(), self.cluster), &id.text, open);
+                let patience = Terms::default().patience;
+                let reply =
+                    timeout(patience, opening).await.map_err(|_| Error::Silent(patience))?;
+                let reply = match reply {
+                    Ok(reply) => reply.body.as_deref().and_then(Said::decode),
+                    Err(error) => return Ok(Err(format!("The poll was not opened: {error}."))),
+                };
+                Ok(if let Some(Said::Refused(why)) = reply { Err(refused(why)) } else { Ok(()) })
+            }
+        }
+    }
+
+    async fn vote(&mut self, id: PollId, yes: bool) -> Result<Result<(), String>, Error> {
+        let refuse = |why: &str| Ok(Err(why.to_owned()));
+        let Some(name) = self.name.clone() else { return refuse("Choose a name to vote.") };
+        let Some(poll) = self.client()?.show(id).await? else { return refuse(LATE) };
+        let ballot = (id, name.clone(), self.browser);
+        match poll.answers.get(&name) {
+            None => return refuse(LATE),
+            Some(Some(_)) if self.polls.ballots().contains(&ballot) => return Ok(Ok(())),
+            // Whether both answers are the same must stay secret.
+            Some(Some(_)) => return refuse(HAS_VOTED),
+            Some(None) => {}
+        }
+        // The vote may count even if its answer is lost.
+        self.polls.ballots().insert(ballot.clone());
+        let mut vote = self.client()?.vote(id, yes).await?;
+        if vote == Vote::NotJoined && !self.is_elsewhere && self.join().await?.is_ok() {
+            vote = self.client()?.vote(id, yes).await?;
+        }
+        if vote != Vote::Recorded(yes) {
+            self.polls.ballots().remove(&ballot);
+        }
+        match vote {
+            Vote::Recorded(first) if first == yes => Ok(Ok(())),
+            Vote::Recorded(_) => refuse(HAS_VOTED),
+            Vote::NotJoined => refuse("This name votes in another window now."),
+            Vote::Late => {
+                let tally = self.client()?.show(id).await?.and_then(|poll| poll.tally());
+                let result = tally.map(|it| format!(": {} yes, {} no", it.yes, it.no));
+                refuse(&format!("The poll was closed before{}.", result.unwrap_or_default()))
             }
         }
     }

@@ -1,0 +1,289 @@
+//! Admission to the room: the join code, the moderator secret, and names from a trusted proxy.
+//!
+//! Secrets are checked one at a time, and a wrong one delays the next check. Addresses take turns,
+//! and the checks of one address are first in, first out. So the rate of guesses is limited however
+//! many connections try, and a guesser delays others, also behind the same NAT, but no address is
+//! ever banned. A page that was admitted once has a pass, and does not wait again.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderName};
+use ipnet::IpNet;
+use sha2::{Digest, Sha256};
+use tokio::sync::Mutex as Queue;
+use tokio::time::{Instant, sleep_until};
+
+use super::frames::{Hello, Locked};
+use super::text::check_name;
+use crate::apps::web::guard::Warnings;
+
+/// The time between a wrong secret and the next check.
+const PENALTY: Duration = Duration::from_millis(200);
+
+/// The maximum number of checks that wait for one address: more than a class, and far fewer than
+/// the tabs of a gateway.
+const WAITING_MAX: usize = 300;
+
+const BUSY: &str = "Too many attempts from your network wait for their check. Try again soon.";
+
+/// The hash of a secret. Each kind of secret has its own prefix, so none can stand for another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Secret(pub(super) [u8; 32]);
+
+impl Secret {
+    /// Hashes a join code. Case and blanks do not count, since people copy it from a slide.
+    pub(crate) fn join_code(text: &str) -> Secret {
+        Secret::of("code", &text.split_whitespace().collect::<String>().to_lowercase())
+    }
+
+    pub(crate) fn moderator(text: &str) -> Secret {
+        Secret::of("moderator", text.trim())
+    }
+
+    pub(super) fn of(kind: &str, text: &str) -> Secret {
+        Secret(Sha256::digest(format!("indelible {kind}:{text}")).into())
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// The operator's rules for admission. By default, everybody is admitted and nobody moderates.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Rules {
+    pub(crate) join_code: Option<Secret>,
+    pub(crate) moderator: Option<Secret>,
+    /// The header in which a trusted proxy gives the name of the user.
+    pub(crate) user_header: Option<HeaderName>,
+    pub(crate) trusted_proxies: Vec<IpNet>,
+}
+
+/// An admitted browser.
+#[derive(Debug)]
+pub(super) struct Visitor {
+    /// The address of the browser, as far as trusted proxies report it.
+    address: IpAddr,
+    /// The name that a trusted proxy has given.
+    pub(super) login: Option<String>,
+    /// The key that owns the person's name. Pages of earlier releases have none.
+    pub(super) key: Option<Secret>,
+}
+
+/// The rules, with the state of the checks.
+pub(super) struct Entry {
+    pub(super) rules: Rules,
+    /// A random token of this process. One that followed from the code would let a guesser skip
+    /// the queue.
+    pass: String,
+    codes: Throttle,
+    moderators: Throttle,
+    warnings: Warnings,
+}
+
+impl Entry {
+    pub(super) fn new(rules: Rules) -> Entry {
+        let pass = uuid::Uuid::new_v4().simple().to_string();
+        let (codes, moderators) = (Throttle::new(PENALTY), Throttle::new(PENALTY));
+        Entry { rules, pass, codes, moderators, warnings: Warnings::default() }
+    }
+
+    /// Returns the pass for admitted pages, if the room has a join code.
+    pub(super) fn pass(&self) -> Option<String> {
+        self.rules.join_code.map(|_| self.pass.clone())
+    }
+
+    /// Admits a page, or returns the refusal with its text.
+    pub(super) async fn admit(
+        &self,
+        (peer, headers): (IpAddr, &HeaderMap),
+        hello: &Hello,
+    ) -> Result<Visitor, (Locked, String)> {
+        let peer = peer.to_canonical();
+        let login = self.login(peer, headers).map_err(|why| {
+            self.warnings.log(&why);
+            (Locked::Login, why)
+        })?;
+        let address = self.address(peer, headers);
+        let hash = |pass: &str| Secret::of("pass", pass);
+        if let Some(code) = self.rules.join_code
+            && hello.pass.as_deref().map(hash) != Some(hash(&self.pass))
+        {
+            let refuse = |why, text: &str| Err((why, text.to_owned()));
+            let Some(given) = hello.code.as_deref().filter(|code| !code.trim().is_empty()) else {
+                return refuse(Locked::Code, "This room needs a join code.");
+            };
+            match self.codes.check(address, Secret::join_code(given) == code).await {
+                Some(true) => {}
+                Some(false) => {
+                    self.warnings.log(&format!("a wrong join code came from {address}"));
+                    return refuse(Locked::Wrong, "This is not the join code of this room.");
+                }
+                None => return refuse(Locked::Busy, BUSY),
+            }
+        }
+        let key = match &login {
+            Some(name) => Some(Secret::of("login", &name.to_lowercase())),
+            None => hello.secret.as_deref().map(|secret| Secret::of("browser", secret)),
+        };
+        Ok(Visitor { address, login, key })
+    }
+
+    /// Checks a moderator secret.
+    pub(super) async fn check_moderator(&self, who: &Visitor, given: &str) -> Result<(), String> {
+        let none = "This room has no moderators. `web --moderator-secret` sets their secret.";
+        let secret = self.rules.moderator.ok_or(none)?;
+        if self
+            .moderators
+            .check(who.address, Secret::moderator(given) == secret)
+            .await
+            .ok_or(BUSY)?
+        {
+            return Ok(());
+        }
+        self.warnings.log(&format!("a wrong moderator secret came from {}", who.address));
+        Err("This is not the moderator secret.".to_owned())
+    }
+
+    fn trusts(&self, address: IpAddr) -> bool {
+        self.rules.trusted_proxies.iter().any(|proxies| proxies.contains(&address))
+    }
+
+    /// Returns the name from the proxy, if names come from there.
+    fn login(&self, peer: IpAddr, headers: &HeaderMap) -> Result<Option<String>, String> {
+        let Some(header) = &self.rules.user_header else { return Ok(None) };
+        if !self.trusts(peer) {
+            return Err(format!(
+                "This room is open only through its login proxy. If {peer} is that proxy, start \
+                 `web` with --trusted-proxy {peer}."
+            ));
+        }
+        // With two values, the proxy has added its own to one from the browser.
+        let [value] = headers.get_all(header).iter().collect::<Vec<_>>()[..] else {
+            return Err(format!(
+                "The proxy must set the header {header} once, to the user's name."
+            ));
+        };
+        let name = std::str::from_utf8(value.as_bytes()).unwrap_or_default().trim();
+        check_name(name).map_err(|rule| format!("The proxy's {header} is no name. {rule}"))?;
+        Ok(Some(name.to_owned()))
+    }
+
+    /// Returns the last address on the request's way that is not a trusted proxy. A browser can
+    /// forge the entries of `X-Forwarded-For` before that one.
+    fn address(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+        let values = headers.get_all("x-forwarded-for").iter();
+        let mut hops = values.flat_map(|value| value.to_str().unwrap_or_default().split(','));
+        let mut address = peer;
+        while self.trusts(address)
+            && let Some(Ok(hop)) = hops.next_back().map(|hop| hop.trim().parse::<IpAddr>())
+        {
+            address = hop.to_canonical();
+        }
+        address
+    }
+}
+
+/// The queues of the checks of one secret.
+struct Throttle {
+    addresses: Mutex<BTreeMap<IpAddr, Weak<Queue<()>>>>,
+    /// The earliest time of the next check.
+    next: Queue<Instant>,
+    penalty: Duration,
+}
+
+impl Throttle {
+    fn new(penalty: Duration) -> Throttle {
+        Throttle { addresses: Mutex::default(), next: Queue::new(Instant::now()), penalty }
+    }
+
+    /// Returns `is_right` when it is the turn of this check, or `None` if too many wait. A right
+    /// secret waits like a wrong one: otherwise a late answer would reveal a wrong guess.
+    async fn check(&self, address: IpAddr, is_right: bool) -> Option<bool> {
+        let queue = self.queue_of(address)?;
+        let _first_of_its_address = queue.lock().await;
+        let mut next = self.next.lock().await;
+        if *next > Instant::now() {
+            sleep_until(*next).await;
+        }
+        if !is_right {
+            *next = Instant::now() + self.penalty;
+        }
+        Some(is_right)
+    }
+
+    fn queue_of(&self, address: IpAddr) -> Option<Arc<Queue<()>>> {
+        let address = match address {
+            IpAddr::V4(_) => address,
+            // One machine usually has a whole /64.
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        };
+        let mut addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        addresses.retain(|_, queue| queue.strong_count() > 0);
+        let queue = addresses.get(&address).and_then(Weak::upgrade).unwrap_or_default();
+        addresses.insert(address, Arc::downgrade(&queue));
+        (Arc::strong_count(&queue) <= WAITING_MAX).then_some(queue)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().expect("an address")
+    }
+
+    /// Fails if parallel guesses are checked at once, if a guesser's queue is in the way of another
+    /// address, or if the right code is refused behind the guesser's address.
+    #[tokio::test]
+    async fn guesses_are_slow_and_lock_nobody_out() {
+        let penalty = Duration::from_millis(4);
+        let (throttle, start, turns) = (Throttle::new(penalty), Instant::now(), Cell::new(0));
+        let check = async |address, is_right| {
+            let verdict = throttle.check(ip(address), is_right).await;
+            (verdict, turns.replace(turns.get() + 1))
+        };
+        let guesses = [("10.0.0.1", false); 50];
+        let all = guesses.into_iter().chain([("10.0.0.1", true), ("10.0.0.2", true)]);
+        let verdicts = join_all(all.map(|(address, is_right)| check(address, is_right))).await;
+        assert_eq!(verdicts[49..51], [(Some(false), 50), (Some(true), 51)]);
+        assert!(start.elapsed() >= penalty * 50);
+        assert!(matches!(verdicts[51], (Some(true), ..=3)), "{:?}", verdicts[51]);
+
+        let held: Vec<_> = (0..WAITING_MAX).map(|_| throttle.queue_of(ip("fd00::1"))).collect();
+        assert!(held.iter().all(Option::is_some));
+        assert_eq!(throttle.check(ip("fd00::2"), true).await, None);
+    }
+
+    /// Fails if a header counts that does not come from a trusted proxy, or that a browser has sent
+    /// through one.
+    #[test]
+    fn only_trusted_proxies_report_names_and_addresses() {
+        let entry = Entry::new(Rules {
+            user_header: Some(HeaderName::from_static("x-user")),
+            trusted_proxies: vec!["10.0.0.0/24".parse().expect("a network")],
+            ..Rules::default()
+        });
+        let (proxy, stranger, mut headers) = (ip("10.0.0.1"), ip("10.0.1.1"), HeaderMap::new());
+        assert!(entry.login(proxy, &headers).is_err());
+        headers.append("x-user", "ann".parse().expect("a value"));
+        headers.append("x-forwarded-for", "10.9.9.9, 10.2.2.2, 10.0.0.7".parse().expect("a value"));
+        assert_eq!(entry.login(proxy, &headers), Ok(Some("ann".to_owned())));
+        assert!(entry.login(stranger, &headers).is_err());
+        assert_eq!(entry.address(proxy, &headers), ip("10.2.2.2"));
+        assert_eq!(entry.address(stranger, &headers), stranger);
+        headers.append("x-user", "bob".parse().expect("a value"));
+        assert!(entry.login(proxy, &headers).is_err());
+    }
+}

@@ -1,0 +1,194 @@
+//! Answers to a page's questions about the past: older and newer lines, search, and poll results.
+//!
+//! Each answer costs the nodes a bounded amount of work, and a tab has one question at a time.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+
+use super::Hub;
+use super::frames::{Line, PART_BYTES, ToPage};
+use super::socket::{Out, throttle};
+use super::text::{shown, shown_with_line_ends};
+use crate::net::limits::RateLimit;
+use crate::paxos::Slot;
+use crate::services::all::{self, Query};
+use crate::services::chat::Message;
+use crate::wire::client::Entry;
+
+/// The number of lines that a new page shows, and that it gets when it asks for older ones.
+pub(super) const PAGE_LINES: u32 = 200;
+
+/// The number of lines on each side of a linked one, and in a page of a search.
+const FEW_LINES: u32 = 40;
+
+/// The number of slots of a chat cluster in one page of a search.
+const SEARCHED_SLOTS: u32 = 1000;
+
+/// The rate at which a tab's questions are answered.
+const QUESTIONS_MAX: (u32, Duration) = (50, Duration::from_secs(5));
+
+/// A question of a page: see [`FromPage`](super::frames::FromPage).
+#[derive(Debug)]
+pub(super) enum Question {
+    Older(u64),
+    Newer(u64),
+    Around(u64),
+    Search { text: String, before: Option<u64> },
+    Results(Option<u64>),
+}
+
+/// All visible lines in the slots `first..next`.
+#[derive(Debug, Default)]
+pub(super) struct Span {
+    pub(super) first: u64,
+    pub(super) next: u64,
+    pub(super) lines: Vec<Line>,
+}
+
+/// Returns how many of these lines fit into a size. The first one always does.
+pub(super) fn fitting<'l>(lines: impl Iterator<Item = &'l Line>, bytes_max: usize) -> usize {
+    let mut bytes = 0;
+    let fits = |line: &&Line| {
+        let is_first = bytes == 0;
+        bytes += line.bytes();
+        is_first || bytes <= bytes_max
+    };
+    lines.take_while(fits).count()
+}
+
+impl Span {
+    pub(super) fn of_room(page: &all::Lines) -> Span {
+        let lines = page.lines.iter().filter_map(|(slot, line)| room_line(*slot, line)).collect();
+        Span { first: page.first.0, next: page.next.0, lines }
+    }
+
+    /// Removes the last lines that fit into a size, and returns them.
+    fn split_last(&mut self, bytes_max: usize) -> Span {
+        let count = fitting(self.lines.iter().rev(), bytes_max);
+        let lines = self.lines.split_off(self.lines.len() - count);
+        let first = self.lines.last().map_or(self.first, |line| line.slot + 1);
+        Span { first, next: std::mem::replace(&mut self.next, first), lines }
+    }
+
+    /// Keeps only the first lines that fit into a size.
+    fn truncated(mut self, bytes_max: usize) -> Span {
+        let rest = self.lines.split_off(fitting(self.lines.iter(), bytes_max));
+        Span { next: rest.first().map_or(self.next, |line| line.slot), ..self }
+    }
+}
+
+/// Returns the line in an entry of a chat cluster.
+pub(super) fn chat_line(entry: &Entry) -> Option<Line> {
+    let Message { sender, text } = Message::decode(&entry.body)?;
+    Some(Line { slot: entry.slot.0, name: shown(&sender), text: shown(&text), time: None })
+}
+
+/// Returns a line of an `all` cluster, unless it is hidden.
+pub(super) fn room_line(slot: Slot, line: &all::Line) -> Option<Line> {
+    let text = shown_with_line_ends(line.text.as_ref()?);
+    Some(Line { slot: slot.0, name: shown(&line.sender), text, time: line.time_ms })
+}
+
+/// Answers the questions of a tab. Returns if the nodes refuse the gateway.
+pub(super) async fn answer(hub: &Hub, mut questions: mpsc::Receiver<Question>, out: &Out) {
+    let mut limit = RateLimit::new(QUESTIONS_MAX.0, QUESTIONS_MAX.1);
+    while let Some(question) = questions.recv().await {
+        throttle(&mut limit).await;
+        if answer_one(hub, question, out).await.is_none() {
+            return;
+        }
+    }
+}
+
+async fn answer_one(hub: &Hub, question: Question, out: &Out) -> Option<()> {
+    let answer = match question {
+        Question::Older(slot) => {
+            let mut rest = before(hub, slot, PAGE_LINES).await?;
+            loop {
+                let Span { first, next, lines } = rest.split_last(PART_BYTES);
+                if rest.lines.is_empty() {
+                    break ToPage::Older(first, next, lines);
+                }
+                out.send(&ToPage::Older(first, next, lines)).await;
+            }
+        }
+        Question::Newer(slot) => {
+            let Span { first, next, lines } = from(hub, slot).await?.truncated(PART_BYTES);
+            ToPage::Newer(first, next, lines)
+        }
+        Question::Around(slot) => {
+            let older = before(hub, slot, FEW_LINES).await?.split_last(PART_BYTES / 2);
+            let newer = from(hub, slot).await?.truncated(PART_BYTES / 2);
+            ToPage::Around(older.first, newer.next, [older.lines, newer.lines].concat())
+        }
+        Question::Search { text, before } => {
+            let mut found = search(hub, &text, before).await?.split_last(PART_BYTES);
+            found.lines.reverse();
+            let next = Some(found.first).filter(|first| *first > 0);
+            ToPage::Found { text, before, lines: found.lines, next }
+        }
+        Question::Results(before) => hub.polls.results(before).await,
+    };
+    out.send(&answer).await;
+    Some(())
+}
+
+/// Returns up to `count` lines before a slot.
+async fn before(hub: &Hub, slot: u64, count: u32) -> Option<Span> {
+    let Some(room) = &hub.room else { return chat_before(hub, slot, count, |_| true).await };
+    let page = room.before(Some(Slot(slot)), count, None).await.ok()?;
+    Some(Span { next: slot, ..Span::of_room(&page) })
+}
+
+/// Returns the wanted lines in `count` slots of a chat cluster, where each slot is a line.
+async fn chat_before(
+    hub: &Hub,
+    next: u64,
+    count: u32,
+    is_wanted: impl Fn(&Line) -> bool,
+) -> Option<Span> {
+    let first = next.saturating_sub(count.into());
+    let (mut lines, mut more) = (Vec::new(), Some(Slot(first)));
+    while let Some(from) = more.filter(|more| more.0 < next) {
+        let history = hub.asker.history(from).await?;
+        let entries = history.entries.iter().filter(|entry| entry.slot.0 < next);
+        lines.extend(entries.filter_map(chat_line).filter(&is_wanted));
+        more = history.next;
+    }
+    Some(Span { first, next, lines })
+}
+
+/// Returns some lines from a slot on, and none only at the end of the log.
+async fn from(hub: &Hub, first: u64) -> Option<Span> {
+    let Some(room) = &hub.room else {
+        let entries = hub.asker.history(Slot(first)).await?.entries;
+        let lines: Vec<_> =
+            entries.iter().filter_map(chat_line).take(PAGE_LINES as usize).collect();
+        return Some(Span { first, next: lines.last().map_or(first, |last| last.slot + 1), lines });
+    };
+    let mut from = Slot(first);
+    loop {
+        let page = room.lines(&Query::From { from, limit: PAGE_LINES }).await.ok()?;
+        let span = Span::of_room(&page);
+        if !span.lines.is_empty() || page.next >= page.end {
+            return Some(Span { first, next: span.next.max(first), ..span });
+        }
+        from = page.next;
+    }
+}
+
+async fn search(hub: &Hub, term: &str, before: Option<u64>) -> Option<Span> {
+    let _turn = hub.searches.acquire().await.ok()?;
+    if let Some(room) = &hub.room {
+        let page = room.before(before.map(Slot), FEW_LINES, Some(term)).await.ok()?;
+        return Some(Span::of_room(&page));
+    }
+    let before = match before {
+        Some(before) => before,
+        None => hub.lines.end().await,
+    };
+    let term = term.to_lowercase();
+    let has_term = |text: &String| text.to_lowercase().contains(&term);
+    chat_before(hub, before, SEARCHED_SLOTS, |it| has_term(&it.text) || has_term(&it.name)).await
+}

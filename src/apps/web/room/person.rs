@@ -1,0 +1,311 @@
+//! The person at a tab: the name, the moderator's rights, and all actions but lines.
+//!
+//! Requests are carried out one after the other. On an `all` cluster the room decides about names
+//! and actions; otherwise a name is just taken, and the tab's `voter` does the rest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{broadcast, mpsc, watch};
+
+use super::Hub;
+use super::entry::Visitor;
+use super::frames::{Action, ToPage, You};
+use super::people::Place;
+use super::session;
+use super::socket::{ActionId, Out};
+use super::text::{check_name, shown};
+use super::voter::{HAS_VOTED, Order};
+use crate::net::limits::RateLimit;
+use crate::paxos::Slot;
+use crate::services::all::client::{self as room, RoomClient};
+use crate::services::all::messages::{Holder, NewPoll};
+use crate::services::all::{self, Actor, ClaimId, Command, Name, Proof, Refusal, SecretHash};
+use crate::services::poll::PollId;
+
+/// The rate at which a tab may choose names, and the same for questions.
+const RARE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
+
+const NEEDS_ALL: &str = "This needs a cluster with service = \"all\".";
+
+/// The state of a person that decides how the polls look.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Person {
+    pub(super) name: Option<String>,
+    /// The hash that identifies the browser, or the session if the page has no secret.
+    pub(super) browser: [u8; 32],
+    pub(super) claim: Option<ClaimId>,
+    pub(super) is_moderator: bool,
+    /// The person's choices in the open polls of the room.
+    pub(super) votes: BTreeMap<PollId, u8>,
+}
+
+/// A request of a page: see [`FromPage`](super::frames::FromPage).
+pub(super) enum Request {
+    Name(String),
+    Moderate(String),
+    Do(Arc<ActionId>, Action),
+}
+
+/// Returns the evidence with which a visitor uses names on an `all` cluster.
+pub(super) fn proof(visitor: &Visitor) -> Proof {
+    match (&visitor.login, visitor.key) {
+        (Some(_), _) => Proof::Login,
+        (None, Some(key)) => Proof::Secret(SecretHash(key.0)),
+        (None, None) => Proof::None,
+    }
+}
+
+/// Returns the reason for a refusal as a sentence.
+pub(super) fn sentence(why: impl ToString) -> String {
+    let mut text = why.to_string() + ".";
+    if let Some(first) = text.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    text
+}
+
+pub(super) struct Agent<'a> {
+    hub: &'a Hub,
+    visitor: &'a Visitor,
+    person: &'a watch::Sender<Person>,
+    out: &'a Out,
+    orders: mpsc::Sender<Order>,
+    place: Option<Place>,
+    names: RateLimit,
+    questions: RateLimit,
+}
+
+impl<'a> Agent<'a> {
+    pub(super) fn new(
+        (hub, visitor): (&'a Hub, &'a Visitor),
+        person: &'a watch::Sender<Person>,
+        out: &'a Out,
+        orders: mpsc::Sender<Order>,
+    ) -> Agent<'a> {
+        let names = RateLimit::new(RARE_MAX.0, RARE_MAX.1);
+        let questions = names.clone();
+        Agent { hub, visitor, person, out, orders, place: None, names, questions }
+    }
+
+    /// Checks the name of the page's hello, and then carries out its requests.
+    pub(super) async fn run(
+        mut self,
+        (name, is_elsewhere): (&str, bool),
+        mut requests: mpsc::Receiver<Request>,
+    ) {
+        let mut revocations = self.hub.lines.revocations.subscribe();
+        if self.hub.room.is_some() {
+            // No later revocation is missed once the gateway follows the log.
+            self.hub.lines.end().await;
+        }
+        let name = self.visitor.login.as_deref().unwrap_or(name);
+        let outcome = match name {
+            "" => Ok(()),
+            _ => self.take_name(name, false, !is_elsewhere).await,
+        };
+        self.report(outcome, false).await;
+        loop {
+            tokio::select! {
+                Some(request) = requests.recv() => self.on_request(request).await,
+                claim = revocations.recv() => self.on_revoked(claim).await,
+            }
+        }
+    }
+
+    async fn on_request(&mut self, request: Request) {
+        match request {
+            Request::Name(name) => {
+                let outcome = match (&self.visitor.login, limited(&mut self.names, "names")) {
+                    (_, Err(why)) => Err(why),
+                    (Some(login), _) => self.take_name(login, true, true).await,
+                    (None, _) => self.take_name(&name, true, true).await,
+                };
+                self.report(outcome, false).await;
+            }
+            Request::Moderate(secret) => {
+                let outcome = self.hub.entry.check_moderator(self.visitor, &secret).await;
+                self.person.send_modify(|person| person.is_moderator = outcome.is_ok());
+                self.report(outcome, true).await;
+            }
+            Request::Do(id, action) => {
+                if let Some(outcome) = self.act(&id, action).await.transpose() {
+                    self.out.done(id, outcome).await;
+                }
+            }
+        }
+    }
+
+    async fn on_revoked(&mut self, claim: Result<Option<ClaimId>, broadcast::error::RecvError>) {
+        let Person { claim: own, is_moderator, .. } = *self.person.borrow();
+        let may_be_own = claim.is_err() || claim == Ok(own);
+        let outcome = if may_be_own { self.check_name_again().await } else { Ok(()) };
+        if outcome.is_err() || is_moderator {
+            self.report(outcome, is_moderator).await;
+        }
+    }
+
+    /// Gives the name up if the person may not use it any more.
+    async fn check_name_again(&mut self) -> Result<(), String> {
+        let Some(name) = self.person.borrow().name.clone() else { return Ok(()) };
+        let outcome = self.identify(&name, false).await;
+        if outcome.is_err() {
+            self.person.send_modify(|person| {
+                (person.name, person.claim, person.votes) = (None, None, BTreeMap::new());
+            });
+            self.order(Order::Name { name: None, takes_over: true }).await;
+        }
+        outcome
+    }
+
+    /// Tells the page who the person is. A page of an earlier release understands only `sorry`.
+    async fn report(&self, outcome: Result<(), String>, understands: bool) {
+        if !understands && self.visitor.key.is_none() {
+            return self.out.sorry(outcome).await;
+        }
+        let Person { name, is_moderator: moderator, .. } = self.person.borrow().clone();
+        let names = match &self.hub.room {
+            Some(room) if moderator => room.names().await.unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        let blocked = names.iter().filter(|(_, holder)| *holder == Holder::Blocked);
+        let blocked = blocked.map(|(name, _)| shown(&name.shown)).collect();
+        self.out.send(&ToPage::You(You { name, moderator, blocked, sorry: outcome.err() })).await;
+    }
+
+    /// Makes a name the person's. After a refusal, the person keeps the former one.
+    async fn take_name(
+        &mut self,
+        name: &str,
+        claims: bool,
+        takes_over: bool,
+    ) -> Result<(), String> {
+        check_name(name)?;
+        self.identify(name, claims).await?;
+        let name = self.person.borrow().name.clone();
+        if self.hub.clusters.polls.is_some() {
+            self.order(Order::Name { name: name.map(Bytes::from), takes_over }).await;
+        } else {
+            self.place = name.map(|name| self.hub.here.enter(&shown(name.as_bytes())));
+        }
+        Ok(())
+    }
+
+    /// Asks the room whether the person may use a name, and records the answer.
+    async fn identify(&self, name: &str, claims: bool) -> Result<(), String> {
+        let by = Actor::new(name, proof(self.visitor));
+        let member = match (&self.hub.room, by.proof) {
+            (None, _) => None,
+            // A page without a secret may use any name that nobody has claimed.
+            (Some(room), Proof::None) => match room.identify(by).await {
+                Ok(_) | Err(room::Error::Refused(Refusal::NotClaimed)) => None,
+                Err(why) => return Err(sentence(why)),
+            },
+            (Some(room), Proof::Secret(_)) if !claims => {
+                Some(room.identify(by).await.map_err(sentence)?)
+            }
+            (Some(room), _) => Some(room.claim(by).await.map_err(sentence)?),
+        };
+        self.person.send_modify(|person| {
+            if let Some(all::Member { name, claim, votes }) = member {
+                person.name = Some(String::from_utf8_lossy(&name).into_owned());
+                (person.claim, person.votes) = (Some(claim), votes.into_iter().collect());
+            } else if person.name.as_deref() != Some(name) {
+                (person.name, person.votes) = (Some(name.to_owned()), BTreeMap::new());
+            }
+        });
+        Ok(())
+    }
+
+    async fn order(&self, order: Order) {
+        // The receiver lives as long as the tab.
+        let _ = self.orders.send(order).await;
+    }
+
+    /// Carries out an action. Returns `None` if the voter reports its outcome.
+    async fn act(&mut self, id: &Arc<ActionId>, action: Action) -> Result<Option<()>, String> {
+        let hub = self.hub;
+        if hub.clusters.polls.is_none() && matches!(action, Action::Vote(..) | Action::Ask { .. }) {
+            return Err("This room has no polls.".to_owned());
+        }
+        if matches!(action, Action::Ask { .. }) {
+            limited(&mut self.questions, "questions")?;
+        }
+        let in_service = match action {
+            Action::Vote(poll, _) | Action::Close(poll) => hub.polls.in_service(poll),
+            _ => None,
+        };
+        let is_moderator = self.person.borrow().is_moderator;
+        // The room lets owners free their names, but then they could vote again and again.
+        if matches!(action, Action::Free(_) | Action::Block(_)) && !is_moderator {
+            return Err(sentence(Refusal::NotModerator));
+        }
+        let order = match (action, in_service, &hub.room) {
+            (Action::Vote(_, choice @ (0 | 1)), Some(poll), _) => {
+                // Somebody may have claimed the name meanwhile.
+                if self.person.borrow().claim.is_none() {
+                    self.check_name_again().await?;
+                }
+                Order::Vote { id: Arc::clone(id), poll, yes: choice == 0 }
+            }
+            (Action::Vote(..), Some(_), _) => return Err(sentence(Refusal::NoSuchChoice)),
+            (Action::Close(_), Some(poll), Some(_)) if is_moderator => {
+                return hub.polls.close(poll).await.map(Some);
+            }
+            (Action::Close(_), Some(_), Some(_)) => return Err(sentence(Refusal::NotModerator)),
+            (action, _, Some(room)) => return self.act_in_room(room, id, action).await.map(Some),
+            (Action::Ask { question, seconds, choices }, ..) if choices.is_empty() => {
+                Order::Open { id: Arc::clone(id), question: question.into(), seconds }
+            }
+            _ => return Err(NEEDS_ALL.to_owned()),
+        };
+        self.order(order).await;
+        Ok(None)
+    }
+
+    async fn act_in_room(
+        &self,
+        room: &RoomClient,
+        id: &ActionId,
+        action: Action,
+    ) -> Result<(), String> {
+        let Person { name, is_moderator, .. } = self.person.borrow().clone();
+        let needs_name = !is_moderator || matches!(action, Action::Vote(..) | Action::Ask { .. });
+        if name.is_none() && needs_name {
+            return Err("Choose a name first.".to_owned());
+        }
+        let by =
+            Actor { is_moderator, ..Actor::new(name.unwrap_or_default(), proof(self.visitor)) };
+        let command = match action {
+            Action::Vote(poll, choice) => {
+                let first = room.vote(by, PollId(poll), choice).await.map_err(sentence)?;
+                self.person.send_modify(|person| _ = person.votes.insert(PollId(poll), first));
+                return if first == choice { Ok(()) } else { Err(HAS_VOTED.to_owned()) };
+            }
+            Action::Hide(slot) => return room.hide(by, Slot(slot)).await.map_err(sentence),
+            Action::Close(poll) => {
+                let close = Command::Close { by, poll: PollId(poll) };
+                return room.send(&close).await.map(drop).map_err(sentence);
+            }
+            Action::Free(name) => Command::Free { by, name: Name::new(name) },
+            Action::Block(name) => Command::Block { by, name: Name::new(name) },
+            Action::Ask { question, seconds, choices } => {
+                let poll =
+                    NewPoll { question, choices, for_ms: Some(seconds.saturating_mul(1000)) };
+                Command::Open { by, key: None, poll }
+            }
+        };
+        // A late repetition could open a second poll, or free a name that has a new owner.
+        let reply = session::once((all::NAME, &self.hub.clusters.chat), &id.text, command.encode());
+        room::reply(&reply.await.map_err(sentence)?).map(drop).map_err(sentence)
+    }
+}
+
+fn limited(limit: &mut RateLimit, things: &str) -> Result<(), String> {
+    limit.try_take().map_err(|wait| {
+        let (count, wait) = (RARE_MAX.0, wait.as_secs() + 1);
+        format!("A tab may send {count} {things} a minute. Try again in {wait} s.")
+    })
+}

@@ -1,0 +1,212 @@
+//! The WebSocket of a tab: messages, signs of life, and the limits on control frames.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::ws::{Message as Frame, Utf8Bytes, WebSocket};
+use bytes::Bytes;
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt, StreamExt};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::frames::{FromPage, ToPage};
+use crate::apps::web::site::MESSAGE_BYTES_MAX;
+use crate::net::limits::RateLimit;
+
+/// A sign of life, as JSON.
+pub(super) const ALIVE: &str = "\"alive\"";
+
+/// The time between two signs of life.
+pub(super) const BEAT: Duration = Duration::from_secs(2);
+
+/// The time without a frame after which a tab is gone.
+pub(super) const SILENCE: Duration = Duration::from_secs(10);
+
+/// The time that a write may take. On a slow link, buffers drain in large steps.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time that a page has to read the last message.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// The number of bytes after which the gateway pings. The pongs show that the page is still there
+/// while many lines are under way on a slow link.
+const PING_BYTES: usize = 4 << 10;
+
+/// The rate of pings at which a tab is disconnected. Browsers send none.
+const PINGS_MAX: (u32, Duration) = (50, Duration::from_secs(5));
+
+/// The rate at which pongs are read.
+const PONGS_MAX: (u32, Duration) = (5000, Duration::from_secs(5));
+
+/// The queue of the messages to a page. It is open as long as its tab.
+#[derive(Clone, Debug)]
+pub(super) struct Out(pub(super) mpsc::Sender<Utf8Bytes>);
+
+impl Out {
+    pub(super) async fn send(&self, message: &ToPage) {
+        self.send_text(message.text()).await;
+    }
+
+    pub(super) async fn send_text(&self, text: Utf8Bytes) {
+        let _ = self.0.send(text).await;
+    }
+
+    /// Reports a refusal.
+    pub(super) async fn sorry(&self, outcome: Result<(), String>) {
+        if let Err(why) = outcome {
+            self.send(&ToPage::Sorry(why)).await;
+        }
+    }
+
+    /// Reports the outcome of an action.
+    pub(super) async fn done(&self, action: Arc<ActionId>, outcome: Result<(), String>) {
+        if action.is_from_page {
+            self.send(&ToPage::Done(action.text.clone(), outcome.err())).await;
+        } else {
+            self.sorry(outcome).await;
+        }
+    }
+}
+
+/// The id of an action. It lives until the action is answered.
+#[derive(Debug)]
+pub(super) struct ActionId {
+    pub(super) text: String,
+    /// Whether the page has drawn the id, and expects `done`.
+    pub(super) is_from_page: bool,
+}
+
+impl ActionId {
+    /// Returns the page's id, or else a new one.
+    pub(super) fn new(of_page: Option<String>) -> Arc<ActionId> {
+        let is_from_page = of_page.is_some();
+        let text = of_page.unwrap_or_else(|| uuid::Uuid::new_v4().simple().to_string());
+        Arc::new(ActionId { text, is_from_page })
+    }
+}
+
+/// The reason why a tab ends.
+#[derive(Debug)]
+pub(super) enum End {
+    /// The page has closed with all its lines answered.
+    Left,
+    /// The connection is lost, or the page must connect again.
+    Lost,
+    /// The gateway closes the connection after this message.
+    With(Utf8Bytes),
+}
+
+impl End {
+    pub(super) fn sorry(why: impl Into<String>) -> End {
+        End::With(ToPage::Sorry(why.into()).text())
+    }
+
+    pub(super) fn anew() -> End {
+        End::With(ToPage::Anew.text())
+    }
+}
+
+pub(super) struct Incoming {
+    frames: SplitStream<WebSocket>,
+    pings: RateLimit,
+    pongs: RateLimit,
+}
+
+pub(super) struct Outgoing {
+    sink: SplitSink<WebSocket, Frame>,
+    bytes_since_ping: usize,
+}
+
+pub(super) fn split(socket: WebSocket) -> (Outgoing, Incoming) {
+    let (sink, frames) = socket.split();
+    let [pings, pongs] = [PINGS_MAX, PONGS_MAX].map(|(count, time)| RateLimit::new(count, time));
+    (Outgoing { sink, bytes_since_ping: 0 }, Incoming { frames, pings, pongs })
+}
+
+impl Incoming {
+    /// Returns the next message of the page.
+    pub(super) async fn next(&mut self) -> Result<FromPage, End> {
+        // The parser's own text could quote a secret.
+        let unreadable = || {
+            End::sorry(format!(
+                "The gateway cannot read a message of this page: it must be known JSON of at most \
+                 {MESSAGE_BYTES_MAX} bytes. Load the page again."
+            ))
+        };
+        loop {
+            match timeout(SILENCE, self.frames.next()).await.ok().flatten().ok_or(End::Lost)? {
+                Ok(Frame::Text(text)) => {
+                    return serde_json::from_str(&text).map_err(|_| unreadable());
+                }
+                Ok(Frame::Ping(_)) => self.pings.try_take().map_err(|_| {
+                    let (count, seconds) = (PINGS_MAX.0, PINGS_MAX.1.as_secs());
+                    End::sorry(format!("A tab may send {count} pings in {seconds} s."))
+                })?,
+                Ok(Frame::Pong(_)) => throttle(&mut self.pongs).await,
+                Ok(Frame::Close(_)) => return Err(End::Lost),
+                Ok(Frame::Binary(_)) | Err(_) => return Err(unreadable()),
+            }
+        }
+    }
+}
+
+/// Waits for a token, if there is none.
+pub(super) async fn throttle(limit: &mut RateLimit) {
+    let wait = limit.take(1);
+    if !wait.is_zero() {
+        sleep(wait).await;
+    }
+}
+
+impl Outgoing {
+    /// Sends a message, now and then after a ping.
+    pub(super) async fn send(&mut self, text: Utf8Bytes) -> Result<(), End> {
+        let pings = text == ALIVE || self.bytes_since_ping >= PING_BYTES;
+        self.bytes_since_ping = text.len() + if pings { 0 } else { self.bytes_since_ping };
+        let sending = async {
+            if pings {
+                // The browser answers by itself, which shows that it is still there.
+                self.sink.feed(Frame::Ping(Bytes::new())).await?;
+            }
+            self.sink.send(Frame::Text(text)).await
+        };
+        timeout(WRITE_TIMEOUT, sending).await.ok().and_then(Result::ok).ok_or(End::Lost)
+    }
+
+    /// Sends the messages of two queues, so that neither waits behind the other.
+    pub(super) async fn send_all(&mut self, queues: [mpsc::Receiver<Utf8Bytes>; 2]) -> End {
+        let [mut one, mut other] = queues;
+        loop {
+            let text = tokio::select! {
+                Some(text) = one.recv() => text,
+                Some(text) = other.recv() => text,
+                else => return End::Lost,
+            };
+            if let Err(end) = self.send(text).await {
+                return end;
+            }
+        }
+    }
+
+    /// Sends signs of life until the page is gone.
+    pub(super) async fn keep_alive(&mut self) -> End {
+        loop {
+            sleep(BEAT).await;
+            if let Err(end) = self.send(Utf8Bytes::from_static(ALIVE)).await {
+                return end;
+            }
+        }
+    }
+
+    /// Sends a last message, and closes the connection.
+    pub(super) async fn close_with(mut self, last: Utf8Bytes, mut incoming: Incoming) {
+        let closing = async {
+            let _ = self.sink.feed(Frame::Text(last)).await;
+            let _ = self.sink.send(Frame::Close(None)).await;
+            // Unread frames would make the system reset the connection, and lose the message.
+            while let Some(Ok(_)) = incoming.frames.next().await {}
+        };
+        let _ = timeout(LINGER, closing).await;
+    }
+}

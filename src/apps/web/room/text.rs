@@ -1,0 +1,90 @@
+//! The rules for people's text: which names and lines a page may send, and how text is shown.
+
+use crate::text::escape::{is_harmful, print};
+
+/// The maximum length of a line from a page, in bytes.
+const LINE_BYTES_MAX: usize = 4000;
+
+/// The maximum length of a name, in characters.
+const NAME_MAX: usize = 32;
+
+/// The maximum number of bytes of a text that pages show. `chat` sends longer ones.
+const SHOWN_BYTES_MAX: usize = 8000;
+
+/// Returns text for a page, with an escape for each control character other than a tab.
+///
+/// Direction marks stay, since right-to-left text needs them and they act like an invisible letter.
+/// Embeddings, overrides and isolates are dropped: they could reorder the text after them.
+pub(super) fn shown(bytes: &[u8]) -> String {
+    show(bytes, &['\t'])
+}
+
+/// Like [`shown`], and keeps line ends.
+pub(super) fn shown_with_line_ends(bytes: &[u8]) -> String {
+    show(bytes, &['\t', '\n'])
+}
+
+fn show(bytes: &[u8], kept: &[char]) -> String {
+    let is_mark = |char| matches!(char, '\u{61c}' | '\u{200e}' | '\u{200f}');
+    let reorders = |char| matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let mut text = String::new();
+    print(&mut text, &bytes[..bytes.len().min(SHOWN_BYTES_MAX)], |char| {
+        is_harmful(char) && !kept.contains(&char) && !is_mark(char) && !reorders(char)
+    });
+    text.retain(|char| !reorders(char));
+    if bytes.len() > SHOWN_BYTES_MAX {
+        text += &format!(".. ({} bytes in all)", bytes.len());
+    }
+    text
+}
+
+/// Checks that a person may have this name.
+pub(super) fn check_name(name: &str) -> Result<(), String> {
+    let is_bad = |char: char| char == ':' || char.is_control();
+    if (1..=NAME_MAX).contains(&name.chars().count()) && !name.contains(is_bad) {
+        return Ok(());
+    }
+    Err(format!("A name has 1 to {NAME_MAX} characters, no colon and no line end."))
+}
+
+/// Checks that a page may send this text. Without `line_ends`, a message is one line.
+pub(super) fn check_line(text: &str, line_ends: bool) -> Result<(), String> {
+    let is_bad = |char: char| char.is_control() && char != '\t' && !(line_ends && char == '\n');
+    if text.len() > LINE_BYTES_MAX {
+        Err(format!("This message has {} bytes, and the limit is {LINE_BYTES_MAX}.", text.len()))
+    } else if let Some(char) = text.chars().find(|char| is_bad(*char)) {
+        Err(format!("A message in this room cannot contain the control character {char:?}."))
+    } else {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a line can forge another one in a plain copy of a chat cluster's log.
+    #[test]
+    fn pages_say_lines_and_names_only() {
+        for name in ["", "a:b", "a\nb", &"x".repeat(33)] {
+            assert!(check_name(name).is_err(), "{name:?}");
+        }
+        assert_eq!(check_name(&"\u{e9}".repeat(32)), Ok(()));
+        for text in ["a\n3 bob: hi", "\u{1b}[2J", &"x".repeat(4001)] {
+            assert!(check_line(text, false).is_err(), "{text:?}");
+        }
+        assert_eq!(check_line("a\tb \u{5d0} <b>", false), Ok(()));
+        assert_eq!(check_line("a\nb", true), Ok(()));
+        assert!(check_line("a\rb", true).is_err());
+    }
+
+    /// Fails if a direction mark becomes an escape, or if an override reaches the page.
+    #[test]
+    fn long_and_strange_texts_are_shown_as_text() {
+        assert_eq!(shown("<b>\u{202e}b\t".as_bytes()), "<b>b\t");
+        assert_eq!(shown("\u{5d0}\u{200f} \u{2066}5\u{202c}".as_bytes()), "\u{5d0}\u{200f} 5");
+        assert_eq!(shown(b"a\xff\n"), "a\\xff\\u{a}");
+        assert_eq!(shown_with_line_ends(b"a\n\x1b"), "a\n\\u{1b}");
+        assert_eq!(shown(&[b'x'; 8001]), "x".repeat(8000) + ".. (8001 bytes in all)");
+    }
+}

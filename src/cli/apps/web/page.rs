@@ -1,0 +1,199 @@
+//! The flags of the room's page, which `web` and `local` share, and its port.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use axum::http::HeaderName;
+use axum::http::uri::Authority;
+use ipnet::IpNet;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::apps::web::room::{self, Clusters, Rules, Secret, Settings};
+use crate::cli::common::exit::{Failure, Status};
+use crate::server::transport::listener;
+use crate::text;
+
+/// The address of the page if none is given.
+pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:7080";
+
+/// The length in characters below which a secret is guessed within days.
+const SECRET_CHARS_ADVISED: usize = 8;
+
+/// The maximum length of a secret, in bytes.
+const SECRET_BYTES_MAX: usize = 1024;
+
+const HEADING: &str = "Page";
+
+#[derive(clap::Args)]
+pub(crate) struct PageArgs {
+    /// Addresses of this page on other machines, or their URLs behind a proxy. Browsers go there
+    /// when this command ends
+    #[arg(long, env = "INDELIBLE_WEB_OTHERS", value_name = "HOST:PORT,HOST:PORT..")]
+    #[arg(value_delimiter = ',', value_parser = gateway, help_heading = HEADING)]
+    others: Vec<String>,
+    /// DNS name under which browsers may open the page, beside IP addresses and localhost. Also the
+    /// name or address of a proxy, and the names of the other gateways. NAME:PORT allows one port
+    #[arg(long, env = "INDELIBLE_WEB_HOST", value_name = "NAME", value_delimiter = ',')]
+    #[arg(help_heading = HEADING)]
+    pub(crate) host: Vec<String>,
+    /// Code that people must enter before they see anything. Case and blanks do not count. Other
+    /// users of this machine can read a command line: prefer the variable or the file
+    #[arg(long, env = "INDELIBLE_JOIN_CODE", hide_env_values = true, value_name = "CODE")]
+    #[arg(allow_hyphen_values = true, help_heading = HEADING)]
+    join_code: Option<String>,
+    /// File with the join code
+    #[arg(long, env = "INDELIBLE_JOIN_CODE_FILE", value_name = "FILE")]
+    #[arg(conflicts_with = "join_code", help_heading = HEADING)]
+    join_code_file: Option<PathBuf>,
+    /// Secret of the moderators, who hide lines, free and block names, and close polls. Needs a
+    /// cluster with the service `all`
+    #[arg(long, env = "INDELIBLE_MODERATOR_SECRET", hide_env_values = true)]
+    #[arg(value_name = "SECRET", allow_hyphen_values = true, help_heading = HEADING)]
+    moderator_secret: Option<String>,
+    /// File with the secret of the moderators
+    #[arg(long, env = "INDELIBLE_MODERATOR_SECRET_FILE", value_name = "FILE")]
+    #[arg(conflicts_with = "moderator_secret", help_heading = HEADING)]
+    moderator_secret_file: Option<PathBuf>,
+    /// Header in which a trusted proxy gives the name of the user, such as X-Remote-User. Nobody
+    /// gets in without it
+    #[arg(long, env = "INDELIBLE_USER_HEADER", value_name = "HEADER")]
+    #[arg(requires = "trusted_proxy", help_heading = HEADING)]
+    user_header: Option<HeaderName>,
+    /// Address or network of a proxy whose --user-header and X-Forwarded-For are believed
+    #[arg(long, env = "INDELIBLE_TRUSTED_PROXY", value_name = "IP[/BITS]")]
+    #[arg(value_delimiter = ',', value_parser = network, help_heading = HEADING)]
+    trusted_proxy: Vec<IpNet>,
+}
+
+impl PageArgs {
+    /// Whether people need a join code or a login.
+    pub(crate) fn has_entry_rules(&self) -> bool {
+        self.join_code.is_some() || self.join_code_file.is_some() || self.user_header.is_some()
+    }
+
+    /// Checks that the chat cluster can do what the flags ask for.
+    pub(crate) fn check_service(&self, runs_all: bool) -> Result<(), Failure> {
+        if !runs_all && (self.moderator_secret.is_some() || self.moderator_secret_file.is_some()) {
+            return Err(usage("moderators need a cluster with service = \"all\": give no secret"));
+        }
+        Ok(())
+    }
+
+    fn rules(&self) -> Result<Rules, Failure> {
+        let code = secret("--join-code", self.join_code.as_ref(), self.join_code_file.as_deref())?;
+        let (given, file) = (self.moderator_secret.as_ref(), self.moderator_secret_file.as_deref());
+        let moderator = secret("--moderator-secret", given, file)?;
+        let join_code = code.as_deref().map(Secret::join_code);
+        if join_code.is_some() && join_code == moderator.as_deref().map(Secret::join_code) {
+            return Err(usage("the moderator secret is the join code: choose another one"));
+        }
+        Ok(Rules {
+            join_code,
+            moderator: moderator.as_deref().map(Secret::moderator),
+            user_header: self.user_header.clone(),
+            trusted_proxies: self.trusted_proxy.clone(),
+        })
+    }
+}
+
+/// The page's port, before it is served.
+pub(crate) struct Page {
+    listener: TcpListener,
+    address: SocketAddr,
+    settings: Settings,
+}
+
+impl Page {
+    /// Reads the secrets, and opens the port at the address that `flag` has given. Needs a runtime.
+    pub(crate) fn prepare(args: &PageArgs, listen: &str, flag: &str) -> Result<Page, Failure> {
+        let rules = args.rules()?;
+        let listener = listener::listen(listen).map_err(|error| match error {
+            listener::Error::Taken(address) => {
+                let line = format!("{address} is in use: choose another address with {flag}");
+                Failure::new(Status::Unavailable, line)
+            }
+            listener::Error::Unknown(..) => Failure::new(Status::Usage, error),
+            listener::Error::Other(..) => Failure::new(Status::Unavailable, error),
+        })?;
+        let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
+        if !address.ip().to_canonical().is_loopback() && !args.has_entry_rules() {
+            tracing::warn!(
+                "everybody who reaches {address} can read and write in the room. Set --join-code, \
+                 or use --user-header behind a proxy with a login"
+            );
+        }
+        let settings = Settings { hosts: args.host.clone(), others: args.others.clone(), rules };
+        Ok(Page { listener, address, settings })
+    }
+
+    /// Returns the line that names the address of the page.
+    pub(crate) fn line(&self) -> String {
+        let (address, port) = (self.address, self.address.port());
+        if !address.ip().is_unspecified() {
+            return format!("The room is open at http://{address}/");
+        }
+        let here = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        format!("The room is open at http://{here}/, and for others at port {port} of this machine")
+    }
+
+    /// Serves these clusters until `ending` is cancelled.
+    pub(crate) async fn serve(self, clusters: Clusters, ending: CancellationToken) {
+        room::serve_with(self.listener, clusters, self.settings, ending).await;
+    }
+}
+
+fn usage(line: impl std::fmt::Display) -> Failure {
+    Failure::new(Status::Usage, line)
+}
+
+/// Returns the secret that a flag or its file gives. No message quotes it.
+fn secret(
+    flag: &str,
+    given: Option<&String>,
+    file: Option<&Path>,
+) -> Result<Option<String>, Failure> {
+    let (text, source, status) = match (given, file) {
+        (Some(given), _) => (given.clone(), flag.to_owned(), Status::Usage),
+        (None, Some(file)) => {
+            let bytes = text::read_file(file, 1).map_err(|error| Failure::file(file, &error))?;
+            let bad = |error| Failure::new(Status::Config, format!("{}: {error}", file.display()));
+            (text::decode(&bytes).map_err(bad)?, file.display().to_string(), Status::Config)
+        }
+        (None, None) => return Ok(None),
+    };
+    let text = text.trim();
+    if text.is_empty() || text.len() > SECRET_BYTES_MAX || text.contains(['\n', '\r']) {
+        let line = format!("{source}: expected one line of 1 to {SECRET_BYTES_MAX} bytes");
+        return Err(Failure::new(status, line));
+    }
+    if text.chars().count() < SECRET_CHARS_ADVISED {
+        tracing::warn!(
+            "{source}: this is easy to guess. Use {SECRET_CHARS_ADVISED} characters or more"
+        );
+    }
+    Ok(Some(text.to_owned()))
+}
+
+/// Parses `HOST:PORT`, or the URL of a page, which gets a slash at its end.
+fn gateway(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let url = text.strip_prefix("https://").or(text.strip_prefix("http://"));
+    let (host, path) = url.map_or((text, ""), |rest| rest.split_once('/').unwrap_or((rest, "")));
+    let has_only = |text: &str, others: &[u8]| {
+        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || others.contains(&byte))
+    };
+    if host.parse::<Authority>().is_err()
+        || !has_only(host, b".-_:[]")
+        || !has_only(path, b".-_~%/")
+    {
+        return Err("expected HOST:PORT or a URL, as in 10.0.0.2:7080 or https://b.example/".into());
+    }
+    Ok(url.map_or_else(|| text.to_owned(), |_| format!("{}/", text.trim_end_matches('/'))))
+}
+
+fn network(text: &str) -> Result<IpNet, String> {
+    let address = |_| text.trim().parse().map(|address: IpAddr| address.to_canonical().into());
+    let network = text.trim().parse().or_else(address);
+    network.map_err(|_| "expected an address or a network, as in 127.0.0.1 or 10.0.0.0/24".into())
+}
