@@ -10,7 +10,7 @@ use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
 use crate::client::View;
 use crate::client::admin::{self, MemberReport};
-use crate::cluster::Member;
+use crate::cluster::{Cluster, Member};
 use crate::net::tls::{NOTICE, date};
 use crate::paxos::Slot;
 use crate::wire::client::{NodeStatus, Role};
@@ -18,9 +18,9 @@ use crate::wire::introduction::Connections;
 
 /// Show the state of each member of a cluster.
 ///
-/// Prints a row for each member. Lines below the table report the progress of snapshot transfers.
-/// If any member has a certificate, the last line counts the encrypted connections: the links
-/// between members, and the clients. Exit status 69 if no majority answered.
+/// Prints a row for each member. Lines below the table report that nobody leads, and the progress
+/// of snapshot transfers. If any member has a certificate, the last line counts the encrypted
+/// connections: the links between members, and the clients. Exit status 69 if no majority answered.
 ///
 /// The table includes reconfigurations since the cluster file was written, as long as one member in
 /// the file still answers.
@@ -63,19 +63,41 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let (cluster, reports) =
         crate::cli::runtime()?.block_on(admin::reports(&cluster, *args.timeout));
     let is_voter = |report: &&MemberReport| cluster.member(report.member.id).is_some();
-    let answered = reports.iter().filter(is_voter).filter(|report| report.status.is_ok()).count();
-    let text = match (args.json, args.holes) {
-        (true, _) => to_json(&reports),
-        (false, true) => to_lacks(&reports),
-        (false, false) => to_table(&reports) + &transfers(&reports) + &encryption(&reports),
+    let answers: Vec<&NodeStatus> =
+        reports.iter().filter(is_voter).filter_map(|report| report.status.as_ref().ok()).collect();
+    let leaderless = leaderless(&cluster, &answers);
+    let text = if args.json || args.holes {
+        if let Some(line) = leaderless {
+            tracing::warn!("{line}");
+        }
+        if args.json { to_json(&reports) } else { to_lacks(&reports) }
+    } else {
+        let leaderless = leaderless.map(|line| format!("\n{line}")).unwrap_or_default();
+        to_table(&reports) + &leaderless + &transfers(&reports) + &encryption(&reports)
     };
     crate::cli::write_line(&text)?;
-    if answered < cluster.quorum() {
-        let what = format!("{answered} of {} members answered", cluster.members());
+    if answers.len() < cluster.quorum() {
+        let what = format!("{} of {} members answered", answers.len(), cluster.members());
         let errors = reports.iter().filter_map(|report| report.status.as_ref().err());
         return Err(unanswered::by_members(errors, &what));
     }
     Ok(())
+}
+
+/// Returns a sentence if a majority has answered and none of them knows a leader. The sentence
+/// avoids the names of the roles, for which scripts search the output.
+fn leaderless(cluster: &Cluster, answers: &[&NodeStatus]) -> Option<String> {
+    let (members, quorum) = (cluster.members(), cluster.quorum());
+    if answers.len() < quorum || answers.iter().any(|status| status.leader.is_some()) {
+        return None;
+    }
+    let voters = answers.iter().filter(|status| status.votes).count();
+    let cause = if voters < quorum {
+        format!("{voters} of {members} members vote, and an election needs {quorum}")
+    } else {
+        "an election is under way, or the members cannot reach each other".to_owned()
+    };
+    Some(format!("nobody leads, so clients wait: {cause}. The logs of the members say more"))
 }
 
 /// Returns a line with the number of encrypted connections, and one for each certificate that ends

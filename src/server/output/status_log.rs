@@ -1,9 +1,12 @@
 //! Log lines about changes of a node's state: views, leadership and transfers, each logged once.
 
+mod step_down;
+
 use crate::client::View;
 use crate::node::Node;
-use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Tenure, Wal};
+use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Tenure, Wal};
 use crate::rsm::StateMachine;
+use step_down::Evidence;
 
 const LOG_TARGET: &str = "indelible::server::status_log";
 
@@ -14,6 +17,8 @@ pub(crate) struct StatusLog {
     view: Option<Ballot>,
     /// The node's own leadership.
     tenure: Option<Tenure>,
+    /// The observations during that leadership.
+    evidence: Evidence,
     /// The source of the snapshot transfer.
     transfer: Option<NodeId>,
 }
@@ -21,9 +26,9 @@ pub(crate) struct StatusLog {
 impl StatusLog {
     /// Logs all changes since the last call.
     pub(crate) fn tell<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
-        let config = node.replica().config();
-        self.tell_view(node.replica().view(), config);
-        self.tell_tenure(node.replica().tenure(), config);
+        let replica = node.replica();
+        self.tell_view(replica.view(), replica.config());
+        self.tell_tenure(replica);
         self.tell_transfer(node);
     }
 
@@ -46,25 +51,33 @@ impl StatusLog {
         }
     }
 
-    /// Logs that this node begins or ceases to lead.
-    fn tell_tenure(&mut self, tenure: Option<Tenure>, config: &Config) {
+    /// Logs that this node begins to lead, or why it steps down.
+    fn tell_tenure(&mut self, replica: &Replica) {
+        let tenure = replica.tenure();
+        if self.tenure.is_some() {
+            self.evidence.observe(replica);
+        }
         if tenure == self.tenure {
             return;
         }
-        match tenure {
-            Some(Tenure { ballot, first, adopted, filled }) => {
-                let (name, first) = (View::known(ballot, config), first.0);
-                let view = name.number;
-                tracing::info!(
-                    target: LOG_TARGET,
-                    view, %ballot, first, adopted, filled,
-                    "this node leads in view {name}: it adopted {adopted} slots and filled \
-                     {filled} holes"
-                );
-            }
-            None => tracing::info!(target: LOG_TARGET, "this node no longer leads"),
+        let before = std::mem::replace(&mut self.tenure, tenure);
+        let evidence = std::mem::take(&mut self.evidence);
+        if let Some(Tenure { ballot, first, adopted, filled }) = tenure {
+            self.evidence.observe(replica);
+            let (name, first) = (View::known(ballot, replica.config()), first.0);
+            let view = name.number;
+            tracing::info!(
+                target: LOG_TARGET,
+                view, %ballot, first, adopted, filled,
+                "this node leads in view {name}: it adopted {adopted} slots and filled {filled} \
+                 holes"
+            );
+        } else if replica.is_campaigning() {
+            tracing::info!(target: LOG_TARGET, "this node no longer leads: it begins a new view");
+        } else if let Some(Tenure { ballot, .. }) = before {
+            let reason = evidence.reason(ballot, replica);
+            tracing::warn!(target: LOG_TARGET, "this node no longer leads: {reason}");
         }
-        self.tenure = tenure;
     }
 
     /// Logs that a snapshot transfer from another node begins or ends.

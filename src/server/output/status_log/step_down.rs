@@ -1,0 +1,75 @@
+//! Finds the reason why a leader has stepped down, for the log.
+//!
+//! The core drops its heartbeat state when it steps down, and cannot see a stalled thread. So the
+//! event loop collects this evidence while the node leads.
+
+use std::time::{Duration, Instant};
+
+use crate::paxos::{Ballot, NodeId, Replica};
+
+/// The minimum interval between two checks for peers that do not answer.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The observations during one leadership.
+#[derive(Debug, Default)]
+pub(super) struct Evidence {
+    /// The time of the last sample.
+    sampled: Option<Instant>,
+    /// The end and the length of the last stall of the event loop.
+    stall: Option<(Instant, Duration)>,
+    /// The peers that did not answer heartbeats at the last sample.
+    silent: Vec<NodeId>,
+    is_handing_over: bool,
+}
+
+impl Evidence {
+    /// Observes a leader after each step, including the one in which it steps down.
+    pub(super) fn observe(&mut self, replica: &Replica) {
+        let now = Instant::now();
+        let gap = self.sampled.map(|sampled| now - sampled);
+        if let Some(gap) = gap.filter(|gap| *gap >= timeout(replica) / 2) {
+            self.stall = Some((now, gap));
+        }
+        if !replica.is_leading() {
+            return;
+        }
+        self.is_handing_over = replica.is_handing_over();
+        if gap.is_none_or(|gap| gap >= SAMPLE_INTERVAL) {
+            self.sampled = Some(now);
+            self.silent.clear();
+            let peers = replica.config().peers();
+            self.silent.extend(peers.filter(|peer| replica.lag_of(*peer).is_none()));
+        }
+    }
+
+    /// Returns the reason why the leadership in this ballot has ended.
+    pub(super) fn reason(&self, ballot: Ballot, replica: &Replica) -> String {
+        let config = replica.config();
+        let successor = replica.view().filter(|view| *view > ballot).map(|view| view.node.0);
+        let stall = self.stall.filter(|(end, _)| end.elapsed() < timeout(replica));
+        let has_majority = config.nodes().count() - self.silent.len() >= config.quorum();
+        match (successor, stall) {
+            _ if config.configuration() > ballot.configuration() => {
+                "the members have changed".to_owned()
+            }
+            (Some(node), _) if self.is_handing_over => format!("it has handed over to node {node}"),
+            (_, Some((_, stall))) if has_majority || successor.is_some() => format!(
+                "its event loop stalled for {} ms. Look for a slow disk, a paused process or an \
+                 overloaded machine",
+                stall.as_millis()
+            ),
+            (Some(node), _) => format!("node {node} has begun a later view"),
+            (None, _) if has_majority => "another member knows a later view or later slots".into(),
+            (None, _) => {
+                let silent: Vec<_> =
+                    self.silent.iter().map(|it| format!("node {}", it.0)).collect();
+                format!("it has lost its majority: no answer from {}", silent.join(", "))
+            }
+        }
+    }
+}
+
+/// Returns the time without answers after which a leader steps down.
+fn timeout(replica: &Replica) -> Duration {
+    Duration::from_millis(replica.config().timing.reach_ticks)
+}
