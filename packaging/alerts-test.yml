@@ -1,7 +1,9 @@
-# Cases for `promtool test rules`: each alert fires for node b, and none for node a.
+# Cases for `promtool test rules`: the thresholds, and the labels. The system tests cause each
+# failure on real nodes.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
+  # Each alert fires for node b, and none for node a.
   - interval: 1m
     input_series:
       - {series: 'up{job="indelible", instance="a"}', values: "1x20"}
@@ -29,8 +31,49 @@ tests:
         exp_samples:
           - {labels: '{alertname="IndelibleNodeDown", instance="b", job="indelible"}', value: 1}
           - {labels: '{alertname="IndelibleNoLeader", job="c"}', value: 1}
+          - {labels: '{alertname="IndelibleNodeCutOff", instance="b", job="d"}', value: 1}
           - {labels: '{alertname="IndelibleNodeBehind", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleSlowDisk", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleDiskAlmostFull", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleStateDiffers", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleCertificateEnds", instance="b"}', value: 1}
+
+  # A job with another name has three clusters, two of them with the same name. Only the locks lack
+  # a leader. Node c has been down for ten minutes, and its alert still names its cluster.
+  - interval: 1m
+    input_series:
+      - {series: 'indelible_info{job="j", instance="a", cluster="room", service="chat"}', values: "1x20"}
+      - {series: 'indelible_info{job="j", instance="b", cluster="room", service="lock"}', values: "1x20"}
+      - {series: 'indelible_info{job="j", instance="c", cluster="hall", service="chat"}', values: "1x2 stale"}
+      - {series: 'indelible_votes{job="j", instance="a"}', values: "1x20"}
+      - {series: 'indelible_votes{job="j", instance="b"}', values: "1x20"}
+      - {series: 'indelible_has_leader{job="j", instance="a"}', values: "1x20"}
+      - {series: 'indelible_has_leader{job="j", instance="b"}', values: "0x20"}
+      - {series: 'up{job="j", instance="c"}', values: "1x2 0x17"}
+      - {series: 'up{job="j", instance="another-program"}', values: "0x20"}
+    promql_expr_test:
+      - expr: count by (alertname, cluster, service) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="IndelibleNoLeader", cluster="room", service="lock"}', value: 1}
+          - {labels: '{alertname="IndelibleNodeDown", cluster="hall", service="chat"}', value: 1}
+
+  # A certificate ends after five minutes. After ten, its node is gone from the targets.
+  - interval: 1m
+    input_series:
+      - {series: 'indelible_certificate_expiry_timestamp_seconds{instance="a"}', values: "300x10 stale"}
+    alert_rule_test:
+      - alertname: IndelibleCertificateEnds
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations: {summary: "The certificate of a ends in 3m 0s."}
+      - alertname: IndelibleCertificateEnds
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations: {summary: "The certificate of a has ended."}
+      - alertname: IndelibleNotScraped
+        eval_time: 20m
+        exp_alerts:
+          - exp_annotations: {summary: "Prometheus scrapes no node, so no other alert can fire."}

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -86,7 +87,11 @@ pub struct Server<'c> {
     pub(super) tls: Option<Tls>,
     pub(super) trace_at_once: bool,
     pub(super) configuration: u32,
+    dns_timeout: Duration,
 }
+
+/// The delay between two lookups of the member's own name.
+const DNS_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl<'c> Server<'c> {
     /// Returns this member with the default settings.
@@ -103,6 +108,7 @@ impl<'c> Server<'c> {
             tls: None,
             trace_at_once: false,
             configuration: 0,
+            dns_timeout: Duration::ZERO,
         }
     }
 
@@ -163,6 +169,12 @@ impl<'c> Server<'c> {
         Server { configuration, ..self }
     }
 
+    /// Waits up to this long until the member's own host name resolves, which may be late at boot.
+    #[cfg(feature = "cli")]
+    pub(crate) fn dns_timeout(self, dns_timeout: Duration) -> Server<'c> {
+        Server { dns_timeout, ..self }
+    }
+
     /// Runs the member until `stop` resolves, or its log fails. If the member leads at the end, it
     /// first hands over to another, for at most an election timeout. Settles the log.
     ///
@@ -185,7 +197,7 @@ impl<'c> Server<'c> {
         let listener = tokio::select! {
             // A name server may take long to answer, or never answer.
             () = &mut stop => return Ok(()),
-            listener = self.open_port(&own) => listener?,
+            listener = self.open_port_once_resolved(&own) => listener?,
         };
         let own = listener.local_addr().ok();
         if let Some(line) = own.and_then(|own| open_to_all(own, self.tls.as_ref())) {
@@ -201,6 +213,28 @@ impl<'c> Server<'c> {
         tokio::select! {
             ended = serve(listener, self, storage, machine, stop) => ended,
             () = renewing => unreachable!("renewing never ends"),
+        }
+    }
+
+    /// Like [`Server::open_port`], and retries while the host name does not resolve.
+    async fn open_port_once_resolved<E: std::error::Error>(
+        &self,
+        own: &str,
+    ) -> Result<TcpListener, Error<E>> {
+        let (began, mut is_logged) = (Instant::now(), false);
+        loop {
+            match self.open_port(own).await {
+                Err(Error::Listen(error @ listener::Error::Unknown(..)))
+                    if began.elapsed() < self.dns_timeout =>
+                {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        let seconds = self.dns_timeout.as_secs();
+                        tracing::warn!("{error}. This node retries for {seconds} s");
+                    }
+                }
+                opened => return opened,
+            }
+            tokio::time::sleep(DNS_RETRY_DELAY).await;
         }
     }
 

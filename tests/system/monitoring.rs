@@ -1,8 +1,13 @@
 //! Tests of what watches a node: the port for monitors, systemd, and logs in JSON.
 
+mod alerts;
+mod authority;
+mod prometheus;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::unix::net::UnixDatagram;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use indelible::paxos::NodeId;
@@ -11,21 +16,26 @@ use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 use serde_json::Value;
 
+pub(crate) use self::authority::Authority;
 use crate::history::PACE;
 use crate::need::Need;
 use crate::support::{PATIENCE, Run, TestCluster, command, exit, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![
+    let mut tests = vec![
         test("monitoring::a_port_shows_metrics_and_health", port),
-        test("monitoring::systemd_learns_when_a_node_is_ready_and_stops", systemd),
+        test("monitoring::systemd_learns_when_a_node_is_ready_and_stops", || systemd(false)),
+        test("monitoring::systemd_may_listen_on_an_abstract_socket", || systemd(true)),
         test_if("monitoring::promtool_finds_no_fault", &[Need::Program("promtool")], promtool),
-    ]
+    ];
+    tests.extend(alerts::tests());
+    tests
 }
 
 /// All metrics, in the order of the page. Alerts and dashboards rest on these names.
-const METRICS: [&str; 38] = [
+const METRICS: [&str; 42] = [
     "indelible_info gauge",
+    "indelible_event_loop_lag_seconds gauge",
     "indelible_votes gauge",
     "indelible_is_leader gauge",
     "indelible_has_leader gauge",
@@ -43,6 +53,7 @@ const METRICS: [&str; 38] = [
     "indelible_requests_total counter",
     "indelible_request_duration_seconds histogram",
     "indelible_reads_total counter",
+    "indelible_pending_requests gauge",
     "indelible_queue_requests gauge",
     "indelible_queue_bytes gauge",
     "indelible_sessions gauge",
@@ -50,9 +61,11 @@ const METRICS: [&str; 38] = [
     "indelible_peer_sent_bytes_total counter",
     "indelible_peer_received_bytes_total counter",
     "indelible_peer_lost_messages_total counter",
+    "indelible_peer_connected gauge",
     "indelible_peer_encrypted gauge",
     "indelible_snapshot_slot gauge",
     "indelible_snapshot_duration_seconds histogram",
+    "indelible_snapshot_pending_seconds gauge",
     "indelible_archive_bytes gauge",
     "indelible_transfer_remaining_entries gauge",
     "indelible_state_differs_total counter",
@@ -158,21 +171,23 @@ async fn port() -> Result<(), Failed> {
     assert!(get(port, "/readyz")?.1.starts_with("NOT YET  hears a leader: none for "));
     assert_eq!(get(port, "/livez")?, (200, "ok\n".to_owned()));
     rig.stop(NodeId(leader as u16));
-    assert!(
-        ask(port, "GET", "/livez", Duration::from_millis(500)).is_err(),
-        "a stopped process answers"
-    );
-    Ok(())
+    // The signal stops the threads one after the other.
+    let is_silent = async || Ok(ask(port, "GET", "/livez", Duration::from_millis(500)).is_err());
+    until("a stopped process does not answer", is_silent).await
 }
 
 /// Fails if a node waits for a majority before it is ready, if it does not report its end, or if a
-/// line of its log is no JSON.
-async fn systemd() -> Result<(), Failed> {
+/// line of its log is no JSON. Fails also if a name that begins with `@` is taken for a path.
+async fn systemd(is_abstract: bool) -> Result<(), Failed> {
     let (rig, node, ports) = (TestCluster::by_addresses(3)?, NodeId(1), Ports::reserve(1)?);
     // The path of a socket has at most 107 bytes.
     let folder = tempfile::tempdir()?;
-    let socket = folder.path().join("notify");
-    let systemd = UnixDatagram::bind(&socket)?;
+    let path = folder.path().join("notify").display().to_string();
+    let (socket, address) = match is_abstract {
+        true => (format!("@{path}"), SocketAddr::from_abstract_name(&path)?),
+        false => (path.clone(), SocketAddr::from_pathname(&path)?),
+    };
+    let systemd = UnixDatagram::bind_addr(&address)?;
     systemd.set_read_timeout(Some(PATIENCE))?;
     let next = || -> Result<String, Failed> {
         let mut bytes = [0; 1024];

@@ -1,5 +1,5 @@
-//! Tests of host names: name servers that do not answer, and a machine whose own name resolves to
-//! 127.0.1.1.
+//! Tests of host names: name servers that do not answer, and a machine whose own name resolves
+//! late, or to 127.0.1.1.
 //!
 //! Each test runs in its own network and mount namespaces, with its own `/etc/hosts` and
 //! `/etc/resolv.conf`, so that no query leaves it. The tests fail if a lookup runs on a thread of
@@ -7,6 +7,7 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream, ToSocketAddrs, UdpSocket};
+use std::path::Path;
 use std::process::ExitCode;
 
 use indelible::paxos::NodeId;
@@ -60,6 +61,7 @@ async fn in_namespaces() -> Result<(), Failed> {
         let mut mount = command("mount", &format!("--bind {name} /etc/{name}"));
         mount.env("PATH", &path).current_dir(rig.folder()).run()?.success()?;
     }
+    late_name(&rig.path("hosts")).await?;
     // This name server never answers.
     let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 53))?;
     let blocked = std::thread::spawn(|| ("dora.example", 1).to_socket_addrs().map(drop));
@@ -79,4 +81,19 @@ async fn in_namespaces() -> Result<(), Failed> {
     // This lookup began before theirs, and lasts a minute.
     assert!(!blocked.is_finished(), "the node or `status` has waited for its lookups");
     Ok(())
+}
+
+/// Fails if a node exits because its own name does not resolve yet, or ignores signals meanwhile.
+async fn late_name(hosts: &Path) -> Result<(), Failed> {
+    let places = vec![Place { address: format!("late.example:{PORT}"), enter: Vec::new() }];
+    let mut rig = TestCluster::from(Rig::format_at(options(1), places, |cluster| cluster)?);
+    let waits = |rig: &TestCluster| rig.log(NodeId(0)).matches("This node retries").count();
+    rig.start(NodeId(0))?;
+    until("the node waits", async || Ok(waits(&rig) == 1)).await?;
+    rig.shut_down(NodeId(0)).await?;
+    rig.start(NodeId(0))?;
+    until("the node waits again", async || Ok(waits(&rig) == 2)).await?;
+    fs::write(hosts, fs::read_to_string(hosts)? + "127.0.0.1 late.example\n")?;
+    rig.wait_for_vote(NodeId(0)).await?;
+    rig.shut_down(NodeId(0)).await
 }

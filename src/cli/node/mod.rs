@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +34,13 @@ use crate::services::poll::supervisor;
 use crate::services::table;
 use crate::storage::wal::{CommitMode, Identity, Options, Store};
 use crate::tools::local::tied;
+use crate::wire::reason::Reason;
 use revive::{Own, ReviveArgs};
 use signals::Hangups;
+
+/// The time for which a node waits for its own host name. Then it exits, and its supervisor
+/// restarts it.
+const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Create the store of a member. Run this once for each member, before its first start.
 ///
@@ -246,9 +252,16 @@ pub(super) fn address(text: &str) -> Result<String, String> {
 
 pub(super) fn run(args: NodeArgs) -> Result<(), Failure> {
     args.run.tie()?;
-    let cluster = args.cluster.cluster()?;
+    let cluster = args.cluster.cluster().map_err(retry_if_early)?;
     let (node, store) = (NodeId(args.id), args.store.as_path());
     serve(&Own { cluster: &cluster, named: &args.cluster, node, store }, None, args.run)
+}
+
+/// Gives a certificate that is not valid yet a status after which supervisors restart the node. At
+/// boot the clock may not be set.
+fn retry_if_early(failure: Failure) -> Failure {
+    let is_early = failure.to_string().contains(&Reason::PeerNotYetValid.format(&[]));
+    if is_early { failure.with_code(Status::Unavailable as u8) } else { failure }
 }
 
 impl RunArgs {
@@ -295,10 +308,20 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         let _inside = runtime.enter();
         Hangups::take().map_err(|error| Failure::system(&error))?
     };
-    let http = {
-        let _inside = runtime.enter();
-        args.http.as_deref().map(open_http).transpose()?
+    let monitor = Monitor {
+        node,
+        cluster: cluster.short_name().to_owned(),
+        service: service.name,
+        store: store.to_owned(),
+        tls: tls.clone(),
+        meter: Meter::default(),
+        stopping: CancellationToken::new(),
     };
+    if let Some(address) = &args.http {
+        let _inside = runtime.enter();
+        let serving = monitor.clone().serve_on_thread(open_http(address)?);
+        serving.map_err(|error| Failure::system(&error))?;
+    }
     args.log_file.as_deref().map_or(Ok(()), check_log_file)?;
     let mut storage = match made {
         Some(wal) => Storage::beside(store, wal)?,
@@ -344,16 +367,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         },
         ..server::Options::of(&storage)
     };
-    let monitor = Monitor {
-        node,
-        cluster: cluster.name.clone(),
-        service: service.name,
-        store: store.to_owned(),
-        tls: tls.clone(),
-        meter: Meter::default(),
-        stopping: CancellationToken::new(),
-    };
-    let is_watched = http.is_some() || monitoring::is_under_systemd();
+    let is_watched = args.http.is_some() || monitoring::is_under_systemd();
     let reopen = Arc::default();
     let server = Server::new(cluster, options)
         .configuration(own.named.configuration()?)
@@ -363,6 +377,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         .trace_at_once(args.trace_at_once)
         .meter(is_watched.then(|| monitor.meter.clone()))
         .listen(args.listen)
+        .dns_timeout(DNS_TIMEOUT)
         .tls(tls.clone());
     runtime.block_on(async {
         if let Some(tls) = tls {
@@ -388,7 +403,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
                 Ok(())
             }
             () = beside => unreachable!("the supervisor never ends"),
-            never = monitor.run(http) => match never {},
+            never = monitor.run(None) => match never {},
         }
     })
 }

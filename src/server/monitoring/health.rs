@@ -5,8 +5,9 @@
 //! help nobody.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use crate::net::tls::date;
 use crate::paxos::Limits;
 use crate::server::Stats;
 
@@ -79,6 +80,13 @@ pub(super) fn readiness(figures: Option<&Stats>, is_stopping: bool) -> Vec<Check
     checks
 }
 
+/// Checks whether others accept a certificate chain that expires at this time.
+pub(super) fn certificate(expiry: SystemTime) -> Check {
+    let is_ok = SystemTime::now() < expiry;
+    let when = if is_ok { ", until" } else { ": it expired on" };
+    Check::new(is_ok, format!("has a valid certificate{when} {}", date(expiry)))
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use std::time::Instant;
@@ -116,6 +124,7 @@ pub(super) mod tests {
             view: None,
             missing_slots: 0,
             snapshot: Slot(0),
+            snapshot_pending: None,
             archive_bytes: 0,
             sessions: 0,
             waiting: (0, 0),

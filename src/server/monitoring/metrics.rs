@@ -4,8 +4,9 @@
 //! Prometheus keeps, and names of users do not belong into a monitor.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode_registry;
@@ -14,6 +15,9 @@ use prometheus_client::encoding::{
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::Monitor;
 use super::process::Process;
@@ -21,9 +25,21 @@ use crate::net::tls::Tls;
 use crate::server::{Callers, Histogram, Stats};
 use crate::wire::client::Role;
 
+/// The time after which a scrape does without the free space, because the file system hangs.
+const STATVFS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the free space on the disk of a store, or `None` if the file system does not answer.
+/// `pending` limits the blocked threads to one.
+pub(super) async fn free_bytes(store: &Path, pending: &Arc<Mutex<()>>) -> Option<u64> {
+    let asked = timeout(STATVFS_TIMEOUT, async {
+        let (store, guard) = (store.to_owned(), Arc::clone(pending).lock_owned().await);
+        spawn_blocking(move || (rustix::fs::statvfs(&store), guard).0).await
+    });
+    Some(asked.await.ok()?.ok()?.map_or(0, |space| space.f_bavail * space.f_frsize))
+}
+
 /// Returns the current metrics of a node.
-pub(super) fn text(monitor: &Monitor) -> String {
-    let space = rustix::fs::statvfs(&monitor.store);
+pub(super) fn text(monitor: &Monitor, free_bytes: Option<u64>) -> String {
     let reading = Reading {
         labels: [
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
@@ -32,9 +48,10 @@ pub(super) fn text(monitor: &Monitor) -> String {
             ("node", monitor.node.0.to_string()),
         ],
         certificate_ends: monitor.tls.as_ref().map(Tls::ends),
-        figures: monitor.meter.figures(),
+        has_reload_failed: monitor.tls.as_ref().and_then(Tls::reload_error).is_some(),
+        figures: monitor.meter.noticed_figures(),
         callers: monitor.meter.callers(),
-        free_bytes: space.map_or(0, |space| space.f_bavail * space.f_frsize),
+        free_bytes,
         process: Process::own(),
     };
     reading.text()
@@ -45,10 +62,11 @@ pub(super) fn text(monitor: &Monitor) -> String {
 struct Reading {
     labels: [(&'static str, String); 4],
     certificate_ends: Option<SystemTime>,
+    has_reload_failed: bool,
     /// `None` while the node reads its log.
-    figures: Option<Arc<Stats>>,
+    figures: Option<Stats>,
     callers: Callers,
-    free_bytes: u64,
+    free_bytes: Option<u64>,
     process: Process,
 }
 
@@ -71,23 +89,32 @@ impl Collector for Reading {
         if let Some(ends) = self.certificate_ends {
             page.gauge(
                 "indelible_certificate_expiry_timestamp_seconds",
-                "End of the certificate of this node, since 1970.",
+                "Earliest expiry in the certificate chain of this node, since 1970.",
                 ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            )?;
+            page.gauge(
+                "indelible_certificate_reload_failed",
+                "1 if the last reload of the certificate or the rights has failed.",
+                u64::from(self.has_reload_failed),
             )?;
         }
         if let Some(figures) = &self.figures {
+            page.gauge(
+                "indelible_event_loop_lag_seconds",
+                "Time since both the event loop and the thread of the sockets have run.",
+                figures.at.elapsed().as_secs_f64(),
+            )?;
             leading(&mut page, figures)?;
             log(&mut page, figures)?;
             requests(&mut page, figures)?;
             peers(&mut page, figures)?;
             store(&mut page, figures)?;
         }
-        page.gauge(
-            "indelible_store_free_bytes",
-            "Free space on the disk of the store.",
-            self.free_bytes,
-        )?;
-        callers(&mut page, &self.callers, self.figures.as_deref())?;
+        if let Some(bytes) = self.free_bytes {
+            let help = "Free space on the disk of the store.";
+            page.gauge("indelible_store_free_bytes", help, bytes)?;
+        }
+        callers(&mut page, &self.callers, self.figures.as_ref())?;
         process(&mut page, &self.process)
     }
 }
@@ -151,6 +178,8 @@ fn requests(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
         &counts.requests,
     )?;
     page.counter("indelible_reads_total", "Linearizable reads.", counts.reads)?;
+    let help = "Requests that this leader has taken and not yet applied.";
+    page.gauge("indelible_pending_requests", help, figures.status.outstanding)?;
     let (requests, bytes) = figures.waiting;
     page.gauge("indelible_queue_requests", "Requests that wait for a free slot.", requests as u64)?;
     page.gauge("indelible_queue_bytes", "Size of the requests that wait.", bytes as u64)?;
@@ -179,6 +208,9 @@ fn peers(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     let help = "Messages that found no connection to another member.";
     page.group("indelible_peer_lost_messages_total", help, MetricType::Counter)?
         .values("peer", sent(|traffic| traffic.lost_messages))?;
+    let help = "1 if this node has a connection to another member.";
+    page.group("indelible_peer_connected", help, MetricType::Gauge)?
+        .values("peer", sent(|traffic| u64::from(traffic.is_connected)))?;
     let help = "1 if the connection to another member is encrypted.";
     page.group("indelible_peer_encrypted", help, MetricType::Gauge)?
         .values("peer", sent(|traffic| u64::from(traffic.is_encrypted)))
@@ -192,6 +224,11 @@ fn store(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
         "indelible_snapshot_duration_seconds",
         "Time until a snapshot is on the disk.",
         &counts.snapshots,
+    )?;
+    page.gauge(
+        "indelible_snapshot_pending_seconds",
+        "Age of the oldest snapshot that is not on the disk yet.",
+        figures.snapshot_pending.map_or(0.0, |taken| taken.elapsed().as_secs_f64()),
     )?;
     page.gauge("indelible_archive_bytes", "Size of the executed history.", figures.archive_bytes)?;
     page.gauge(
@@ -292,9 +329,10 @@ mod tests {
         let reading = Reading {
             labels: ["version", "cluster", "service", "node"].map(|name| (name, String::new())),
             certificate_ends: None,
-            figures: Some(Arc::new(Stats { view, ..figures() })),
+            has_reload_failed: false,
+            figures: Some(Stats { view, ..figures() }),
             callers: Callers::default(),
-            free_bytes: 0,
+            free_bytes: None,
             process: Process::own(),
         };
         let text = reading.text();

@@ -5,6 +5,9 @@
 //! waits for the node's thread, and the thread never waits for a reader. The port speaks plain HTTP
 //! and answers without a password, because probes have none. It changes nothing.
 //!
+//! The program serves the port on a thread of its own, which never touches the disk. So probes get
+//! an answer while the store opens, and while the disk hangs.
+//!
 //! This file has the routes. `metrics` and `process` fill the metrics page, `health` has the
 //! checks, and `systemd` the notifications.
 
@@ -14,6 +17,7 @@ mod process;
 mod systemd;
 
 use std::convert::Infallible;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -24,6 +28,7 @@ use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::net::http::{self, Limits};
@@ -68,15 +73,31 @@ impl Monitor {
         let stopping = self.stopping.clone();
         let serving = async {
             if let Some(listener) = listener {
-                tracing::debug!(target: LOG_TARGET, "serving metrics and health checks");
-                http::serve(listener, routes(self), LIMITS, CancellationToken::new()).await;
+                self.serve(listener).await;
             }
             std::future::pending().await
         };
         tokio::select! {
             never = serving => never,
+            never = meter.watch_runtime() => never,
             never = systemd::report(&meter, &stopping) => never,
         }
+    }
+
+    /// Answers on this port from a new thread, until the process ends.
+    pub(crate) fn serve_on_thread(self, listener: TcpListener) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let listener = {
+            let _inside = runtime.enter();
+            TcpListener::from_std(listener.into_std()?)?
+        };
+        let thread = std::thread::Builder::new().name("http".to_owned());
+        thread.spawn(move || runtime.block_on(self.serve(listener))).map(drop)
+    }
+
+    async fn serve(self, listener: TcpListener) {
+        tracing::debug!(target: LOG_TARGET, "serving metrics and health checks");
+        http::serve(listener, routes(self), LIMITS, CancellationToken::new()).await;
     }
 }
 
@@ -87,8 +108,9 @@ pub fn is_under_systemd() -> bool {
 }
 
 fn routes(monitor: Monitor) -> Router {
+    let statvfs = Arc::default();
     Router::new()
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(move |State(monitor)| metrics(monitor, Arc::clone(&statvfs))))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .fallback(async || (StatusCode::NOT_FOUND, HELP))
@@ -102,12 +124,13 @@ async fn close(mut response: Response) -> Response {
     response
 }
 
-async fn metrics(State(monitor): State<Arc<Monitor>>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, METRICS)], metrics::text(&monitor))
+async fn metrics(monitor: Arc<Monitor>, statvfs: Arc<Mutex<()>>) -> impl IntoResponse {
+    let free_bytes = metrics::free_bytes(&monitor.store, &statvfs).await;
+    ([(header::CONTENT_TYPE, METRICS)], metrics::text(&monitor, free_bytes))
 }
 
 async fn livez(State(monitor): State<Arc<Monitor>>) -> impl IntoResponse {
-    answer(&[health::life(monitor.meter.figures().as_deref())], false)
+    answer(&[health::life(monitor.meter.noticed_figures().as_ref())], false)
 }
 
 async fn readyz(
@@ -115,8 +138,10 @@ async fn readyz(
     RawQuery(query): RawQuery,
 ) -> impl IntoResponse {
     let is_verbose = query.is_some_and(|query| query.split('&').any(|it| it == "verbose"));
-    let figures = monitor.meter.figures();
-    answer(&health::readiness(figures.as_deref(), monitor.stopping.is_cancelled()), is_verbose)
+    let figures = monitor.meter.noticed_figures();
+    let mut checks = health::readiness(figures.as_ref(), monitor.stopping.is_cancelled());
+    checks.extend(monitor.tls.as_ref().map(|tls| health::certificate(tls.ends())));
+    answer(&checks, is_verbose)
 }
 
 /// Returns the status and the text for these checks. Checks that have passed stand in verbose

@@ -4,8 +4,12 @@
 //! otherwise, the start of the first member would not end before that of the second.
 
 use std::convert::Infallible;
+use std::ffi::{OsStr, OsString};
+use std::io;
+#[cfg(target_os = "linux")]
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 
 use crate::server::{Meter, Stats};
@@ -15,24 +19,23 @@ const LOG_TARGET: &str = "indelible::monitoring::systemd";
 
 /// Whether systemd waits for reports of this process.
 pub(super) fn is_there() -> bool {
-    std::env::var_os("NOTIFY_SOCKET").is_some()
+    socket_name().is_some()
+}
+
+fn socket_name() -> Option<OsString> {
+    std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
 }
 
 /// Reports that the node is ready, each change of its role or view, and that it stops.
 pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infallible {
-    if !is_there() {
-        return std::future::pending().await;
-    }
+    let Some(socket) = socket_name() else { return std::future::pending().await };
     let mut figures = meter.subscribe();
     let mut reported = None;
     loop {
         let line = figures.borrow_and_update().as_deref().map(line);
         if let Some(line) = line.filter(|line| reported.as_ref() != Some(line)) {
-            let state = NotifyState::Status(&line);
-            match reported {
-                None => notify(&[NotifyState::Ready, state]),
-                Some(_) => notify(&[state]),
-            }
+            let ready = if reported.is_none() { "READY=1\n" } else { "" };
+            notify(&socket, &format!("{ready}STATUS={line}\n")).await;
             reported = Some(line);
         }
         tokio::select! {
@@ -41,13 +44,33 @@ pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infal
             () = stopping.cancelled() => break,
         }
     }
-    notify(&[NotifyState::Stopping, NotifyState::Status("stops")]);
+    notify(&socket, "STOPPING=1\nSTATUS=stops\n").await;
     std::future::pending().await
 }
 
-fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
+async fn notify(socket: &OsStr, message: &str) {
+    if let Err(error) = send(socket, message).await {
         tracing::warn!(target: LOG_TARGET, "systemd gets no report of this node: {error}");
+    }
+}
+
+/// Sends one datagram, as in sd_notify(3). A name that begins with `@` is in the abstract
+/// namespace. A receiver with a full queue does not block the runtime.
+async fn send(name: &OsStr, message: &str) -> io::Result<usize> {
+    let address = match name.as_encoded_bytes() {
+        #[cfg(target_os = "linux")]
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(name)?,
+    };
+    let socket = UnixDatagram::unbound()?;
+    socket.connect_addr(&address)?;
+    socket.set_nonblocking(true)?;
+    // The first attempt needs no turn of the runtime, which a stopping node may not take.
+    match socket.send(message.as_bytes()) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            tokio::net::UnixDatagram::from_std(socket)?.send(message.as_bytes()).await
+        }
+        sent => sent,
     }
 }
 

@@ -25,6 +25,9 @@ use crate::wire::client::NodeStatus;
 #[derive(Clone, Debug, Default)]
 pub struct Meter {
     stats: Arc<watch::Sender<Option<Arc<Stats>>>>,
+    /// The time at which the runtime that reads the sockets last noticed new statistics.
+    #[cfg(feature = "cli")]
+    noticed: Arc<watch::Sender<Option<Instant>>>,
     callers: Arc<OnceLock<(Arc<ConnectionLimits>, Arc<Refusals>)>>,
 }
 
@@ -42,6 +45,8 @@ pub struct Stats {
     pub missing_slots: u64,
     /// The slot of the newest durable snapshot.
     pub snapshot: Slot,
+    /// The time at which the oldest snapshot that is not durable yet was taken.
+    pub(crate) snapshot_pending: Option<Instant>,
     /// The size of the archive in bytes.
     pub archive_bytes: u64,
     /// The number of sessions of clients.
@@ -130,6 +135,26 @@ impl Meter {
         let Some((limits, refusals)) = self.callers.get() else { return Callers::default() };
         let (clients, unidentified) = limits.taken();
         Callers { clients, unidentified, refused: refusals.refused() }
+    }
+
+    /// Proves that the calling runtime is alive, at each publication.
+    #[cfg(feature = "cli")]
+    pub(super) async fn watch_runtime(&self) -> std::convert::Infallible {
+        let mut stats = self.subscribe();
+        loop {
+            // This value has the sender, so there is no error.
+            let _ = stats.changed().await;
+            self.noticed.send_replace(Some(Instant::now()));
+        }
+    }
+
+    /// Like [`Meter::figures`], but no younger than the last sign of life of the watched runtime.
+    /// A node whose runtime is blocked is as stalled as one whose own thread is.
+    #[cfg(feature = "cli")]
+    pub(super) fn noticed_figures(&self) -> Option<Stats> {
+        let stats = Stats::clone(&*self.figures()?);
+        let at = self.noticed.borrow().map_or(stats.at, |noticed| noticed.min(stats.at));
+        Some(Stats { at, ..stats })
     }
 
     pub(super) fn publish(&self, stats: Stats) {

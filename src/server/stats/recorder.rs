@@ -130,6 +130,7 @@ impl StatsRecorder {
             view: status.ballot.map(|ballot| View::known(ballot, replica.config())),
             missing_slots: replica.lag() + unapplied,
             snapshot: node.snapshot_slot(),
+            snapshot_pending: counters.drafts.values().min().copied(),
             archive_bytes: node.executor().archive().extent().bytes,
             sessions: node.executor().sessions().len(),
             waiting: replica.waiting(),

@@ -1,0 +1,41 @@
+// Preloaded into a node, injects the faults for which a file $FAULTS-NAME exists.
+#include <errno.h>
+#include <netinet/in.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+static int has(const char *fault) {
+    char path[4096];
+    snprintf(path, sizeof path, "%s-%s", getenv("FAULTS"), fault);
+    return access(path, F_OK) == 0;
+}
+
+static int faulty_sync(long call, int fd) {
+    char thread[16] = "";
+    prctl(PR_GET_NAME, thread);
+    while (has("hang") || (has("hang-snapshot") && strcmp(thread, "keeper") == 0)) usleep(10000);
+    if (has("slow")) usleep(150000);
+    if (has("fail")) return errno = EIO, -1;
+    return syscall(call, fd);
+}
+
+int fsync(int fd) { return faulty_sync(SYS_fsync, fd); }
+
+int fdatasync(int fd) { return faulty_sync(SYS_fdatasync, fd); }
+
+int connect(int fd, const struct sockaddr *to, socklen_t length) {
+    char fault[32];
+    snprintf(fault, sizeof fault, "connect-%d", ntohs(((struct sockaddr_in *)to)->sin_port));
+    if (to->sa_family == AF_INET && has(fault)) return errno = EHOSTUNREACH, -1;
+    return syscall(SYS_connect, fd, to, length);
+}
+
+// Blocks the main thread, which reads the sockets of the node, at its next connection.
+int accept4(int fd, struct sockaddr *from, socklen_t *length, int flags) {
+    while (has("hang-accept") && syscall(SYS_gettid) == getpid()) usleep(10000);
+    return syscall(SYS_accept4, fd, from, length, flags);
+}
