@@ -1,12 +1,19 @@
-//! Tests of what a package has beside the program: completions, manual pages, and the unit file.
+//! Tests of what a package has beside the program: completions, manual pages, the unit file, and
+//! the maintainer scripts.
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
+use std::time::{Duration, SystemTime};
 
+use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
+use crate::monitoring::Authority;
 use crate::need::{self, Need};
-use crate::support::{PROGRAM, Run, data, entries, indelible};
+use crate::support::{PROGRAM, Run, TestCluster, command, data, entries, indelible, test};
+
+const UNIT: &str = include_str!("../../packaging/indelible@.service");
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -14,6 +21,12 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("packaging::the_summary_fits_into_a_line", summary),
         need::test("packaging::man_reads_the_manual_pages", &[Need::Program("man")], manual),
         need::test("packaging::systemd_reads_the_unit", &[Need::Program("systemd-analyze")], unit),
+        test("packaging::the_unit_restarts_after_temporary_failures", restarts),
+        need::test(
+            "packaging::removal_stops_the_nodes_and_keeps_the_stores",
+            &[Need::Root, Need::Container, Need::Program("useradd"), Need::Program("systemctl")],
+            removal,
+        ),
     ]
 }
 
@@ -59,9 +72,53 @@ fn manual() -> Result<(), Failed> {
 /// Fails if systemd does not know a setting of the unit.
 fn unit() -> Result<(), Failed> {
     let folder = data()?;
-    let unit = include_str!("../../packaging/indelible@.service");
     // The program of the unit is not installed here.
     let file = folder.path().join("indelible@0.service");
-    fs::write(&file, unit.replace("/usr/bin/indelible", PROGRAM))?;
+    fs::write(&file, UNIT.replace("/usr/bin/indelible", PROGRAM))?;
     quiet(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(file)).map(drop)
+}
+
+/// Fails if a temporary cause gets a status in `RestartPreventExitStatus`, if the unit has a start
+/// limit, or if it restarts a node that has the store of another one.
+async fn restarts() -> Result<(), Failed> {
+    assert!(
+        UNIT.contains("\nStartLimitIntervalSec=0\n") && UNIT.contains("\nRestart=on-failure\n")
+    );
+    let prevented = UNIT.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
+    let prevented: Vec<&str> = prevented.ok_or("no list of statuses")?.split(' ').collect();
+    let mut rig = TestCluster::formatted(2)?;
+    rig.restart(&[NodeId(1)]).await?;
+    fs::create_dir(rig.path("mount-point"))?;
+    let (day, now) = (Duration::from_hours(24), SystemTime::now());
+    Authority::new()?.issue(&rig, "early", now + day..now + 2 * day)?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let (taken, own) = (listener.local_addr()?, "-f cluster.toml --id=0 --store=node-0");
+    for (flags, cause, is_temporary) in [
+        // No machine has this address, which is reserved for documentation.
+        (format!("{own} --listen=192.0.2.1:7000"), "cannot listen on", true),
+        (format!("{own} --listen={taken}"), "is in use: another process", true),
+        (format!("{own} --http={taken}"), "--http: address", true),
+        (format!("{own} --certs=early"), "not valid yet", true),
+        (format!("{own} --certs=mount-point"), "has no certificate", true),
+        (format!("{own} --log-file=mount-point/logs/0"), "mount-point/logs/0", true),
+        ("-f cluster.toml --id=1 --store=node-1".to_owned(), "the store is in use", true),
+        ("-f cluster.toml --id=0 --store=mount-point".to_owned(), "mount-point: ", true),
+        ("-f cluster.toml --id=0 --store=mount-point/0".to_owned(), "there is no store", true),
+        ("-f mount-point/cluster.toml --id=0 --store=node-0".to_owned(), "cluster.toml", true),
+        ("-f cluster.toml --id=1 --store=node-0".to_owned(), "the store belongs to", false),
+    ] {
+        let output = rig.offline(&format!("node {flags}")).run_async().await?;
+        assert!(output.status > 0 && output.err.contains(cause), "{output:?}");
+        assert_eq!(!prevented.contains(&&*output.status.to_string()), is_temporary, "{output:?}");
+    }
+    Ok(())
+}
+
+/// Fails if a removal leaves nodes running or a purge units enabled, if an upgrade stops the nodes,
+/// if any step deletes a store, or if the package lacks the program that the unit's reload calls.
+fn removal() -> Result<(), Failed> {
+    let depends = include_str!("../../Cargo.toml").lines().find(|it| it.starts_with("depends ="));
+    assert!(UNIT.contains("=/bin/kill ") && depends.is_some_and(|line| line.contains("procps")));
+    let mut unshare = command("unshare", "--mount -- sh tests/system/packaging/removal.sh");
+    unshare.current_dir(env!("CARGO_MANIFEST_DIR")).run()?.success().map(drop)
 }
