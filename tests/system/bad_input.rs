@@ -5,6 +5,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::process::Stdio;
 
 use indelible::cluster::Service;
 use indelible::paxos::NodeId;
@@ -83,7 +84,7 @@ async fn mistakes() -> Result<(), Failed> {
     rig.up().await?;
     let remove = |id: &str| {
         let mut remove = command(PROGRAM, &format!("remove {id} -f"));
-        remove.arg(rig.cluster_file()).env("INDELIBLE_ID", "0");
+        remove.arg(rig.cluster_file()).env("INDELIBLE_ID", "0").stdin(Stdio::inherit());
         rexpect::session::spawn_command(remove, Some(PATIENCE.as_secs() * 1000))
     };
     let mut terminal = remove("")?;

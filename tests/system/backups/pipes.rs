@@ -40,7 +40,7 @@ pub(super) async fn write_check_and_restore() -> Result<(), Failed> {
         shell(&rig, line).run()?.prints(0, ", 3 entries, ")?;
     }
 
-    let hall = rig.cluster().to_toml().replace("\"room\"", "\"hall\"");
+    let hall = rig.cluster().to_toml().replace(&rig.cluster().name, "hall");
     fs::write(rig.path("hall.toml"), hall)?;
     let restore = "indelible restore - -f hall.toml --id 0 --ballast 0 --store new/store";
     for reader in ["indelible backup --check -", restore] {

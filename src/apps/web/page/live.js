@@ -2,7 +2,7 @@
 
 const STEPS_MAX = 1500, STEPS_KEPT = 1000;
 
-/** The note with which the way of a single line begins. */
+/** The sentence with which the way of a single line begins. */
 const SENT_ONE = "You send one line.";
 
 let socket, isFollowing = true;
@@ -124,12 +124,15 @@ document.querySelector(".hint").textContent = "Arrow keys step. 0 to 4 pick a no
 setInterval(() => {
   const behind = scene.steps.length - 1 - index;
   if (!isFollowing || behind <= 0) return;
-  if (slowUntil === undefined || behind > 100) show(index + Math.ceil(behind / 6));
+  const isSent = ({ note, text }, at) => at > index && (note + text).includes(SENT_ONE);
+  const next = slowUntil === 0 ? scene.steps.findLastIndex(isSent) : slowUntil ? index + 1 : -1;
+  if (next < 0) show(index + Math.ceil(behind / 6));
   else if (Date.now() >= slowUntil) {
-    show(index + 1);
-    const step = scene.steps[index];
-    if (slowUntil > 0 || step.note === SENT_ONE) slowUntil = Date.now() + readingTime(step);
+    show(next);
+    slowUntil = Date.now() + readingTime(scene.steps[index]);
   }
+  // Somebody else has started the load again.
+  if (slowUntil && behind > 100 && now.rate > 0) slowUntil = undefined;
 }, 120);
 
 function addLines(text) {
