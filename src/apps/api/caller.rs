@@ -37,14 +37,7 @@ impl FromRequestParts<Arc<Gateway>> for Caller {
         let credentials = parts.headers.get(header::AUTHORIZATION);
         let credentials = credentials.and_then(|it| it.to_str().ok()?.split_once(' '));
         let bearer = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let name = input::field(parts.uri.query().unwrap_or_default(), "name")?;
-        let secret = bearer.map(|(_, secret)| secret.trim());
-        let caller = Caller::of(gateway, parts, secret, name.as_deref().unwrap_or(NAME_DEFAULT))?;
-        if name.is_some_and(|name| name.trim() != caller.name) {
-            let message = format!("this token has the name {:?}: leave out `name`", caller.name);
-            return Err(Code::Forbidden.with(message));
-        }
-        Ok(caller)
+        Caller::of(gateway, parts, bearer.map(|(_, secret)| secret.trim()))
     }
 }
 
@@ -61,23 +54,20 @@ impl FromRequestParts<Arc<Gateway>> for HookCaller {
 
     async fn from_request_parts(parts: &mut Parts, gateway: &Arc<Gateway>) -> Result<Self, Error> {
         let Segments::<String>(secret) = Segments::from_request_parts(parts, gateway).await?;
-        Caller::of(gateway, parts, Some(&secret), &secret)?.writer().map(HookCaller)
+        Caller::of(gateway, parts, Some(&secret))?.writer().map(HookCaller)
     }
 }
 
 impl Caller {
-    /// Returns the owner of the secret, or at a gateway without tokens a caller with this name.
-    fn of(
-        gateway: &Gateway,
-        parts: &Parts,
-        secret: Option<&str>,
-        name: &str,
-    ) -> Result<Caller, Error> {
+    /// Returns the owner of the secret, or at a gateway without tokens the caller in the query.
+    fn of(gateway: &Gateway, parts: &Parts, secret: Option<&str>) -> Result<Caller, Error> {
+        let given = input::field(parts.uri.query().unwrap_or_default(), "name")?;
         let Some(tokens) = &gateway.tokens else {
             if ["forwarded", "x-forwarded-for"].iter().any(|it| parts.headers.contains_key(*it)) {
                 let message = "a proxy has forwarded this call: start the gateway with --tokens";
                 return Err(Code::Forbidden.with(message));
             }
+            let name = given.as_deref().unwrap_or(NAME_DEFAULT);
             check_name(name).map_err(|why| Code::BadRequest.with(why))?;
             return Ok(Caller { name: name.trim().to_owned(), may_write: true, secret: None });
         };
@@ -87,6 +77,10 @@ impl Caller {
         let Token { name, may_write } = tokens.borrow().get(&secret).cloned().ok_or_else(|| {
             Code::Unauthorized.with("the gateway's tokens file has no token with this secret")
         })?;
+        if given.is_some_and(|given| given.trim() != name) {
+            let message = format!("this token has the name {name:?}: leave out `name`");
+            return Err(Code::Forbidden.with(message));
+        }
         Ok(Caller { name, may_write, secret: Some(secret) })
     }
 

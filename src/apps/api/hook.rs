@@ -45,7 +45,7 @@ struct Form {
     post, path = "/hooks/{secret}", operation_id = "hook", security(()),
     params(
         ("secret" = String, Path, min_length = 1, description = "The secret of a token. At a \
-            gateway without tokens: the name of the sender."),
+            gateway without tokens, any word will do."),
         Key,
     ),
     request_body(content(

@@ -48,8 +48,6 @@ struct Document;
 /// Answers with the document, which needs no token. It describes this gateway: with tokens or not.
 pub(super) async fn document(State(gateway): State<Arc<Gateway>>) -> Json<openapi::OpenApi> {
     let (mut document, has_tokens) = (Document::openapi(), gateway.tokens.is_some());
-    // A relative address also holds behind a proxy, under a sub-path.
-    document.servers = Some(vec![openapi::Server::new("..")]);
     if has_tokens {
         let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
         document.components.get_or_insert_default().add_security_scheme("token", scheme);
@@ -71,8 +69,7 @@ fn complete(operation: &mut Operation, has_tokens: bool) {
         let response = response.description(*description).build();
         operation.responses.responses.insert((*status).to_owned(), response.into());
     }
-    // Only the webhook has a security requirement of its own.
-    if !has_tokens && operation.security.is_none() {
+    if !has_tokens {
         let name = ParameterBuilder::new().name("name").parameter_in(ParameterIn::Query);
         let name = name.description(Some("The name of the caller, by default `api`."));
         operation

@@ -70,7 +70,8 @@ impl Service {
 
     /// Sends a command to the room of an `all` cluster.
     pub(super) async fn command(&self, command: &Command) -> Result<Reply, Error> {
-        match decode(&self.submit(command.encode()).await?.1)? {
+        let (slot, reply) = self.submit(command.encode()).await?;
+        match Reply::decode(slot, &reply).ok_or_else(Error::unexpected)? {
             Reply::Refused(refusal) => Err(refusal.into()),
             reply => Ok(reply),
         }
