@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
-use crate::net::tls::{self, Certificate, Failed, ReadHalf, Tls, WriteHalf};
+use crate::net::tls::{self, Certificate, Failed, Peer, ReadHalf, Tls, WriteHalf};
 use crate::paxos::{ClientId, NodeId};
 use crate::wire::client::{FromNode, ToNode};
 use crate::wire::frame;
@@ -68,6 +68,8 @@ pub(super) struct Link {
 pub(super) struct Reader {
     address: String,
     frames: FramedRead<ReadHalf, Meter>,
+    /// The node, if it has shown a certificate.
+    peer: Option<Box<Peer>>,
 }
 
 /// A decoder of frames that also records the progress of an incomplete one. On a slow link, a frame
@@ -148,8 +150,9 @@ impl Link {
                 Greeting::Welcome { node, leader, found } => {
                     let round_trip = hello_at.elapsed();
                     if let (Some(tls), Some(certificate)) = (&tls, certificate) {
-                        let checked = tls.check_member(&certificate, node);
-                        checked.map_err(|why| LinkError::by_client(address, &why))?;
+                        let peer = tls.authenticate(certificate, Some(node));
+                        let peer = peer.map_err(|why| LinkError::by_client(address, &why))?;
+                        reader.peer = Some(Box::new(peer));
                     }
                     let introducing = introduce(&mut reader, &mut writer, protocol);
                     let introduction = timeout(patience, introducing).await;
@@ -211,7 +214,8 @@ async fn connect(
     let (address, unwritten) = (address.to_owned(), BytesMut::new());
     let codec = frame::codec(frame::ANSWER_BYTES_MAX);
     let meter = Meter { codec, received: 0, buffered: 0, part_at: Instant::now(), counted: 0 };
-    let reader = Reader { address: address.clone(), frames: FramedRead::new(reading, meter) };
+    let frames = FramedRead::new(reading, meter);
+    let reader = Reader { address: address.clone(), frames, peer: None };
     Ok((reader, Writer { address, half, unwritten, sent: 0, protocol: NEWEST }, certificate))
 }
 
@@ -247,6 +251,9 @@ impl Reader {
     pub(super) async fn next(&mut self) -> Result<FromNode, LinkError> {
         loop {
             let bytes = self.frame().await?;
+            // This is no refusal yet: the node may show a new certificate on the next connection.
+            let checked = self.peer.as_mut().map_or(Ok(()), |peer| peer.check());
+            checked.map_err(|why| self.broken(&why))?;
             let message = frame::open_known(&bytes).map_err(|error| self.broken(&error))?;
             if let Some(message) = message {
                 return Ok(message);

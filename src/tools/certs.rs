@@ -2,15 +2,21 @@
 //!
 //! Each certificate has a subfolder of its own, which is all that its owner needs. The key of the
 //! certificate authority stays in the subfolder `ca`.
+//!
+//! A new certificate is verified twice: before it replaces the old one, and in its subfolder with
+//! the checks of a start.
 
+use std::ffi::OsString;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::net::tls::authority::{Authority, Owner, Pair, read_certificate};
-use crate::net::tls::{self, Certificate};
+use crate::net::tls::authority::{
+    Authority, Owner, Pair, check_folder, read_certificate, read_chain,
+};
+use crate::net::tls::{self, Certificate, Expiry};
 use crate::paxos::NodeId;
 use crate::storage::disk;
 
@@ -21,7 +27,7 @@ const AUTHORITY_VALIDITY: Duration = Duration::from_hours(24 * 3652);
 const VALIDITY: Duration = Duration::from_hours(24 * 730);
 
 /// The remaining validity at which a certificate is renewed.
-const RENEW_WITHIN: Duration = Duration::from_hours(24 * 90);
+pub(crate) const RENEW_WITHIN: Duration = Duration::from_hours(24 * 90);
 
 /// The reason why certificates cannot be issued or listed.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +38,8 @@ pub(crate) enum Error {
     Tls(#[from] tls::Error),
     #[error("{} has no authority", .0.display())]
     NoAuthority(PathBuf),
+    #[error("{} has a ca.key, but no ca.crt", .0.display())]
+    OnlyKey(PathBuf),
     #[error("{} belongs to cluster \"{cluster}\"", folder.display())]
     OtherCluster { folder: PathBuf, cluster: String },
 }
@@ -45,7 +53,7 @@ pub(crate) struct Folder<'a> {
 /// A certificate in its subfolder.
 pub(crate) struct Issued {
     pub(crate) folder: PathBuf,
-    pub(crate) expiry: SystemTime,
+    pub(crate) expiry: Expiry,
     pub(crate) renewal: Renewal,
 }
 
@@ -62,7 +70,11 @@ impl<'a> Folder<'a> {
         let folder = path.join("ca");
         let (certificate, key) = (folder.join("ca.crt"), folder.join("ca.key"));
         if !certificate.exists() {
-            return Err(Error::NoAuthority(folder));
+            return Err(if key.exists() {
+                Error::OnlyKey(folder)
+            } else {
+                Error::NoAuthority(folder)
+            });
         }
         Ok(Folder { path, authority: Authority::read(&certificate, &key)? })
     }
@@ -77,21 +89,61 @@ impl<'a> Folder<'a> {
             Err(Error::NoAuthority(folder)) => {
                 let authority = Authority::create(cluster, SystemTime::now() + AUTHORITY_VALIDITY)?;
                 write_pair(&folder, "ca", authority.pair())?;
-                (Folder { path, authority }, Renewal::New)
+                (Folder::open(path)?, Renewal::New)
             }
             opened => (opened?, Renewal::Kept),
         };
         let folder = path.join("ca");
-        if opened.cluster() != cluster {
-            return Err(Error::OtherCluster { folder, cluster: opened.cluster().to_owned() });
+        if let Some(cluster) = opened.cluster().filter(|found| found != cluster) {
+            return Err(Error::OtherCluster { folder, cluster });
         }
-        let expiry = read_certificate(&folder.join("ca.crt"))?.ends();
+        let expiry = Expiry { at: opened.authority.ends(), issuer: None };
         Ok((opened, Issued { folder, expiry, renewal }))
     }
 
-    /// Returns the name of the cluster, as the authority has it.
-    pub(crate) fn cluster(&self) -> &str {
-        self.authority.cluster()
+    /// Returns the name of the cluster. If the authority does not hold it, it comes from the
+    /// default name of a member.
+    pub(crate) fn cluster(&self) -> Option<String> {
+        let of_member = |(node, name): (NodeId, Option<String>)| {
+            Some(name?.strip_prefix(&format!("node-{}.", node.0))?.to_owned())
+        };
+        match self.authority.cluster() {
+            "" => self.members().into_iter().find_map(of_member),
+            cluster => Some(cluster.to_owned()),
+        }
+    }
+
+    /// Returns the members that have a subfolder, each with the name in its certificate.
+    pub(crate) fn members(&self) -> Vec<(NodeId, Option<String>)> {
+        let member = |id: String| {
+            let node = id.parse().ok().filter(|node: &u16| node.to_string() == id)?;
+            let certificate = read_chain(&self.path.join(format!("node-{id}/node.crt")));
+            Some((NodeId(node), certificate.ok().and_then(|(certificate, _)| certificate.name())))
+        };
+        let mut members: Vec<_> = self.owners("node-").into_iter().filter_map(member).collect();
+        members.sort();
+        members
+    }
+
+    /// Returns the clients whose subfolder lacks this authority, or a certificate that lasts.
+    pub(crate) fn outdated_clients(&self) -> Vec<String> {
+        let mut clients = self.owners("client-");
+        clients.retain(|name| {
+            let folder = self.path.join(format!("client-{name}"));
+            !matches!(self.authority.added_to(&folder.join("ca.crt")), Ok(None))
+                || !valid_until(&folder, name, Owner::Client).is_some_and(lasts)
+        });
+        clients
+    }
+
+    /// Returns the names of the subfolders with this prefix, without it.
+    fn owners(&self, prefix: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.path).into_iter().flatten().flatten();
+        let names = entries.filter(|entry| entry.path().is_dir()).map(|entry| entry.file_name());
+        let owner = |name: OsString| Some(name.to_str()?.strip_prefix(prefix)?.to_owned());
+        let mut owners: Vec<_> = names.filter_map(owner).collect();
+        owners.sort();
+        owners
     }
 
     /// Issues the certificate of a member into `node-ID`, unless that one needs no renewal.
@@ -106,31 +158,59 @@ impl<'a> Folder<'a> {
 
     fn issue(&self, kind: &str, id: &str, name: &str, owner: Owner) -> Result<Issued, Error> {
         let folder = self.path.join(format!("{kind}-{id}"));
-        let [certificate, key] = ["crt", "key"].map(|end| folder.join(format!("{kind}.{end}")));
-        let now = SystemTime::now();
-        let is_good = |it: Certificate| it.names() == [name] && it.ends() > now + RENEW_WITHIN;
-        let is_kept = key.exists() && read_certificate(&certificate).is_ok_and(is_good);
-        if !is_kept {
-            write_pair(&folder, kind, &self.authority.sign(name, owner, now + VALIDITY)?)?;
+        let trusted = folder.join("ca.crt");
+        // The new certificate is verified first, so that a useless authority changes nothing.
+        let pair = self.authority.sign(name, owner, SystemTime::now() + VALIDITY)?;
+        self.authority.verify(&pair, owner)?;
+        let mut is_kept = false;
+        let with_authority = self.authority.added_to(&trusted)?;
+        if let Some(content) = &with_authority {
+            // In the first step of a rotation the others do not trust the new authority yet, so
+            // even a certificate that is due for renewal stays.
+            is_kept = valid_until(&folder, name, owner).is_some();
+            fs::create_dir_all(&folder).map_err(failed(&folder))?;
+            write(&trusted, content, 0o644)?;
         }
-        let has_new_authority = trust(&folder.join("ca.crt"), &self.authority.pair().certificate)?;
-        let renewal = match (is_kept, has_new_authority) {
+        is_kept |= valid_until(&folder, name, owner).is_some_and(lasts);
+        if !is_kept {
+            write_pair(&folder, kind, &pair)?;
+        }
+        let renewal = match (is_kept, with_authority) {
             (false, _) => Renewal::New,
-            (true, true) => Renewal::KeptWithNewAuthority,
-            (true, false) => Renewal::Kept,
+            (true, Some(_)) => Renewal::KeptWithNewAuthority,
+            (true, None) => Renewal::Kept,
         };
-        Ok(Issued { folder, expiry: read_certificate(&certificate)?.ends(), renewal })
+        let (_, expiry) = check_folder(&folder, owner)?;
+        Ok(Issued { folder, expiry, renewal })
     }
 }
 
-/// Lists the certificates in `folder` and in its direct subfolders, each with its file.
-pub(crate) fn list(folder: &Path) -> Result<Vec<(PathBuf, Certificate)>, Error> {
+/// Returns the expiry of the certificate in a subfolder, if its owner can start with it under this
+/// name.
+fn valid_until(folder: &Path, name: &str, owner: Owner) -> Option<SystemTime> {
+    let (certificate, _) = check_folder(folder, owner).ok()?;
+    (certificate.names() == [name]).then(|| certificate.ends())
+}
+
+/// Whether a certificate with this expiry needs no renewal yet.
+fn lasts(expiry: SystemTime) -> bool {
+    expiry > SystemTime::now() + RENEW_WITHIN
+}
+
+/// Lists the certificates in `folder` and in its direct subfolders, each with its file and the
+/// expiry of its chain.
+pub(crate) fn list(folder: &Path) -> Result<Vec<(PathBuf, Certificate, Expiry)>, Error> {
     let mut found = Vec::new();
     for path in certificate_files(folder, true).map_err(failed(folder))? {
-        // In other files, the first certificate is followed by its chain.
-        let count = if path.ends_with("ca.crt") { usize::MAX } else { 1 };
-        let certificates = read_certificate(&path)?.each().into_iter().take(count);
-        found.extend(certificates.map(|certificate| (path.clone(), certificate)));
+        if path.ends_with("ca.crt") {
+            for authority in read_certificate(&path)?.each() {
+                let expiry = Expiry { at: authority.ends(), issuer: None };
+                found.push((path.clone(), authority, expiry));
+            }
+        } else {
+            let (certificate, expiry) = read_chain(&path)?;
+            found.push((path, certificate, expiry));
+        }
     }
     Ok(found)
 }
@@ -156,17 +236,6 @@ fn write_pair(folder: &Path, name: &str, pair: &Pair) -> Result<(), Error> {
     fs::create_dir_all(folder).map_err(failed(folder))?;
     write(&folder.join(format!("{name}.key")), &pair.key, 0o600)?;
     write(&folder.join(format!("{name}.crt")), &pair.certificate, 0o644)
-}
-
-/// Adds the authority to a file of trusted ones, which holds several while a cluster rotates its
-/// authority. Returns whether it was missing.
-fn trust(path: &Path, authority: &str) -> Result<bool, Error> {
-    let trusted = fs::read_to_string(path).unwrap_or_default();
-    if trusted.contains(authority.trim()) {
-        return Ok(false);
-    }
-    write(path, &(trusted + authority), 0o644)?;
-    Ok(true)
 }
 
 fn write(path: &Path, content: &str, mode: u32) -> Result<(), Error> {

@@ -7,9 +7,10 @@ use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::write_line;
 use crate::cluster::{Access, is_name};
-use crate::net::tls::{Certificate, date};
+use crate::net::tls::{Certificate, Expiry, date};
 use crate::paxos::NodeId;
-use crate::tools::certs::{self, Error, Folder, Issued, Renewal};
+use crate::text::terminal::harmless;
+use crate::tools::certs::{self, Error, Folder, Issued, RENEW_WITHIN, Renewal};
 
 /// Issue TLS certificates for members and clients.
 ///
@@ -44,7 +45,9 @@ enum Command {
 ///
 /// Creates a certificate authority (CA) in the folder `ca`, and a folder for each member with its
 /// certificate, its key and the CA certificate. Run it again to renew: it issues only certificates
-/// that are missing or expire within 90 days.
+/// that are missing, invalid, or expire within 90 days. Members that have a folder but are not in
+/// the cluster file are included. To sign with a CA of your own, put its `ca.crt` and `ca.key` into
+/// `ca` first.
 ///
 /// Whoever has `ca/ca.key` can impersonate any member or client. Keep it away from the members.
 #[derive(clap::Args)]
@@ -98,7 +101,7 @@ struct NodeArgs {
 /// Show names and expiry dates.
 ///
 /// Prints a line for each certificate in the folder and in the folders below it: its file, its
-/// names, and its expiry date. A `ca.crt` has a line for each CA in it.
+/// names, and the earliest expiry date in its chain. A `ca.crt` has a line for each CA in it.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -142,13 +145,30 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     let (folder, authority) = Folder::open_or_create(out, name)?;
     let until = until(&authority);
     let line = format!("signs the others until {until}. Keep ca.key away from the members");
-    let mut rows = vec![(authority.folder, line)];
+    let mut rows = vec![(authority.folder.clone(), line)];
     for (member, name) in cluster.nodes.iter().zip(access.members()) {
         let host = member.address.rsplit_once(':').map_or("", |(host, _)| host);
         let (path, line) = row(name, folder.issue_member(member.id, name)?);
         rows.push((path, format!("for {host}, {line}")));
     }
-    print(&rows)
+    for (node, name) in folder.members() {
+        if cluster.member(node).is_none() {
+            let name = name.unwrap_or_else(|| access.name_of(node).into_owned());
+            let (path, line) = row(&name, folder.issue_member(node, &name)?);
+            rows.push((path, format!("not in the cluster file, {line}")));
+        }
+    }
+    print(&rows)?;
+    if authority.expiry.at <= SystemTime::now() + RENEW_WITHIN {
+        let ends = date(authority.expiry.at);
+        tracing::warn!("the authority ends on {ends}: replace it, as docs/security.md describes");
+    }
+    let outdated = folder.outdated_clients();
+    if !outdated.is_empty() {
+        let (names, out) = (outdated.join(" "), out.display());
+        tracing::warn!("clients are out of date: run `indelible certs client {names} --out {out}`");
+    }
+    Ok(())
 }
 
 fn clients(args: &ClientArgs) -> Result<(), Failure> {
@@ -166,8 +186,13 @@ fn clients(args: &ClientArgs) -> Result<(), Failure> {
 
 fn nodes(args: &NodeArgs) -> Result<(), Failure> {
     let folder = Folder::open(&args.out.out)?;
+    let cluster = folder.cluster().ok_or_else(|| {
+        let line = "the name of the cluster is not known here: list the members in a cluster \
+                    file, and run `indelible certs make`";
+        Failure::new(Status::Config, line)
+    })?;
     let issue = |id: &u16| {
-        let name = format!("node-{id}.{}", folder.cluster());
+        let name = format!("node-{id}.{cluster}");
         Ok(row(&name, folder.issue_member(NodeId(*id), &name)?))
     };
     print(&args.ids.iter().map(issue).collect::<Result<Vec<_>, Error>>()?)
@@ -185,12 +210,12 @@ fn until(issued: &Issued) -> String {
         Renewal::KeptWithNewAuthority => "kept, with a new ca.crt",
         Renewal::Kept => "kept",
     };
-    format!("{} ({state})", date(issued.expiry))
+    format!("{} ({state})", issued.expiry.describe())
 }
 
 fn show(folder: &Path) -> Result<(), Failure> {
     let found = certs::list(folder)?.into_iter();
-    let rows: Vec<_> = found.map(|(path, certificate)| (path, describe(&certificate))).collect();
+    let rows: Vec<_> = found.map(|(path, it, expiry)| (path, describe(&it, &expiry))).collect();
     if rows.is_empty() {
         let line = format!("{} has no certificates", folder.display());
         return Err(Failure::new(Status::Missing, line));
@@ -198,13 +223,14 @@ fn show(folder: &Path) -> Result<(), Failure> {
     print(&rows)
 }
 
-/// Returns the names in a certificate, and its expiry date.
-fn describe(certificate: &Certificate) -> String {
-    let (names, until, now) =
-        (certificate.names().join(", "), certificate.ends(), SystemTime::now());
+/// Returns the names in a certificate, or else its subject, and the expiry date of its chain.
+fn describe(certificate: &Certificate, expiry: &Expiry) -> String {
+    let names = certificate.names().join(", ");
+    let names = if names.is_empty() { certificate.subject() } else { names };
+    let (until, now) = (expiry.at, SystemTime::now());
     let left = until.duration_since(now).unwrap_or_default().as_secs() / DAY.as_secs();
     let end = if until > now { format!("{left} days left") } else { "ENDED".to_owned() };
-    format!("{names}, until {} ({end})", date(until))
+    format!("{names}, until {} ({end})", expiry.describe())
 }
 
 /// Prints each path with a line about it.
@@ -212,6 +238,7 @@ fn print(rows: &[(PathBuf, String)]) -> Result<(), Failure> {
     let paths = || rows.iter().map(|(path, _)| path.display().to_string());
     let width = paths().map(|path| path.chars().count()).max().unwrap_or_default();
     let lines = paths().zip(rows).map(|(path, (_, line))| format!("{path:width$}  {line}"));
+    let lines = lines.map(|line| harmless(line.as_bytes()));
     write_line(&lines.collect::<Vec<_>>().join("\n"))
 }
 
@@ -223,6 +250,10 @@ impl From<Error> for Failure {
             Error::NoAuthority(_) => Failure::new(
                 Status::Missing,
                 format!("{error}: `indelible certs make` creates one"),
+            ),
+            Error::OnlyKey(_) => Failure::new(
+                Status::Missing,
+                format!("{error}: copy ca.crt from the folder of a member, or remove the key"),
             ),
             Error::OtherCluster { .. } => {
                 Failure::new(Status::Config, format!("{error}: give another folder with --out"))

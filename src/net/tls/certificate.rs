@@ -1,16 +1,13 @@
-//! The facts in a certificate: names, and its last day.
-//!
-//! rustls tells both only in its errors. So a certificate is compared with a name that it cannot
-//! have, and checked at a time at which it cannot be valid any more.
+//! The fields of a certificate: names and expiry. Nothing here verifies a signature.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::pki_types::{CertificateDer, DnsName, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, Error, RootCertStore};
+use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
 
-use super::credentials::provider;
+/// The last second of the year 9999, which is the last one that [`date`] can print.
+const LATEST: i64 = 253_402_300_799;
 
 /// A certificate, and the intermediate ones behind it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,22 +17,13 @@ impl Certificate {
     /// Returns the host names in the certificate, in lower case.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
-        let other = DnsName::try_from("no-name.invalid").expect("a name");
-        let Some(Err(error)) =
-            self.parsed().map(|parsed| verify_server_name(&parsed, &ServerName::DnsName(other)))
-        else {
-            return Vec::new();
+        let Some(parsed) = self.parsed() else { return Vec::new() };
+        let Ok(Some(names)) = parsed.subject_alternative_name() else { return Vec::new() };
+        let name = |name: &GeneralName<'_>| match name {
+            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+            _ => None,
         };
-        let Error::InvalidCertificate(CertificateError::NotValidForNameContext {
-            presented, ..
-        }) = error
-        else {
-            return Vec::new();
-        };
-        let name = |name: &String| {
-            Some(name.strip_prefix("DnsName(\"")?.strip_suffix("\")")?.to_ascii_lowercase())
-        };
-        presented.iter().filter_map(name).collect()
+        names.value.general_names.iter().filter_map(name).collect()
     }
 
     /// Returns the name of the owner: the first one.
@@ -44,25 +32,11 @@ impl Certificate {
         self.names().into_iter().next()
     }
 
-    /// Returns the time at which the certificate ends; 1970 if it is no certificate.
+    /// Returns the time at which the certificate itself ends; 1970 if it is no certificate. An
+    /// issuer may end earlier: see [`Tls::ends`](super::Tls::ends).
     #[must_use]
     pub fn ends(&self) -> SystemTime {
-        /// The year 10000: no certificate can name a later end.
-        const LATE: Duration = Duration::from_secs(253_402_300_800);
-        let late = UnixTime::since_unix_epoch(LATE);
-        let checked = self.parsed().map(|parsed| {
-            let algorithms = provider().signature_verification_algorithms.all;
-            let nobody = RootCertStore::empty();
-            verify_server_cert_signed_by_trust_anchor(&parsed, &nobody, &[], late, algorithms)
-        });
-        let ends = match checked {
-            Some(Err(Error::InvalidCertificate(CertificateError::ExpiredContext {
-                not_after,
-                ..
-            }))) => not_after.as_secs(),
-            _ => 0,
-        };
-        UNIX_EPOCH + Duration::from_secs(ends)
+        self.parsed().map_or(UNIX_EPOCH, |parsed| ends(&parsed))
     }
 
     /// Returns each certificate of the file by itself.
@@ -71,15 +45,48 @@ impl Certificate {
         self.0.into_iter().map(|one| Certificate(vec![one])).collect()
     }
 
+    /// Returns the distinguished name of the owner, such as `O=Example, CN=Root`.
+    #[cfg(feature = "cli")]
+    pub(crate) fn subject(&self) -> String {
+        self.parsed().map(|parsed| parsed.subject().to_string()).unwrap_or_default()
+    }
+
     /// Returns all certificates.
     #[cfg(all(test, feature = "cli"))]
     pub(crate) fn into_chain(self) -> Vec<CertificateDer<'static>> {
         self.0
     }
 
-    pub(super) fn parsed(&self) -> Option<ParsedCertificate<'_>> {
-        ParsedCertificate::try_from(self.0.first()?).ok()
+    /// Moves the certificate for this public key to the front, and removes duplicates. Returns
+    /// false if there is none.
+    pub(super) fn put_first(&mut self, public_key: &[u8]) -> bool {
+        let fits = |der: &CertificateDer<'_>| {
+            parse(der).is_some_and(|parsed| parsed.public_key().raw == public_key)
+        };
+        let Some(index) = self.0.iter().position(fits) else { return false };
+        self.0[..=index].rotate_right(1);
+        let mut seen = std::collections::BTreeSet::new();
+        self.0.retain(|der| seen.insert(der.to_vec()));
+        true
     }
+
+    pub(super) fn parsed(&self) -> Option<X509Certificate<'_>> {
+        parse(self.0.first()?)
+    }
+
+    /// Parses the certificate and the intermediate ones.
+    pub(super) fn all_parsed(&self) -> impl Iterator<Item = X509Certificate<'_>> {
+        self.0.iter().filter_map(|der| parse(der))
+    }
+}
+
+pub(super) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    x509_parser::parse_x509_certificate(der).ok().map(|(_, parsed)| parsed)
+}
+
+pub(super) fn ends(parsed: &X509Certificate<'_>) -> SystemTime {
+    let seconds = parsed.validity().not_after.timestamp().clamp(0, LATEST);
+    UNIX_EPOCH + Duration::from_secs(seconds.unsigned_abs())
 }
 
 /// Returns a date such as `2026-12-30`.

@@ -7,7 +7,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
@@ -16,16 +16,14 @@ use rustls::crypto::ring::cipher_suite::{
 };
 use rustls::crypto::ring::{self, kx_group};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
-use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 
-use super::certificate::{Certificate, date};
-use super::{Error, handshake};
+use super::certificate::Certificate;
+use super::chain::{Authorities, Expiry, Usage};
+use super::{Error, diagnosis, pem, wrong};
 
 /// The names of the pair, without their endings.
 const PAIRS: [&str; 3] = ["node", "client", "tls"];
@@ -41,8 +39,8 @@ pub(super) struct Credentials {
     pub(super) own: Certificate,
     pub(super) calls: Arc<ClientConfig>,
     pub(super) callers: Arc<ServerConfig>,
-    roots: Arc<RootCertStore>,
-    verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) authorities: Authorities,
+    pub(super) expiry: Expiry,
     /// The file of the certificate, for messages.
     file: PathBuf,
 }
@@ -64,37 +62,48 @@ pub(crate) fn provider() -> CryptoProvider {
     }
 }
 
+/// Reads a certificate and its key. The file of the certificate may list its chain in any order.
+pub(super) fn read_pair(
+    file: &Path,
+    key_file: &Path,
+) -> Result<(Certificate, PrivateKeyDer<'static>), Error> {
+    let (mut chain, key) = (pem::certificates(file)?, pem::key(key_file)?);
+    let loaded = provider().key_provider.load_private_key(key.clone_key());
+    let loaded = loaded.map_err(|_| wrong(key_file, &diagnosis::key_fault(&chain)))?;
+    if !loaded.public_key().is_some_and(|public_key| chain.put_first(&public_key)) {
+        let (key, file) = (key_file.display(), file.display());
+        return Err(Error::Wrong(format!("{key} is not the key of {file}")));
+    }
+    Ok((chain, key))
+}
+
 impl Credentials {
+    /// Reads a folder, and checks its certificate as others will.
+    pub(super) fn load(folder: &Path) -> Result<Credentials, Error> {
+        let credentials = Credentials::read(folder)?;
+        credentials.check(SystemTime::now()).map_err(|why| wrong(&credentials.file, &why))?;
+        Ok(credentials)
+    }
+
+    /// Reads a folder whose certificate others may refuse.
     pub(super) fn read(folder: &Path) -> Result<Credentials, Error> {
         let pair = pair_in(folder).ok_or_else(|| without_pair(folder))?;
         let file = folder.join(format!("{pair}.crt"));
-        let key_file = folder.join(format!("{pair}.key"));
-        let authorities = folder.join(AUTHORITIES);
-        let (own, key) = (certificates(&file)?, content(&key_file)?);
-        let key = PrivateKeyDer::from_pem_slice(&key)
-            .map_err(|_| wrong(&key_file, "this is no private key in PEM format"))?;
-        let provider = Arc::new(provider());
+        let (own, key) = read_pair(&file, &file.with_extension("key"))?;
+        let authorities = Authorities::read(&folder.join(AUTHORITIES))?;
+        // `Peer` checks the expiry of the authority after the handshake.
+        let (roots, provider) = (authorities.roots(SystemTime::UNIX_EPOCH), Arc::new(provider()));
         let algorithms = provider.signature_verification_algorithms;
-        CertifiedKey::from_der(own.0.clone(), key.clone_key(), &provider).map_err(|error| {
-            let (key, file) = (key_file.display(), file.display());
-            match error {
-                rustls::Error::InconsistentKeys(_) => {
-                    Error::Wrong(format!("{key} is not the key of {file}"))
-                }
-                error => Error::Wrong(format!("{key}: {error}")),
-            }
-        })?;
-        let mut roots = RootCertStore::empty();
-        for authority in certificates(&authorities)?.0 {
-            roots.add(authority).map_err(|error| wrong(&authorities, &error.to_string()))?;
-        }
-        let roots = Arc::new(roots);
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let verifier = verifier.build().map_err(|error| wrong(&authorities, &error.to_string()))?;
-        let unusable = |error: rustls::Error| wrong(&file, &error.to_string());
+        // The names of a large bundle do not fit into a handshake.
+        let verifier = verifier.clear_root_hint_subjects().build();
+        let verifier = verifier.map_err(|error| wrong(folder, &error.to_string()))?;
+        let unusable = |error: rustls::Error| {
+            wrong(&file, &diagnosis::fault_in(&own, &authorities.certificates, &error))
+        };
 
-        let members = MemberVerifier { roots: Arc::clone(&roots), algorithms };
+        let members = MemberVerifier { roots, algorithms };
         let mut calls = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
@@ -107,43 +116,33 @@ impl Credentials {
         let mut callers = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
-            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_client_cert_verifier(verifier)
             .with_single_cert(own.0.clone(), key)
             .map_err(unusable)?;
         callers.session_storage = Arc::new(NoServerSessionStorage {});
         callers.send_tls13_tickets = 0;
-        Ok(Credentials {
-            own,
-            calls: Arc::new(calls),
-            callers: Arc::new(callers),
-            roots,
-            verifier,
-            file,
-        })
+        let (calls, callers, expiry) = (calls.into(), callers.into(), authorities.expiry(&own));
+        Ok(Credentials { own, calls, callers, authorities, expiry, file })
     }
 
-    /// Checks the certificate as others will at this time.
-    pub(super) fn check(&self, now: SystemTime) -> Result<(), Error> {
-        let (file, own) = (&self.file, &self.own);
-        if own.name().is_none() {
-            return Err(wrong(file, "the certificate has no host name"));
+    fn check(&self, now: SystemTime) -> Result<(), String> {
+        let Credentials { own, authorities, expiry, .. } = self;
+        if expiry.at <= now {
+            return Err(format!("the certificate ended on {}", expiry.describe()));
         }
-        if own.ends() <= now {
-            return Err(wrong(file, &format!("the certificate ended on {}", date(own.ends()))));
-        }
-        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = UnixTime::since_unix_epoch(now);
-        let checked = self.verifier.verify_client_cert(&own.0[0], &own.0[1..], now);
-        checked.map_err(|error| wrong(file, &handshake::fault(&error))).map(drop)
+        let verified = authorities.verify(own, Usage::Client, now);
+        verified.map_err(|error| diagnosis::fault_in(own, &authorities.certificates, &error))?;
+        let nameless = "the certificate has no host name: it needs a DNS name in subjectAltName";
+        own.name().map(drop).ok_or_else(|| nameless.to_owned())
     }
 
-    /// Whether a certificate may answer calls, which those of clients may not.
-    pub(super) fn is_servers(&self, certificate: &Certificate) -> bool {
-        let Some(parsed) = certificate.parsed() else { return false };
-        let algorithms = provider().signature_verification_algorithms.all;
-        let (now, between) = (UnixTime::now(), &certificate.0[1..]);
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, algorithms)
-            .is_ok()
+    /// Whether both have the same certificates.
+    pub(super) fn is_same(&self, other: &Credentials) -> bool {
+        self.own == other.own && self.authorities == other.authorities
+    }
+
+    pub(super) fn warn_if_key_is_public(&self) {
+        pem::warn_if_public(&self.file.with_extension("key"));
     }
 }
 
@@ -224,25 +223,4 @@ fn without_pair(folder: &Path) -> Error {
         _ => format!("give {} or another one beside these", good[..SHOWN_MAX].join(" or ")),
     };
     Error::Missing(format!("{} {what}: {way}", folder.display()))
-}
-
-/// Reads all certificates of a file.
-pub(super) fn certificates(path: &Path) -> Result<Certificate, Error> {
-    let content = content(path)?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
-    match all {
-        Ok(all) if !all.is_empty() => Ok(Certificate(all)),
-        Ok(_) | Err(_) => Err(wrong(path, "this is no certificate in PEM format")),
-    }
-}
-
-fn content(path: &Path) -> Result<Vec<u8>, Error> {
-    fs::read(path).map_err(|error| {
-        let line = format!("{}: {error}", path.display());
-        if error.kind() == ErrorKind::NotFound { Error::Missing(line) } else { Error::Wrong(line) }
-    })
-}
-
-fn wrong(path: &Path, why: &str) -> Error {
-    Error::Wrong(format!("{}: {why}", path.display()))
 }

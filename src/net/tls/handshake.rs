@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::credentials::AUTHORITIES;
+use super::diagnosis::fault;
 use super::{Stream, Tls};
 use crate::net::dns;
 use crate::wire::reason::Reason;
@@ -51,7 +52,7 @@ pub enum Failed {
 pub async fn connect(address: &str, tls: Option<&Tls>) -> Result<Stream, Failed> {
     let socket = dns::connect(address).await?;
     let Some(tls) = tls else { return Ok(socket.into()) };
-    tls.renew();
+    tls.reload_if_changed();
     match tls.call(socket).await {
         Err(Failed::Plain) if !tls.is_required() => Ok(dns::connect(address).await?.into()),
         outcome => outcome,
@@ -154,27 +155,4 @@ pub fn alert(error: &io::Error) -> Option<String> {
         AlertDescription::CertificateRequired => Reason::OwnAbsent.format(&[]),
         alert => Reason::OwnInvalid.format(&[&format!("{alert:?}")]),
     })
-}
-
-/// Describes what is wrong with a certificate.
-pub(super) fn fault(error: &Error) -> String {
-    match error {
-        Error::NoCertificatesPresented => Reason::PeerAbsent.format(&[]),
-        Error::InvalidCertificate(fault) => match fault {
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                Reason::PeerUnsigned.format(&[])
-            }
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                Reason::PeerExpired.format(&[])
-            }
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                Reason::PeerNotYetValid.format(&[])
-            }
-            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                Reason::PeerUsage.format(&[])
-            }
-            fault => Reason::PeerInvalid.format(&[fault]),
-        },
-        error => format!("the handshake failed: {error}"),
-    }
 }

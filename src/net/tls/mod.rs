@@ -6,6 +6,7 @@
 //! may move. The names are compared after the handshake, when the other end has said who it is.
 //!
 //! Only TLS 1.3 is spoken, and no session is resumed: every connection compares certificates anew.
+//! After a reload of the certificate or the rights, so does every open connection.
 //!
 //! A server gets its certificate from its options. Clients are opened in many places, so a process
 //! installs the certificate for its clients once for each cluster ([`install`]).
@@ -14,19 +15,22 @@
 #[doc(hidden)]
 pub mod authority;
 mod certificate;
+mod chain;
 mod credentials;
+mod diagnosis;
 mod handshake;
+mod peer;
+mod pem;
+mod reload;
 mod stream;
 #[cfg(all(test, feature = "cli"))]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::hash::{DefaultHasher, Hasher};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
-use std::time::{Duration, Instant, SystemTime};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::{Duration, SystemTime};
 
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use tokio::sync::{Semaphore, watch};
@@ -35,6 +39,7 @@ use crate::cluster::{Access, Cluster};
 use crate::paxos::{ClientId, NodeId};
 use crate::wire::reason::Reason;
 use credentials::Credentials;
+use reload::{Reload, Source};
 
 pub use certificate::{Certificate, date};
 #[doc(hidden)]
@@ -42,8 +47,11 @@ pub use handshake::{Failed, alert, connect};
 #[doc(hidden)]
 pub use stream::{ReadHalf, Stream, WriteHalf};
 
+#[cfg(feature = "cli")]
+pub(crate) use chain::Expiry;
 #[cfg(all(test, feature = "cli"))]
 pub(crate) use credentials::provider;
+pub(crate) use peer::Peer;
 
 const LOG_TARGET: &str = "indelible::tls";
 
@@ -51,14 +59,8 @@ const LOG_TARGET: &str = "indelible::tls";
 /// other messages. Callers from members' addresses have as many of their own.
 const HANDSHAKES_MAX: usize = 64;
 
-/// The interval at which a node compares the files with what is in use.
-const LOOK: Duration = Duration::from_mins(1);
-
 /// The time before the end of a certificate from which a node warns.
 pub const NOTICE: Duration = Duration::from_hours(30 * 24);
-
-/// The interval between two warnings.
-const WARN: Duration = Duration::from_hours(24);
 
 /// Whether connections without TLS are allowed, for a process that has a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +86,11 @@ pub enum Error {
     Cluster(#[from] crate::cluster::Error),
 }
 
+/// Returns the error for a file with this fault.
+fn wrong(path: &Path, why: &str) -> Error {
+    Error::Wrong(format!("{}: {why}", path.display()))
+}
+
 /// The certificate of this process, the authorities that it trusts, and the rights of clients.
 /// Clones share them.
 #[derive(Clone)]
@@ -93,48 +100,28 @@ struct Shared {
     mode: Mode,
     source: Source,
     state: watch::Sender<Arc<State>>,
-    /// The fingerprint of the files that were last read.
-    looked: AtomicU64,
-    failure: watch::Sender<Option<String>>,
+    reload: Mutex<Reload>,
     /// The free handshakes for strangers, and for callers from members' addresses.
     handshakes: [Semaphore; 2],
 }
 
-/// Everything that a look at the files may replace.
+/// Everything that a reload may replace.
 struct State {
-    credentials: Credentials,
+    credentials: Arc<Credentials>,
     access: Access,
 }
 
-/// The places of the certificate and of the rights.
-struct Source {
-    folder: PathBuf,
-    /// The cluster file, or what the flags said in its place.
-    cluster: Result<PathBuf, Access>,
-}
-
-impl Source {
-    fn read(&self) -> Result<State, Error> {
-        let access = match &self.cluster {
-            Ok(file) => Access::read(file)?,
-            Err(access) => access.clone(),
-        };
-        let credentials = Credentials::read(&self.folder)?;
-        credentials.check(SystemTime::now())?;
-        Ok(State { credentials, access })
-    }
-
-    /// Returns a hash of all files that this source may read.
-    fn fingerprint(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        let files = credentials::files(&self.folder);
-        for file in files.iter().chain(self.cluster.as_ref().ok()) {
-            // A missing file counts as an empty one.
-            let content = std::fs::read(file).unwrap_or_default();
-            hasher.write_usize(content.len());
-            hasher.write(&content);
-        }
-        hasher.finish()
+impl State {
+    /// Checks that the certificate, which is from this folder, is that of this member.
+    fn check_own(&self, node: NodeId, folder: &Path) -> Result<(), Error> {
+        let checked = self.check_member(&self.credentials.own, node, SystemTime::now());
+        checked.map_err(|reason| {
+            let remedy = match Reason::parse(&reason) {
+                Some(Reason::Denied) => "give a new tls_name and certificate to",
+                _ => "give the folder of",
+            };
+            wrong(folder, &format!("{reason}: {remedy} node {}", node.0))
+        })
     }
 }
 
@@ -153,24 +140,27 @@ impl Tls {
     ) -> Result<Tls, Error> {
         let cluster = cluster_file.map(Path::to_owned).ok_or_else(|| Access::of(cluster));
         let source = Source { folder: folder.to_owned(), cluster };
-        let looked = AtomicU64::new(source.fingerprint());
-        let state = watch::Sender::new(Arc::new(source.read()?));
-        let handshakes = [HANDSHAKES_MAX; 2].map(Semaphore::new);
-        let failure = watch::Sender::new(None);
-        Ok(Tls(Arc::new(Shared { mode, source, state, looked, failure, handshakes })))
+        // The fingerprint comes first, so that the next reload notices a change during the read.
+        let reload = Reload::new(&source);
+        let (access, credentials) = (source.access()?, Credentials::load(folder)?);
+        credentials.warn_if_key_is_public();
+        Ok(Tls::new(mode, source, reload, State { credentials: credentials.into(), access }))
     }
 
     /// Like [`Tls::read`], for a certificate that others must refuse.
     #[cfg(all(test, feature = "cli"))]
     pub(crate) fn unchecked(folder: &Path, cluster: &Cluster) -> Tls {
         let access = Access::of(cluster);
-        let credentials = Credentials::read(folder).expect("a pair that fits");
-        let state = watch::Sender::new(Arc::new(State { credentials, access: access.clone() }));
-        let source = Source { folder: folder.to_owned(), cluster: Err(access) };
-        let looked = AtomicU64::new(0);
+        let credentials = Credentials::read(folder).expect("a pair that fits").into();
+        let source = Source { folder: folder.to_owned(), cluster: Err(access.clone()) };
+        let reload = Reload::new(&source);
+        Tls::new(Mode::Require, source, reload, State { credentials, access })
+    }
+
+    fn new(mode: Mode, source: Source, reload: Reload, state: State) -> Tls {
+        let (reload, state) = (Mutex::new(reload), watch::Sender::new(Arc::new(state)));
         let handshakes = [HANDSHAKES_MAX; 2].map(Semaphore::new);
-        let failure = watch::Sender::new(None);
-        Tls(Arc::new(Shared { mode: Mode::Require, source, state, looked, failure, handshakes }))
+        Tls(Arc::new(Shared { mode, source, state, reload, handshakes }))
     }
 
     /// Whether connections without TLS are refused.
@@ -185,15 +175,16 @@ impl Tls {
         self.state().credentials.own.name().unwrap_or_default()
     }
 
-    /// Returns the end of this process's certificate.
+    /// Returns the earliest expiry in the chain of this process: that of its certificate, of an
+    /// intermediate one, or of its authority.
     #[must_use]
     pub fn ends(&self) -> SystemTime {
-        self.state().credentials.own.ends()
+        self.state().credentials.expiry.at
     }
 
     /// Returns the reason why the last reload failed, until a reload succeeds.
     pub(crate) fn reload_error(&self) -> Option<String> {
-        self.0.failure.borrow().clone()
+        self.last_reload().error.clone()
     }
 
     /// Returns the present names and rights.
@@ -207,108 +198,30 @@ impl Tls {
     }
 
     /// Checks that a certificate is that of a member. The certificate of a client never is,
-    /// whatever its name.
+    /// whatever its name, and neither is one with a denied name.
     ///
     /// # Errors
     ///
     /// Returns the reason as a sentence.
     pub fn check_member(&self, certificate: &Certificate, node: NodeId) -> Result<(), String> {
-        let state = self.state();
-        let name = state.access.name_of(node);
-        let found = certificate.names();
-        if !found.iter().any(|found| **found == *name) {
-            return Err(Reason::OtherMember.format(&[&node.0, &found.join(", "), &name]));
-        }
-        if !state.credentials.is_servers(certificate) {
-            return Err(Reason::ClientOnly.format(&[&name]));
-        }
-        Ok(())
+        self.state().check_member(certificate, node, SystemTime::now())
     }
 
-    /// Checks that this process's own certificate is that of a member.
+    /// Checks that this process's own certificate is that of a member. From then on, each reload
+    /// checks the same.
     ///
     /// # Errors
     ///
     /// Returns the reason as a sentence.
     pub fn check_own(&self, node: NodeId) -> Result<(), Error> {
-        let checked = self.check_member(&self.state().credentials.own, node);
-        let folder = self.0.source.folder.display();
-        checked.map_err(|reason| {
-            Error::Wrong(format!("{folder}: {reason}: give the folder of node {}", node.0))
-        })
-    }
-
-    /// Returns the node that has this certificate, unless it is that of a client.
-    pub(crate) fn node_of(&self, certificate: &Certificate) -> Option<NodeId> {
-        let (state, names) = (self.state(), certificate.names());
-        let node = names.iter().find_map(|name| state.access.node_called(name))?;
-        self.check_member(certificate, node).is_ok().then_some(node)
+        self.state().check_own(node, &self.0.source.folder)?;
+        self.last_reload().member = Some(node);
+        Ok(())
     }
 
     /// Calls `use_access` with the present rights, without a copy.
     pub(crate) fn with_access<T>(&self, use_access: impl FnOnce(&Access) -> T) -> T {
         use_access(&self.0.state.borrow().access)
-    }
-
-    /// Waits until the cluster file denies this client.
-    pub(crate) async fn denies(&self, client: &str) {
-        let mut state = self.0.state.subscribe();
-        // The sender lives as long as this value.
-        let _ = state.wait_for(|state| state.access.denied.contains(client)).await;
-    }
-
-    /// Reads the files again if they have changed. New connections use the new certificate, and the
-    /// old ones stay. If the files do not fit together, nothing changes.
-    pub fn renew(&self) {
-        let found = self.0.source.fingerprint();
-        if self.0.looked.swap(found, Ordering::Relaxed) == found {
-            return;
-        }
-        let read = self.0.source.read();
-        self.0.failure.send_replace(read.as_ref().err().map(Error::to_string));
-        match read {
-            Ok(state) => {
-                let until = date(state.credentials.own.ends());
-                self.0.state.send_replace(Arc::new(state));
-                tracing::info!(
-                    target: LOG_TARGET,
-                    "read the certificate and the rights again: valid until {until}"
-                );
-            }
-            Err(error) => {
-                let until = date(self.ends());
-                tracing::error!(
-                    target: LOG_TARGET,
-                    "{error}: the old certificate stays in use, until {until}"
-                );
-            }
-        }
-    }
-
-    /// Looks at the files each minute, and warns each day before the certificate ends. Never
-    /// returns.
-    pub(crate) async fn keep_fresh(&self) {
-        let mut warned: Option<Instant> = None;
-        loop {
-            if let Some(line) = self.warning(SystemTime::now())
-                && warned.is_none_or(|warned| warned.elapsed() >= WARN)
-            {
-                tracing::warn!(target: LOG_TARGET, "{line}");
-                warned = Some(Instant::now());
-            }
-            tokio::time::sleep(LOOK).await;
-            self.renew();
-        }
-    }
-
-    /// Returns a warning if the certificate ends soon.
-    fn warning(&self, now: SystemTime) -> Option<String> {
-        let ends = self.ends();
-        let folder = self.0.source.folder.display();
-        (ends <= now + NOTICE).then(|| {
-            let until = date(ends);
-            format!("the certificate in {folder} ends on {until}: renew it (indelible certs make)")
-        })
     }
 }
 

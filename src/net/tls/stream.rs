@@ -3,9 +3,12 @@
 //! The node's thread and the client write to their sockets themselves, and a task writes only what
 //! the socket did not take. Encryption keeps that: [`WriteHalf::seal`] turns a frame into the bytes
 //! to send, and everything after that is the same. A plain connection seals nothing.
+//!
+//! The writing half sends close_notify when it is shut down or dropped.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
@@ -20,8 +23,8 @@ use super::certificate::Certificate;
 /// A connection after the handshake.
 #[derive(Debug)]
 pub struct Stream {
-    socket: TcpStream,
-    session: Option<Session>,
+    reading: ReadHalf,
+    writing: WriteHalf,
 }
 
 /// The keys of an encrypted connection. Both halves share them, since the other end may ask for new
@@ -31,7 +34,7 @@ struct Session(Arc<Mutex<Connection>>);
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Stream {
-        Stream { socket, session: None }
+        Stream::new(socket, None)
     }
 }
 
@@ -39,25 +42,33 @@ impl Stream {
     pub(super) fn encrypted(socket: TcpStream, mut connection: Connection) -> Stream {
         // Whoever writes has limits of their own.
         connection.set_buffer_limit(None);
-        Stream { socket, session: Some(Session(Arc::new(Mutex::new(connection)))) }
+        Stream::new(socket, Some(Session(Arc::new(Mutex::new(connection)))))
+    }
+
+    fn new(socket: TcpStream, session: Option<Session>) -> Stream {
+        let (reading, writing) = socket.into_split();
+        Stream {
+            reading: ReadHalf { socket: reading, session: session.clone() },
+            writing: WriteHalf { socket: writing, session, unwritten: AtomicUsize::new(0) },
+        }
     }
 
     /// The socket, for its settings and addresses.
     #[must_use]
     pub fn socket(&self) -> &TcpStream {
-        &self.socket
+        self.reading.socket.as_ref()
     }
 
     /// Whether the connection is encrypted.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
-        self.session.is_some()
+        self.writing.is_encrypted()
     }
 
     /// Returns the certificate of the other end, if the connection is encrypted.
     #[must_use]
     pub fn certificate(&self) -> Option<Certificate> {
-        let session = self.session.as_ref()?.lock();
+        let session = self.reading.session.as_ref()?.lock();
         let chain = session.peer_certificates().unwrap_or_default();
         Some(Certificate(chain.iter().map(|it| it.clone().into_owned()).collect()))
     }
@@ -65,12 +76,7 @@ impl Stream {
     /// Splits the connection into halves for different tasks or threads.
     #[must_use]
     pub fn into_split(self) -> (ReadHalf, WriteHalf) {
-        let (reading, writing) = self.socket.into_split();
-        let session = self.session;
-        (
-            ReadHalf { socket: reading, session: session.clone() },
-            WriteHalf { socket: writing, session },
-        )
+        (self.reading, self.writing)
     }
 }
 
@@ -96,7 +102,7 @@ impl Session {
                     return Poll::Ready(Ok(()));
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => (),
-                // Frames have lengths, so the end of a connection needs no mark.
+                // Frames have lengths, so an end without close_notify is harmless.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                     return Poll::Ready(Ok(()));
                 }
@@ -160,11 +166,7 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Stream { socket, session } = self.get_mut();
-        match session {
-            None => Pin::new(socket).poll_read(cx, buf),
-            Some(session) => session.poll_read(socket, cx, buf),
-        }
+        Pin::new(&mut self.get_mut().reading).poll_read(cx, buf)
     }
 }
 
@@ -174,7 +176,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Stream { socket, session } = self.get_mut();
+        let WriteHalf { socket, session, .. } = &mut self.get_mut().writing;
         match session {
             None => Pin::new(socket).poll_write(cx, buf),
             // `poll_flush` sends it.
@@ -183,7 +185,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Stream { socket, session } = self.get_mut();
+        let WriteHalf { socket, session, .. } = &mut self.get_mut().writing;
         if let Some(session) = session {
             let mut connection = session.lock();
             while connection.wants_write() {
@@ -198,8 +200,11 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(session) = &self.writing.session {
+            session.lock().send_close_notify();
+        }
         ready!(self.as_mut().poll_flush(cx))?;
-        Pin::new(&mut self.get_mut().socket).poll_shutdown(cx)
+        Pin::new(&mut self.get_mut().writing.socket).poll_shutdown(cx)
     }
 }
 
@@ -229,6 +234,8 @@ impl AsyncRead for ReadHalf {
 pub struct WriteHalf {
     socket: OwnedWriteHalf,
     session: Option<Session>,
+    /// The number of sealed bytes that the socket has not taken.
+    unwritten: AtomicUsize,
 }
 
 impl WriteHalf {
@@ -244,7 +251,11 @@ impl WriteHalf {
     pub fn seal(&self, frame: Bytes) -> Bytes {
         match &self.session {
             None => frame,
-            Some(session) => session.seal(&frame),
+            Some(session) => {
+                let sealed = session.seal(&frame);
+                self.unwritten.fetch_add(sealed.len(), Ordering::Relaxed);
+                sealed
+            }
         }
     }
 
@@ -254,7 +265,7 @@ impl WriteHalf {
     ///
     /// `WouldBlock` if it takes nothing, and any error of the connection.
     pub fn try_write(&self, sealed: &[u8]) -> io::Result<usize> {
-        self.socket.try_write(sealed)
+        self.count(self.socket.try_write(sealed))
     }
 
     /// Like [`try_write`](WriteHalf::try_write), from several buffers.
@@ -263,7 +274,7 @@ impl WriteHalf {
     ///
     /// `WouldBlock` if the socket takes nothing, and any error of the connection.
     pub fn try_write_vectored(&self, sealed: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.socket.try_write_vectored(sealed)
+        self.count(self.socket.try_write_vectored(sealed))
     }
 
     /// Waits until the socket takes more.
@@ -281,7 +292,8 @@ impl WriteHalf {
     ///
     /// If the connection is broken.
     pub async fn write(&mut self, sealed: &[u8]) -> io::Result<usize> {
-        self.socket.write(sealed).await
+        let written = self.socket.write(sealed).await;
+        self.count(written)
     }
 
     /// Tells the other end that nothing more will come.
@@ -290,6 +302,35 @@ impl WriteHalf {
     ///
     /// If the connection is broken.
     pub async fn shutdown(&mut self) -> io::Result<()> {
+        self.send_close_notify();
         self.socket.shutdown().await
+    }
+
+    fn count(&self, written: io::Result<usize>) -> io::Result<usize> {
+        if let (Some(_), Ok(count)) = (&self.session, &written) {
+            self.unwritten.fetch_sub(*count, Ordering::Relaxed);
+        }
+        written
+    }
+
+    /// Sends close_notify if the socket takes it at once. Behind an incomplete or missing record,
+    /// the other end could not decrypt it, so it is left out.
+    fn send_close_notify(&self) {
+        if let Some(session) = &self.session
+            && self.unwritten.load(Ordering::Relaxed) == 0
+        {
+            session.lock().send_close_notify();
+            let sealed = self.seal(Bytes::new());
+            if !sealed.is_empty() {
+                // The connection ends either way.
+                let _ = self.try_write(&sealed);
+            }
+        }
+    }
+}
+
+impl Drop for WriteHalf {
+    fn drop(&mut self) {
+        self.send_close_notify();
     }
 }

@@ -9,8 +9,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::authentication::{self, Speaker};
+use super::client;
 use super::limits::Permit;
-use super::{authentication, client};
 use crate::node::Event;
 use crate::server::Shared;
 use crate::server::transport::incoming::{Incoming, Refused, Sink, hear_peer, meet};
@@ -104,7 +105,13 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, st
             let _counted = book.links.enter(is_encrypted);
             inbound.outgoing.nudge();
             shared.peer_jobs.take(Event::Speaks(from, introduction.protocol), 0).await;
-            let over = shared.book.replaces(from, store);
+            let mut revoked = None;
+            let over = async {
+                tokio::select! {
+                    () = shared.book.replaces(from, store) => (),
+                    why = Speaker::denied(speaker) => revoked = Some(why),
+                }
+            };
             let reading = hear_peer(
                 from,
                 &shared.identity,
@@ -113,7 +120,8 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, st
                 &shared.peer_jobs,
                 over,
             );
-            reading.await.map_err(|reason| format!("{from}: {reason}"))
+            let outcome = reading.await;
+            revoked.map_or(outcome, Err).map_err(|reason| format!("{from}: {reason}"))
         }
         Ok((Incoming::Client(id, frames, _place), introduction)) => {
             let _counted = book.clients.enter(is_encrypted);

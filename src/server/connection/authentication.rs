@@ -2,19 +2,18 @@
 
 use tokio::net::TcpStream;
 
-use crate::net::tls::{self, Certificate, Stream, Tls};
-use crate::paxos::{Change, NodeId};
+use crate::net::tls::{self, Certificate, Peer, Stream, Tls};
+use crate::paxos::Change;
 use crate::rsm::{self, Guard};
 use crate::wire::hello::Caller;
 use crate::wire::reason::Reason;
 
-/// A client that has shown its certificate.
+/// A caller that has shown its certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct Speaker {
     /// The name in the certificate.
     name: String,
-    /// The node whose certificate it is.
-    node: Option<NodeId>,
+    peer: Peer,
     tls: Tls,
 }
 
@@ -35,7 +34,7 @@ pub(crate) async fn take(
     }
 }
 
-/// Compares a caller with its certificate. Returns the client's name, if it has shown one.
+/// Compares a caller with its certificate. Returns the owner, if it has shown one.
 ///
 /// # Errors
 ///
@@ -52,19 +51,18 @@ pub(crate) fn identify(
             false => Ok(None),
         };
     };
-    let client = match caller {
-        Caller::Peer { from, .. } => return tls.check_member(certificate, *from).map(|()| None),
-        Caller::Client { client } => *client,
+    let claim = match caller {
+        Caller::Peer { from, .. } => Some(*from),
+        Caller::Client { .. } => None,
     };
+    let peer = tls.authenticate(certificate.clone(), claim)?;
     let name = certificate.name().ok_or_else(|| Reason::NoHostName.format(&[]))?;
-    if tls.with_access(|access| access.denied.contains(&name)) {
-        return Err(Reason::Denied.format(&[&name]));
-    }
-    if !tls::owns(&name, client) {
+    if let Caller::Client { client } = caller
+        && !tls::owns(&name, *client)
+    {
         return Err(Reason::OtherSession.format(&[&name]));
     }
-    let node = tls.node_of(certificate);
-    Ok(Some(Speaker { name, node, tls: tls.clone() }))
+    Ok(Some(Speaker { name, peer, tls: tls.clone() }))
 }
 
 impl Speaker {
@@ -97,28 +95,22 @@ impl Speaker {
             Change::Vote(node) => Some(*node),
             Change::Remove(_) => None,
         };
-        if own.is_some() && own == self.node {
+        if own.is_some() && own == self.peer.node() {
             return Ok(());
         }
         self.must_be_admin_to("change the members")
     }
 
     fn as_caller<T>(&self, check: impl FnOnce(&rsm::Caller<'_>) -> T) -> T {
-        let Speaker { name, node, tls } = self;
+        let (Speaker { name, tls, .. }, node) = (self, self.peer.node());
         tls.with_access(|access| {
             check(&rsm::Caller { name, is_member: node.is_some(), admins: &access.admins })
         })
     }
 
-    /// Waits until the cluster file denies this client. Never returns for a client without a
-    /// certificate.
+    /// Waits until this node no longer accepts the caller's certificate, and returns the reason.
+    /// Never returns for a caller without a certificate.
     pub(crate) async fn denied(speaker: Option<Speaker>) -> String {
-        match speaker {
-            Some(Speaker { name, tls, .. }) => {
-                tls.denies(&name).await;
-                Reason::Denied.format(&[&name])
-            }
-            None => std::future::pending().await,
-        }
+        Peer::revoked(speaker.map(|speaker| speaker.peer)).await
     }
 }

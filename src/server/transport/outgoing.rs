@@ -20,7 +20,7 @@ use super::frame_queue::FrameQueue;
 use super::incoming::Identity;
 use super::{Frames, HELLO_PATIENCE, prepare};
 use crate::cluster::Member;
-use crate::net::tls::{self, Stream, WriteHalf, alert};
+use crate::net::tls::{self, Peer, Stream, WriteHalf, alert};
 use crate::paxos::{Envelope, Incarnation, NodeId};
 use crate::wire::drop::{Dropper, Loss};
 use crate::wire::frame;
@@ -318,10 +318,12 @@ impl Dialler {
         }
     }
 
-    /// Keeps the connection until it breaks, the peer moves, or the peer speaks a newer protocol.
-    /// This can interrupt a write, because a stopped peer never reads. Returns `None` if all
-    /// senders were dropped.
+    /// Keeps the connection until it breaks, the peer moves, the peer speaks a newer protocol, or
+    /// its certificate is no longer accepted. This can interrupt a write, because a stopped peer
+    /// never reads. Returns `None` if all senders were dropped.
     async fn talk(&mut self, stream: Stream, protocol: u16) -> Option<()> {
+        // The rights may have changed since the handshake. The next attempt logs the reason.
+        let Ok(peer) = authenticate(&stream, self.peer.id, &self.book) else { return Some(()) };
         let (mut reader, socket) = stream.into_split();
         let socket = Arc::new(socket);
         let frames = FrameQueue::new(Arc::clone(&socket));
@@ -333,6 +335,7 @@ impl Dialler {
             _ = reader.read(&mut answer) => Some(()),
             () = self.book.moves(self.peer.id, &self.said) => Some(()),
             () = self.book.outgrows(self.peer.id, protocol) => Some(()),
+            _ = Peer::revoked(peer) => Some(()),
             _ = self.end.recv() => None,
         };
         self.shared.outbox().connection = None;
@@ -410,9 +413,7 @@ async fn call(
         Err(_) => return Err(format!("{NOT_CONNECTED}no answer")),
     };
     prepare(stream.socket()).map_err(|error| error.to_string())?;
-    if let (Some(tls), Some(certificate)) = (book.tls(), stream.certificate()) {
-        tls.check_member(&certificate, peer.id)?;
-    }
+    authenticate(&stream, peer.id, book)?;
     let mut frames = Frames::new(stream, frame::codec(frame::ANSWER_BYTES_MAX));
     let (from, to, incarnation) = (me.node, peer.id, me.incarnation);
     let caller = Caller::Peer { from, to, incarnation, address: me.address.clone() };
@@ -420,6 +421,12 @@ async fn call(
     frames.send(frame::seal(&hello)).await.map_err(|error| error.to_string())?;
     let greeting = read(&mut frames).await?;
     Ok((frames, greeting))
+}
+
+/// Checks that the other end of an encrypted connection is this member.
+fn authenticate(stream: &Stream, node: NodeId, book: &AddressBook) -> Result<Option<Peer>, String> {
+    let shown = book.tls().zip(stream.certificate());
+    shown.map(|(tls, certificate)| tls.authenticate(certificate, Some(node))).transpose()
 }
 
 async fn introduce(

@@ -1,0 +1,145 @@
+//! Describes in words why a certificate or a key cannot be used.
+//!
+//! rustls decides whether a certificate is valid. This module only explains a refusal.
+
+use rustls::{CertificateError, Error};
+use x509_parser::asn1_rs::{FromDer, Oid};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::objects::{oid_registry, oid2sn};
+use x509_parser::public_key::PublicKey;
+use x509_parser::x509::X509Version;
+
+use super::certificate::Certificate;
+use crate::wire::reason::Reason;
+
+const KEYS: &str = "use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
+
+const SIGNATURES: &str =
+    "have it signed by ECDSA with SHA-256 or SHA-384, by Ed25519, or by RSA with SHA-256 or above";
+
+/// Describes what is wrong with the certificate of either end.
+pub(super) fn fault(error: &Error) -> String {
+    let invalid = |why: &str| Reason::PeerInvalid.format(&[&why]);
+    let fault = match error {
+        Error::NoCertificatesPresented => return Reason::PeerAbsent.format(&[]),
+        Error::InvalidCertificate(fault) => fault,
+        error => return format!("the handshake failed: {error}"),
+    };
+    match fault {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            Reason::PeerUnsigned.format(&[])
+        }
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            Reason::PeerExpired.format(&[])
+        }
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            Reason::PeerNotYetValid.format(&[])
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            Reason::PeerUsage.format(&[])
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext {
+            signature_algorithm_id: id,
+            ..
+        } => {
+            let name = Oid::from_der(id).map_or("unknown".to_owned(), |(_, oid)| name_of(&oid));
+            invalid(&format!("its signature algorithm ({name}) is not supported: {SIGNATURES}"))
+        }
+        CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            invalid(&format!("the key algorithm of its authority is not supported: {KEYS}"))
+        }
+        CertificateError::BadEncoding => invalid("it is not valid X.509"),
+        CertificateError::Other(rule) => {
+            invalid(&format!("it breaks a rule of X.509 ({rule}): see `openssl verify`"))
+        }
+        fault => invalid(&fault.to_string()),
+    }
+}
+
+/// Describes what is wrong with a chain from a file. It is more exact than [`fault`], which lacks
+/// the certificates.
+pub(super) fn fault_in(chain: &Certificate, authorities: &Certificate, error: &Error) -> String {
+    let own: Vec<_> = chain.all_parsed().collect();
+    let issuer_of = |parsed: &X509Certificate<'_>| {
+        let mut all = chain.all_parsed().chain(authorities.all_parsed());
+        all.find(|issuer| issuer.subject().as_raw() == parsed.issuer().as_raw())
+    };
+    if let Some(why) = own.first().and_then(unsupported_form) {
+        return why;
+    }
+    let in_issuer = |parsed| {
+        let issuer = issuer_of(parsed)?;
+        let subject = issuer.subject().to_string();
+        Some(format!("its authority {subject:?}: {}", unsupported_key(&issuer, 8192)?))
+    };
+    if let Some(why) = own.iter().find_map(in_issuer) {
+        return why;
+    }
+    match (error, own.iter().find(|parsed| issuer_of(parsed).is_none())) {
+        (Error::InvalidCertificate(CertificateError::UnknownIssuer), Some(last)) => format!(
+            "{}: append its issuer {:?} to this file, or to ca.crt if that is a root",
+            fault(error),
+            last.issuer().to_string()
+        ),
+        _ => fault(error),
+    }
+}
+
+/// Describes why the private key of this certificate cannot be loaded.
+pub(super) fn key_fault(certificate: &Certificate) -> String {
+    let unsupported = certificate.parsed().and_then(|parsed| unsupported_key(&parsed, 4096));
+    unsupported.unwrap_or(format!("the key is damaged, or its algorithm is not supported: {KEYS}"))
+}
+
+/// Describes why rustls accepts this certificate from no node or client, whoever has signed it.
+fn unsupported_form(parsed: &X509Certificate<'_>) -> Option<String> {
+    if parsed.version() != X509Version::V3 {
+        return Some(
+            "the certificate has X.509 version 1, which holds no host name: have it issued with \
+             the extension subjectAltName"
+                .to_owned(),
+        );
+    }
+    if parsed.is_ca() {
+        return Some(
+            "this is the certificate of an authority (CA:TRUE): a node or client needs one that an \
+             authority has signed"
+                .to_owned(),
+        );
+    }
+    let unknown = parsed.extensions().iter().find(|extension| {
+        let parsed = extension.parsed_extension();
+        extension.critical && matches!(parsed, ParsedExtension::UnsupportedExtension { .. })
+    });
+    unknown.map(|it| format!("the critical extension {} is not supported", name_of(&it.oid)))
+}
+
+/// Describes the public key of a certificate, if it is not supported. ring verifies with longer RSA
+/// keys than it signs with.
+fn unsupported_key(parsed: &X509Certificate<'_>, rsa_bits_max: usize) -> Option<String> {
+    let key = parsed.public_key();
+    let algorithm = name_of(&key.algorithm.algorithm);
+    let found = match (algorithm.as_str(), key.parsed()) {
+        ("ed25519", _) => return None,
+        ("rsaEncryption", Ok(PublicKey::RSA(rsa))) => match rsa.key_size() {
+            bits if (2048..=rsa_bits_max).contains(&bits) => return None,
+            bits => format!("RSA with {bits} bits"),
+        },
+        ("id-ecPublicKey", _) => {
+            let curve = key.algorithm.parameters.as_ref().and_then(|it| it.as_oid().ok());
+            match curve.as_ref().map(name_of).as_deref() {
+                Some("prime256v1" | "secp384r1") => return None,
+                Some(curve) => format!("ECDSA with the curve {curve}"),
+                None => "ECDSA with explicit curve parameters".to_owned(),
+            }
+        }
+        _ => algorithm,
+    };
+    Some(format!("the key algorithm ({found}) is not supported: {KEYS}"))
+}
+
+/// Returns the short name of an object identifier, or else its numbers.
+fn name_of(oid: &Oid<'_>) -> String {
+    oid2sn(oid, oid_registry()).map_or_else(|_| oid.to_id_string(), str::to_owned)
+}

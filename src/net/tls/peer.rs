@@ -1,0 +1,156 @@
+//! The other end of an open connection, whose certificate is checked again after each reload.
+//!
+//! A change of names, rights or authorities ends the connections that it would have refused, and
+//! those of an admin who has lost that right, which may carry a feed for admins.
+//!
+//! The expiry of a certificate ends no connection: the checks use the time at which it began. So a
+//! cluster keeps its links while an operator renews certificates that have ended.
+
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+use rustls::{CertificateError, Error};
+use tokio::sync::watch;
+
+use super::chain::Usage;
+use super::{Certificate, State, Tls, diagnosis};
+use crate::paxos::NodeId;
+use crate::wire::reason::Reason;
+
+/// A member or client that has shown an accepted certificate.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    tls: Tls,
+    certificate: Certificate,
+    /// The member that the other end claims to be; `None` for a client.
+    claim: Option<NodeId>,
+    /// The member that owns the certificate.
+    node: Option<NodeId>,
+    is_admin: bool,
+    since: SystemTime,
+    state: watch::Receiver<Arc<State>>,
+    /// The next time at which [`Peer::check`] considers a reload.
+    reload_at: Instant,
+}
+
+impl Tls {
+    /// Checks the certificate of the other end, which claims to be this member, or else a client.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason for a refusal as a sentence.
+    pub(crate) fn authenticate(
+        &self,
+        certificate: Certificate,
+        claim: Option<NodeId>,
+    ) -> Result<Peer, String> {
+        let (mut state, since) = (self.0.state.subscribe(), SystemTime::now());
+        let present = Arc::clone(&state.borrow_and_update());
+        let node = present.identify(&certificate, claim, since)?;
+        let (is_admin, reload_at) = (present.is_admin(&certificate), Instant::now());
+        Ok(Peer { tls: self.clone(), certificate, claim, node, is_admin, since, state, reload_at })
+    }
+}
+
+impl Peer {
+    /// Returns the member that owns the certificate, unless it is that of a client.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        self.node
+    }
+
+    /// Waits until a reload has made the certificate unacceptable, and returns the reason. Never
+    /// returns for a connection without a certificate.
+    pub(crate) async fn revoked(peer: Option<Peer>) -> String {
+        if let Some(mut peer) = peer {
+            // The sender lives as long as `peer`.
+            while peer.state.changed().await.is_ok() {
+                if let Err(why) = peer.check_again() {
+                    return why;
+                }
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Like [`Peer::revoked`] without waiting, and reloads the files when that is due. Clients call
+    /// this for each message, since they have no task for reloads.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the connection must end.
+    pub(crate) fn check(&mut self) -> Result<(), String> {
+        if self.reload_at <= Instant::now() {
+            self.reload_at = self.tls.reload_if_due();
+        }
+        if self.state.has_changed().unwrap_or(false) { self.check_again() } else { Ok(()) }
+    }
+
+    fn check_again(&mut self) -> Result<(), String> {
+        let state = Arc::clone(&self.state.borrow_and_update());
+        if state.identify(&self.certificate, self.claim, self.since)? != self.node {
+            return Err("the member of its certificate has changed".to_owned());
+        }
+        let was_admin = std::mem::replace(&mut self.is_admin, state.is_admin(&self.certificate));
+        if self.claim.is_none() && was_admin && !self.is_admin {
+            let name = self.certificate.name().unwrap_or_default();
+            return Err(format!("{name} is no longer an admin"));
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Debug for Peer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Peer({:?})", self.certificate.name())
+    }
+}
+
+impl State {
+    /// Checks a certificate, and returns the member that owns it.
+    fn identify(
+        &self,
+        certificate: &Certificate,
+        claim: Option<NodeId>,
+        at: SystemTime,
+    ) -> Result<Option<NodeId>, String> {
+        if let Some(node) = claim {
+            return self.check_member(certificate, node, at).map(|()| claim);
+        }
+        let names = certificate.names();
+        self.check_not_denied(&names)?;
+        let verified = self.credentials.authorities.verify(certificate, Usage::Client, at);
+        verified.map_err(|error| diagnosis::fault(&error))?;
+        let node = names.iter().find_map(|name| self.access.node_called(name));
+        Ok(node.filter(|node| self.check_member(certificate, *node, at).is_ok()))
+    }
+
+    /// Checks that a certificate is that of this member.
+    pub(super) fn check_member(
+        &self,
+        certificate: &Certificate,
+        node: NodeId,
+        at: SystemTime,
+    ) -> Result<(), String> {
+        let (name, found) = (self.access.name_of(node), certificate.names());
+        if !found.iter().any(|found| **found == *name) {
+            return Err(Reason::OtherMember.format(&[&node.0, &found.join(", "), &name]));
+        }
+        self.check_not_denied(&found)?;
+        let verified = self.credentials.authorities.verify(certificate, Usage::Server, at);
+        verified.map_err(|error| match error {
+            Error::InvalidCertificate(
+                CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
+            ) => Reason::ClientOnly.format(&[&name]),
+            error => diagnosis::fault(&error),
+        })
+    }
+
+    fn is_admin(&self, certificate: &Certificate) -> bool {
+        certificate.name().is_some_and(|name| self.access.admins.contains(&name))
+    }
+
+    fn check_not_denied(&self, names: &[String]) -> Result<(), String> {
+        let denied = names.iter().find(|name| self.access.denied.contains(*name));
+        denied.map_or(Ok(()), |name| Err(Reason::Denied.format(&[name])))
+    }
+}

@@ -1,0 +1,186 @@
+//! Reloads the certificate and the rights while a process runs, and warns before the expiry.
+//!
+//! The certificate and the rights are reloaded independently: a broken certificate must not delay
+//! a denial, nor a broken cluster file a renewal. A part that fails keeps its old value.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::path::PathBuf;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use super::credentials::{self, Credentials};
+use super::{Error, LOG_TARGET, NOTICE, State, Tls, pem};
+use crate::cluster::Access;
+use crate::paxos::NodeId;
+
+/// The interval at which the files are compared with what is in use.
+const INTERVAL: Duration = Duration::from_mins(1);
+
+/// The interval at which a failed reload is retried. A certificate may become valid by itself.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval between two warnings about the expiry.
+const WARNING_INTERVAL: Duration = Duration::from_hours(24);
+
+/// The places of the certificate and of the rights.
+pub(super) struct Source {
+    pub(super) folder: PathBuf,
+    /// The cluster file, or what the flags said in its place.
+    pub(super) cluster: Result<PathBuf, Access>,
+}
+
+/// The outcome of the last reload.
+pub(super) struct Reload {
+    /// The fingerprint of the files that were read.
+    fingerprint: u64,
+    pub(super) error: Option<String>,
+    /// The time of the next reload.
+    due: Instant,
+    /// The member that the certificate must belong to.
+    pub(super) member: Option<NodeId>,
+}
+
+impl Reload {
+    pub(super) fn new(source: &Source) -> Reload {
+        let (fingerprint, due) = (source.fingerprint(), Instant::now() + INTERVAL);
+        Reload { fingerprint, error: None, due, member: None }
+    }
+}
+
+impl Source {
+    pub(super) fn access(&self) -> Result<Access, Error> {
+        match &self.cluster {
+            Ok(file) => Ok(Access::read(file)?),
+            Err(access) => Ok(access.clone()),
+        }
+    }
+
+    /// Returns a hash of all files that this source may read.
+    fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        let files = credentials::files(&self.folder);
+        for file in files.iter().chain(self.cluster.as_ref().ok()) {
+            // An unreadable file counts as an empty one.
+            let content = pem::read(file).unwrap_or_default();
+            hasher.write_usize(content.len());
+            hasher.write(&content);
+        }
+        hasher.finish()
+    }
+}
+
+impl Tls {
+    /// Reads the files again if they have changed, or if the last reload has failed. They must pass
+    /// the checks of a start, or else the old certificate or the old rights stay in use.
+    ///
+    /// New connections use the new certificate. Open ones end only if the other end is no longer
+    /// accepted.
+    pub fn renew(&self) {
+        self.reload(true);
+    }
+
+    /// Like [`Tls::renew`] for frequent calls: retries only after a pause, and logs an error once.
+    pub(super) fn reload_if_changed(&self) {
+        self.reload(false);
+    }
+
+    /// Reloads if that is due. Returns the time at which to call this again.
+    pub(super) fn reload_if_due(&self) -> Instant {
+        let now = Instant::now();
+        if self.last_reload().due <= now {
+            self.reload_if_changed();
+        }
+        now + RETRY_INTERVAL
+    }
+
+    pub(super) fn last_reload(&self) -> MutexGuard<'_, Reload> {
+        self.0.reload.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn reload(&self, is_requested: bool) {
+        let (mut last, now) = (self.last_reload(), Instant::now());
+        let is_retry = last.error.is_some() && (is_requested || last.due <= now);
+        let fingerprint = self.0.source.fingerprint();
+        if fingerprint == last.fingerprint && !is_retry {
+            if last.error.is_none() {
+                last.due = now + INTERVAL;
+            }
+            return;
+        }
+        let error = self.replace_state(last.member);
+        match &error {
+            None => tracing::info!(
+                target: LOG_TARGET,
+                "read the certificate and the rights again: valid until {}",
+                self.state().credentials.expiry.describe()
+            ),
+            Some(line) if is_requested || error != last.error => {
+                tracing::error!(target: LOG_TARGET, "{line}");
+            }
+            Some(_) => (),
+        }
+        let due = now + if error.is_some() { RETRY_INTERVAL } else { INTERVAL };
+        *last = Reload { fingerprint, error, due, member: last.member };
+    }
+
+    /// Puts the valid parts of the files into use. Returns the errors of the others.
+    fn replace_state(&self, member: Option<NodeId>) -> Option<String> {
+        let (source, old, mut errors) = (&self.0.source, self.state(), Vec::new());
+        let access = source.access().unwrap_or_else(|error| {
+            errors.push(format!("{error}: the old rights stay in use"));
+            old.access.clone()
+        });
+        let read = || {
+            let credentials = Arc::new(Credentials::load(&source.folder)?);
+            let state = State { credentials, access: access.clone() };
+            member.map_or(Ok(()), |node| state.check_own(node, &source.folder))?;
+            Ok::<_, Error>(state)
+        };
+        let new = read().unwrap_or_else(|error| {
+            let until = old.credentials.expiry.describe();
+            errors.push(format!("{error}: the old certificate stays in use, until {until}"));
+            State { credentials: Arc::clone(&old.credentials), access: access.clone() }
+        });
+        let is_same = new.credentials.is_same(&old.credentials);
+        if !is_same {
+            new.credentials.warn_if_key_is_public();
+        }
+        // Each change makes all connections verify their certificates again.
+        if !is_same || new.access != old.access {
+            self.0.state.send_replace(Arc::new(new));
+        }
+        (!errors.is_empty()).then(|| errors.join("; "))
+    }
+
+    /// Reloads the files each minute, and warns each day before the certificate ends. Never
+    /// returns.
+    pub(crate) async fn keep_fresh(&self) {
+        let mut warned: Option<(Instant, String)> = None;
+        loop {
+            let next = self.reload_if_due();
+            if let Some(line) = self.warning(SystemTime::now())
+                && warned
+                    .as_ref()
+                    .is_none_or(|(at, last)| at.elapsed() >= WARNING_INTERVAL || *last != line)
+            {
+                tracing::warn!(target: LOG_TARGET, "{line}");
+                warned = Some((Instant::now(), line));
+            }
+            tokio::time::sleep_until(next.into()).await;
+        }
+    }
+
+    /// Returns a warning if the certificate or one of its issuers ends soon.
+    pub(super) fn warning(&self, now: SystemTime) -> Option<String> {
+        let (state, folder) = (self.state(), self.0.source.folder.display());
+        let expiry = &state.credentials.expiry;
+        let ends = if expiry.at <= now { "ended" } else { "ends" };
+        let remedy = match expiry.issuer {
+            Some(_) => "renew or replace that authority",
+            None => "renew it (indelible certs make)",
+        };
+        (expiry.at <= now + NOTICE).then(|| {
+            format!("the certificate in {folder} {ends} on {}: {remedy}", expiry.describe())
+        })
+    }
+}
