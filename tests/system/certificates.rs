@@ -5,6 +5,8 @@
 //! without a restart. The way back has the same steps in reverse. At the end the disks must hold
 //! every acknowledged message.
 
+mod files;
+
 use std::fs;
 
 use indelible::net::tls::{self, Mode, Tls};
@@ -20,10 +22,13 @@ use crate::support::{Output, PATIENCE, Run, TestCluster, test, until};
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![
+    let mut tests = vec![
         test("certificates::a_running_cluster_gets_and_renews_them", moves),
         test("certificates::a_running_cluster_goes_back_to_plain_text", goes_back),
-    ]
+        test("certificates::a_stolen_key_is_shut_out", stolen_key),
+    ];
+    tests.extend(files::tests());
+    tests
 }
 
 /// Fails if a node without TLS cuts off one with it, if a plain client is accepted at the end, if a
@@ -47,16 +52,16 @@ async fn moves() -> Result<(), Failed> {
     let made = make(&rig)?;
     assert_eq!(made.matches("(kept, with a new ca.crt)").count(), 3, "{made}");
     assert_eq!(rig.offline("certs show certs/node-0").run()?.out.matches("ca.crt").count(), 2);
-    renew(&rig, &ops, 1).await?;
+    renew(&rig, &ops, &NODES, 1).await?;
     for owner in ["node-0/node", "node-1/node", "node-2/node", "client-ops/client"] {
         fs::remove_file(certs.join(format!("{owner}.crt")))?;
     }
     make(&rig)?;
-    renew(&rig, &ops, 2).await?;
+    renew(&rig, &ops, &NODES, 2).await?;
     for owner in ["node-0", "node-1", "node-2", "client-ops"] {
         fs::copy(certs.join("ca/ca.crt"), certs.join(owner).join("ca.crt"))?;
     }
-    renew(&rig, &ops, 3).await?;
+    renew(&rig, &ops, &NODES, 3).await?;
     storm.next(PATIENCE).await.ok_or("no answers after the renewal")?;
     rig.shut_down(NODES[0]).await?;
     // The links of a node that is down do not count.
@@ -88,6 +93,48 @@ async fn goes_back() -> Result<(), Failed> {
     assert!(table.contains(" leader ") && !table.contains("encrypted"), "{table}");
     let acknowledged = ending::settle(storm, &mut rig, PATIENCE).await?;
     ending::disks(&mut rig, &acknowledged)
+}
+
+/// Follows the manual for a stolen node key. Fails if a node keeps an incoming or an outgoing
+/// connection of the denied member, or if the member cannot return with its new certificate.
+async fn stolen_key() -> Result<(), Failed> {
+    let (mut rig, ops) = format()?;
+    for node in NODES {
+        set_mode(&mut rig, node, "require");
+    }
+    // The thief has copies of the files, which do not change.
+    let (file, thief) = (rig.cluster_file(), NODES[2]);
+    let text = fs::read_to_string(&file)?;
+    fs::write(rig.path("stolen.toml"), &text)?;
+    fs::rename(rig.path("certs/node-2"), rig.path("stolen"))?;
+    let line = "node --id=2 --store=node-2 -f stolen.toml --certs=stolen --log-file=stolen.txt";
+    let stolen = rig.spawn(thief, &mut rig.offline(line))?;
+    rig.restart(&NODES[..2]).await?;
+    encrypted_links(&rig, 6).await?;
+    let send = |rig: &TestCluster, text: &str, wait: &str| {
+        rig.command(&format!("chat --certs=certs/client-ann --wait={wait}")).run_with(text)
+    };
+    let has_read = |rig: &TestCluster, text: &str| {
+        fs::read_to_string(rig.path("stolen.txt")).is_ok_and(|lines| lines.contains(text))
+    };
+    send(&rig, "public\n", "60s")?.success()?;
+    until("the thief reads along", async || Ok(has_read(&rig, "public"))).await?;
+
+    let denial = "tls_name = \"second-2\"\n[tls]\ndenied = [\"OLD\"]";
+    let denial = denial.replace("OLD", &format!("node-2.{}", rig.cluster().name));
+    fs::write(&file, text.replace("[tls]", &denial))?;
+    renew(&rig, &ops, &NODES[..2], 1).await?;
+    encrypted_links(&rig, 2).await?;
+    send(&rig, "secret\n", "60s")?.success()?;
+    rig.shut_down(NODES[1]).await?;
+    let alone = send(&rig, "no majority\n", "1s")?;
+    assert!(alone.status != 0 && !alone.out.contains("no majority"), "{alone:?}");
+    assert!(!has_read(&rig, "secret"), "the denied member gets new lines");
+
+    drop(stolen);
+    assert!(make(&rig)?.contains("as second-2, until"));
+    rig.restart(&[thief]).await?;
+    send(&rig, "again\n", "60s")?.prints(0, "secret").map(drop)
 }
 
 /// Creates a cluster and its certificates, and installs one for the clients of this process.
@@ -127,14 +174,14 @@ fn make(rig: &TestCluster) -> Result<String, Failed> {
     Ok(members)
 }
 
-/// Sends SIGHUP to all nodes, and waits until they have read their files this number of times.
-async fn renew(rig: &TestCluster, own: &Tls, times: usize) -> Result<(), Failed> {
+/// Sends SIGHUP to these nodes, and waits until they have read their files this number of times.
+async fn renew(rig: &TestCluster, own: &Tls, nodes: &[NodeId], times: usize) -> Result<(), Failed> {
     own.renew();
-    for node in NODES {
+    for &node in nodes {
         let pid = rig.process_id(node).and_then(|id| Pid::from_raw(id as i32)).ok_or("no id")?;
         kill_process(pid, Signal::HUP)?;
     }
-    for node in NODES {
+    for &node in nodes {
         let count = || rig.log(node).matches("read the certificate and the rights again").count();
         until("a renewed certificate is read", async || Ok(count() >= times)).await?;
     }

@@ -141,7 +141,7 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
         return Err(Failure::new(Status::Config, line));
     }
     // With names of their own, the members do not need that of the cluster.
-    let name = if is_name(&cluster.name) { &cluster.name } else { "cluster" };
+    let name = Some(cluster.short_name()).filter(|name| is_name(name)).unwrap_or("cluster");
     let (folder, authority) = Folder::open_or_create(out, name)?;
     let until = until(&authority);
     let line = format!("signs the others until {until}. Keep ca.key away from the members");

@@ -5,7 +5,7 @@
 //! is ignored, and so is a block whose first line is commented out.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -15,9 +15,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate::{self, Certificate};
 use super::{Error, LOG_TARGET, wrong};
+use crate::text;
 
-/// The maximum size of a file. The bundle of all public authorities has a quarter of it.
-pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The maximum size of a file in MiB. The bundle of all public authorities has a quarter of it.
+const FILE_MIB_MAX: u64 = 1;
 
 const BEGIN: &str = "-----BEGIN ";
 
@@ -56,7 +57,8 @@ pub(super) fn warn_if_public(path: &Path) {
     }
 }
 
-/// Reads a regular file of at most [`FILE_BYTES_MAX`] bytes.
+/// Reads a regular file of at most [`FILE_MIB_MAX`] MiB. A pipe could not be read again at a
+/// reload.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     // Without NONBLOCK, opening a FIFO waits for a writer.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
@@ -66,12 +68,7 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
         let kind = if metadata.is_dir() { "a folder" } else { "a pipe or a device" };
         return Err(io::Error::other(format!("this is {kind}, not a regular file")));
     }
-    let mut content = Vec::new();
-    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)? as u64 > FILE_BYTES_MAX {
-        let limit = FILE_BYTES_MAX >> 20;
-        return Err(io::Error::other(format!("larger than {limit} MiB, the limit of a PEM file")));
-    }
-    Ok(content)
+    text::read_all(file, FILE_MIB_MAX)
 }
 
 fn content(path: &Path) -> Result<Vec<u8>, Error> {
@@ -97,7 +94,7 @@ pub(super) fn parse_certificates(content: &[u8]) -> Result<Certificate, String> 
     Ok(Certificate(all))
 }
 
-pub(super) fn parse_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+fn parse_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     const LABELS: [&str; 4] =
         ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY", "ENCRYPTED PRIVATE KEY"];
     let text = ascii(content);
