@@ -5,9 +5,7 @@
 //! [`reply`]. To follow the room, subscribe on the client and use
 //! [`Event::decode`](super::Event::decode).
 
-use bytes::Bytes;
-
-use super::messages::{Holder, IdempotencyKey, NewPoll, PAGE_ITEMS_MAX, PollId};
+use super::messages::{Holder, PAGE_ITEMS_MAX, PollId};
 use super::{Actor, Answer, Command, Line, Lines, Member, Name, Poll, Query, Refusal, Reply};
 use crate::client::{self, Client, Options};
 use crate::cluster::Cluster;
@@ -55,19 +53,6 @@ impl RoomClient {
         reply(&self.0.submit(command.encode()).await?.reply().await?)
     }
 
-    /// Adds a line. Returns its slot, and whether the key had added it before.
-    pub(crate) async fn say(
-        &self,
-        by: Actor,
-        text: Bytes,
-        key: Option<IdempotencyKey>,
-    ) -> Result<(Slot, bool), Error> {
-        match self.send(&Command::Say { by, key, text }).await? {
-            Reply::Said { slot, is_repeat } => Ok((slot, is_repeat)),
-            _ => Err(Error::Unreadable),
-        }
-    }
-
     /// Claims a name: see [`Command::Claim`].
     pub(crate) async fn claim(&self, by: Actor) -> Result<Member, Error> {
         self.member(&Command::Claim { by }).await
@@ -84,31 +69,12 @@ impl RoomClient {
         self.send(&Command::Hide { by, line, claim }).await.map(drop)
     }
 
-    /// Opens a poll. Returns its id, and whether the key had opened it before.
-    pub(crate) async fn open_poll(
-        &self,
-        by: Actor,
-        poll: NewPoll,
-        key: Option<IdempotencyKey>,
-    ) -> Result<(PollId, bool), Error> {
-        match self.send(&Command::Open { by, key, poll }).await? {
-            Reply::Opened { poll, is_repeat } => Ok((poll, is_repeat)),
-            _ => Err(Error::Unreadable),
-        }
-    }
-
     /// Votes. Returns the recorded choice, which is the first one of this name.
     pub(crate) async fn vote(&self, by: Actor, poll: PollId, choice: u8) -> Result<u8, Error> {
         match self.send(&Command::Vote { by, poll, choice }).await? {
             Reply::Voted { choice } => Ok(choice),
             _ => Err(Error::Unreadable),
         }
-    }
-
-    /// Closes a poll, unless it is closed, and returns it with its outcome.
-    pub(crate) async fn close_poll(&self, by: Actor, poll: PollId) -> Result<Poll, Error> {
-        self.send(&Command::Close { by, poll }).await?;
-        self.poll(poll).await?.ok_or(Error::Unreadable)
     }
 
     /// Sends one query for lines: [`Query::Before`], [`Query::From`] or [`Query::Search`].
@@ -149,26 +115,12 @@ impl RoomClient {
         Ok(page)
     }
 
-    /// Returns up to `each` lines below a slot, and up to `each` lines from it on.
-    pub(crate) async fn around(&self, slot: Slot, each: u32) -> Result<Lines, Error> {
-        let mut page = self.before(Some(slot), each, None).await?;
-        let later = self.lines(&Query::From { from: page.next, limit: each }).await?;
-        page.lines.extend(later.lines);
-        // `end` stays the earlier one, so that a feed from there misses no hide of these lines.
-        Ok(Lines { next: later.next, ..page })
-    }
-
     /// Sends one query for polls: [`Query::OpenPolls`] or [`Query::Polls`].
     pub(crate) async fn polls(&self, query: &Query) -> Result<Vec<Poll>, Error> {
         match self.query(query).await? {
             Answer::Polls(polls) => Ok(polls),
             _ => Err(Error::Unreadable),
         }
-    }
-
-    /// Returns a poll, open or closed.
-    pub(crate) async fn poll(&self, poll: PollId) -> Result<Option<Poll>, Error> {
-        Ok(self.polls(&Query::Poll(poll)).await?.pop())
     }
 
     /// Returns all claimed and blocked names.

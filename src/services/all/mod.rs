@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `machine` | the state machine, [`All`], which wraps those of locks and polls and adds the room |
+//! | `machine` | the state machine, [`All`]: those of locks and polls, and the room |
 //! | [`messages`] | the room's commands, replies, queries, answers, archive entries and limits |
 //! | `refusal` | the reasons for which the room refuses a command |
 //! | `fold` | the comparison of names and of search terms |
@@ -50,7 +50,6 @@ mod machine;
 pub(crate) mod messages;
 mod refusal;
 
-pub(crate) use fold::fold_name;
 pub(crate) use machine::{All, ChatImport};
 pub(crate) use messages::{
     Actor, Answer, ClaimId, Command, Event, Line, Lines, Member, Name, Poll, Proof, Query, Reply,

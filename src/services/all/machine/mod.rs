@@ -12,6 +12,9 @@ mod polls;
 mod room;
 mod wrapped;
 
+#[cfg(test)]
+mod tests;
+
 use bytes::Bytes;
 
 use self::hashed::hash_of;

@@ -50,7 +50,7 @@ impl Room {
                 Ok((Reply::Voted { choice }, event))
             }
             Command::Close { by, poll } => {
-                let claim = self.names.own_claim(&by);
+                let claim = self.names.check(&by, at);
                 Ok((Reply::Done, self.polls.close_by_hand(context, (&by, claim), poll)?))
             }
         }
