@@ -4,11 +4,10 @@
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{NodeId, Record, Slot};
 use crate::rsm::{ArchiveStore, Executor, SnapshotStore};
-use crate::services::chat;
+use crate::services::{all, table};
 use crate::sim::world::World;
 use crate::sim::world::state_machine::{ChatInput, SimStateMachine, message};
 use crate::tools::audit::{self, Acknowledged, Book, Ledger};
-use crate::wire::client::Entry;
 
 impl World {
     /// Checks every invariant of the audit on all disks, except disks that are gone, rolled back or
@@ -31,7 +30,9 @@ impl World {
         let logs: Vec<(NodeId, Vec<(u64, Record)>)> = nodes.iter().map(records).collect();
         let books = logs.iter().map(|(node, records)| self.book(*node, records));
         let books = books.collect::<Result<Vec<Book<'_>>, audit::Failed>>();
-        let proof = books.and_then(|it| audit::compare(members, &it, self.acknowledged()));
+        let service = table::named(all::NAME).expect("a service of the table");
+        let acknowledged = self.acknowledged();
+        let proof = books.and_then(|it| audit::compare_as(service, members, &it, acknowledged));
         if let Err(failed) = proof {
             let exhibits = match &failed {
                 audit::Failed::Refuted(refuted) => refuted.exhibits.as_slice(),
@@ -64,9 +65,15 @@ impl World {
         let digest = digest.unwrap_or_else(|error: node::Error<std::fmt::Error>| {
             panic!("{node} would not start again: {error}")
         });
-        // With polls, the archive also holds entries that are not commands of the log.
-        let (is_whole, applied) = (self.voters.is_empty(), digest.slot);
-        Ok(Book { ledger, archive, is_whole, applied, digest, snapshots })
+        // An entry is not the command of its slot, so the audit cannot compare the two.
+        let entries = archive.page(Slot(0), usize::MAX)?;
+        for (slot, entry) in entries.iter().filter(|(slot, _)| *slot < digest.slot) {
+            let line = all::Event::decode(entry).and_then(|event| event.into_line()?.message());
+            let decided = self.checks.log_from(*slot).next().and_then(|(_, it)| it.request());
+            let asked = decided.and_then(|request| all::message_of_command(&request.body));
+            assert_eq!(line, asked, "R1: {node} has another line in slot {slot} than is decided");
+        }
+        Ok(Book { ledger, archive, is_whole: false, applied: digest.slot, digest, snapshots })
     }
 
     /// Returns the chat messages whose replies reached their clients.
@@ -77,12 +84,11 @@ impl World {
             else {
                 return None;
             };
-            Some((answer.at, message(client, number)))
+            Some((answer.at, all::message_of_command(&message(client, number))?))
         });
-        let line = |(place, (slot, body)): (u64, (Slot, Vec<u8>))| {
-            let line = chat::logged(&Entry { slot, body: body.into() });
-            Acknowledged { slot, line: line.expect("a message"), place }
-        };
-        (1..).zip(told).map(line).collect()
+        let lines = (1..).zip(told);
+        lines
+            .map(|(place, (slot, said))| Acknowledged { slot, line: said.logged(slot), place })
+            .collect()
     }
 }

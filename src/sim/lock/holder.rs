@@ -250,8 +250,8 @@ impl Holder {
         };
         if is_curious && self.reading.is_none() && self.connection.lease().is_some() {
             self.reading = Some(!self.calls.is_empty());
-            let body = Question::Mine { session: self.session(), after: None }.encode();
-            self.connection.query(body, context);
+            let mine = Question::Mine { session: self.session(), after: None };
+            self.connection.query(state_machine::about_locks(&mine), context);
         }
     }
 

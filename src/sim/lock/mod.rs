@@ -188,7 +188,8 @@ impl World {
     /// from its earlier replies.
     pub(super) fn check_lock_holders(&self) {
         for name in NAMES {
-            let question = Question::Show { name: bytes::Bytes::from_static(name) }.encode();
+            let question = Question::Show { name: bytes::Bytes::from_static(name) };
+            let question = state_machine::about_locks(&question);
             let truth = self.divergence.truth();
             let answer = truth.machine().query(&question, truth.archive());
             let Some(Answer::Show { holder, waiting, .. }) = Answer::decode(&answer) else {

@@ -6,9 +6,8 @@
 //! - *Deadlines*: after the faults have stopped, every poll with a deadline closes.
 //!
 //! The `workload` configures each `voter` and the errors of the nodes' clocks. `checks` computes
-//! each poll's result from the log. `archive` shows the service only its own entries.
+//! each poll's result from the log.
 
-pub(super) mod archive;
 pub(super) mod checks;
 pub(super) mod voter;
 pub(super) mod workload;

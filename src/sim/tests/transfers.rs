@@ -38,7 +38,8 @@ fn stranded(seed: u64, flips: f64) -> World {
     let mut scenario = Scenario::calm(3, 64);
     scenario.disk.flips = flips;
     scenario.load.request_ticks = 4;
-    (scenario.snapshot_slots, scenario.margin_slots, scenario.chunk_bytes) = (20, 20, 200);
+    // A chunk holds four lines. With more chunks, hardly any transfer escapes the bit flips.
+    (scenario.snapshot_slots, scenario.margin_slots, scenario.chunk_bytes) = (20, 20, 270);
     let mut world = World::new(seed, scenario, Sinks::default());
     while world.checks.decided() < 30 {
         world.next();

@@ -12,6 +12,7 @@ use fastrand::Rng;
 
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
+use crate::wire::service_tag::POLL;
 
 /// The archive and snapshots of one node, which survive its crashes. Clones share the contents.
 #[derive(Clone, Debug)]
@@ -187,7 +188,9 @@ impl ArchiveStore for SimArchive {
         let count = fits.count().max(1).min(archive.len() - first);
         state.whole(first, first + count)?;
         let mut page = state.entries[first..first + count].to_vec();
-        if count > 0 && state.flips > 0.0 && state.rng.f64() < state.flips {
+        // Bits flip on the way to the network. Queries read the entries of polls one at a time.
+        let is_query = bytes_max == 0 && page.iter().all(|(_, body)| body.starts_with(&[POLL]));
+        if count > 0 && !is_query && state.flips > 0.0 && state.rng.f64() < state.flips {
             let (_, body) = &mut page[state.rng.usize(0..count)];
             let flipped = body.iter().rev().enumerate().map(|(at, byte)| byte ^ u8::from(at == 0));
             *body = flipped.rev().collect();

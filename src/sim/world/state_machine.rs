@@ -1,36 +1,28 @@
-//! The state machine of the simulation, which combines three services: the real chat room, which
-//! also counts its messages, the real lock service for lock holders, and the real poll service for
-//! voters. The first byte of a command identifies the lock or poll service.
+//! The state machine of the simulation: the real service `all`, whose room serves the clients,
+//! whose locks serve the lock holders, and whose poll service serves the voters.
 //!
-//! Each reply and each read returns the number of messages so far and a hash of them in order. So
-//! one answer determines the whole order before it, and a checker need not compare logs to find two
-//! clients with contradictory answers.
+//! Each reply and each read of the room returns the number of its commands so far and a hash of
+//! them in order. So one answer determines the whole order before it, and a checker need not
+//! compare logs to find two clients with contradictory answers.
 
 use bytes::Bytes;
 
 use crate::node::Output;
 use crate::paxos::{ClientId, RequestNumber, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
-use crate::services::chat::{Chat, Message};
-use crate::services::lock::{Ask, Locks, ServiceMessage};
-use crate::services::poll::{self, Polls};
+use crate::services::all::messages::{IdempotencyKey, NewPoll, PollId};
+use crate::services::all::{Actor, All, Command, Proof};
+use crate::services::lock::{self, Ask, ServiceMessage};
+use crate::services::poll;
 use crate::sim::checks::history::Model;
-use crate::sim::poll::archive;
 use crate::wire::codec;
+use crate::wire::service_tag::{LOCK, POLL, tagged};
 
 #[derive(Debug, Default)]
 pub(crate) struct SimStateMachine {
-    chat: Chat,
+    all: All,
     seen: ChatSummary,
-    locks: Locks,
-    polls: Polls,
 }
-
-/// The first byte of commands for the lock service. No chat message begins with this byte.
-const OF_LOCKS: u8 = 0xFF;
-
-/// The first byte of commands and queries for the poll service.
-const OF_POLLS: u8 = 0xFE;
 
 /// The last byte of a command for the poll service. Simulated bit flips hit the last byte, so the
 /// command becomes invalid and its reply shows the fault for ever. A flipped bit in a poll's
@@ -64,22 +56,39 @@ pub(crate) struct ChatSummary {
     pub(crate) hash: u64,
 }
 
-/// Returns the chat command for a client's request.
+/// Returns the command to the room for a client's request. Most are lines. A few early ones use the
+/// other parts of the room's state, so that snapshots and transfers carry them.
 pub(crate) fn message(client: ClientId, number: RequestNumber) -> Vec<u8> {
-    let sender = client.0.to_string().into();
-    let text = number.0.to_string().into();
-    Message { sender, text }.encode().to_vec()
+    let by = Actor { is_moderator: true, ..Actor::new(client.0.to_string(), Proof::Token) };
+    let command = match number.0 {
+        3 if client.0 < 2 => {
+            let poll = NewPoll { question: "?".to_owned(), choices: Vec::new(), for_ms: None };
+            Command::Open { by, key: None, poll }
+        }
+        5 => Command::Vote { by, poll: PollId(1), choice: client.0 as u8 % 2 },
+        7 => Command::Hide { by, line: Slot(client.0 as u64), claim: None },
+        20 => Command::Close { by, poll: PollId(1) },
+        number => {
+            let key = (number == 2).then_some(IdempotencyKey(2));
+            Command::Say { by, key, text: number.to_string().into() }
+        }
+    };
+    command.encode().into()
 }
 
 /// Returns the command that sends this request to the lock service.
 pub(crate) fn of_locks(ask: &Ask) -> Bytes {
-    Bytes::from([[OF_LOCKS].as_slice(), &ask.encode()].concat())
+    tagged(LOCK, &ask.encode())
+}
+
+/// Returns the query that sends this question to the lock service.
+pub(crate) fn about_locks(question: &lock::Question) -> Bytes {
+    tagged(LOCK, &question.encode())
 }
 
 /// Returns the lock request in a command, if there is one.
 pub(crate) fn as_of_locks(command: &[u8]) -> Option<Ask> {
-    let (&first, ask) = command.split_first()?;
-    if first == OF_LOCKS { Ask::decode(ask) } else { None }
+    Ask::decode(command.strip_prefix(&[LOCK])?)
 }
 
 /// Returns the id of a holder's session. `begun` counts the holder's earlier sessions.
@@ -94,17 +103,17 @@ pub(crate) fn holder(session: ClientId) -> Option<usize> {
 
 /// Returns the command that sends this request to the poll service.
 pub(crate) fn of_polls(ask: &poll::Ask) -> Bytes {
-    Bytes::from([[OF_POLLS].as_slice(), &ask.encode(), &[SEAL]].concat())
+    Bytes::from([[POLL].as_slice(), &ask.encode(), &[SEAL]].concat())
 }
 
 /// Returns the query that sends this question to the poll service.
 pub(crate) fn about_polls(question: &poll::Question) -> Bytes {
-    Bytes::from([[OF_POLLS].as_slice(), &question.encode()].concat())
+    tagged(POLL, &question.encode())
 }
 
 /// Returns the poll request in a command, if there is one.
 pub(crate) fn as_of_polls(command: &[u8]) -> Option<poll::Ask> {
-    let ask = command.strip_prefix(&[OF_POLLS])?.strip_suffix(&[SEAL])?;
+    let ask = command.strip_prefix(&[POLL])?.strip_suffix(&[SEAL])?;
     poll::Ask::decode(ask)
 }
 
@@ -150,48 +159,41 @@ impl ChatSummary {
 
 impl StateMachine for SimStateMachine {
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
-        match command.split_first() {
-            Some((&OF_LOCKS, ask)) => return self.locks.apply(context, ask),
-            Some((&OF_POLLS, ask)) => {
-                let ask = ask.strip_suffix(&[SEAL]).unwrap_or_default();
-                return archive::turn(context, |context| self.polls.apply(context, ask));
+        match command.first() {
+            Some(&LOCK) => self.all.apply(context, command),
+            Some(&POLL) => {
+                self.all.apply(context, command.strip_suffix(&[SEAL]).unwrap_or(&[POLL]))
             }
-            Some(_) | None => (),
+            Some(_) | None => {
+                self.all.apply(context, command);
+                self.seen = self.seen.then(Some(context.at), command);
+                codec::encode(&self.seen)
+            }
         }
-        self.chat.apply(context, command);
-        self.seen = self.seen.then(Some(context.at), command);
-        codec::encode(&self.seen)
     }
 
     fn end(&mut self, context: &mut Context<'_>) {
-        self.locks.end(context);
-        archive::turn(context, |context| self.polls.end(context));
+        self.all.end(context);
     }
 
     fn deadline(&self) -> Option<u64> {
-        self.polls.deadline()
+        self.all.deadline()
     }
 
     fn wake(&mut self, context: &mut Context<'_>) {
-        archive::turn(context, |context| self.polls.wake(context));
+        self.all.wake(context);
     }
 
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
-        match query {
-            [] => codec::encode(&self.seen),
-            [OF_POLLS, question @ ..] => self.polls.query(question, &archive::of(archive)),
-            question => self.locks.query(question, archive),
-        }
+        if query.is_empty() { codec::encode(&self.seen) } else { self.all.query(query, archive) }
     }
 
-    /// Encodes the state. Polls are left out while there are none, so that runs without polls have
-    /// the same snapshots as before.
     fn snapshot(&self) -> Vec<u8> {
-        let (seen, locks) = (self.seen, self.locks.snapshot());
-        match self.polls == Polls::default() {
-            true => codec::encode(&(seen, locks)),
-            false => codec::encode(&(seen, locks, self.polls.snapshot())),
-        }
+        codec::encode(&(self.seen, Bytes::from(self.all.snapshot())))
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        Some(self.all.state_hash()? ^ self.seen.hash)
     }
 
     fn restore(&mut self, snapshot: &[u8]) {
@@ -199,19 +201,15 @@ impl StateMachine for SimStateMachine {
     }
 
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let without_polls = |(seen, locks)| (seen, locks, Polls::default().snapshot());
-        let (seen, locks, polls): (ChatSummary, Vec<u8>, Vec<u8>) = codec::decode(snapshot)
-            .or_else(|_| codec::decode(snapshot).map(without_polls))
-            .map_err(|error| error.to_string())?;
+        let (seen, all): (_, Bytes) = codec::decode(snapshot).map_err(|error| error.to_string())?;
         self.seen = seen;
-        self.locks.try_restore(&locks)?;
-        self.polls.try_restore(&polls)
+        self.all.try_restore(&all)
     }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ChatInput {
-    /// Sends a chat message.
+    /// Sends a command to the room.
     Say(ClientId, RequestNumber),
     /// Reads the summary of all messages.
     Read,
