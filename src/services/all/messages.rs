@@ -16,15 +16,11 @@ use crate::paxos::Slot;
 use crate::services::chat::Message;
 pub(crate) use crate::services::poll::PollId;
 use crate::wire::codec;
-use crate::wire::frame::BODY_BYTES_MAX;
 use crate::wire::service_message::ServiceMessage;
 use crate::wire::service_tag::{self, ROOM};
 
 /// The maximum length of a name that is claimed or asks a poll, in bytes, also after folding.
 pub(crate) const NAME_BYTES_MAX: usize = 128;
-
-/// The length of a text that fits into a command with any name of [`NAME_BYTES_MAX`] bytes.
-pub(crate) const TEXT_BYTES_MAX: usize = BODY_BYTES_MAX - 512;
 
 /// The maximum number of claimed or blocked names. Moderators and tokens may add a tenth.
 pub(crate) const NAMES_MAX: usize = 10_000;

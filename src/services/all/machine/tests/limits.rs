@@ -3,11 +3,10 @@
 use super::super::keys::{KeyUse, Keys};
 use super::*;
 use crate::services::all::messages::{
-    HIDDEN_MAX, HIDDEN_PER_CLAIM_MAX, KEY_TTL_MS, KEYS_MAX, KEYS_PER_NAME_MAX, NAME_BYTES_MAX,
-    NAMES_MAX, OPEN_POLLS_MAX, OPEN_POLLS_PER_NAME_MAX, TEXT_BYTES_MAX, VOTES_MAX,
+    HIDDEN_MAX, HIDDEN_PER_CLAIM_MAX, KEY_TTL_MS, KEYS_MAX, KEYS_PER_NAME_MAX, NAMES_MAX,
+    OPEN_POLLS_MAX, OPEN_POLLS_PER_NAME_MAX, VOTES_MAX,
 };
 use crate::wire::codec;
-use crate::wire::frame::BODY_BYTES_MAX;
 
 /// Fails if a repeat adds a line, if keys ignore the content or the name, if a refusal uses up a
 /// key, or if a key expires early or never.
@@ -129,11 +128,4 @@ fn polls_and_votes_have_limits() {
     let outcome = rig.polls(&Query::Poll(PollId(1))).remove(0).outcome.expect("closed");
     assert_eq!(outcome.counts, [37_500, 12_500]);
     assert_eq!(rig.vote(&guest("new"), PollId(2), 0), Ok(0));
-}
-
-/// Fails if a command grows so that the longest text no longer fits.
-#[test]
-fn the_longest_text_fits_into_a_request() {
-    let by = browser(&"x".repeat(NAME_BYTES_MAX), 1);
-    assert!(say(&by, Some(1), &"x".repeat(TEXT_BYTES_MAX)).encode().len() <= BODY_BYTES_MAX);
 }
