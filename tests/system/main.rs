@@ -22,6 +22,7 @@ mod corrupt;
 mod disks;
 mod ending;
 mod environment;
+mod gateway;
 mod growth;
 mod history;
 mod hosts;
@@ -200,6 +201,7 @@ fn tests() -> Vec<Trial> {
         corrupt::tests(),
         disks::tests(),
         environment::tests(),
+        gateway::tests(),
         growth::tests(),
         hosts::tests(),
         kills::tests(),

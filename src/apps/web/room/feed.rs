@@ -37,7 +37,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(250);
 /// The number of lines that people can read one by one as they come.
 const CALM: usize = 5;
 
-/// The time after which the gateway stops waiting for a majority to begin with.
+/// The time for which a starting gateway waits for a majority, once a node runs.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the first of the last `count` slots.
@@ -105,6 +105,7 @@ pub(super) async fn of_room(
     lines: Lines,
 ) {
     let room = RoomClient::open(&cluster);
+    nodes.end().await;
     let start = match room.0.within(START_TIMEOUT, newest(&room)).await.flatten() {
         Some(start) => start,
         // Any node shows its log, also when there is no majority to answer questions.

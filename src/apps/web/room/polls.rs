@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::board::Board;
 use super::frames::{OpenPoll, PastPoll, People, Silent, ToPage};
@@ -22,6 +22,7 @@ use crate::cluster::Cluster;
 use crate::services::all::client::RoomClient;
 use crate::services::all::{self, Query};
 use crate::services::poll::client::{PollClient, Terms};
+use crate::services::poll::messages::NAMES_MAX;
 use crate::services::poll::{Poll, PollId, Row, Tally};
 
 /// The shortest and the longest time between two questions.
@@ -62,8 +63,8 @@ pub(super) struct Polls {
     client: Option<PollClient>,
     room: Option<RoomClient>,
     pub(super) snapshot: watch::Sender<Snapshot>,
-    /// The names that are joined; `None` until the service has answered.
-    pub(super) joined: watch::Sender<Option<BTreeSet<Bytes>>>,
+    /// The names that are joined, and the time before they were asked for.
+    joined: watch::Sender<Option<(Instant, BTreeSet<Bytes>)>>,
     /// Notified when the polls may have changed.
     pub(super) news: Arc<Notify>,
     /// The votes in open polls that came through this gateway. Anybody can join under any name in
@@ -86,6 +87,14 @@ impl Polls {
 
     pub(super) fn ballots(&self) -> MutexGuard<'_, BTreeSet<Ballot>> {
         self.ballots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a list of the joined names that is newer than `since` lacks this one, and has room
+    /// for it.
+    pub(super) fn seems_free(&self, name: &Bytes, since: Instant) -> bool {
+        self.joined.borrow().as_ref().is_some_and(|(at, joined)| {
+            *at > since && joined.len() < NAMES_MAX && !joined.contains(name)
+        })
     }
 
     fn offset(&self) -> u64 {
@@ -152,6 +161,7 @@ impl Polls {
         let Some(client) = &self.client else { return };
         let mut past = Past::default();
         loop {
+            let asked_at = Instant::now();
             // Without an answer, the pages keep what they show, and report that it may be old.
             let seen = self.look(client, &mut past).await;
             publish_silent.send_if_modified(|it| it.set(Silent { polls: seen.is_none(), ..**it }));
@@ -163,7 +173,7 @@ impl Polls {
                     is_news
                 });
                 people::publish(&publish_people, joined.iter().map(|name| shown(name)));
-                self.joined.send_replace(Some(joined));
+                self.joined.send_replace(Some((asked_at, joined)));
             }
             sleep(LOOK.0).await;
             let _ = timeout(LOOK.1, self.news.notified()).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::frames::ToPage;
 use super::polls::{LATE, Polls};
@@ -61,6 +61,9 @@ pub(super) struct Voter<'a> {
     /// The session, from the first order on.
     client: Option<PollClient>,
     name: Option<Bytes>,
+    /// The last time at which this tab has joined, or has asked whether its name is free. Older
+    /// lists of names must not make all tabs ask again.
+    checked_at: Instant,
     /// Whether the page has been told that another window has the name.
     is_elsewhere: bool,
     /// The orders without an answer.
@@ -75,9 +78,18 @@ impl<'a> Voter<'a> {
         browser: [u8; 32],
         out: &'a Out,
     ) -> Voter<'a> {
-        let (client, name, waiting) = (None, None, VecDeque::new());
-        let (is_elsewhere, is_delayed) = (false, false);
-        Voter { cluster, polls, out, browser, client, name, is_elsewhere, waiting, is_delayed }
+        Voter {
+            cluster,
+            polls,
+            out,
+            browser,
+            client: None,
+            name: None,
+            checked_at: Instant::now(),
+            is_elsewhere: false,
+            waiting: VecDeque::new(),
+            is_delayed: false,
+        }
     }
 
     /// Obeys the orders, and reports to the page what the person must know.
@@ -154,7 +166,7 @@ impl<'a> Voter<'a> {
             }
         }
         self.is_delayed = false;
-        if self.name.as_ref().is_some_and(|name| self.seems_free(name)) {
+        if self.name.as_ref().is_some_and(|name| self.polls.seems_free(name, self.checked_at)) {
             self.join_if_free().await?;
         }
         Ok(())
@@ -174,13 +186,8 @@ impl<'a> Voter<'a> {
         }
     }
 
-    /// Whether the gateway's list of names, which may be old, lacks this one and has room for it.
-    fn seems_free(&self, name: &Bytes) -> bool {
-        let joined = self.polls.joined.borrow();
-        joined.as_ref().is_some_and(|joined| joined.len() < NAMES_MAX && !joined.contains(name))
-    }
-
     async fn join_if_free(&mut self) -> Result<(), Error> {
+        self.checked_at = Instant::now();
         let joined = self.client()?.joined().await?;
         if !joined.iter().any(|(name, _)| Some(name) == self.name.as_ref()) {
             self.join().await?.ok();
@@ -192,6 +199,7 @@ impl<'a> Voter<'a> {
     async fn join(&mut self) -> Result<Result<(), String>, Error> {
         let Some(name) = &self.name else { return Ok(Err("Choose a name to vote.".to_owned())) };
         let outcome = self.client()?.join(name).await?;
+        self.checked_at = Instant::now();
         match outcome {
             Ok(()) => self.report_elsewhere(false).await,
             Err(Refusal::TooManyNames) => {}
