@@ -26,6 +26,8 @@ use crate::support::{Child, PATIENCE, Run};
 
 pub(crate) const TAB: char = '\u{e004}';
 pub(crate) const ENTER: char = '\u{e007}';
+pub(crate) const UP: char = '\u{e013}';
+const SHIFT: char = '\u{e008}';
 
 /// The time within which the driver must answer. On a busy machine, a browser starts very slowly.
 const DRIVER_LIMIT: Duration = Duration::from_secs(240);
@@ -40,12 +42,20 @@ pub(crate) struct Browser {
 impl Browser {
     /// Starts a browser with an empty profile.
     pub(crate) fn start() -> Result<Browser, Failed> {
+        Browser::with(&json!({}))
+    }
+
+    /// Like [`Browser::start`], with these preferences in the profile. Names under `.example` lead
+    /// to the loopback address.
+    pub(crate) fn with(preferences: &Value) -> Result<Browser, Failed> {
         let ports = Ports::reserve(1)?;
         let address = format!("http://127.0.0.1:{}", ports.port(0));
         let mut driver = Command::new("chromedriver");
         driver.arg(format!("--port={}", ports.port(0))).stdout(Stdio::null()).stderr(Stdio::null());
         let driver = driver.start()?;
-        let options = json!({ "args": BROWSER_FLAGS });
+        let flags = BROWSER_FLAGS.map(|it| it.replace("=MAP ", "=MAP *.example 127.0.0.1, MAP "));
+        let flags = [&flags[..], &["--window-size=1280,900".to_owned()]].concat();
+        let options = json!({ "args": flags, "prefs": preferences });
         let wanted = Capabilities::from_iter([("goog:chromeOptions".to_owned(), options)]);
         let connecting = async {
             let mut builder = ClientBuilder::new(HttpConnector::new());
@@ -116,6 +126,29 @@ impl Browser {
         };
         let keyboard = keys.chars().fold(KeyActions::new("keys".to_owned()), press);
         wait(self.client.perform_actions(keyboard))
+    }
+
+    /// Presses a key together with Shift.
+    pub(crate) fn press_shifted(&self, value: char) -> Result<(), Failed> {
+        let down = [SHIFT, value].map(|value| KeyAction::Down { value });
+        let up = [value, SHIFT].map(|value| KeyAction::Up { value });
+        let keys = down.into_iter().chain(up);
+        let keyboard = keys.fold(KeyActions::new("keys".to_owned()), KeyActions::then);
+        wait(self.client.perform_actions(keyboard))
+    }
+
+    /// Clicks the first element of a selector with the mouse, as soon as that is possible.
+    pub(crate) fn click(&self, selector: &str) -> Result<(), Failed> {
+        let start = Instant::now();
+        let click = async || self.client.find(Locator::Css(selector)).await?.click().await;
+        while let Err(failed) = wait(click()) {
+            if start.elapsed() > PATIENCE {
+                let text = self.run("return document.body.innerText")?;
+                return Err(format!("cannot click {selector}: {failed:?}\n{text}").into());
+            }
+            sleep(Duration::from_millis(50));
+        }
+        Ok(())
     }
 
     /// Returns the role and the name of an element, as a screen reader gets them.

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -11,7 +11,7 @@ use indelible::cluster::{Cluster, ELECTION_DEFAULT, Service};
 use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::sleep;
 
 use crate::browser::{Browser, ENTER, TAB};
@@ -20,19 +20,30 @@ use crate::scale;
 use crate::support::{Child, PATIENCE, Run, TestCluster, data, indelible, options, test, test_if};
 
 mod crowd;
+mod outages;
 pub(crate) mod page;
+mod person;
+mod proxies;
+mod term;
 
 use page::Page;
+use person::Person;
 
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[("crowd", crowd::role)];
 
 pub(crate) fn tests() -> Vec<Trial> {
     const NEEDS: &[Need] = &[Need::Browser, Need::Program("chromedriver")];
+    const NGINX: &[Need] = &[NEEDS[0], NEEDS[1], Need::Program("nginx")];
     vec![
         test("pages::each_line_is_there_once_whatever_is_killed", storm),
         Trial::test("pages::wrong_files_and_ports_are_named", refusals),
         test_if("pages::two_tabs_outlive_a_leader_and_a_gateway", NEEDS, tabs),
         test_if("pages::anybody_can_use_the_page", NEEDS, anybody),
+        test_if("pages::a_class_behind_nginx_outlives_leader_and_gateway", NGINX, proxies::class),
+        test_if("pages::a_proxy_works_or_the_page_names_the_cause", NGINX, proxies::mistakes),
+        test_if("pages::a_class_uses_each_feature", NEEDS, term::features),
+        test_if("pages::nothing_is_lost_offline_or_with_another_log", NEEDS, outages::offline),
+        test_if("pages::blocked_storage_and_a_slow_link_work", NEEDS, outages::poor_browser),
     ]
 }
 
@@ -54,8 +65,17 @@ impl Gateway {
     ) -> Result<Gateway, Failed> {
         let mut command = indelible("web");
         command.args(files);
-        command.arg(format!("--listen=127.0.0.1:{port}")).stdout(Stdio::piped());
         command.args(others.iter().map(|other| format!("--others=127.0.0.1:{other}")));
+        Gateway::listen(command, port)
+    }
+
+    /// Like [`Gateway::start`], for one cluster and with these flags.
+    fn with_flags(rig: &TestCluster, port: u16, flags: &str) -> Result<Gateway, Failed> {
+        Gateway::listen(rig.command(&format!("web {flags}")), port)
+    }
+
+    fn listen(mut command: Command, port: u16) -> Result<Gateway, Failed> {
+        command.arg(format!("--listen=127.0.0.1:{port}")).stdout(Stdio::piped());
         let mut gateway = Gateway(command.start()?);
         let out = gateway.0.stdout.take().ok_or("a pipe")?;
         let line = BufReader::new(out).lines().next().ok_or("the gateway ended")??;
@@ -68,6 +88,13 @@ impl Gateway {
 async fn running(service: Service, nodes: u16) -> Result<TestCluster, Failed> {
     let shape = |it: Cluster| Cluster { election: ELECTION_DEFAULT, ..it.with_service(service) };
     let mut rig = TestCluster::new(options(nodes), shape)?;
+    rig.up().await?;
+    Ok(rig)
+}
+
+/// Starts a cluster that runs all services.
+async fn running_all(nodes: u16) -> Result<TestCluster, Failed> {
+    let mut rig = TestCluster::new(options(nodes), Cluster::with_all_services)?;
     rig.up().await?;
     Ok(rig)
 }
@@ -173,14 +200,6 @@ fn shows(text: &str) -> String {
     )
 }
 
-const SHOWN: &str = "return [...document.querySelectorAll('#lines li[id]')]
-    .map(it => [Number(it.id), it.querySelector('b').textContent, it.querySelector('.text').textContent])";
-
-/// Returns the log as the page shows it.
-fn lines(browser: &Browser) -> Result<Value, Failed> {
-    browser.run(SHOWN)
-}
-
 /// Two people talk, each in a tab. The leader is killed, then the gateway, and a page is loaded
 /// again while its line has no answer. Both pages then show the log, each line once. Fails if a
 /// page does not find the other gateway, forgets a line at its end, or draws a line twice.
@@ -195,19 +214,18 @@ async fn tabs() -> Result<(), Failed> {
 
     let ann = browser.tab()?;
     browser.go(&address)?;
-    browser.press(&format!("ann{ENTER}"))?;
-    browser.wait_for("document.getElementById('me').textContent === 'You are ann'")?;
+    browser.join("ann")?;
     browser.press(&format!("hello{ENTER}"))?;
     browser.wait_for(&shows("hello"))?;
-    let faults = browser
-        .run(&format!("return (async () => {{ {} }})()", include_str!("pages/session.js")))?;
-    assert_eq!(faults, json!([]));
+    browser.check(include_str!("pages/session.js"))?;
+    browser.sees("#lacks", "no polls, no times, no protected names")?;
+    browser.sees_no(".hide")?;
     let bob = browser.new_tab()?;
     browser.turn_to(&bob)?;
     browser.go(&address)?;
-    browser.run("document.getElementById('me').click()")?;
-    browser.run("document.getElementById('name').value = 'bob'")?;
-    browser.press(&format!("{ENTER}hi, ann{ENTER}"))?;
+    browser.click("#me")?;
+    browser.join("bob")?;
+    browser.press(&format!("hi, ann{ENTER}"))?;
     browser.wait_for(&shows("hi, ann"))?;
 
     let dead = kill_leader(&mut rig).await?;
@@ -236,10 +254,10 @@ async fn tabs() -> Result<(), Failed> {
     browser.press(&format!("another gateway{ENTER}"))?;
     browser.wait_for(&shows("another gateway"))?;
     let log = json!(log(&rig)?);
-    assert_eq!(lines(&browser)?, log);
+    assert_eq!(browser.lines()?, log);
     browser.turn_to(&ann)?;
     browser.wait_for(&shows("another gateway"))?;
-    assert_eq!(lines(&browser)?, log);
+    assert_eq!(browser.lines()?, log);
     Ok(())
 }
 
@@ -265,22 +283,22 @@ async fn anybody() -> Result<(), Failed> {
     let size = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &size)?;
     browser.go(&format!("http://127.0.0.1:{}/#10", ports.port(0)))?;
-    // The page shows the last lines, and then loads older ones up to the line of its address.
+    // The page opens at the line of its address, and loads later ones on request.
     browser.wait_for("document.querySelector('.linked .text')?.textContent === 'line 10'")?;
+    browser.wait_for("newer.hidden || newer.click()")?;
     let slots: Vec<u64> = (0..LINES).collect();
     let shown =
         browser.run("return [...document.querySelectorAll('#lines li')].map(it => +it.id)")?;
     assert_eq!(shown, json!(slots));
-    browser.press(&format!("a:b{ENTER}"))?;
+    browser.submit("#name", "a:b")?;
     browser.wait_for("document.getElementById('name-error').textContent.includes('no colon')")?;
-    browser.run("document.getElementById('name').select()")?;
-    browser.press(&format!("ann{ENTER}"))?;
+    browser.join("ann")?;
     for text in STRANGE {
         let long = "x".repeat(4000);
         let text = if text.is_empty() { &long } else { text };
         browser.run(&format!("document.getElementById('text').value = {}", json!(text)))?;
         browser.press(&ENTER.to_string())?;
-        let shown = text.replace('\u{202e}', "\\u{202e}");
+        let shown = text.replace('\u{202e}', "");
         browser.wait_for(&format!(
             "document.querySelector('#lines li[id]:last-of-type .text')?.textContent === {}",
             json!(shown)
@@ -288,7 +306,7 @@ async fn anybody() -> Result<(), Failed> {
     }
     browser.run(&format!("document.getElementById('text').value = {}", json!("y".repeat(4001))))?;
     browser.press(&ENTER.to_string())?;
-    browser.wait_for("document.getElementById('why').textContent === 'This line has 4,001 bytes; 4,000 are the most.'")?;
+    browser.sees("#notices", "This line has 4,001 bytes; 4,000 are the most.")?;
     check_looks(&browser)?;
 
     // The keyboard alone: to the polls, a question, and an answer.
@@ -305,7 +323,7 @@ async fn anybody() -> Result<(), Failed> {
     assert_eq!(browser.spoken("#yes")?, spoken("button", "Yes"));
     walk(&browser, "yes")?;
     browser.press(" ")?;
-    browser.wait_for("document.getElementById('past').textContent.includes('1 yes, 0 no')")?;
+    browser.wait_for("document.getElementById('past').textContent.includes('Yes 1No 0')")?;
     for view in ["people-tab", "locks-tab"] {
         browser.run(&format!("document.getElementById('{view}').click()"))?;
         check_looks(&browser)?;
@@ -318,10 +336,31 @@ async fn anybody() -> Result<(), Failed> {
     assert_eq!(browser.spoken("#text")?, spoken("textbox", "Message"));
     assert_eq!(browser.spoken("#me")?, spoken("button", "You are ann"));
 
+    released_polls(&browser, ports.port(0))?;
     drop((polls, locks));
     browser.wait_for("!document.getElementById('polls-silence').hidden")?;
     browser.wait_for("!document.getElementById('locks-silence').hidden")?;
     Ok(())
+}
+
+/// Fails if a latecomer to a poll of a poll cluster reads no reason, or if the first tab cannot
+/// vote after a second one has closed.
+fn released_polls(browser: &Browser, port: u16) -> Result<(), Failed> {
+    let first = browser.tab()?;
+    browser.ask("Who is here?", "")?;
+    browser.sees(".poll.open", "Who is here?")?;
+    Person::open(browser, &format!("http://localhost:{port}/"))?;
+    browser.join("kim")?;
+    browser.sees(".poll", "only those who were here")?;
+    browser.sees_no(".vote button")?;
+    let second = Person::open(browser, &format!("http://127.0.0.1:{port}/"))?;
+    browser.turn_to(&first)?;
+    browser.sees("#notices", "votes in another window")?;
+    second.front()?.go("about:blank")?;
+    browser.turn_to(&first)?;
+    browser.wait_for("!notices.textContent.includes('another window')")?;
+    browser.click(".vote :last-child")?;
+    browser.sees("#past", "Who is here?Yes 0No 1")
 }
 
 fn spoken(role: &str, name: &str) -> (String, String) {

@@ -1,6 +1,6 @@
 // Checks the rules of a session without a page, and returns what is wrong.
 
-const { Session, split, isName } = await import("/session.js");
+const { Session, joined, split, isName } = await import("/session.js");
 const faults = [];
 const same = (what, found, expected) => {
   const [one, other] = [found, expected].map(it => JSON.stringify(it));
@@ -45,9 +45,17 @@ same("after a rest", next.hello("bob").hello.after, null);
 next.say("bob", "f");
 same("a line after a rest", next.due(), [{ say: [1, "bob", "f"] }]);
 
-const other = new Session(session.keep());
-other.beginAnew();
-same("another log", [other.id === session.id, other.due().map(({ say }) => say[0])], [false, [1, 2]]);
+const voter = new Session(null);
+voter.log = "first";
+for (const action of [{ vote: [1, 0] }, { ask: {} }, { hide: 0 }]) voter.act(action);
+const sent = voter.due(0);
+same("actions once on a connection", [sent.length, voter.due(0)], [3, []]);
+same("an answer", [voter.onDone(sent[2].do[0]), voter.onDone(sent[2].do[0])], [{ hide: 0 }, null]);
+const later = new Session(JSON.parse(JSON.stringify(voter.keep())));
+const { after, log } = later.hello("ann").hello;
+same("no line yet, and the same log", [after, log], [null, "first"]);
+same("again, with the same ids", [later.expire(60_000), later.due(60_000)], [[], sent.slice(0, 2)]);
+same("a question that the cluster may have forgotten", later.expire(600_000), [{ ask: {} }]);
 
 const many = new Session(null);
 for (let line = 0; line < 50; line += 1) many.say("ann", "x");
@@ -56,5 +64,6 @@ many.onTaken(1, 0);
 same("and then the next", many.due(), [{ say: [21, "ann", "x"] }]);
 
 same("lines", split("a\r\nb\u2028\n \u001b[2J\tc\ud800"), ["a", "b", " [2J\tc\ufffd"]);
+same("one message", [joined("\n \n a\r\n\n\u202eb\u200f \n"), joined(" \n ")], [" a\n\nb\u200f", ""]);
 same("names", ["", "a:b", "a\nb", "x".repeat(33), "😀".repeat(32)].map(isName), [false, false, false, false, true]);
 return faults;

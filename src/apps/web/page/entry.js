@@ -194,7 +194,7 @@ export class Entry {
     $("name-cancel").textContent = name ? "Close" : "Only read";
     $("name-submit").textContent = name ? "Change" : "Join";
     $("name").readOnly = $("name-submit").disabled = $("name-submit").hidden = Boolean(login);
-    const rule = all ? "The name then belongs to this browser." : "Anybody can use any name here.";
+    const rule = all ? "Your name belongs to this browser." : "Anybody can use any name here.";
     $("name-rule").textContent = login ? "The name comes from your login." : rule;
     $("device").hidden = !all || login || !name;
     const fields = new URLSearchParams({ name, secret: browser.get("secret") });

@@ -1,127 +1,246 @@
-// The log of the room: decided lines, notes, and at the end the own lines that wait.
+// The log as the reader sees it: a range of slots without gaps, and below it the own lines that
+// wait. The range ends at the newest line, unless the reader has gone to a line far back.
 
-const COLOURS = 6;
+import { $, button, make, person } from "./dom.js";
+import { day, moment, time } from "./texts.js";
+import { patternFor, words } from "./words.js";
 
 /** The maximum number of lines in the document. Older ones can be loaded again. */
-const LINES = 5000;
+const LINES = 3000;
 
-export function make(name, properties, ...children) {
-  const element = Object.assign(document.createElement(name), properties);
-  element.append(...children);
-  return element;
-}
+const [frame, list] = [$("log"), $("lines")];
 
-/** A name has the same colour on every page. */
-export function colourOf(name) {
-  let sum = 0;
-  for (const char of name) sum = (sum * 31 + char.codePointAt(0)) % 9973;
-  return `n${1 + (sum % COLOURS)}`;
-}
+/** The line that each item shows: `slot`, `name`, `text`, and `time` if the log has it. */
+const lineOf = new WeakMap();
 
-const author = name => make("b", { className: colourOf(name), textContent: name, dir: "auto" });
-const words = text => make("span", { className: "text", textContent: text, dir: "auto" });
+/** Returns a line of the gateway as an object. */
+export const toLine = ([slot, name, text, time]) => ({ slot, name, text, time });
 
-function line([slot, name, text]) {
-  const link = make("a", { className: "slot", href: `#${slot}`, textContent: slot });
-  return make("li", { id: slot }, link, author(name), words(text));
+export function stamp(ms, format = time) {
+  const dateTime = new Date(ms).toISOString();
+  return make("time", { dateTime, title: moment(ms), textContent: format(ms) });
 }
 
 export class Log {
-  constructor(frame, list, older) {
-    Object.assign(this, { frame, list, older });
-    /** The first slot that is shown. */
-    this.first = null;
-    this.waiting = [];
+  /** `on.hide` is called with a line that the reader wants to hide, and `on.scroll` when the reader
+   * has moved. */
+  constructor(on) {
+    this.on = on;
+    this.reader = { pattern: patternFor(""), mayHide: () => false };
+    /** The first slot that the reader has not seen, if the marker shows. */
+    this.unread = null;
+    this.restart(null);
     // A poll or a keyboard on the screen can make the log shorter.
     let wasAtEnd = true;
-    frame.addEventListener("scroll", () => { wasAtEnd = this.isAtEnd(); });
-    new ResizeObserver(() => { if (wasAtEnd) this.goToEnd(); }).observe(frame);
+    frame.addEventListener("scroll", () => {
+      wasAtEnd = this.isAtEnd();
+      on.scroll();
+    });
+    new ResizeObserver(() => wasAtEnd && this.goToEnd()).observe(frame);
+    frame.addEventListener("keydown", event => this.onKey(event));
+    list.addEventListener("focusin", event => this.select(event.target.closest("li")));
   }
 
+  /** Removes all lines. The next ones must touch this slot; with `null`, any will do. */
+  restart(slot) {
+    list.replaceChildren();
+    /** The log shows all lines in `first..next`. */
+    this.first = this.next = slot;
+    $("older").hidden = $("empty").hidden = true;
+  }
+
+  covers(slot) {
+    return this.first !== null && this.first <= slot && slot < this.next;
+  }
+
+  /** Whether the log is scrolled to the end of its range. */
   isAtEnd() {
-    const { scrollHeight, scrollTop, clientHeight } = this.frame;
-    return scrollHeight - scrollTop - clientHeight < 40;
+    return frame.scrollHeight - frame.scrollTop - frame.clientHeight < 40;
   }
 
   goToEnd() {
-    this.frame.scrollTop = this.frame.scrollHeight;
+    frame.scrollTop = frame.scrollHeight;
   }
 
-  /** Changes the list, and stays at its end if the reader is there. */
+  /** Changes the document, and stays at the end of the log if the reader is there. */
   change(how) {
     const isAtEnd = this.isAtEnd();
     how();
     if (isAtEnd) this.goToEnd();
-    return isAtEnd;
   }
 
-  append(from, lines) {
-    this.first ??= from;
-    const isAtEnd = this.change(() => this.add(...lines.map(line)));
-    if (isAtEnd) this.trim();
-    this.older.hidden = this.first === 0;
+  /** Adds the lines in `from..to`, unless that leaves a gap. Only `isLive` lines are read out by a
+   * screen reader, and make the log scroll. */
+  add(from, to, lines, isLive) {
+    if (this.first === null) this.first = this.next = from;
+    if (from > this.next || to < this.first) return;
+    if (!isLive || !list.firstChild) this.mute();
+    const items = test => lines.filter(test).map(line => this.item(line));
+    const [older, newer] = [items(it => it.slot < this.first), items(it => it.slot >= this.next)];
+    const [top, isAtEnd] = [list.querySelector("li[id]"), this.isAtEnd()];
+    const offset = () => top?.lastChild.getBoundingClientRect().top ?? 0;
+    const before = offset();
+    this.first = Math.min(this.first, from);
+    this.next = Math.max(this.next, to);
+    list.prepend(...older);
+    list.append(...newer);
+    if (isLive && isAtEnd) this.trim();
+    for (const item of [...older, top, ...newer]) if (item?.isConnected) this.separate(item);
+    $("older").hidden = this.first === 0;
+    $("empty").hidden = this.first > 0 || list.firstChild !== null;
+    if (isAtEnd && (isLive || !top)) this.goToEnd();
+    else frame.scrollTop += offset() - before;
   }
 
-  /** Removes all lines but those that wait. */
-  restart() {
-    this.list.replaceChildren(...this.waiting);
-    this.first = null;
-  }
-
-  note(text) {
-    const item = make("li", { className: "note" }, make("p", { textContent: text }));
-    this.change(() => this.add(item));
-  }
-
-  add(...items) {
-    const place = this.waiting[0];
-    if (place) place.before(...items);
-    else this.list.append(...items);
-  }
-
-  /** Shows older lines, and leaves the reader at the same one. */
-  prepend(from, to, lines) {
-    const { frame, first } = this;
-    if (first === null || first <= from || first > to) return;
-    const below = frame.scrollHeight - frame.scrollTop;
-    // A screen reader reads out new lines only.
+  /** Keeps a screen reader from reading out the changes of this moment. */
+  mute() {
     frame.ariaBusy = "true";
-    this.list.prepend(...lines.filter(([slot]) => slot < first).map(line));
-    frame.scrollTop = frame.scrollHeight - below;
-    requestAnimationFrame(() => { frame.ariaBusy = "false"; });
-    this.first = from;
-    this.older.hidden = from === 0;
+    frame.ariaLive = "off";
+    clearTimeout(this.muted);
+    this.muted = setTimeout(() => { frame.ariaBusy = frame.ariaLive = null; }, 200);
   }
 
   trim() {
-    const excess = this.list.children.length - LINES;
-    if (excess <= 0) return;
-    for (const item of [...this.list.children].slice(0, excess)) item.remove();
-    const first = [...this.list.children].find(item => item.id);
-    this.first = Number(first.id);
+    if (list.childElementCount <= LINES) return;
+    while (list.childElementCount > LINES || !list.firstChild.id) list.firstChild.remove();
+    this.first = Number(list.firstChild.id);
+    this.separate(list.firstChild);
+  }
+
+  item(line) {
+    const item = make("li", { id: line.slot, tabIndex: -1 }, this.row(line));
+    lineOf.set(item, line);
+    return item;
+  }
+
+  row(line) {
+    const { slot, name, text } = line;
+    const link = make("a", { className: "slot", href: `#${slot}`, tabIndex: -1 }, slot);
+    link.title = "Link to this line";
+    const head = make("p", { className: "head" }, person(name));
+    if (line.time) head.append(" ", stamp(line.time));
+    const body = words(text, this.reader.pattern);
+    const row = make("div", { className: "line" }, link, head, body);
+    row.classList.toggle("mentions", body.querySelector("mark") !== null);
+    if (this.reader.mayHide(line)) {
+      const hide = button("plain hide", "Hide", () => this.on.hide(line));
+      row.append(Object.assign(hide, { tabIndex: -1, ariaLabel: `Hide line ${slot}` }));
+    }
+    return row;
+  }
+
+  /** Puts the day and the unread marker above a line if they begin there, and joins the line to the
+   * previous one if that has the same name and minute. */
+  separate(item) {
+    let above = item.previousSibling;
+    while (above && !above.id) above = above.previousSibling;
+    const [line, previous] = [lineOf.get(item), lineOf.get(above)];
+    const rules = [];
+    if (line.time && !(previous?.time && day(previous.time) === day(line.time))) {
+      rules.push(make("p", { className: "rule day" }, day(line.time)));
+    }
+    const from = previous ? previous.slot + 1 : this.first;
+    if (this.unread !== null && from <= this.unread && this.unread <= line.slot) {
+      rules.push(make("p", { className: "rule unread" }, "New"));
+    }
+    while (item.firstChild !== item.lastChild) item.firstChild.remove();
+    item.prepend(...rules);
+    const minute = it => Math.floor((it.time ?? 0) / 60_000);
+    const isSame = previous?.name === line.name && minute(previous) === minute(line);
+    item.classList.toggle("joined", isSame && !rules.length && above === item.previousSibling);
+  }
+
+  /** Returns the first item at or after a slot. */
+  itemFrom(slot) {
+    return [...list.children].find(item => item.id && Number(item.id) >= slot);
+  }
+
+  /** Moves the unread marker to the first line at or after a slot. */
+  mark(slot) {
+    if (slot === this.unread) return;
+    this.unread = slot;
+    const items = [list.querySelector(".unread")?.parentNode, slot !== null && this.itemFrom(slot)];
+    this.change(() => items.forEach(item => item && this.separate(item)));
+  }
+
+  /** Draws the lines for this reader: mentions of the name, and buttons where `mayHide` allows. */
+  setReader(name, mayHide) {
+    this.reader = { pattern: patternFor(name), mayHide };
+    this.mute();
+    this.change(() => list.querySelectorAll("li[id]").forEach(item => this.redraw(item)));
+  }
+
+  redraw(item) {
+    const hasFocus = item.contains(document.activeElement);
+    item.lastChild.replaceWith(this.row(lineOf.get(item)));
+    if (hasFocus) item.focus({ preventScroll: true });
+  }
+
+  /** Removes a hidden line. */
+  remove(slot) {
+    const item = $(slot);
+    if (!item) return;
+    if (item.contains(document.activeElement)) frame.focus();
+    this.change(() => {
+      item.remove();
+      const below = this.itemFrom(slot);
+      if (below) this.separate(below);
+    });
+  }
+
+  note(text) {
+    const item = make("li", { className: "note" }, make("p", { className: "rule" }, text));
+    this.change(() => list.append(item));
   }
 
   showWaiting(lines, isStuck) {
-    const state = isStuck ? "waits" : "on its way";
     const items = lines.map(({ name, text }) => {
-      const dots = make("span", { className: "slot", textContent: "···", ariaHidden: "true" });
-      const item = make("li", { className: "waits" }, dots, author(name), words(text));
-      item.lastChild.append(make("em", { textContent: state }));
-      return item;
+      const dots = make("span", { className: "slot", ariaHidden: "true" }, "···");
+      const state = make("em", {}, isStuck ? "waits" : "on its way");
+      const head = make("p", { className: "head" }, person(name), " ", state);
+      return make("li", { className: "line waits" }, dots, head, words(text, this.reader.pattern));
     });
-    this.change(() => {
-      for (const item of this.waiting) item.remove();
-      this.list.append(...items);
-      this.waiting = items;
-    });
+    this.change(() => $("waiting").replaceChildren(...items));
   }
 
-  /** Goes to the line in this slot. Returns false if it is not shown. */
-  go(slot) {
-    const item = document.getElementById(slot);
-    this.list.querySelector(".linked")?.classList.remove("linked");
-    item?.classList.add("linked");
-    item?.scrollIntoView({ block: "center" });
-    return Boolean(item);
+  /** Marks the lines in these slots, whose hiding has no answer yet. */
+  showHiding(slots) {
+    for (const item of list.querySelectorAll(".hiding")) item.classList.remove("hiding");
+    for (const slot of slots) $(slot)?.classList.add("hiding");
+  }
+
+  /** Scrolls to the first line at or after a slot. Returns its item, if there is one. */
+  show(slot, block) {
+    const item = this.itemFrom(slot);
+    (item ?? list.lastChild)?.scrollIntoView({ block });
+    return item;
+  }
+
+  /** Highlights the line of a link. Returns false if the slot has no line. */
+  highlight(slot) {
+    list.querySelector(".linked")?.classList.remove("linked");
+    this.show(slot, "center");
+    $(slot)?.classList.add("linked");
+    $(slot)?.focus({ preventScroll: true });
+    return $(slot) !== null;
+  }
+
+  /** Lets the tabulator reach the controls of this line only, so that it crosses the log quickly. */
+  select(item) {
+    const controls = it => it?.querySelectorAll(".slot, .hide") ?? [];
+    for (const control of controls(this.selected)) control.tabIndex = -1;
+    for (const control of controls(item)) control.tabIndex = 0;
+    this.selected = item;
+  }
+
+  onKey(event) {
+    const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
+    if (!step || event.altKey || event.ctrlKey || event.metaKey) return;
+    event.preventDefault();
+    const items = [...list.querySelectorAll("li[id]")];
+    const at = items.indexOf(event.target.closest("li"));
+    const { bottom } = frame.getBoundingClientRect();
+    const lastInSight = () => items.findLast(item => item.getBoundingClientRect().top < bottom);
+    (at < 0 ? lastInSight() : items[at + step])?.focus();
   }
 }

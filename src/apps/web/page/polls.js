@@ -182,6 +182,11 @@ export class Polls {
     this.cards.forEach(card => card.draw(this.actions, Boolean(this.name)));
   }
 
+  /** Records that the person has seen the open polls, so that a phone stops showing them first. */
+  markSeen() {
+    this.cards.forEach(card => card.element.classList.add("seen"));
+  }
+
   review(before) {
     this.question = { results: before };
     this.resume();

@@ -156,7 +156,8 @@ export class Reading {
     const { log, target, question, nextQuestion } = this;
     if (this.end === null) return;
     const isTarget = kind === "around" && target && target.slot === question?.around;
-    const next = to >= this.quiet ? Math.max(to, this.end) : to;
+    // The range of an answer may end beyond the log, or before slots that are known to be empty.
+    const next = to < this.quiet ? to : Math.max(this.end, (lines.at(-1)?.[0] ?? -1) + 1);
     if (isTarget && (from > log.next || next < log.first) && from < this.end) log.restart(null);
     if (kind !== "around" || isTarget) log.add(from, next, this.visible(lines), false);
     if (isTarget) {

@@ -1,293 +1,320 @@
 // The page of the room: it connects the session, the link to a gateway, and what people see.
 
+import { Composer } from "./composer.js";
+import { $ } from "./dom.js";
+import { Entry } from "./entry.js";
 import { Link } from "./link.js";
-import { Log } from "./log.js";
-import { showLocks, showPeople, showPolls, showSilence } from "./panels.js";
-import { LINE_BYTES, Session, VERSION, bytes, isName, split } from "./session.js";
-import { ofChange, ofNodes, ofSilence, time } from "./texts.js";
-
-const KEPT = "session", NAME = "name";
+import { Moderation } from "./moderation.js";
+import { showLocks, showPeople, showRoom, showSilence } from "./panels.js";
+import { Polls } from "./polls.js";
+import { Reading } from "./reading.js";
+import { Search } from "./search.js";
+import { Session, VERSION } from "./session.js";
+import { Status, announce, dismiss, notify } from "./status.js";
+import { browser, tab } from "./storage.js";
+import { ofAction, ofChange, quoted } from "./texts.js";
+import { folded } from "./words.js";
 
 /** The time without a new line after which the nodes can forget the session. */
 const REST = 60_000;
 
-/** How many times the page asks for older lines to find the line of its address. */
-const LOOK_BACK = 10;
+$("unloaded").remove();
+for (const part of document.querySelectorAll("body > [hidden]")) part.hidden = false;
 
-/** The number of slots in the answer to a question for older lines. It may come in parts. */
-const OLDER = 200;
+let session = new Session(tab.get("session"));
+// A copied tab gets a copy of the storage, and two tabs must not share a session.
+tab.set("session", null);
+// The gateway then also reports if the mark of unread lines belongs to another log.
+session.log ??= browser.get("read")?.log ?? null;
 
-const $ = id => document.getElementById(id);
-
-/** A copied tab gets a copy of this storage, and two tabs must not share a session: so it is empty
- * while the page lives. */
-function takeKept() {
-  const kept = sessionStorage.getItem(KEPT);
-  sessionStorage.removeItem(KEPT);
-  return JSON.parse(kept);
-}
-
-const session = new Session(takeKept());
-const log = new Log($("log"), $("lines"), $("older"));
-let name = localStorage.getItem(NAME) ?? "";
-let room = "Room", unread = 0, resting = null;
-let nodes = { nodes: [], waiting_since: null }, isFirstState = true, lostAt = null;
-let people = { count: 0, names: [] };
+let room = { name: "Room" }, people = { count: 0, names: [] };
+/** Whether this connection has its greeting, a report of the nodes, and the page's own log. */
+let isAdmitted = false, hasState = false, isSameLog = false;
 /** Whether the person votes in another window. To join again here would take the name from there. */
 let isElsewhere = false;
-/** What a person must know, beside the state of the nodes: a text, and perhaps a button. */
-let trouble = null;
+/** The timer that ends an idle session; the reader and the unread mark as last drawn and stored. */
+let resting = null, reader = null, stored = null;
+
+const send = message => isAdmitted && link.send(message);
+
+const status = new Status(drawWaiting);
+const entry = new Entry({ send, reconnect, change: drawReader, named: () => composer.submit() });
+const moderation = new Moderation(act);
+const reading = new Reading({ send, hide: line => moderation.confirm(line), change: onRead });
+const polls = new Polls({ send, act, hasName });
+const search = new Search({
+  send,
+  visible: lines => reading.visible(lines),
+  go(slot) {
+    showView("room");
+    reading.goToLine(slot);
+  },
+});
+const composer = new Composer(texts => {
+  if (!hasName()) return false;
+  for (const text of texts) session.say(entry.you.name, text);
+  sendDue();
+  reading.goToNewest();
+  return true;
+});
 
 const link = new Link({
   open() {
-    isFirstState = true;
-    link.send(session.hello(isElsewhere ? "" : name));
-    sendDue();
+    isSameLog = session.log === null;
+    const credentials = entry.credentials();
+    const { hello } = session.hello(credentials.name);
+    const lowest = Math.min(reading.log.first ?? Infinity, search.first);
+    const first = lowest === Infinity ? null : lowest;
+    link.send({ hello: { ...hello, ...credentials, first, elsewhere: isElsewhere } });
   },
   message(message) {
-    if (lostAt !== null) {
-      lostAt = null;
-      draw();
-    }
+    status.onConnected();
     if (typeof message === "string") on[message]?.();
     else for (const [kind, value] of Object.entries(message)) on[kind]?.(value);
   },
   lost() {
-    lostAt ??= Date.now();
-    // Most often, the next attempt succeeds before anybody could read this.
-    setTimeout(draw, 1000);
+    isAdmitted = false;
+    status.onLost();
   },
+  refused: answer => status.onRefused(answer),
 });
 
-function rest() {
-  const message = session.rest();
-  if (message) link.send(message);
-}
-
-function sendDue() {
-  for (const message of session.due()) link.send(message);
-}
-
-/** What the gateway sends. */
+/** The handlers of the gateway's messages. */
 const on = {
-  room(it) {
-    room = it.name;
-    $("room").textContent = room;
-    $("polls").hidden = $("polls-tab").hidden = !it.polls;
-    $("locks").hidden = $("locks-tab").hidden = !it.locks;
-    $("people-title").textContent = it.polls ? "Here now" : "On this page";
-    link.learn(it.others);
-    drawTitle();
-    if (it.page === VERSION) return;
+  locked(refusal) {
     link.close();
-    say("This page is older than its server.", "Load it again", reload);
+    if (entry.onLocked(refusal)) link.openLater();
+  },
+  room(greeting) {
+    room = greeting;
+    $("room").textContent = room.name;
+    drawTitle();
+    if (room.page !== VERSION) {
+      link.close();
+      const onAction = () => location.reload();
+      notify("This page is older than its server.", { action: "Load it again", onAction });
+      return;
+    }
+    const isNew = !isAdmitted;
+    isAdmitted = true;
+    if (isSameLog) adoptLog();
+    link.learn(room.others);
+    showRoom(room);
+    composer.setMultiline(room.all);
+    polls.onRoom(room);
+    entry.onRoom(room);
+    drawReader();
+    if (!isNew) return;
+    hasState = false;
+    for (const action of session.expire(Date.now())) report(action, "may not have arrived.");
+    for (const part of [reading, search, polls]) part.resume();
+    sendDue();
+  },
+  you(you) {
+    adoptLog();
+    entry.onYou(you);
   },
   lines([first, next, lines]) {
-    // More lines came than anybody could read: the log begins anew, and older lines can be loaded.
-    if (session.next !== null && first > session.next) log.restart();
-    const news = session.onLines(first, next, lines);
-    log.append(first, news);
-    if (document.hidden) unread += news.length;
-    drawTitle();
+    adoptLog();
+    reading.onLines(first, next, session.onLines(first, next, lines), entry.you.name);
     drawWaiting();
-    findLinked();
   },
-  older([from, to, lines]) {
-    log.prepend(from, to, lines);
-    findLinked();
+  older: answer => reading.onAnswer("older", answer),
+  newer: answer => reading.onAnswer("newer", answer),
+  around: answer => reading.onAnswer("around", answer),
+  found: answer => search.onFound(answer),
+  hidden(slots) {
+    for (const part of [reading, search, moderation]) slots.forEach(slot => part.onHidden(slot));
   },
   taken([number, slot]) {
     session.onTaken(number, slot);
-    clearTimeout(resting);
-    resting = setTimeout(rest, REST);
+    onAnswered();
+  },
+  refused([number, why]) {
+    const line = session.onTaken(number, null);
+    if (line) {
+      composer.giveBack([line.text]);
+      notify(`Your line was not sent, and is back in the box. ${why}`, { topic: "draft" });
+    }
+    onAnswered();
+  },
+  done([id, why]) {
+    const action = session.onDone(id);
+    if (!action) return;
+    if (why) report(action, `was refused. ${why}`);
+    else if (action.vote) polls.onVoted(action.vote);
+    else if (action.free || action.block) notify(`${ofAction(action)} is done.`, { topic: "name" });
+    if (!why) announce(`${ofAction(action)} is done.`);
     sendDue();
-    drawWaiting();
   },
   state(state) {
-    const isNews = !isFirstState && state.change && state.change.at !== nodes.change?.at;
-    if (isNews) log.note(ofChange(state.change, state.leader));
-    isFirstState = false;
-    nodes = state;
-    draw();
+    const isNews = hasState && state.change && state.change.at !== status.state.change?.at;
+    if (isNews && reading.isLive()) reading.log.note(ofChange(state.change, state.leader));
+    hasState = true;
+    status.onState(state);
   },
-  polls: polls => showPolls(polls, (id, yes) => link.send({ vote: [id, yes] })),
-  people(it) {
-    people = it;
-    showPeople(people, name);
+  polls: news => polls.onPolls(news),
+  results: answer => polls.onResults(answer),
+  people(news) {
+    people = news;
+    showPeople(people, entry.you.name);
   },
   locks: showLocks,
   silent: showSilence,
   elsewhere() {
     isElsewhere = true;
-    say(`${name} votes in another window now.`, "Vote here", () => {
+    const { name } = entry.you;
+    const onAction = () => {
       isElsewhere = false;
-      say(null);
-      link.send({ name });
-    });
+      send({ name });
+    };
+    const options = { topic: "elsewhere", action: "Vote here", onAction };
+    notify(`${quoted(name)} votes in another window now.`, options);
   },
-  /** The room has begun anew since this page was loaded. */
-  anew() {
-    session.beginAnew();
-    reload();
+  here() {
+    isElsewhere = false;
+    dismiss("elsewhere");
   },
-  sorry: text => say(text),
+  anew: beginAnew,
+  sorry: text => notify(text),
 };
 
-const isStuck = () => lostAt !== null || nodes.waiting_since !== null;
+/** Takes the gateway's identity of the log. The greeting alone does not show that the log is the
+ * same: `anew` may follow it, and be lost with the connection. */
+function adoptLog() {
+  isSameLog = true;
+  session.log = room.log ?? session.log;
+}
+
+function reconnect() {
+  isAdmitted = false;
+  link.open();
+}
+
+/** Forgets all that belongs to the former log. Nothing is sent again: the new log may have an
+ * unanswered line already, and its slots and polls are others. */
+function beginAnew() {
+  const texts = session.waiting().map(line => line.text);
+  composer.giveBack(texts);
+  if (session.next !== null || session.keep()) {
+    const unsent = texts.length ? " Your unconfirmed lines are back in the box." : "";
+    notify(`The room was restored or replaced, so this page has started afresh.${unsent}`);
+    history.replaceState(null, "", location.pathname + location.search);
+  }
+  for (const { action } of session.actions) report(action, "was meant for the former room.");
+  session = new Session(null);
+  browser.set("read", null);
+  reading.reset(null);
+  search.reset();
+  polls.reset();
+  $("hiding").close();
+  entry.onAnew();
+  drawWaiting();
+  link.lose();
+}
+
+/** Reports an action that was not done. A question can be asked again. */
+function report(action, outcome) {
+  const again = action.ask && { action: "Ask again", onAction: () => polls.edit(action.ask) };
+  notify(`${ofAction(action)} ${outcome}`, again);
+}
+
+/** Returns whether the person has a name, and asks for one if not. */
+function hasName() {
+  if (!entry.you.name) entry.open();
+  return Boolean(entry.you.name);
+}
+
+/** Submits an action. Returns false if the person must choose a name first. */
+function act(action) {
+  if ((action.vote || action.ask) && !hasName()) return false;
+  session.act(action);
+  sendDue();
+  return true;
+}
+
+function sendDue() {
+  if (isAdmitted) session.due().forEach(send);
+  drawWaiting();
+}
+
+function onAnswered() {
+  clearTimeout(resting);
+  resting = setTimeout(() => {
+    const message = isAdmitted && session.rest();
+    if (message) send(message);
+  }, REST);
+  sendDue();
+}
 
 function drawWaiting() {
-  log.showWaiting(session.waiting(), isStuck());
+  const actions = session.actions.map(it => it.action);
+  reading.log.showWaiting(session.waiting(), status.isStuck());
+  reading.log.showHiding(actions.filter(it => "hide" in it).map(it => it.hide));
+  polls.setOwn(entry.you.name, actions);
+}
+
+function drawReader() {
+  const { name, moderator } = entry.you;
+  moderation.onYou(entry.you);
+  showPeople(people, name);
+  drawWaiting();
+  const now = JSON.stringify([name, moderator, room.all]);
+  if (now === reader) return;
+  reader = now;
+  const isOwn = line => name && folded(line.name) === folded(name);
+  reading.log.setReader(name, line => room.all && (moderator || isOwn(line)));
 }
 
 function drawTitle() {
-  document.title = unread ? `(${unread}) ${room}` : room;
+  document.title = reading.count ? `(${reading.count}) ${room.name}` : room.name;
 }
 
-function draw() {
-  const isLost = lostAt !== null && Date.now() - lostAt > 900;
-  $("dots").replaceChildren(...nodes.nodes.map(runs => {
-    const dot = document.createElement("i");
-    dot.className = runs && !isLost ? "" : "off";
-    return dot;
-  }));
-  $("state").textContent = isLost ? "No connection." : ofNodes(nodes.nodes, isStuck());
-  const silence = isLost ? `No connection since ${time(lostAt)}.`
-    : nodes.waiting_since !== null ? ofSilence(nodes) : null;
-  $("silence").hidden = silence === null;
-  if (silence) $("since").textContent = silence;
-  drawWaiting();
+function onRead() {
+  drawTitle();
+  if (reading.seen === stored || !isAdmitted || !session.log) return;
+  stored = reading.seen;
+  browser.set("read", { log: session.log, slot: stored });
 }
 
-/** Shows a text above the input, until the next line. */
-function say(text, action, onAction) {
-  trouble = onAction;
-  $("trouble").hidden = text === null;
-  $("why").textContent = text;
-  $("action").hidden = !action;
-  $("action").textContent = action;
-}
-$("action").addEventListener("click", () => trouble());
-
-/** The search for the line that the address names: the slots before which lines were asked for. */
-let search = { isOver: false, asked: [] };
-
-function findLinked() {
-  const slot = Number(location.hash.slice(1));
-  if (!location.hash || Number.isNaN(slot) || search.isOver) return;
-  const isComing = search.asked.some(before => before - OLDER < log.first && log.first <= before);
-  search.isOver = log.go(slot) || (search.asked.length === LOOK_BACK && !isComing);
-  if (search.isOver || slot >= log.first || isComing) return;
-  search.asked.push(log.first);
-  link.send({ older: log.first });
-}
-addEventListener("hashchange", () => {
-  search = { isOver: false, asked: [] };
-  findLinked();
-});
-$("older").addEventListener("click", () => link.send({ older: log.first }));
-
-// Writing
-const text = $("text");
-$("form").addEventListener("submit", event => {
-  event.preventDefault();
-  const lines = split(text.value);
-  const long = lines.map(bytes).find(length => length > LINE_BYTES);
-  if (long) {
-    const [length, most] = [long, LINE_BYTES].map(count => count.toLocaleString("en"));
-    return say(`This line has ${length} bytes; ${most} are the most.`);
+/** Shows one part of the page. A phone has room for only one. */
+function showView(view) {
+  if (document.body.dataset.view === "polls") polls.markSeen();
+  document.body.dataset.view = view;
+  for (const it of document.querySelectorAll(".tabs button")) {
+    it.ariaPressed = String(it.dataset.view === view);
   }
-  if (lines.length && !name) return openNaming();
-  for (const line of lines) session.say(name, line);
-  text.value = "";
-  say(null);
-  sendDue();
-  drawWaiting();
-  log.goToEnd();
-});
-text.addEventListener("keydown", event => {
-  if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
-  event.preventDefault();
-  $("form").requestSubmit();
-});
-
-// The name
-function drawName() {
-  const own = document.createElement("b");
-  own.textContent = name;
-  $("me").replaceChildren(...(name ? ["You are ", own] : ["Choose a name"]));
+  reading.onVisible();
 }
-function openNaming() {
-  $("name").value = name;
-  $("name-error").textContent = "";
-  $("naming").showModal();
+for (const it of document.querySelectorAll(".tabs button")) {
+  it.addEventListener("click", () => showView(it.dataset.view));
 }
-$("me").addEventListener("click", openNaming);
-$("naming-form").addEventListener("submit", event => {
-  event.preventDefault();
-  const chosen = $("name").value.trim();
-  if (!isName(chosen)) {
-    $("name-error").textContent = "A name has 1 to 32 characters, no colon and no line end.";
-    return;
-  }
-  name = chosen;
-  isElsewhere = false;
-  localStorage.setItem(NAME, name);
-  link.send({ name });
-  drawName();
-  showPeople(people, name);
-  $("naming").close();
-  text.focus();
-  if (text.value) $("form").requestSubmit();
-});
-
-// A new poll
-$("ask").addEventListener("click", () => (name ? $("asking").showModal() : openNaming()));
-$("asking-form").addEventListener("submit", event => {
-  event.preventDefault();
-  const question = split($("question").value).join(" ");
-  if (!question) return;
-  link.send({ ask: [question, Number($("seconds").value)] });
-  $("question").value = "";
-  $("asking").close();
-});
-for (const button of document.querySelectorAll("dialog .cancel")) {
-  button.addEventListener("click", () => button.closest("dialog").close());
-}
-
-// On a phone, one part is visible at a time.
-for (const tab of document.querySelectorAll(".tabs button")) {
-  tab.addEventListener("click", () => {
-    document.body.dataset.view = tab.dataset.view;
-    for (const other of document.querySelectorAll(".tabs button")) other.ariaPressed = other === tab;
-  });
+for (const it of document.querySelectorAll("dialog .cancel")) {
+  it.addEventListener("click", () => it.closest("dialog").close());
 }
 
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) return;
-  unread = 0;
-  drawTitle();
+  reading.onVisible();
   link.hurry();
 });
 addEventListener("online", () => link.hurry());
 
-// The end of the page. The next page of this tab goes on with the lines that have no answer.
-function warn(event) {
+// The end of the page. The next page of this tab goes on with all that has no answer.
+addEventListener("beforeunload", event => {
   if (session.keep()) event.preventDefault();
-}
-addEventListener("beforeunload", warn);
-function reload() {
-  removeEventListener("beforeunload", warn);
-  location.reload();
-}
+});
 addEventListener("pagehide", () => {
-  const kept = session.keep();
-  if (kept) sessionStorage.setItem(KEPT, JSON.stringify(kept));
-  else link.send("bye");
+  tab.set("session", session.keep());
+  if (!session.keep()) send("bye");
   link.close();
 });
 addEventListener("pageshow", event => {
   if (event.persisted) location.reload();
 });
+// A phone discards a frozen page without `pagehide`.
+document.addEventListener("freeze", () => tab.set("session", session.keep()));
+document.addEventListener("resume", () => link.isClosed || tab.set("session", null));
 
-drawName();
-if (!name) openNaming();
+drawReader();
+link.open();

@@ -5,6 +5,9 @@
 // keeps each line until the answer is here, and sends it again under the same number whenever the
 // connection was lost, to any gateway. Lines appear in the log when the log has them, each at its
 // slot.
+//
+// Votes, questions and other actions are kept in the same way. Each has a random id, and the cluster
+// applies an id once.
 
 export const VERSION = 1;
 export const LINE_BYTES = 4000;
@@ -12,6 +15,9 @@ const NAME_LENGTH = 32;
 
 /** The maximum number of lines that are sent before the answer to the first of them. */
 const WINDOW = 20;
+
+/** The time for which an action is repeated. Later, the cluster may have forgotten its id. */
+const REPEAT = 9 * 60_000;
 
 export class Session {
   /** Begins a session, or goes on with one that `keep` has returned. */
@@ -21,21 +27,18 @@ export class Session {
     this.last = kept?.last ?? 0;
     /** The lines without an answer, in order. */
     this.outbox = kept?.outbox ?? [];
+    /** The actions without an answer, in order. */
+    this.actions = kept?.actions ?? [];
+    /** The log to which all this belongs, as a gateway has identified it. */
+    this.log = kept?.log ?? null;
     /** Whether a gateway may have seen this session. */
-    this.isUsed = Boolean(kept);
+    this.isUsed = this.last > 0;
     /** How many lines of the outbox this connection has sent. */
     this.sent = 0;
     /** The answered lines that the log does not show yet. */
     this.decided = [];
     /** The first slot that the log does not show. */
     this.next = null;
-  }
-
-  /** Begins another session for the same lines, because the log that knew this one is gone. */
-  beginAnew() {
-    this.id = randomId();
-    this.last = this.outbox.length;
-    this.outbox.forEach((line, at) => { line.number = at + 1; });
   }
 
   /** Begins another session if each line is answered, because the nodes keep the state of this one.
@@ -49,9 +52,11 @@ export class Session {
   /** Returns the first message of a new connection. */
   hello(name) {
     this.sent = 0;
+    for (const it of this.actions) it.isSent = false;
     const first = this.outbox[0]?.number ?? this.last + 1;
     const after = this.isUsed ? first - 1 : null;
-    return { hello: { page: VERSION, session: this.id, after, next: this.next, name } };
+    const { id: session, next, log } = this;
+    return { hello: { page: VERSION, session, after, next, log, name } };
   }
 
   say(name, text) {
@@ -59,21 +64,46 @@ export class Session {
     this.outbox.push({ number: this.last, name, text });
   }
 
+  act(action) {
+    this.actions.push({ id: randomId(), action });
+  }
+
+  /** Removes and returns the actions whose repetition could take effect a second time. */
+  expire(now) {
+    const isSafe = ({ action }) => ["vote", "close", "hide"].some(kind => kind in action);
+    const expired = this.actions.filter(it => now - it.sentAt > REPEAT && !isSafe(it));
+    return expired.map(({ id }) => this.onDone(id));
+  }
+
   /** Returns the messages that can be sent now. */
-  due() {
+  due(now = Date.now()) {
     const from = this.sent;
     this.sent = Math.min(this.outbox.length, WINDOW);
     this.isUsed ||= this.sent > 0;
-    return this.outbox.slice(from, this.sent).map(({ number, name, text }) => ({ say: [number, name, text] }));
+    const lines = this.outbox.slice(from, this.sent);
+    const actions = this.actions.slice(0, WINDOW).filter(it => !it.isSent);
+    for (const it of actions) Object.assign(it, { isSent: true, sentAt: it.sentAt ?? now });
+    return [
+      ...lines.map(({ number, name, text }) => ({ say: [number, name, text] })),
+      ...actions.map(({ id, action }) => ({ do: [id, action] })),
+    ];
   }
 
-  /** Handles the answer to a line: the slot that it has in the log, if that is still known. */
+  /** Handles the answer to an action, and returns the action if it was waiting. */
+  onDone(id) {
+    const at = this.actions.findIndex(it => it.id === id);
+    return at < 0 ? null : this.actions.splice(at, 1)[0].action;
+  }
+
+  /** Handles the answer to a line: the slot that it has in the log, if that is known. Returns
+   * the line if it was waiting. */
   onTaken(number, slot) {
     const at = this.outbox.findIndex(line => line.number === number);
-    if (at < 0) return;
+    if (at < 0) return null;
     const [line] = this.outbox.splice(at, 1);
     this.sent -= 1;
     if (slot !== null && !(slot < this.next)) this.decided.push({ ...line, slot });
+    return line;
   }
 
   /** Returns those lines of the log, up to the slot `next`, that are new. */
@@ -98,14 +128,24 @@ export class Session {
   /** Returns what the next page of this tab needs to go on; null if that is nothing. */
   keep() {
     const outbox = this.outbox.map(({ number, name, text }) => ({ number, name, text }));
-    return outbox.length ? { id: this.id, last: this.last, outbox } : null;
+    const { id, last, log, actions } = this;
+    return outbox.length || actions.length ? { id, last, log, outbox, actions } : null;
   }
 }
 
-/** Returns a text as lines. A line end within a line would forge a second one. */
-export function split(text) {
-  const lines = text.split(/\r\n|[\n\r\u0085\u2028\u2029]/);
-  return lines.map(line => plain(line).replace(/(?!\t)\p{Cc}/gu, "")).filter(line => line.trim());
+/** Returns the lines of a text, without control characters and overrides of the direction. */
+function clean(text) {
+  const lines = plain(text).split(/\r\n|[\n\r\u0085\u2028\u2029]/);
+  return lines.map(line => line.replace(/(?!\t)[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, ""));
+}
+
+/** Returns a text as lines, for a cluster on which a message has one line. */
+export const split = text => clean(text).filter(line => line.trim());
+
+/** Returns a text as one message of several lines, without empty ones at its ends. */
+export function joined(text) {
+  const lines = clean(text);
+  return lines.slice(lines.findIndex(line => line.trim())).join("\n").trimEnd();
 }
 
 /** Replaces halves of characters, which no UTF-8 can hold. */
@@ -115,7 +155,8 @@ export const bytes = text => new TextEncoder().encode(text).length;
 
 export const isName = name => [...name].length <= NAME_LENGTH && /^[^:\p{Cc}]+$/u.test(name);
 
-function randomId() {
+/** Returns 128 random bits. Unlike `crypto.subtle`, this needs no TLS. */
+export function randomId() {
   const parts = crypto.getRandomValues(new Uint32Array(4));
   return [...parts].map(part => part.toString(16).padStart(8, "0")).join("");
 }

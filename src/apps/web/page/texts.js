@@ -2,7 +2,38 @@
 
 const CLOCK = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
 
-export const time = ms => new Date(ms).toLocaleTimeString([], CLOCK);
+/** These functions write a time in the reader's language and zone. */
+const formatter = options => new Intl.DateTimeFormat([], options).format;
+export const time = formatter(CLOCK);
+export const day = formatter({ dateStyle: "full" });
+export const dated = formatter({ year: "numeric", month: "short", day: "numeric", ...CLOCK });
+export const moment = formatter({ dateStyle: "full", timeStyle: "long", hourCycle: "h23" });
+
+export const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+
+/** Returns a user's text for a sentence, isolated so that its direction affects nothing else. */
+export const quoted = text => `“\u2068${text}\u2069”`;
+
+/** Returns the subject of a sentence about an action. */
+export function ofAction({ vote, ask, free, block, ...other }) {
+  if (vote) return "Your vote";
+  if (ask) return `Your question ${quoted(ask.question)}`;
+  if (free) return `Freeing ${quoted(free)}`;
+  if (block) return `Blocking ${quoted(block)}`;
+  return "hide" in other ? `Hiding line ${other.hide}` : "Closing the poll";
+}
+
+/** Returns the cause of failed connections and its remedy, from the answer to a plain request. */
+export function ofRefusal({ status, text }) {
+  if (status === 426) {
+    return "The gateway answers, but no WebSocket reaches it. A proxy must use HTTP/1.1 and " +
+      "forward the headers Upgrade and Connection.";
+  }
+  if (status === 401) return "The proxy asks for a login: load the page again.";
+  if (status === 404) return "The proxy must forward the address “socket” below this page, too.";
+  if (status === 502 || status === 504) return "The proxy reaches no gateway: is `web` running?";
+  return text.slice(0, 500) || `The server answers with status ${status}.`;
+}
 
 export function ofNodes(nodes, isWaiting) {
   if (!nodes.length) return "";
@@ -15,7 +46,8 @@ export function ofNodes(nodes, isWaiting) {
 /** Returns what has stopped, and since when. */
 export function ofSilence({ nodes, waiting_since: since }) {
   const running = nodes.filter(Boolean).length;
-  const what = running > nodes.length / 2 ? "The nodes have not answered" : "No majority of the nodes runs";
+  const hasMajority = running > nodes.length / 2;
+  const what = hasMajority ? "The nodes have not answered" : "No majority of the nodes runs";
   return `${what} since ${time(since)}.`;
 }
 
@@ -24,18 +56,24 @@ export function ofChange({ before, is_gone: isGone, pause }, leader) {
   return `${gone}Node ${leader} leads; answers came again after ${(pause / 1000).toFixed(1)} s.`;
 }
 
-export const ofResult = ({ yes, no, abstained }) =>
-  `${yes} yes, ${no} no${abstained ? `, ${abstained} did not vote` : ""}`;
+export function ofResult({ counts, abstained, closed }) {
+  const votes = counted(counts.reduce((sum, count) => sum + count, 0), "vote");
+  return [votes, abstained && `${abstained} did not vote`, closed && dated(closed)]
+    .filter(Boolean).join(" · ");
+}
 
-export function ofHolder({ holder, since, waiting }) {
+/** Returns what follows the name of a lock's holder. */
+export function ofHold({ since, waiting }) {
   const when = since ? `, since ${time(since)}` : "";
   const queue = waiting ? `; ${waiting} ${waiting === 1 ? "waits" : "wait"}` : "";
-  return `${holder || "somebody"}${when}${queue}`;
+  return when + queue;
 }
 
 export function ofTime(ms) {
   const all = Math.max(0, Math.ceil(ms / 1000));
+  if (all >= 2 * 86_400) return `${Math.round(all / 86_400)} days left`;
   const two = number => String(number).padStart(2, "0");
-  const [hours, minutes, seconds] = [Math.floor(all / 3600), Math.floor(all / 60) % 60, two(all % 60)];
+  const [hours, minutes] = [Math.floor(all / 3600), Math.floor(all / 60) % 60];
+  const seconds = two(all % 60);
   return hours ? `${hours}:${two(minutes)}:${seconds} left` : `${minutes}:${seconds} left`;
 }
