@@ -31,6 +31,9 @@ const PAIRS: [&str; 3] = ["node", "client", "tls"];
 /// The file with the authorities.
 pub(super) const AUTHORITIES: &str = "ca.crt";
 
+/// The maximum size of a chain in KiB. rustls receives handshake messages of up to 64 KiB.
+const CHAIN_KIB_MAX: usize = 60;
+
 /// The maximum number of folders that a message names.
 const SHOWN_MAX: usize = 8;
 
@@ -73,6 +76,10 @@ pub(super) fn read_pair(
     if !loaded.public_key().is_some_and(|public_key| chain.put_first(&public_key)) {
         let (key, file) = (key_file.display(), file.display());
         return Err(Error::Wrong(format!("{key} is not the key of {file}")));
+    }
+    if chain.0.iter().map(|der| der.len()).sum::<usize>() > CHAIN_KIB_MAX << 10 {
+        let why = format!("the chain is larger than {CHAIN_KIB_MAX} KiB: keep only its issuers");
+        return Err(wrong(file, &why));
     }
     Ok((chain, key))
 }

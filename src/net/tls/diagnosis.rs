@@ -61,8 +61,9 @@ pub(super) fn fault(error: &Error) -> String {
 /// the certificates.
 pub(super) fn fault_in(chain: &Certificate, authorities: &Certificate, error: &Error) -> String {
     let own: Vec<_> = chain.all_parsed().collect();
+    let authorities: Vec<_> = authorities.all_parsed().collect();
     let issuer_of = |parsed: &X509Certificate<'_>| {
-        let mut all = chain.all_parsed().chain(authorities.all_parsed());
+        let mut all = own.iter().chain(&authorities);
         all.find(|issuer| issuer.subject().as_raw() == parsed.issuer().as_raw())
     };
     if let Some(why) = own.first().and_then(unsupported_form) {
@@ -71,7 +72,7 @@ pub(super) fn fault_in(chain: &Certificate, authorities: &Certificate, error: &E
     let in_issuer = |parsed| {
         let issuer = issuer_of(parsed)?;
         let subject = issuer.subject().to_string();
-        Some(format!("its authority {subject:?}: {}", unsupported_key(&issuer, 8192)?))
+        Some(format!("its authority {subject:?}: {}", unsupported_key(issuer, 8192)?))
     };
     if let Some(why) = own.iter().find_map(in_issuer) {
         return why;

@@ -9,7 +9,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::credentials::{self, Credentials};
-use super::{Error, LOG_TARGET, NOTICE, State, Tls, pem};
+use super::{Error, LOG_TARGET, NOTICE, State, Tls, pem, wrong};
 use crate::cluster::Access;
 use crate::paxos::NodeId;
 
@@ -52,6 +52,18 @@ impl Source {
         match &self.cluster {
             Ok(file) => Ok(Access::read(file)?),
             Err(access) => Ok(access.clone()),
+        }
+    }
+
+    /// Reads the rights that replace these. Those of another cluster would end all connections.
+    fn access_after(&self, old: &Access) -> Result<Access, Error> {
+        // The default name of a node holds the name of its cluster.
+        let (new, unlisted) = (self.access()?, NodeId(u16::MAX));
+        match &self.cluster {
+            Ok(file) if new.name_of(unlisted) != old.name_of(unlisted) => {
+                Err(wrong(file, "this is the file of another cluster"))
+            }
+            _ => Ok(new),
         }
     }
 
@@ -126,7 +138,7 @@ impl Tls {
     /// Puts the valid parts of the files into use. Returns the errors of the others.
     fn replace_state(&self, member: Option<NodeId>) -> Option<String> {
         let (source, old, mut errors) = (&self.0.source, self.state(), Vec::new());
-        let access = source.access().unwrap_or_else(|error| {
+        let access = source.access_after(&old.access).unwrap_or_else(|error| {
             errors.push(format!("{error}: the old rights stay in use"));
             old.access.clone()
         });

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::net::TcpListener;
 
 use super::authority::{Authority, Owner, Pair, read_certificate};
@@ -14,7 +15,7 @@ use crate::paxos::NodeId;
 const DAY: Duration = Duration::from_hours(24);
 
 fn authority() -> Authority {
-    Authority::create("room", SystemTime::now() + 10 * DAY).expect("an authority")
+    Authority::create("room", SystemTime::now() + 1000 * DAY).expect("an authority")
 }
 
 fn cluster() -> Cluster {
@@ -27,7 +28,7 @@ fn write(folder: &Path, authority: &str, certificate: &Pair, key: &Pair) {
     fs::write(folder.join("node.key"), &key.key).expect("writes");
 }
 
-/// Fails if a new release of rustls describes names or dates in another way.
+/// Fails if the subject is taken for the name, or the beginning for the end.
 #[test]
 fn names_and_dates_are_found_in_a_certificate() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -154,4 +155,185 @@ fn a_certificate_that_ends_soon_is_worth_a_warning() {
     assert_eq!(tls.warning(SystemTime::now() + 69 * DAY), None);
     let warning = tls.warning(SystemTime::now() + 71 * DAY).expect("a warning");
     assert!(warning.contains(&format!("ends on {}", date(tls.ends()))), "{warning}");
+}
+
+/// Returns a folder with a certificate for node 0, its authority, and the pair.
+fn folder_of_node() -> (tempfile::TempDir, Authority, Pair) {
+    let (folder, ours) = (tempfile::tempdir().expect("a folder"), authority());
+    let pair = ours.sign("node-0.room", Owner::Member, SystemTime::now() + DAY).expect("a pair");
+    write(folder.path(), &ours.pair().certificate, &pair, &pair);
+    (folder, ours, pair)
+}
+
+/// Fails if a reload accepts the certificate of another member or of a client, or the file of
+/// another cluster, or if one broken part holds back the other.
+#[test]
+fn a_reload_checks_like_a_start_and_applies_the_valid_parts() {
+    let (folder, ours, _) = folder_of_node();
+    let file = folder.path().join("room.toml");
+    cluster().write(&file).expect("writes");
+    let members = fs::read_to_string(&file).expect("reads");
+    let tls = Tls::read(Mode::Require, folder.path(), &cluster(), Some(&file)).expect("a pair");
+    tls.check_own(NodeId(0)).expect("its own");
+    let (before, later) = (tls.ends(), SystemTime::now() + 5 * DAY);
+    let reload = |name, owner, table: &str| {
+        let pair = ours.sign(name, owner, later).expect("a pair");
+        write(folder.path(), &ours.pair().certificate, &pair, &pair);
+        fs::write(&file, format!("{members}[tls]\n{table}")).expect("writes");
+        tls.renew();
+        tls.reload_error().unwrap_or_default()
+    };
+    assert!(reload("node-1.room", Owner::Member, "").contains("not for node-0.room"));
+    let why = reload("node-0.room", Owner::Client, "denied = [\"bob\"]");
+    assert!(why.contains("only that of a client") && why.contains("old certificate"), "{why}");
+    assert!(tls.ends() == before && tls.access().denied.contains("bob"));
+    assert!(reload("node-0.room", Owner::Member, "denied = [").contains("the old rights stay"));
+    assert!(date(tls.ends()) == date(later) && tls.access().denied.contains("bob"));
+    assert_eq!(reload("node-0.room", Owner::Member, ""), "");
+    fs::write(&file, members.replace("\"room\"", "\"hall\"")).expect("writes");
+    tls.renew();
+    assert!(tls.reload_error().is_some_and(|why| why.contains("the file of another cluster")));
+    assert_eq!(tls.access().name_of(NodeId(0)), "node-0.room");
+}
+
+/// Fails if a failed reload is retried only after the files have changed.
+#[tokio::test]
+async fn a_certificate_that_came_early_is_used_once_it_is_valid() {
+    let (folder, ours, _) = folder_of_node();
+    let tls = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect("a certificate");
+    let (from, until) = (SystemTime::now() + Duration::from_secs(2), SystemTime::now() + 5 * DAY);
+    let early = ours.sign_between("node-0.room", Owner::Member, from, until).expect("a pair");
+    write(folder.path(), &ours.pair().certificate, &early, &early);
+    tls.renew();
+    // On a stalled machine the certificate is valid already.
+    assert!(tls.reload_error().is_some() || SystemTime::now() + Duration::from_secs(1) > from);
+    let mut state = tls.0.state.subscribe();
+    let renewed = state.wait_for(|state| date(state.credentials.expiry.at) == date(until));
+    let renewed = tokio::time::timeout(Duration::from_mins(2), renewed);
+    tokio::select! {
+        () = tls.keep_fresh() => unreachable!("it never returns"),
+        renewed = renewed => assert!(renewed.is_ok()),
+    }
+    assert_eq!(tls.reload_error(), None);
+}
+
+/// Returns an authority that ends after this number of days, signed by `issuer` or by itself.
+fn issuer(
+    name: &str,
+    days: i32,
+    issuer: Option<&CertifiedIssuer<'_, KeyPair>>,
+) -> CertifiedIssuer<'static, KeyPair> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.not_after = after(days).into();
+    let key = KeyPair::generate().expect("a key");
+    let made = match issuer {
+        Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer),
+        None => CertifiedIssuer::self_signed(params, key),
+    };
+    made.expect("an authority")
+}
+
+fn after(days: i32) -> SystemTime {
+    SystemTime::now() - 10 * DAY + (days + 10).unsigned_abs() * DAY
+}
+
+/// Fails if the expiry ignores an intermediate certificate or the authority, or counts a
+/// certificate that the chain does not need.
+#[test]
+fn the_earliest_expiry_in_the_chain_counts() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let read = |root_days, middle_days| {
+        let root = issuer("Root", root_days, None);
+        let middle = issuer("Middle", middle_days, Some(&root));
+        let key = KeyPair::generate().expect("a key");
+        let mut params = CertificateParams::new(["ann".to_owned()]).expect("a name");
+        params.not_after = after(100).into();
+        let own = params.signed_by(&key, &middle).expect("a certificate").pem();
+        let unused = [issuer("Root", 1, None), issuer("Other", -1, None)].map(|it| it.pem());
+        let certificate = format!("{}{own}{}", middle.pem(), unused[1]);
+        let pair = Pair { certificate, key: key.serialize_pem() };
+        write(folder.path(), &(unused.concat() + &root.pem()), &pair, &pair);
+        Tls::read(Mode::Require, folder.path(), &cluster(), None)
+    };
+    for (root, middle, days, whose) in [(200, 5, 5, "Middle"), (7, 200, 7, "Root")] {
+        let tls = read(root, middle).expect("a certificate");
+        assert!(tls.ends() > after(days - 1) && tls.ends() <= after(days), "{whose}");
+        let warning = tls.warning(SystemTime::now()).expect("a warning");
+        assert!(warning.contains(&format!("with its authority \"CN={whose}\"")), "{warning}");
+    }
+    assert!(read(200, 200).expect("a certificate").ends() > after(99));
+    for (root, middle, whose) in [(200, -2, "CN=Middle"), (-2, 200, "CN=Root")] {
+        let why = read(root, middle).expect_err("ended").to_string();
+        assert!(why.contains("the certificate ended on") && why.contains(whose), "{why}");
+    }
+}
+
+/// Fails if the reader depends on encodings, line ends or blanks, or trusts a commented-out block.
+#[test]
+fn pem_is_read_as_people_save_and_join_it() {
+    let (folder, ours, pair) = folder_of_node();
+    let (own, other) = (&pair.certificate, &authority().pair().certificate.clone());
+    let utf16 = |text: &str| -> Vec<u8> {
+        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
+    };
+    let forms: [&dyn Fn(&str) -> Vec<u8>; 9] = [
+        &|text| format!("\u{feff}{text}").into(),
+        &|text| text.replace('\n', "\r\n").into(),
+        &|text| text.replace('\n', "\r").into(),
+        &|text| text.trim_end().into(),
+        &|text| text.replace('\n', " ").into(),
+        &|text| text.replace('\n', "\\n").into(),
+        &|text| format!("  {}", text.replace('\n', " \n\n\t")).into(),
+        &|text| [b"\nsubject=M\xfcller\n", text.as_bytes()].concat(),
+        &utf16,
+    ];
+    for (number, form) in forms.iter().enumerate() {
+        let save = |file: &str, parts: [&str; 2]| {
+            fs::write(folder.path().join(file), parts.map(form).concat()).expect("writes");
+        };
+        save("ca.crt", [other, &ours.pair().certificate]);
+        save("node.crt", [&pair.key, own]);
+        save("node.key", [own, &pair.key]);
+        let read = Tls::read(Mode::Require, folder.path(), &cluster(), None);
+        assert_eq!(read.map(|tls| tls.name()).ok().as_deref(), Some("node-0.room"), "{number}");
+    }
+    let count = |file: &[u8]| super::pem::parse_certificates(file).map(|found| found.0.len());
+    assert_eq!(count(&[own.as_bytes(), &utf16(other)].concat()), Ok(2));
+    assert_eq!(count(format!("{own}# {other}").as_bytes()), Ok(1));
+    let cut = count(format!("{own}{}", &other[..100]).as_bytes());
+    assert_eq!(cut, Err("certificate 2 is damaged or cut short".to_owned()));
+}
+
+/// Fails if the reader waits for a pipe, or reads a device or a long file to its end.
+#[test]
+fn only_regular_files_within_the_limit_are_read() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (pipe, long) = (folder.path().join("pipe"), folder.path().join("long"));
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).expect("a pipe");
+    fs::File::create(&long).and_then(|file| file.set_len(1 << 33)).expect("a sparse file");
+    let cases = [
+        (pipe.as_path(), "a pipe or a device"),
+        (Path::new("/dev/zero"), "a pipe or a device"),
+        (folder.path(), "a folder"),
+        (&long, "the limit of 1 MiB"),
+    ];
+    for (path, expected) in cases {
+        let why = read_certificate(path).expect_err("refused").to_string();
+        assert!(
+            why.starts_with(&format!("{}: ", path.display())) && why.contains(expected),
+            "{why}"
+        );
+    }
+}
+
+/// Fails if a node starts with a chain that fits into no handshake.
+#[test]
+fn a_chain_that_no_handshake_carries_is_refused() {
+    let (folder, _, pair) = folder_of_node();
+    let bundle: String = (0..3).map(|_| issuer(&"x".repeat(12 << 10), 9, None).pem()).collect();
+    fs::write(folder.path().join("node.crt"), pair.certificate + &bundle).expect("writes");
+    let why = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect_err("refused");
+    assert!(why.to_string().contains("the chain is larger than 60 KiB"), "{why}");
 }

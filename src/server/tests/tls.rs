@@ -8,10 +8,12 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::client::WantsClientCert;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use tempfile::TempDir;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -169,7 +171,14 @@ async fn without_certificate(
     office: &Office,
     address: &str,
 ) -> impl AsyncRead + AsyncWrite + Unpin {
-    let folder = office.folder.path().join("node-0.hall");
+    let config = trusting(&office.folder.path().join("node-0.hall")).with_no_client_auth();
+    let name = ServerName::try_from("node-0.hall").expect("a name");
+    let socket = TcpStream::connect(address).await.expect("listens");
+    TlsConnector::from(Arc::new(config)).connect(name, socket).await.expect("a handshake")
+}
+
+/// Begins the settings of a client of rustls that trusts the authority in this folder.
+fn trusting(folder: &Path) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let mut roots = RootCertStore::empty();
     let authority = read_certificate(&folder.join("ca.crt")).expect("an authority");
     roots.add_parsable_certificates(authority.into_chain());
@@ -177,10 +186,7 @@ async fn without_certificate(
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("a version");
-    let config = config.with_root_certificates(roots).with_no_client_auth();
-    let name = ServerName::try_from("node-0.hall").expect("a name");
-    let socket = TcpStream::connect(address).await.expect("listens");
-    TlsConnector::from(Arc::new(config)).connect(name, socket).await.expect("a handshake")
+    config.with_root_certificates(roots)
 }
 
 /// Fails if a client accepts a member under the name of another, or a server that shows the
@@ -215,7 +221,7 @@ async fn a_client_refuses_those_who_are_no_members() {
 }
 
 /// Fails if a client without the right can give orders or make a backup, if the file is read only
-/// once, or if a client that is denied later may stay.
+/// once, or if a client that loses its right or is denied later may stay.
 #[tokio::test]
 async fn rights_follow_the_cluster_file() {
     let office = Office::of("court");
@@ -241,10 +247,86 @@ async fn rights_follow_the_cluster_file() {
         assert!(why.contains("does not lead"), "{why}");
     }
     probe.snapshot().await.expect("answers").expect("an admin gets it");
+    change("");
+    until_closed(&mut probe).await;
+    let mut probe = rig.probe(NodeId(0)).await;
+    probe.snapshot().await.expect("answers").expect_err("no admin any more");
     change("denied = [\"ann\"]\n");
-    let ended = async { while probe.status().await.is_ok() {} };
-    timeout(PATIENCE, ended).await.expect("in time");
+    until_closed(&mut probe).await;
     rig.stop().await;
+}
+
+async fn until_closed(probe: &mut Probe) {
+    let ended = async { while probe.status().await.is_ok() {} };
+    timeout(PATIENCE, ended).await.expect("the connection ends");
+}
+
+/// Fails if a node or a client keeps a connection after it has dropped the authority of the other
+/// end, or ends one after a reload that changes nothing for it.
+#[tokio::test]
+async fn a_dropped_authority_ends_open_connections() {
+    let (office, second) = (Office::of("guild"), Office::of("guild"));
+    let rig = office.rig(1, Mode::Require, "");
+    let [first_ca, second_ca] = [&office, &second].map(|it| &*it.authority.pair().certificate);
+    let both = format!("{first_ca}{second_ca}");
+    let trust = |tls: &Tls, folder: &Path, authorities: &str| {
+        fs::write(folder.join("ca.crt"), authorities).expect("writes");
+        tls.renew();
+        assert_eq!(tls.reload_error(), None);
+    };
+    let node = rig.tls[0].as_ref().expect("a certificate");
+    let of_node = office.folder.path().join("node-0.guild");
+    let of_ann = second.issue("ann", Owner::Client);
+    let ann = read(&of_ann, &rig.cluster);
+    tls::install(&rig.cluster, ann.clone());
+    for (tls, folder, own) in [(node, &of_node, first_ca), (&ann, &of_ann, second_ca)] {
+        trust(node, &of_node, &both);
+        trust(&ann, &of_ann, &both);
+        let mut probe = rig.probe(NodeId(0)).await;
+        trust(tls, folder, &format!("{second_ca}{first_ca}"));
+        for _ in 0..3 {
+            probe.status().await.expect("the connection stays");
+        }
+        trust(tls, folder, own);
+        until_closed(&mut probe).await;
+    }
+    rig.stop().await;
+}
+
+/// Fails if a half that is dropped or shut down sends no close_notify: rustls then reports an
+/// unexpected end.
+#[tokio::test]
+async fn connections_end_with_close_notify() {
+    let office = Office::of("farewell");
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let cluster = Cluster::from_addresses("farewell", &[address.to_string()]).expect("a cluster");
+    let folder = office.issue("node-0.farewell", Owner::Member);
+    let node = read(&folder, &cluster);
+    let chain = read_certificate(&folder.join("tls.crt")).expect("a chain").into_chain();
+    let key = PrivateKeyDer::from_pem_file(folder.join("tls.key")).expect("a key");
+    let config = Arc::new(trusting(&folder).with_client_auth_cert(chain, key).expect("a pair"));
+    for is_shut_down in [false, true] {
+        let serve = async {
+            let (socket, _) = listener.accept().await.expect("a caller");
+            let stream = node.accept(socket, false).await.expect("a handshake").expect("a caller");
+            let (reading, mut writing) = stream.into_split();
+            writing.write(&writing.seal(Bytes::from_static(b"bye"))).await.expect("writes");
+            if is_shut_down {
+                writing.shutdown().await.expect("connected");
+            }
+            (reading, is_shut_down.then_some(writing))
+        };
+        let call = async {
+            let socket = TcpStream::connect(address).await.expect("listens");
+            let name = ServerName::try_from("node-0.farewell").expect("a name");
+            let connecting = TlsConnector::from(Arc::clone(&config)).connect(name, socket);
+            let (mut stream, mut text) = (connecting.await.expect("a handshake"), String::new());
+            stream.read_to_string(&mut text).await.map(|_| text)
+        };
+        let (_open, text) = tokio::join!(serve, call);
+        assert_eq!(text.expect("an orderly end"), "bye");
+    }
 }
 
 /// Fails if plain and encrypted members cannot work together, or if connections are counted wrong.
