@@ -247,12 +247,13 @@ async fn state_machine() -> Result<(), Failed> {
     let mut scene = Scene::new(3, &[]).await?;
     // Only the leader of the first view leaves a slot empty, so it must stay.
     scene.rig.set_election(Duration::from_secs(10))?;
-    scene.rig.set_flags(&["--leave-slot-empty=1500"]);
+    scene.rig.set_flags(&["--leave-slot-empty=1100"]);
     scene.set_flags(LAST, &["--corrupt-at=5"]);
     scene.rig.up_led_by_first().await?;
     let prometheus = scene.up().await?;
-    let _storm = Storm::start(scene.rig.cluster(), 8);
-    prometheus.expect(&["StateDiffers n0", "WritesStuck n0"]).await
+    let _storm = Storm::start(scene.rig.cluster(), 32);
+    prometheus.expect(&["StateDiffers n0"]).await?;
+    prometheus.expect(&["WritesStuck n0"]).await
 }
 
 /// Fails also if a node with an expired certificate is ready.
