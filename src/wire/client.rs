@@ -98,8 +98,8 @@ pub enum ToNode {
         /// The change.
         change: Change,
     },
-    /// Like `Subscribe`, but with the entries as stored, for backups and comparisons. A client without
-    /// that right is answered by `Done`, with the reason.
+    /// Like `Subscribe`, but with the entries as stored, for backups and comparisons. A client
+    /// without that right is answered by `Done`, with the reason.
     SubscribeRaw {
         /// The first slot that the client wants.
         from: Slot,

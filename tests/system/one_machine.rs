@@ -4,7 +4,9 @@
 //! member that is not reported; a command in the output that does not work as it is printed; a
 //! folder for a cluster whose ports are in use; a flag that is ignored; members that share a port.
 
-use std::io::{BufRead, BufReader, Lines};
+use std::fs;
+use std::io::{BufRead, BufReader, Lines, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 
@@ -13,18 +15,25 @@ use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::monitoring;
-use crate::support::{Child, Run, data, indelible, test, until};
+use crate::processes::Process;
+use crate::support::{Child, PATIENCE, Run, data, indelible, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![test("one_machine::a_cluster_in_a_folder", cluster)]
+    vec![
+        test("one_machine::a_cluster_in_a_folder", cluster),
+        test("one_machine::one_command_serves_the_page_and_the_api", one_command),
+    ]
 }
 
 type Printed = Lines<BufReader<ChildStdout>>;
 
 /// Starts the cluster. Returns its process, what it prints until it runs, and its further output.
 fn start(folder: &Path, port: u16, http: u16) -> Result<(Child, Vec<String>, Printed), Failed> {
-    let line = format!("indelible local room --port {port} --http 127.0.0.1:{http}");
-    let mut local = typed(folder, &line)?.stdout(Stdio::piped()).start()?;
+    start_with(folder, &format!("indelible local room --port {port} --http 127.0.0.1:{http}"))
+}
+
+fn start_with(folder: &Path, line: &str) -> Result<(Child, Vec<String>, Printed), Failed> {
+    let mut local = typed(folder, line)?.stdout(Stdio::piped()).start()?;
     let mut lines = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
     let mut printed: Vec<String> = Vec::new();
     while !printed.last().is_some_and(|line| line.starts_with("Ctrl-C")) {
@@ -84,4 +93,64 @@ async fn cluster() -> Result<(), Failed> {
     let (local, _, _lines) = start(folder, ports.port(0), http)?;
     assert_eq!(typed(folder, client)?.run_with("again\n")?.out, "0 ann: hello\n1 ann: again\n");
     local.stop(Signal::INT).await
+}
+
+/// Sends a GET request with a token to the address in a printed line, and returns the response.
+fn get(printed: &[String], line: &str, path: &str, token: &str) -> Result<String, Failed> {
+    let line = printed.iter().find(|it| it.starts_with(line)).ok_or("no such line")?;
+    let address = line.split('/').nth(2).ok_or("a link")?;
+    let mut socket = TcpStream::connect(address)?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    let headers = format!("Host: {address}\r\nAuthorization: Bearer {token}\r\nConnection: close");
+    write!(socket, "GET {path} HTTP/1.1\r\n{headers}\r\n\r\n")?;
+    let mut response = String::new();
+    socket.read_to_string(&mut response)?;
+    Ok(response)
+}
+
+/// Fails if a printed link is dead, if the API ignores its tokens or serves another cluster, if a
+/// refusal leaves a folder, if a member outlives the command, or if a restart loses a line.
+async fn one_command() -> Result<(), Failed> {
+    const SECRET: &str = "0123456789abcdef0123456789abcdef";
+    let (folder, ports) = (data()?, Ports::reserve(3)?);
+    let (folder, port) = (folder.path(), ports.port(0));
+    let busy = TcpListener::bind("127.0.0.1:0")?;
+    let busy = busy.local_addr()?;
+    let new = format!("indelible local data/team --port {port}");
+    for (flags, status, told) in [
+        (format!("--web {busy}"), 69, "is in use: choose another address with --web"),
+        (format!("--web 127.0.0.1:{port}"), 69, "is in use: choose another address with --web"),
+        (format!("--api {busy}"), 69, "is in use: choose another address with --api"),
+        ("--web --service lock".to_owned(), 64, "--service all"),
+        ("--join-code swordfish".to_owned(), 64, "add --web"),
+        ("--web --moderator-secret swordfish".to_owned(), 64, "moderators need"),
+        ("--web 127.0.0.1:0 --api 127.0.0.1:0 --join-code swordfish".to_owned(), 64, "--tokens"),
+    ] {
+        typed(folder, &format!("{new} {flags}"))?.run()?.fails(status, told)?;
+        assert!(!folder.join("data").exists(), "{flags}");
+    }
+
+    fs::write(folder.join("tokens"), format!("bot {SECRET}\n"))?;
+    let line = format!(
+        "{new} --service all --web 127.0.0.1:0 --api 127.0.0.1:0 --tokens tokens --join-code \
+         swordfish --moderator-secret blackboard"
+    );
+    for (text, signal) in [("hello", Signal::INT), ("again", Signal::TERM)] {
+        let (local, printed, _lines) = start_with(folder, &line)?;
+        assert!(!printed.concat().contains("swordfish"), "{printed:?}");
+        let page = get(&printed, "The room is open", "/", "")?;
+        assert!(page.starts_with("HTTP/1.1 200") && page.contains("<script"), "{page}");
+        let client = printed.iter().find(|it| it.contains("indelible chat")).ok_or("a client")?;
+        typed(folder, client)?.run_with(format!("{text}\n"))?.prints(0, " ann: hello\n")?;
+        assert!(get(&printed, "The API", "/v1/lines", "wrong")?.starts_with("HTTP/1.1 401"));
+        let lines = get(&printed, "The API", "/v1/lines", SECRET)?;
+        assert!(lines.contains(&format!("\"{text}\"")), "{lines}");
+        typed(folder, &line)?.run()?.fails(69, "perhaps a member of this cluster")?;
+        local.stop(signal).await?;
+        for node in &printed[..3] {
+            let process = Process::of(node.rsplit(' ').next().unwrap_or_default().parse()?);
+            assert!(!process.is_some_and(Process::is_alive), "{node}");
+        }
+    }
+    Ok(())
 }

@@ -1,17 +1,22 @@
 //! `indelible local`: a whole cluster on this machine, in one folder.
 
+mod gateway;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
+use self::gateway::{Gateway, GatewayArgs};
 use super::address;
 use super::revive::flag;
 use crate::cli::common::args::service;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
-use crate::cli::lock::interrupted;
 use crate::cli::write_line;
+use crate::client::{self, admin};
 use crate::cluster::{Cluster, MEMBERS_MAX, Member};
 use crate::server::transport::listener;
 use crate::services::table::{self, ServiceSpec};
@@ -25,9 +30,14 @@ use crate::tools::local::process::{Output, Process};
 ///
 /// Each member is a process of its own and logs to a file in the folder. Kill one to see how the
 /// others go on: `local` prints the command that starts it again.
+///
+/// With --web, `local` also serves the room's page, as `indelible web` does. Give the flags of the
+/// page and of the API at each start: the folder does not keep them.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
+  indelible local team --service all --web
+  indelible local team --service all --web 0.0.0.0:7080 --join-code-file code.txt
   indelible local room
   indelible local vault --service lock --port 7200")]
 pub(crate) struct LocalArgs {
@@ -49,7 +59,12 @@ pub(crate) struct LocalArgs {
     /// others on the next ports
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "HOST:PORT", value_parser = address)]
     http: Option<String>,
+    #[command(flatten)]
+    gateway: GatewayArgs,
 }
+
+/// The ids and the processes of the members that run.
+type Nodes = Vec<(u16, Process)>;
 
 const MEMBERS_DEFAULT: u16 = 3;
 
@@ -62,29 +77,62 @@ const LOOK: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
-    let file = args.dir.join("cluster.toml");
-    let runtime = crate::cli::runtime()?;
-    let cluster = {
-        let _sockets_need_it = runtime.enter();
-        if file.exists() { reopen(args, &file)? } else { create(args, &file)? }
-    };
+    crate::cli::runtime()?.block_on(async {
+        let file = args.dir.join("cluster.toml");
+        let is_new = !file.exists();
+        let cluster = if is_new { describe(args)? } else { reopen(args, &file)? };
+        // A refusal leaves no folder behind. The members' ports are held until the others are open.
+        let ports = reserve_ports(args, &cluster, is_new)?;
+        let gateway = args.gateway.open(&cluster)?;
+        drop(ports);
+        if is_new {
+            create(args, &cluster, &file)?;
+        }
+        client::keep_members(&cluster, Some(&file));
+        let interrupted = args.gateway.interrupted()?;
+        let mut nodes = start_all(args, &cluster, &file)?;
+        introduce(args, &cluster, &file, &gateway)?;
+        let (ending, outlives_nodes) = (CancellationToken::new(), gateway.is_on());
+        let watching = async {
+            let _ends_the_gateway = ending.drop_guard_ref();
+            tokio::select! {
+                biased;
+                _ = interrupted => Ok(()),
+                failed = watch(args, &mut nodes, outlives_nodes.then_some(&cluster)) => failed,
+            }
+        };
+        let (outcome, ()) = tokio::join!(watching, gateway.serve(&cluster, &ending));
+        stop(nodes).await;
+        outcome
+    })
+}
+
+fn start_all(args: &LocalArgs, cluster: &Cluster, file: &Path) -> Result<Nodes, Failure> {
     let mut nodes = Vec::new();
     for member in &cluster.nodes {
-        let (id, process) = (member.id.0, start(args, &file, member)?);
+        let (id, process) = (member.id.0, start(args, file, member)?);
         write_line(&format!("node {id} at {} is process {}", member.address, process.id()))?;
         nodes.push((id, process));
     }
-    let dir = args.dir.display();
-    let client = table::of(&cluster).example.replace("FILE", &file.to_string_lossy());
+    Ok(nodes)
+}
+
+/// Prints how to use the cluster, and how to stop it.
+fn introduce(
+    args: &LocalArgs,
+    cluster: &Cluster,
+    file: &Path,
+    gateway: &Gateway,
+) -> Result<(), Failure> {
+    let client = table::of(cluster).example.replace("FILE", &file.to_string_lossy());
     write_line(&format!("In another terminal, type: {client}"))?;
-    write_line(&format!("Ctrl-C stops the cluster. `indelible local {dir}` starts it again."))?;
-    runtime.block_on(async {
-        tokio::select! {
-            biased;
-            _ = interrupted()? => stop(nodes).await,
-            failed = watch(args, &mut nodes) => failed,
-        }
-    })
+    gateway.lines().try_for_each(|line| write_line(&line))?;
+    // The folder keeps no flag of the gateway, such as the join code.
+    let again = match gateway.is_on() {
+        true => "The same command".to_owned(),
+        false => format!("`indelible local {}`", args.dir.display()),
+    };
+    write_line(&format!("Ctrl-C stops the cluster. {again} starts it again."))
 }
 
 /// Reads the cluster of an earlier start. Flags for a new cluster must fit it.
@@ -107,20 +155,25 @@ fn reopen(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
         );
         return Err(Failure::new(Status::Usage, line));
     }
-    let advice = "end the program that listens there, perhaps a member of this cluster";
-    check_ports(args, &cluster, advice)?;
     Ok(cluster)
 }
 
-/// Fails if one of the ports is in use. The member could only log this.
-fn check_ports(args: &LocalArgs, cluster: &Cluster, advice: &str) -> Result<(), Failure> {
+/// Opens the ports of all members. Fails if one is in use, which the member could only log.
+fn reserve_ports(
+    args: &LocalArgs,
+    cluster: &Cluster,
+    is_new: bool,
+) -> Result<Vec<TcpListener>, Failure> {
+    let advice = match is_new {
+        true => "choose other ports with --port",
+        false => "end the program that listens there, perhaps a member of this cluster",
+    };
     let listen = |address: &str, advice: &str| match listener::listen(address) {
         Err(listener::Error::Taken(address)) => {
             Err(Failure::new(Status::Unavailable, format!("{address} is in use: {advice}")))
         }
         listener => listener.map_err(|error| Failure::new(Status::Unavailable, error)),
     };
-    // All stay open until the end, so that no two members share a port.
     let mut listeners = Vec::new();
     for member in &cluster.nodes {
         listeners.push(listen(&member.address, advice)?);
@@ -130,7 +183,7 @@ fn check_ports(args: &LocalArgs, cluster: &Cluster, advice: &str) -> Result<(), 
             listeners.push(listen(&address, "choose other ports with --http")?);
         }
     }
-    Ok(())
+    Ok(listeners)
 }
 
 impl LocalArgs {
@@ -146,8 +199,8 @@ impl LocalArgs {
     }
 }
 
-/// Creates the stores and the cluster file. The file is the last: where it is, all is.
-fn create(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
+/// Returns the new cluster that the flags describe.
+fn describe(args: &LocalArgs) -> Result<Cluster, Failure> {
     let usage = |line: String| Failure::new(Status::Usage, line);
     let members = args.members.unwrap_or(MEMBERS_DEFAULT);
     let (port, service) =
@@ -160,14 +213,16 @@ fn create(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     let addresses: Vec<_> = (port..=last).map(|port| format!("127.0.0.1:{port}")).collect();
     let name = std::path::absolute(&args.dir).map_err(|error| Failure::system(&error))?;
     let name = name.file_name().unwrap_or_default().to_string_lossy();
-    let cluster = service.configure(Cluster::from_addresses(&name, &addresses)?);
-    check_ports(args, &cluster, "choose other ports with --port")?;
+    Ok(service.configure(Cluster::from_addresses(&name, &addresses)?))
+}
+
+/// Creates the stores and the cluster file. The file is the last, so it shows that all exist.
+fn create(args: &LocalArgs, cluster: &Cluster, file: &Path) -> Result<(), Failure> {
     for member in &cluster.nodes {
         let identity = Identity::of_first_store(&cluster.identity(), member.id);
         Store::format(&store(&args.dir, member.id.0), &identity, Options { ballast_bytes: 0 })?;
     }
-    cluster.write(file)?;
-    Ok(cluster)
+    Ok(cluster.write(file)?)
 }
 
 fn store(dir: &Path, id: u16) -> PathBuf {
@@ -193,12 +248,23 @@ fn start(args: &LocalArgs, file: &Path, member: &Member) -> Result<Process, Fail
         .map_err(|error| Failure::system(&error))
 }
 
-/// Reports members that end, and fails when none is left.
-async fn watch(args: &LocalArgs, nodes: &mut Vec<(u16, Process)>) -> Result<(), Failure> {
+/// Reports members that end, and fails when none is left. If a gateway serves the cluster, members
+/// that were restarted by hand count, too.
+async fn watch(
+    args: &LocalArgs,
+    nodes: &mut Nodes,
+    served: Option<&Cluster>,
+) -> Result<(), Failure> {
     while !nodes.is_empty() {
         sleep(LOOK).await;
         for (id, process) in nodes.extract_if(.., |(_, process)| !process.is_alive()) {
             report(args, id, process)?;
+        }
+    }
+    if let Some(cluster) = served {
+        let ask = async || admin::ask_all(cluster, &cluster.nodes, PATIENCE, admin::status).await;
+        while ask().await.iter().any(Result::is_ok) {
+            sleep(PATIENCE).await;
         }
     }
     Err(Failure::new(Status::Unavailable, "all members have ended"))
@@ -218,7 +284,7 @@ fn report(args: &LocalArgs, id: u16, mut process: Process) -> Result<(), Failure
 }
 
 /// Asks all members to end, and waits until they have. One that takes too long is killed.
-async fn stop(mut nodes: Vec<(u16, Process)>) -> Result<(), Failure> {
+async fn stop(mut nodes: Nodes) {
     nodes.iter_mut().for_each(|(_, process)| process.terminate());
     let all_end = async {
         while nodes.iter_mut().any(|(_, process)| process.is_alive()) {
@@ -227,5 +293,4 @@ async fn stop(mut nodes: Vec<(u16, Process)>) -> Result<(), Failure> {
     };
     // Whoever is alive after that ends with its entry here.
     let _ = timeout(PATIENCE, all_end).await;
-    Ok(())
 }

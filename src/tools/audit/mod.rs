@@ -34,7 +34,7 @@ mod tests;
 pub mod trace;
 
 pub use archives::Acknowledged;
-#[cfg(feature = "cli")]
+#[cfg(feature = "sim")]
 pub(crate) use compare::compare_as;
 pub use compare::{Book, Failed, Proof, compare};
 pub use ledger::{Ledger, Read};

@@ -62,10 +62,15 @@ pub struct Options {
 /// The number of missed heartbeats after which a member counts as failed.
 pub const MISSED: u32 = 5;
 
-/// The interval between heartbeats of this cluster.
+/// The shortest interval of the supervisor in a cluster of all services. Five heartbeats of its
+/// protocol are shorter than an election, so each start and each failover would count as a failure.
+const INTERVAL_MIN_OF_ALL: Duration = Duration::from_millis(200);
+
+/// The interval between heartbeats of this cluster, as the supervisor counts them.
 #[must_use]
 pub fn heartbeat(cluster: &Cluster) -> Duration {
-    cluster.election / 8
+    let protocol = cluster.election / 8;
+    if cluster.runs_all() { protocol.max(INTERVAL_MIN_OF_ALL) } else { protocol }
 }
 
 /// Supervises the member until the future is dropped. Must be called within a tokio runtime.
