@@ -45,6 +45,7 @@ mod names;
 mod need;
 mod new_members;
 mod node_disk;
+mod one_cluster;
 mod one_machine;
 mod packaging;
 mod pages;
@@ -223,6 +224,7 @@ fn tests() -> Vec<Trial> {
         names::tests(),
         new_members::tests(),
         node_disk::tests(),
+        one_cluster::tests(),
         one_machine::tests(),
         packaging::tests(),
         pages::tests(),

@@ -32,7 +32,8 @@ use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError, stream};
 /// See docs/lost-majority.md.
 ///
 /// The file appears under its name only when it is complete and synced. An existing file is never
-/// overwritten. With `--to -` the backup goes to standard output, and the summary to standard error.
+/// overwritten. With `--to -` the backup goes to standard output, and the summary to standard
+/// error.
 ///
 /// If the cluster uses TLS, the client needs a name that the cluster file lists in `admins`.
 #[derive(clap::Args)]
