@@ -38,7 +38,7 @@ pub mod trace;
 mod transfer;
 mod witness;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -142,6 +142,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let snapshot = newest.as_ref().map(Offered::slot).filter(|slot| *slot > state.known());
         let first = snapshot.map(Input::Install).into_iter().chain(holds).collect();
         let mut replica = Replica::recover(config, state);
+        if wal.is_founding() {
+            replica.begin_founding();
+        }
         replica.note_applied(executor.applied(), executor.take_checkpoints());
         let schedule = SnapshotSchedule::new(pace, newest);
         let mut node = Node {
@@ -193,6 +196,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             let own = released.take_loopback(self.replica.config().node);
             let notices = released.take_notices();
             network.send(released);
+            if self.replica.awaited_founders().is_some_and(BTreeSet::is_empty) {
+                self.persister.end_founding().map_err(Error::Log)?;
+                self.replica.end_founding();
+            }
             inputs = self.apply(notices, &mut outputs)?;
             inputs.extend(own.into_iter().map(Input::Message));
             if inputs.is_empty() {

@@ -317,6 +317,22 @@ pub trait Wal {
         None
     }
 
+    /// Whether the log belongs to a *founding* store, which a node has created by itself. Such a
+    /// store may stand in place of a lost one, so it votes only after all other members have
+    /// answered. A wrapper around a log must forward this method and the next.
+    fn is_founding(&self) -> bool {
+        false
+    }
+
+    /// Makes a founding store an ordinary one, durably. The node calls this before its first vote.
+    ///
+    /// # Errors
+    ///
+    /// If the write fails, as for [`commit`](Wal::commit).
+    fn end_founding(&mut self) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
     /// Checks that the log still exists. The node calls this method before it sends any message.
     ///
     /// # Errors
@@ -407,6 +423,11 @@ impl<W: Wal> Persister<W> {
     /// If the log fails.
     pub fn settle(&mut self) -> Result<(), W::Error> {
         self.wal.settle()
+    }
+
+    /// Calls [`Wal::end_founding`].
+    pub(crate) fn end_founding(&mut self) -> Result<(), W::Error> {
+        self.wal.end_founding().inspect_err(|_| self.failed = true)
     }
 
     /// The log, for inspection.

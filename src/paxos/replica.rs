@@ -171,6 +171,7 @@ impl Replica {
             Input::Transfer(to, body) => fx.send(to, Transfer { body }),
             Input::Handover(heir) => self.begin_handover(heir),
             Input::Change(members) => self.begin_change(members),
+            Input::Members(..) if self.is_founding() => (),
             Input::Members(at, members) => self.on_members(at, members, &mut fx),
             Input::Left(client) => {
                 if let Some(intake) = self.leadership.intake_mut() {
@@ -236,6 +237,9 @@ impl Replica {
         let from = envelope.from;
         if envelope.to != self.config.node || !envelope.message.is_valid() {
             return;
+        }
+        if self.is_founding() {
+            return self.on_founding_message(from, envelope.message, fx);
         }
         if self.is_of_later_members(from, &envelope.message, fx) {
             return;
@@ -455,6 +459,9 @@ impl Replica {
         self.now = self.now.saturating_add(elapsed);
         self.tick_receiving(fx);
         self.tick_voting(fx);
+        if self.is_founding() {
+            return;
+        }
         self.tick_holding(fx);
         self.tick_leaving(fx);
         match &self.leadership {

@@ -19,8 +19,9 @@ use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::history::{self, PACE, Teller};
+use crate::need::Need;
 use crate::support::exit::{CONFIG, DISK, EXISTS, USAGE};
-use crate::support::{PATIENCE, Run, TestCluster, test, until};
+use crate::support::{PATIENCE, PROGRAM, Run, TestCluster, command, test, test_if, until};
 use crate::{ending, run, scale};
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -30,6 +31,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("replace::it_waits_for_who_is_down_and_says_so", waits),
         test("replace::the_lost_machine_is_refused", lost_machine),
         test("replace::one_that_still_runs_is_told_and_stops", still_runs),
+        test_if("replace::a_terminal_is_asked_about_a_running_member", TERMINAL, asks),
         test("replace::a_store_that_was_set_back_is_refused", set_back),
         test("replace::two_old_copies_do_not_confirm_each_other", two_set_back),
         test("replace::a_flipped_bit_is_harmless_or_refused", flipped),
@@ -37,6 +39,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("replace::a_cluster_of_one_and_a_store_in_use_are_refused", refused),
     ]
 }
+
+/// The program that runs a command on a terminal.
+const TERMINAL: &[Need] = &[Need::Program("script")];
 
 /// The member whose disk is lost.
 const VICTIM: NodeId = NodeId(1);
@@ -191,6 +196,20 @@ async fn still_runs() -> Result<(), Failed> {
     ending::more(&storm, 50, PATIENCE).await?;
     assert!(replacement.is_alive(), "{}", rig.log(new));
     storm.end(PATIENCE).await.map_err(|open| format!("{open} messages had no answer"))?;
+    Ok(())
+}
+
+/// Fails if `replace` asks nothing, or creates a store after a no. With one member down, it would
+/// wait instead of replacing. `still_runs` shows that scripts are not asked.
+async fn asks() -> Result<(), Failed> {
+    let mut rig = TestCluster::formatted(3)?;
+    rig.restart(&[NodeId(0), VICTIM]).await?;
+    let ports = Ports::reserve(1)?;
+    let flags = format!("-f cluster.toml --store=new --address=127.0.0.1:{}", ports.port(0));
+    let mut terminal = command("timeout", "60 script --quiet --return /dev/null --command");
+    terminal.arg(format!("'{PROGRAM}' replace 1 {flags}")).current_dir(rig.folder());
+    let output = terminal.run_with("n\n")?.prints(1, "Node 1 runs and answers at")?;
+    assert!(output.out.contains("nothing has changed") && !rig.path("new").exists(), "{output:?}");
     Ok(())
 }
 

@@ -11,7 +11,6 @@ use crate::net::tls;
 use crate::node;
 use crate::rsm::ArchiveError;
 use crate::server;
-use crate::server::transport::listener;
 use crate::storage::disk::verdict;
 use crate::storage::wal;
 use crate::tools::local;
@@ -208,9 +207,6 @@ impl From<server::Error<wal::Error>> for Failure {
     fn from(error: server::Error<wal::Error>) -> Failure {
         match error {
             server::Error::Node(error) => Failure::from(error),
-            server::Error::Listen(listener::Error::Unknown(..)) => {
-                Failure::new(Status::Config, error)
-            }
             server::Error::Listen(_) => Failure::new(Status::Unavailable, error),
             server::Error::LogFile(error) => Failure::from(error),
             server::Error::Stranger(_) => Failure::new(Status::Config, error),

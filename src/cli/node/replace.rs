@@ -3,17 +3,21 @@
 //! This module only creates a store that must not vote yet. `paxos` makes the return safe, and
 //! `server` logs its progress.
 
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
+use std::slice;
 use std::time::Duration;
 
 use super::preflight::check_service;
 use super::revive::Own;
 use super::{BallastArgs, RunArgs, serve};
 use crate::cli::admin::reconfiguration::voter;
+use crate::cli::common::confirm;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::client::{Present, Probe};
-use crate::cluster::LOST_MAJORITY;
+use crate::client::{Present, Probe, admin};
+use crate::cluster::{Cluster, LOST_MAJORITY, Member};
+use crate::paxos::NodeId;
 use crate::server::membership::replacement;
 use crate::storage::wal::Store;
 
@@ -31,10 +35,10 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// three, 3 of 3 in one of four, 3 of 4 in one of five. With fewer, `replace` waits. A member of a
 /// cluster of one or two cannot be replaced.
 ///
-/// If it was interrupted, run `indelible node` with the same flags. If that reports that the store
-/// is not finished, run `replace` again. Never use `format` for a member that has voted: an empty
-/// store has forgotten its promises. If the old machine comes back, the others refuse it, and it
-/// stops with status 78.
+/// The command is safe to repeat: it resumes the store that it has created, as `indelible node`
+/// does. Never use `format` for a member that has voted: an empty store has forgotten its promises.
+/// If the old machine comes back, the others refuse it, and it stops with status 78. On a terminal,
+/// `replace` asks first if the member still answers.
 ///
 /// A new address (--address) reaches the other members and the clients automatically. Write it into
 /// the cluster files as well, for programs that start later.
@@ -48,7 +52,8 @@ pub(crate) struct ReplaceArgs {
     /// Id of the member, as in the cluster file
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
-    /// Folder of the new store. It must not exist yet
+    /// Folder of the new store. It may hold the store of an earlier `replace`, or an empty one of
+    /// `node --init`, but no other
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]
@@ -59,11 +64,20 @@ pub(crate) struct ReplaceArgs {
 
 pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
     args.run.tie()?;
-    let cluster = args.cluster.cluster()?;
+    let (cluster, node) = (args.cluster.cluster()?, NodeId(args.id));
+    let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
+    if Store::is_replacement(&args.store) {
+        tracing::warn!(
+            "{} was created by an earlier `replace`, and this node resumes on it. To replace that \
+             store, too, use another folder",
+            args.store.display()
+        );
+        return serve(&own, None, args.run);
+    }
     let runtime = crate::cli::runtime()?;
     // The members may have changed since the cluster file was written.
     let present = runtime.block_on(async { Present::ask(&cluster, PATIENCE).await });
-    let node = voter(&present, args.id)?;
+    voter(&present, args.id)?;
     let (others, needed) = (present.cluster.nodes.len() - 1, present.cluster.quorum());
     if others < needed {
         let line = format!(
@@ -75,16 +89,36 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
         return Err(Failure::new(Status::Usage, line));
     }
     let options = args.ballast.options()?;
-    let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
-    let listed = present.cluster.member(node).map(|member| &member.address);
-    if let Some(address) = args.run.address.as_ref().or(listed)
-        && !Store::exists(&args.store)
+    if let Some(member) = present.cluster.member(node)
+        && (!Store::exists(&args.store) || Store::founding_identity(&args.store).is_some())
     {
+        let address = args.run.address.as_ref().unwrap_or(&member.address);
         runtime.block_on(async { args.run.preflight(&own, address).await.map(drop) })?;
+        if io::stdin().is_terminal() && runtime.block_on(answers(&present.cluster, member)) {
+            confirm(member)?;
+        }
     }
     let check = |replica: &Probe| check_service(&cluster, replica);
     let made = replacement::format_checked(&args.store, &cluster, node, options, check);
     let made = runtime.block_on(made)?;
     drop(runtime);
     serve(&own, Some(made), args.run)
+}
+
+async fn answers(cluster: &Cluster, member: &Member) -> bool {
+    let asked = admin::ask_all(cluster, slice::from_ref(member), PATIENCE, admin::status).await;
+    asked.into_iter().flatten().next().is_some()
+}
+
+/// Asks the operator whether to replace a member that runs, since its id may be a typing error.
+fn confirm(member: &Member) -> Result<(), Failure> {
+    let (id, address) = (member.id.0, &member.address);
+    let question = format!(
+        "Node {id} runs and answers at {address}. If you replace it, it stops, and its store can \
+         never be used again. Replace it?"
+    );
+    if confirm::ask(&question) {
+        return Ok(());
+    }
+    Err(Failure::new(Status::Failed, format!("node {id} was not replaced: nothing has changed")))
 }

@@ -280,7 +280,7 @@ impl Replica {
     }
 
     /// Stops this node for good: it is no member any more, and the others have a leader.
-    pub(super) fn on_removed(&mut self, removed: &Removed, fx: &mut Effects) {
+    pub(crate) fn on_removed(&mut self, removed: &Removed, fx: &mut Effects) {
         self.voting = VotingState::Gone;
         fx.notify(Notice::Removed(removed.since));
     }

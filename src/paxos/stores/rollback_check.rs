@@ -23,7 +23,8 @@
 //! [`Incarnation::NONE`], because nodes of release 0.1.0 forget the earlier store as soon as the
 //! new store gives its number. The store waits for the answers of all others, or for the time for
 //! which a sign of life counts. Otherwise, if several members start empty, the answer of an empty
-//! member could arrive first and suffice.
+//! member could arrive first and suffice. A store that a node has created by itself waits without
+//! a timeout: see `founding`.
 //!
 //! A node that joins asks before its first vote, too: its store may be an old copy from the time
 //! when the node was a learner.
@@ -177,7 +178,12 @@ impl Replica {
         if self.acceptor.state.is_fit() {
             let life = if earlier.is_some() { !recall.life } else { recall.life };
             let pledges = self.remembered(from, of);
-            let seal = self.confirmed_seal();
+            let mut seal = self.confirmed_seal();
+            if self.is_founding() {
+                // This store may lack earlier ones, so it must not spread the stores that it knows.
+                seal.known.retain(|(node, _)| *node == from);
+                return fx.send(from, Recollection { of, life, pledges, seal });
+            }
             fx.send_early(from, Recollection { of, life, pledges, seal });
             // Perhaps the node could not promise before this answer.
             self.prepare(from, fx);
@@ -189,7 +195,7 @@ impl Replica {
     /// unadmitted, and peers that read its number would forget the earlier store.
     pub(crate) fn confirmed_seal(&self) -> Seal {
         let mut seal = self.acceptor.seal(&self.config);
-        if matches!(self.voting, VotingState::Recalling(_)) {
+        if matches!(self.voting, VotingState::Recalling(_) | VotingState::Founding(_)) {
             seal.incarnation = Incarnation::NONE;
         }
         seal
@@ -224,7 +230,7 @@ impl Replica {
     }
 
     /// The other store of this node that a peer knows, if this node's own store has never voted.
-    fn other_store(&self, seal: &Seal) -> Option<Incarnation> {
+    pub(super) fn other_store(&self, seal: &Seal) -> Option<Incarnation> {
         let is_new = self.acceptor.state.pledges() == 0 && self.acceptor.state.is_fit();
         let mut own = seal.known.iter().filter(|(node, _)| *node == self.config.node);
         let (_, known) = own.next().filter(|_| is_new)?;

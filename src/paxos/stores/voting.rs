@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::founding::Founding;
 use crate::paxos::ballot::{Incarnation, NodeId};
 use crate::paxos::config::Config;
 use crate::paxos::durable::{AcceptorState, Effects};
@@ -20,6 +21,8 @@ pub(crate) enum VotingState {
     Recalling(Recalling),
     /// The node's store replaces a lost one and still collects testimonies.
     Rejoining(Rejoining),
+    /// The node has created its own store, and waits for all other founding members.
+    Founding(Founding),
     /// The node's store has lost records or was replaced. The node sends nothing any more.
     Gone,
 }
@@ -81,7 +84,7 @@ impl VotingState {
     /// have a member in common.
     pub(crate) fn enter(&mut self, config: &Config) {
         match self {
-            VotingState::Full | VotingState::Gone => (),
+            VotingState::Full | VotingState::Founding(_) | VotingState::Gone => (),
             VotingState::Recalling(recalling) => {
                 recalling.answers.retain(|node, _| config.is_member(*node));
             }
@@ -92,7 +95,7 @@ impl VotingState {
     /// Drops the answers of a node's older stores, because a newer store is known.
     pub(crate) fn forget(&mut self, node: NodeId, older_than: Incarnation) {
         match self {
-            VotingState::Full | VotingState::Gone => (),
+            VotingState::Full | VotingState::Founding(_) | VotingState::Gone => (),
             VotingState::Recalling(recalling) => {
                 recalling.answers.retain(|from, store| *from != node || *store >= older_than);
             }
@@ -128,6 +131,7 @@ impl Replica {
         match &mut self.voting {
             VotingState::Full | VotingState::Gone => (),
             VotingState::Recalling(_) => self.ask_recollections(fx),
+            VotingState::Founding(_) => self.ask_founders(fx),
             VotingState::Rejoining(_) => {
                 self.take_first_seat(fx);
                 self.ask_testimonies(fx);

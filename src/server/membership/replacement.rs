@@ -30,7 +30,8 @@ const DRAW: u64 = 1 << 32;
 ///
 /// # Errors
 ///
-/// If a store exists already, or the disk has no room for one.
+/// If a store exists already, or the disk has no room for one. An empty store that `node --init`
+/// has made for this member is overwritten.
 pub async fn format_replacement(
     path: &Path,
     cluster: &Cluster,
@@ -49,12 +50,15 @@ pub(crate) async fn format_checked<E: From<wal::Error>>(
     options: wal::Options,
     check: impl Fn(&Probe) -> Result<(), E>,
 ) -> Result<Store, E> {
-    if Store::exists(path) {
+    let founding = Store::founding_identity(path);
+    if Store::exists(path) && founding.is_none() {
         return Err(wal::Error::Exists(path.to_owned()).into());
     }
     let (newest, facts) = newest(cluster, node, check).await?;
+    // The others take a member's address from the newest store that has called them.
+    let newest = founding.map_or(newest, |it| it.incarnation.max(newest));
     let identity = Identity::new(&cluster.identity(), node, above(newest));
-    Ok(Store::format_into(&facts, path, &identity, options)?)
+    Ok(Store::format_in_place_of_lost(&facts, path, &identity, options)?)
 }
 
 /// Returns a number for a store that replaces this one. It does not depend on the clock, which may

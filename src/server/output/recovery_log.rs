@@ -1,5 +1,5 @@
-//! The progress log of a node that cannot vote yet, because it joins or replaces a lost store. The
-//! log shows which peers the node waits for, and what the node is fetching.
+//! The progress log of a node that cannot vote yet, because it founds a cluster, joins one, or
+//! replaces a lost store. The log shows which peers the node waits for, and what it is fetching.
 //!
 //! An operator needs to know whether the recovery advances, or which machine must be started. So
 //! these lines are warnings, which appear even if little is logged.
@@ -18,6 +18,9 @@ const LOG_TARGET: &str = "indelible::server::recovery_log";
 /// The interval at which an unchanged state is logged again.
 const AGAIN: Duration = Duration::from_secs(5);
 
+/// The time for which a founding store waits without a line: the others usually start with it.
+const QUIET: Duration = Duration::from_secs(1);
+
 /// The state of this log.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryLog {
@@ -27,6 +30,8 @@ pub(crate) struct RecoveryLog {
     told: Option<(usize, Instant)>,
     /// Whether this node was a learner when it last looked.
     is_learner: bool,
+    /// The time of the next line of a founding store, while it waits.
+    founding_due: Option<Instant>,
 }
 
 impl RecoveryLog {
@@ -55,6 +60,12 @@ impl RecoveryLog {
     /// Logs the progress of a node that cannot vote yet, if it is new or was not logged recently.
     pub(crate) fn tell<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>, book: &AddressBook) {
         let config = node.replica().config();
+        if let Some(awaited) = node.replica().awaited_founders() {
+            return self.tell_founding(config.node, awaited, book);
+        }
+        if self.founding_due.take().is_some() && self.told.take().is_some() {
+            tracing::warn!(target: LOG_TARGET, "all members have answered: this node votes");
+        }
         self.is_learner = config.is_learner(config.node);
         let is_unled_learner = self.is_learner && node.leader().is_none();
         if !(node.replica().is_rejoining() || is_unled_learner) || config.has_removed(config.node) {
@@ -66,6 +77,23 @@ impl RecoveryLog {
             self.told = Some((heard, Instant::now()));
             tracing::warn!(target: LOG_TARGET, "{}", self.line(node, book));
         }
+    }
+
+    fn tell_founding(&mut self, own: NodeId, awaited: &BTreeSet<NodeId>, book: &AddressBook) {
+        let now = Instant::now();
+        if now < *self.founding_due.get_or_insert(now + QUIET) {
+            return;
+        }
+        (self.founding_due, self.told) = (Some(now + AGAIN), Some((0, now)));
+        let awaited: Vec<String> = awaited.iter().map(|peer| place(*peer, book)).collect();
+        tracing::warn!(
+            target: LOG_TARGET,
+            "this store is new, and votes only after all other members have answered: it waits for \
+             {}. Start them. If this member had a store before, or the cluster has run without it, \
+             stop it and run `indelible replace {} -f FILE --store DIR`",
+            awaited.join(", "),
+            own.0
+        );
     }
 
     fn line<W: Wal, M: StateMachine>(&self, node: &Node<W, M>, book: &AddressBook) -> String {
@@ -101,9 +129,7 @@ impl RecoveryLog {
             let rest: Vec<String> = config
                 .peers()
                 .filter(|peer| !self.heard.contains(peer))
-                .map(|peer| {
-                    format!("node {} at {}", peer.0, book.address(peer).unwrap_or_default())
-                })
+                .map(|peer| place(peer, book))
                 .collect();
             let missing = needed - self.heard.len();
             let any = if rest.len() > missing { format!("{missing} of ") } else { String::new() };
@@ -135,6 +161,10 @@ fn fetching<W: Wal, M: StateMachine>(node: &Node<W, M>) -> String {
         ),
         None => "it fetches the decided slots".to_owned(),
     }
+}
+
+fn place(node: NodeId, book: &AddressBook) -> String {
+    format!("node {} at {}", node.0, book.address(node).unwrap_or_default())
 }
 
 fn names(nodes: &BTreeSet<NodeId>) -> String {

@@ -33,6 +33,7 @@ impl World {
     /// Panics if the cluster does not recover in time, and shows which node waits for which.
     pub(crate) fn calm(&mut self) {
         self.stop_faults();
+        self.stop_failed_founders();
         for node in self.members() {
             let is_gone = self.machines[usize::from(node.0)].gone.is_some();
             let disk = self.disk(node);

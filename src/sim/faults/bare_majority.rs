@@ -23,6 +23,9 @@ impl World {
         if self.scenario.process.restart_ticks == 0 || self.rng.u8(0..one_in) > 0 {
             return false;
         }
+        if self.members().any(|node| self.disk(node).is_founding()) {
+            return false;
+        }
         let Some(survivors) = self.choose_survivors() else { return false };
         let (number, is_complete) = (self.present().number, self.checks.is_change_complete());
         let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();

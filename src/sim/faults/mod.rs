@@ -3,12 +3,14 @@
 //!
 //! - `restart` starts a node again after a crash, perhaps on a disk that `bit_rot` has damaged.
 //! - `stores` replaces lost stores, while their old machines may run on.
+//! - `founding` empties the volumes of nodes that create their own stores.
 //! - `reconfiguration` adds and removes members, in every fourth seed.
 //! - `late_duplicates` delivers an old reply again when it could pass for a new one.
 //! - `bare_majority` ends some runs with all but a majority of the machines dead.
 
 pub(super) mod bare_majority;
 pub(super) mod bit_rot;
+pub(super) mod founding;
 pub(super) mod late_duplicates;
 pub(super) mod reconfiguration;
 pub(super) mod restart;
@@ -152,6 +154,7 @@ impl World {
             Fault::Wipe => self.wipe(node),
             Fault::Forsake => self.forsake(),
             Fault::RollBack => self.roll_back(node),
+            Fault::Reformat if self.uses_init => self.empty_volumes(),
             Fault::Reformat => self.reformat(node),
             Fault::Change => self.change_members(),
             Fault::Skip => {

@@ -9,6 +9,7 @@
 
 use fastrand::Rng;
 
+use super::founding::is_founding_seed;
 use crate::paxos::{Command, NodeId};
 use crate::sim::checks::linearizability;
 pub use crate::sim::lock::workload::LockWorkload;
@@ -231,6 +232,11 @@ impl Scenario {
         let comings = &mut Rng::with_seed(seed ^ 0x00C0_3E8E);
         if comings.u8(0..4) == 0 {
             scenario.change_members(comings);
+        }
+        if is_founding_seed(seed) {
+            scenario.process.reformat_ticks = election_ticks * anew.u64(1..16);
+            // An old copy of the last founder's store is as good as none.
+            scenario.process.roll_back_ticks = 0;
         }
         scenario
     }

@@ -116,7 +116,8 @@ impl World {
         let is_fit = |other: &NodeId| {
             let is_reformatted = self.disk(*other).is_reformatted();
             let is_fit = self.disk(*other).inspect(AcceptorState::is_fit);
-            !is_reformatted && is_fit && self.is_member(*other)
+            let is_founding = self.disk(*other).is_founding();
+            !is_reformatted && !is_founding && is_fit && self.is_member(*other)
         };
         self.others(node).filter(is_fit).count()
     }
@@ -155,7 +156,7 @@ impl World {
     }
 
     /// Gives a node another disk. The node's old machine may go on as a ghost.
-    fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
+    pub(super) fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
         let index = usize::from(node.0);
         let machine =
             Machine::new(node, TRUE_RATE, SimArchive::new(seed, self.scenario.disk.flips));
@@ -286,7 +287,7 @@ impl World {
         let (is_rolled_back, newest) =
             (self.disks[index].is_rolled_back(), self.stores.newest(node));
         let is_replaced = self.disks[index].store() != newest;
-        let is_reformatted = self.disks[index].is_reformatted();
+        let is_reformatted = self.disks[index].is_reformatted() || self.may_fail_to_found(node);
         let is_lost = is_rolled_back || is_replaced || is_reformatted;
         assert!(is_lost, "{node} stops, though nothing was lost");
         self.machines[index].stop(&mut self.rng);

@@ -52,6 +52,10 @@ struct DiskState {
     /// Whether the store is empty and stands in place of a lost store that other nodes remember.
     /// This store's messages must not count towards a quorum.
     is_reformatted: bool,
+    /// Whether the store has the mark of a founding store.
+    is_founding: bool,
+    /// Whether this store, or the one that it replaces, began as a founding store.
+    began_with_init: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -88,6 +92,7 @@ impl Disk {
         let store = (inner.node, Incarnation(inner.incarnation.0 + 1));
         let disk = Disk::of(store, seed, inner.scenario.clone()).without_vote();
         disk.0.borrow_mut().faults = inner.faults;
+        disk.0.borrow_mut().began_with_init = inner.began_with_init;
         disk
     }
 
@@ -121,6 +126,29 @@ impl Disk {
         disk
     }
 
+    /// Marks a new disk as a founding store.
+    pub(crate) fn founding(self) -> Disk {
+        self.0.borrow_mut().is_founding = true;
+        self.0.borrow_mut().began_with_init = true;
+        self
+    }
+
+    /// Creates the founding store of a node whose volume was emptied. It may vote only if no
+    /// earlier store of the node has voted.
+    pub(crate) fn emptied(lost: &Disk, seed: u64, has_voted: bool) -> Disk {
+        let disk = Disk::reformatted(lost, seed).founding();
+        disk.0.borrow_mut().is_reformatted = has_voted;
+        disk
+    }
+
+    pub(crate) fn began_with_init(&self) -> bool {
+        self.0.borrow().began_with_init
+    }
+
+    pub(crate) fn is_founding(&self) -> bool {
+        self.0.borrow().is_founding
+    }
+
     fn of((node, incarnation): Store, seed: u64, scenario: scenario::Disk) -> Disk {
         let fingerprint = Identity::new("sim", node, incarnation).fingerprint();
         Disk(Rc::new(RefCell::new(DiskState {
@@ -141,6 +169,8 @@ impl Disk {
             backup: None,
             is_rolled_back: false,
             is_reformatted: false,
+            is_founding: false,
+            began_with_init: false,
         })))
     }
 
@@ -193,6 +223,7 @@ impl Disk {
         let store = (inner.node, inner.incarnation);
         assert!(!inner.is_rolled_back, "{store:?} was rolled back, and is counted");
         assert!(!inner.is_reformatted, "{store:?} was never admitted, and is counted");
+        assert!(!inner.is_founding, "{store:?} is still marked as founding, and is counted");
     }
 
     /// Returns an independent copy of this disk.
@@ -386,5 +417,18 @@ impl Wal for Disk {
 
     fn load(&mut self) -> Result<AcceptorState, DiskError> {
         self.0.borrow_mut().read()
+    }
+
+    fn is_founding(&self) -> bool {
+        Disk::is_founding(self)
+    }
+
+    fn end_founding(&mut self) -> Result<(), DiskError> {
+        let inner = &mut *self.0.borrow_mut();
+        let power = inner.scenario.power;
+        inner.failed = inner.happens(power);
+        // After a power cut, the file is the old or the new one.
+        inner.is_founding = inner.failed && inner.rng.bool();
+        if inner.failed { Err(DiskError::Commit) } else { Ok(()) }
     }
 }

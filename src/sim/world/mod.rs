@@ -27,6 +27,7 @@ use super::checks::divergence::Divergence;
 use super::checks::history::History;
 use super::checks::snapshot_schedule::SnapshotSchedule;
 use super::faults::Fault;
+use super::faults::founding::is_founding_seed;
 use super::faults::late_duplicates::LateDuplicates;
 use super::faults::scenario::Scenario;
 use super::faults::stores::{Ghost, IsolatedLeader, Stores};
@@ -79,6 +80,8 @@ pub(super) struct World {
     pub(super) divergence: Divergence,
     pub(super) trace: Trace,
     pub(super) faults: bool,
+    /// Whether the nodes create their own stores.
+    pub(super) uses_init: bool,
     pub(super) report: Report,
 }
 
@@ -121,10 +124,13 @@ impl World {
             Machine::new(NodeId(id), rate(&mut rng), archive)
         };
         let machines = (0..members).map(machine).collect();
+        let uses_init = is_founding_seed(seed) && scenario.process.reformat_ticks > 0;
         let disk = |id: u16| {
             let mut own = scenario.disk.clone();
             own.commit_ticks *= if own.uneven { rng.u64(1..=10) } else { 1 };
-            Disk::new(NodeId(id), rng.u64(..), own)
+            let disk = Disk::new(NodeId(id), rng.u64(..), own);
+            let is_released = scenario.process.released.contains(&id);
+            if uses_init && !is_released { disk.founding() } else { disk }
         };
         let disks: Vec<Disk> = (0..members).map(disk).collect();
         let mut world = World {
@@ -153,6 +159,7 @@ impl World {
             divergence: Divergence::new(seed, &scenario),
             trace: Trace::new(seed, trace_output.into()),
             faults: true,
+            uses_init,
             report: Report::default(),
             scenario,
         };

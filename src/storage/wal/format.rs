@@ -10,6 +10,9 @@
 //! removed. So an interruption never leaves an empty store that votes, and `format` refuses to
 //! finish such a store.
 //!
+//! A founding store gets its mark with its identity, so it never exists without the mark. It has
+//! never voted and holds no slot, so a replacement may take its folder.
+//!
 //! A store that is restored from a backup has a marker, too. Its archive and its snapshot are
 //! durable before its log, which begins above them, counts. With this marker, they may be removed:
 //! folders of these names that existed before may belong to somebody else.
@@ -38,6 +41,8 @@ use crate::wire::introduction::Members;
 enum StoreKind {
     /// The first store of a member, which votes at once.
     First,
+    /// A store that a node creates by itself, which votes after all other members have answered.
+    Founding,
     /// A store of a running cluster, which votes only after it has learned what the others know.
     Replacement,
     /// A store that begins with the state of a backup.
@@ -46,11 +51,14 @@ enum StoreKind {
 
 const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
+/// The empty file that marks a store made by `replace`.
+const REPLACEMENT: &str = "replacement";
+
 impl StoreKind {
     /// The name of the marker file of an unfinished store.
     fn marker(self) -> &'static str {
         match self {
-            StoreKind::First => "unfinished",
+            StoreKind::First | StoreKind::Founding => "unfinished",
             StoreKind::Replacement => "unfinished-replacement",
             StoreKind::Restored => UNFINISHED_RESTORE,
         }
@@ -106,7 +114,7 @@ impl Store {
         is_unfinished(path) || !PARTS.iter().chain(&FILLED).any(|part| path.join(part).exists())
     }
 
-    /// Creates the first store of a member. A node never creates a store by itself, because an
+    /// Creates the first store of a member. A node never creates such a store by itself: an
     /// acceptor that has lost its votes is dangerous.
     ///
     /// # Errors
@@ -114,13 +122,41 @@ impl Store {
     /// Fails if a store exists already, or if the disk is full. An unfinished first store is
     /// created again, but not an unfinished replacement.
     pub fn format(path: &Path, identity: &Identity, options: Options) -> Result<(), Error> {
+        Store::format_first(path, identity, options, StoreKind::First)
+    }
+
+    /// Like [`format`](Store::format), with the mark of a founding store.
+    pub(crate) fn format_founding(
+        path: &Path,
+        identity: &Identity,
+        options: Options,
+    ) -> Result<(), Error> {
+        Store::format_first(path, identity, options, StoreKind::Founding)
+    }
+
+    /// The identity of the founding store in this folder; `None` if there is no such store.
+    pub(crate) fn founding_identity(path: &Path) -> Option<Identity> {
+        read_identity(path).ok().and_then(|(identity, is_founding)| is_founding.then_some(identity))
+    }
+
+    /// Whether this folder has a finished store that was made to replace a lost one.
+    pub(crate) fn is_replacement(path: &Path) -> bool {
+        Store::exists(path) && path.join(REPLACEMENT).exists()
+    }
+
+    fn format_first(
+        path: &Path,
+        identity: &Identity,
+        options: Options,
+        kind: StoreKind,
+    ) -> Result<(), Error> {
         if path.join(StoreKind::Replacement.marker()).exists() {
             return Err(Error::UnfinishedReplacement(path.to_owned()));
         }
         if path.join(UNFINISHED_RESTORE).exists() {
             return Err(Error::Unfinished(path.to_owned()));
         }
-        make(path, identity, options, (StoreKind::First, Vec::new()), || Ok(())).map(drop)
+        make(path, identity, options, (kind, Vec::new()), || Ok(())).map(drop)
     }
 
     /// Creates a store that replaces a lost one and does not vote yet. The new incarnation must be
@@ -153,10 +189,35 @@ impl Store {
         identity: &Identity,
         options: Options,
     ) -> Result<Store, Error> {
+        Store::format_without_vote(cluster, path, identity, options, || Ok(()))
+    }
+
+    /// Like [`format_into`](Store::format_into), and marks the store as a replacement. It takes the
+    /// place of a founding store of the same member.
+    pub(crate) fn format_in_place_of_lost(
+        cluster: &ClusterFacts,
+        path: &Path,
+        identity: &Identity,
+        options: Options,
+    ) -> Result<Store, Error> {
+        discard_founding(path, identity)?;
+        let io = |error| Error::io(path, error);
+        let mark = || File::create(path.join(REPLACEMENT)).map(drop).map_err(io);
+        Store::format_without_vote(cluster, path, identity, options, mark)
+    }
+
+    fn format_without_vote(
+        cluster: &ClusterFacts,
+        path: &Path,
+        identity: &Identity,
+        options: Options,
+        mark: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<Store, Error> {
         let kind = (StoreKind::Replacement, cluster.records(identity.node));
-        let (log, lock) = make(path, identity, options, kind, || cluster.write(path))?;
+        let fill = || cluster.write(path).and_then(|()| mark());
+        let (log, lock) = make(path, identity, options, kind, fill)?;
         tail::create_in_pieces(path)?;
-        Store::open_locked(path, path, identity.clone(), lock, Some(log))
+        Store::open_locked(path, path, lock, Some(log))
     }
 
     /// Creates the first store of a member whose cluster begins with this state, from a backup. The
@@ -193,6 +254,22 @@ impl Store {
     }
 }
 
+/// Turns a founding store of this member into an unfinished replacement. Changes no other store.
+fn discard_founding(path: &Path, new: &Identity) -> Result<(), Error> {
+    if Store::founding_identity(path).is_none() {
+        return Ok(());
+    }
+    let _lock = take_lock(path)?;
+    // Its node may have removed the mark before it released the lock.
+    let Some(old) = Store::founding_identity(path) else { return Ok(()) };
+    old.check_owner(path, &new.cluster, new.node)?;
+    // A start writes these files again, so a crash leaves a whole store of either kind.
+    let discarded = remove(path, &["members", service::FILE_NAME])
+        .and_then(|()| File::create(path.join(StoreKind::Replacement.marker())))
+        .and_then(|_| sync::folder(path));
+    discarded.map_err(|error| Error::io(path, error))
+}
+
 /// Creates a store, and returns its open log and its lock.
 fn make<E: From<Error>>(
     path: &Path,
@@ -208,7 +285,7 @@ fn make<E: From<Error>>(
         remove(path, &FILLED).map_err(io)?;
     }
     if is_unfinished(path) {
-        remove(path, &PARTS).map_err(io)?;
+        remove(path, &PARTS).and_then(|()| remove(path, &["tail", REPLACEMENT])).map_err(io)?;
     } else if PARTS.iter().any(|part| path.join(part).exists()) {
         return Err(Error::Exists(path.to_owned()).into());
     }
@@ -226,10 +303,10 @@ fn make<E: From<Error>>(
         HighWater::open(&water)?.raise(encoder.mark(), &water)?;
     }
     fill()?;
-    identity.write(&path.join("identity"))?;
+    identity.write(&path.join("identity"), kind == StoreKind::Founding)?;
     // Removing the marker comes last, since that completes the store. Opening syncs the folder
     // again.
-    if kind != StoreKind::First {
+    if kind.marker() != StoreKind::First.marker() {
         remove_if_there(&path.join(StoreKind::First.marker())).map_err(io)?;
     }
     fs::remove_file(&unfinished).map_err(io)?;
@@ -264,8 +341,8 @@ fn is_unfinished(path: &Path) -> bool {
     markers.iter().any(|marker| path.join(marker).exists())
 }
 
-/// Reads the identity of a store, and refuses an unfinished store.
-pub(super) fn read_identity(path: &Path) -> Result<Identity, Error> {
+/// Reads the identity of a store, and whether it is a founding one. Refuses an unfinished store.
+pub(super) fn read_identity(path: &Path) -> Result<(Identity, bool), Error> {
     if path.join(StoreKind::Replacement.marker()).exists() {
         return Err(Error::UnfinishedReplacement(path.to_owned()));
     }

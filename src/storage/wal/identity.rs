@@ -1,4 +1,7 @@
-//! The identity of a store, written once when the store is created.
+//! The identity of a store, which never changes.
+//!
+//! The version of the file is the mark of a founding store (`paxos::stores::founding`). Releases
+//! that would let such a store vote too early refuse it as a newer format.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -23,6 +26,9 @@ pub struct Identity {
 
 /// The format version is that of the whole store, including the segment size of sled.
 const FILE: Kind = Kind { magic: b"INDELSTO", format: 1, name: "identity" };
+
+/// The same file in a founding store.
+const FOUNDING: Kind = Kind { format: 2, ..FILE };
 
 impl Identity {
     /// Creates the identity of a new store.
@@ -77,20 +83,51 @@ impl Identity {
         crc32fast::hash(&codec::encode(self))
     }
 
-    pub(super) fn write(&self, path: &Path) -> Result<(), Error> {
-        FILE.write(path, self)
+    pub(super) fn write(&self, path: &Path, is_founding: bool) -> Result<(), Error> {
+        if is_founding { FOUNDING.write(path, self) } else { FILE.write(path, self) }
     }
 
-    pub(super) fn read(path: &Path) -> Result<Identity, Error> {
+    /// Reads the identity, and whether the store is a founding one.
+    pub(super) fn read(path: &Path) -> Result<(Identity, bool), Error> {
         let folder = path.parent().unwrap_or(path);
         let missing = || Error::Missing(folder.to_owned());
         if folder.is_file() {
             return Err(missing());
         }
-        FILE.read(path)?.ok_or_else(missing)
+        let (identity, is_founding) = match FILE.read(path) {
+            Err(Error::Newer { .. }) => (FOUNDING.read(path)?, true),
+            read => (read?, false),
+        };
+        Ok((identity.ok_or_else(missing)?, is_founding))
     }
 
     pub(super) fn describe(&self) -> String {
         format!("node {} of cluster \"{}\"", self.node.0, self.cluster)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::paxos::Wal;
+    use crate::storage::wal::{Options, Store};
+
+    /// Fails if the mark changes its bytes, is lost when the store is opened, passes for the format
+    /// of the releases, or survives `end_founding`.
+    #[test]
+    fn the_mark_of_a_founding_store_lasts_until_it_is_removed() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (path, file) = (folder.path(), folder.path().join("identity"));
+        let identity = Identity::new("room", NodeId(1), Incarnation(7));
+        Store::format_founding(path, &identity, Options { ballast_bytes: 0 }).expect("created");
+        let fixture = include_bytes!("../../../tests/fixtures/identity.v2");
+        assert_eq!(fs::read(&file).expect("written"), fixture);
+        assert!(matches!(FILE.read::<Identity>(&file), Err(Error::Newer { found: 2, .. })));
+        assert!(Store::open(path).expect("opens").is_founding());
+        Store::open(path).expect("opens again").end_founding().expect("written");
+        assert!(!Store::open(path).expect("still opens").is_founding());
+        assert_eq!(FILE.read(&file).expect("the format of the releases"), Some(identity));
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `identity` | the identity of the store; written once |
+//! | `identity` | the identity of the store, and the mark of a founding store |
 //! | `lock` | the lock of the process that uses the store |
 //! | `log/` | the log in sled: the values of `group`, by number |
 //! | `tail` | the newest values, until they are moved to sled |
@@ -12,6 +12,7 @@
 //! | `members` | the members of the cluster; written at the first start |
 //! | `service-name` | the service, if the identity does not name it; written at the first start |
 //! | `restored` | the state with which the cluster began, if it was restored from a backup |
+//! | `replacement` | marks a store that `replace` has created, and so may resume |
 //! | `ballast` | reserved disk space; may be removed when the disk is full |
 //! | `unfinished` | marks a store that is being created: no node has used it |
 //! | `unfinished-replacement` | the same for a store that joins a running cluster |
@@ -90,6 +91,7 @@ pub struct Store {
     path: PathBuf,
     presence: Presence,
     identity: Identity,
+    is_founding: bool,
     encoder: LogEncoder,
     log: Journal,
     high_water: HighWater,
@@ -130,19 +132,20 @@ impl Store {
 
     /// Opens a temporary copy of the store at `name`.
     pub(super) fn open_copy(path: &Path, name: &Path) -> Result<Store, Error> {
-        let identity = read_identity(path)?;
-        Store::open_locked(path, name, identity, take_lock(path)?, None)
+        // A folder without a store gets no lock file.
+        read_identity(path)?;
+        Store::open_locked(path, name, take_lock(path)?, None)
     }
 
     /// Opens a store whose lock this process holds. `sled` is its log, if that is open already.
     pub(super) fn open_locked(
         path: &Path,
         name: &Path,
-        identity: Identity,
         lock: Lock,
         sled: Option<SledLog>,
     ) -> Result<Store, Error> {
         let began = Instant::now();
+        let (identity, is_founding) = read_identity(path)?;
         let water = path.join("high-water");
         let files = [water.clone(), path.join("log").join("db")];
         for file in &files {
@@ -175,6 +178,7 @@ impl Store {
             path: path.to_owned(),
             presence,
             identity,
+            is_founding,
             encoder,
             log,
             high_water,
@@ -361,6 +365,16 @@ impl Wal for Store {
         (!address.is_empty()).then_some(address)
     }
 
+    fn is_founding(&self) -> bool {
+        self.is_founding
+    }
+
+    fn end_founding(&mut self) -> Result<(), Error> {
+        self.write(|store| store.identity.write(&store.path.join("identity"), false))?;
+        self.is_founding = false;
+        Ok(())
+    }
+
     fn settle(&mut self) -> Result<(), Error> {
         self.write(Store::raise)
     }
@@ -396,7 +410,7 @@ fn warn(store: &Path, lost: &[Range<u64>], cut: u64) {
 }
 
 fn check_owner(path: &Path, cluster: &str, node: NodeId) -> Result<(), Error> {
-    read_identity(path)?.check_owner(path, cluster, node)
+    read_identity(path)?.0.check_owner(path, cluster, node)
 }
 
 pub(super) fn take_lock(path: &Path) -> Result<Lock, Error> {

@@ -1,0 +1,60 @@
+//! `indelible node --init`: one start command that is safe to repeat.
+//!
+//! This module only creates a marked store. `paxos::stores::founding` decides whether it may vote.
+
+use super::revive::Own;
+use super::{BallastArgs, check_is_new};
+use crate::cli::common::exit::{Failure, Status};
+use crate::storage::wal::{self, Identity, Store};
+use crate::{node, server};
+
+/// Flags for a node that creates its store.
+#[derive(clap::Args, Debug)]
+pub(super) struct InitArgs {
+    /// Create the store if the folder has none. Safe at every start: the new store votes only after
+    /// ALL other members have answered that they know no earlier store of this member
+    #[arg(long, env = "INDELIBLE_INIT")]
+    init: bool,
+    #[command(flatten)]
+    ballast: BallastArgs,
+}
+
+impl InitArgs {
+    /// Creates a founding store, if --init is given and the folder has no finished store.
+    pub(super) fn create_store(&self, own: &Own<'_>) -> Result<(), Failure> {
+        let Own { cluster, named, node, store } = *own;
+        if !self.init || !Store::is_vacant(store) {
+            return Ok(());
+        }
+        check_is_new(named.offline())?;
+        if cluster.member(node).is_none() {
+            let (path, id, last) = (store.display(), node.0, cluster.members() - 1);
+            let line = format!(
+                "{path}: there is no store here, and --init creates one only for the founding \
+                 members, 0 to {last}. `indelible join {id} -f FILE --store DIR` adds a member, \
+                 and `indelible replace {id} -f FILE --store DIR` replaces a lost store"
+            );
+            return Err(Failure::new(Status::Usage, line));
+        }
+        let identity = Identity::of_first_store(&cluster.identity(), node);
+        Store::format_founding(store, &identity, self.ballast.options()?)?;
+        tracing::info!(store = %store.display(), "created the store");
+        Ok(())
+    }
+}
+
+/// Converts the error that ended a node. The incarnation of a founding store comes from the clock,
+/// and may be below that of the lost store. The peers then refuse it as if it had been replaced.
+pub(super) fn failure(own: &Own<'_>, error: server::Error<wal::Error>) -> Failure {
+    let is_refused = matches!(error, server::Error::Node(node::Error::Replaced(_)));
+    if !is_refused || Store::founding_identity(own.store).is_none() {
+        return error.into();
+    }
+    let id = own.node.0;
+    let line = format!(
+        "another member knows an earlier store of node {id}, but this one is empty: a vote from it \
+         could undo what was acknowledged. If the earlier store still exists, start the node on \
+         that one. If it is lost, run `indelible replace {id} -f FILE --store DIR`"
+    );
+    Failure::new(Status::Config, line)
+}

@@ -1,0 +1,16 @@
+//! Runs the seeds in which nodes create their own stores, and lose one or two volumes at a time.
+
+use crate::sim::faults::founding::is_founding_seed;
+use crate::sim::run_many;
+use crate::test_counts::count;
+
+/// Fails if a founding store votes in place of one that has voted (planted bugs 160 and 161), or
+/// never votes although all members run.
+#[test]
+fn emptied_volumes_never_vote() {
+    let seeds = (0..).filter(|seed| is_founding_seed(*seed)).take(count(8, 40));
+    let findings = run_many(seeds, Some(3), |_| true);
+    assert_eq!(findings.failed, None);
+    let sum = findings.total.sum;
+    assert!(sum.decided > 0 && sum.found_out > 0, "clusters run, and refuse stores: {sum:?}");
+}
