@@ -7,10 +7,11 @@
 //!
 //! `network` creates the hosts, `isolation` cuts single links, `outage` cuts all links, `lossy`
 //! loses packets, `steps` plays the demonstration by views, `polls` cuts the links of the poll
-//! service, and `joins` adds a node. The tests of this file fail if a host has a name (`ip netns`),
-//! if the process that keeps a namespace does not read its input, or if a role does not watch its
-//! input.
+//! service, `joins` adds a node, and `compose` runs the compose file. The tests of this file fail
+//! if a host has a name (`ip netns`), if the process that keeps a namespace does not read its
+//! input, or if a role does not watch its input.
 
+mod compose;
 mod isolation;
 mod joins;
 mod lossy;
@@ -51,7 +52,7 @@ const NEEDS: &[Need] = &[
 ];
 
 /// The plays of the quick level: at least one of each kind of fault.
-const SAMPLE: [&str; 10] = [
+const SAMPLE: [&str; 11] = [
     "the_primary_is_cut_off",
     "one_follower_does_not_hear_the_primary",
     "constrained_election",
@@ -62,6 +63,7 @@ const SAMPLE: [&str; 10] = [
     "polls::the_way_back_heals_late",
     "polls::backup_and_witness_are_cut_off",
     joins::NAME,
+    compose::NAME,
 ];
 
 /// The role of the process that holds the hosts.
@@ -71,7 +73,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     // These report the time until clients have answers again, for `make bench-waits`.
     let cuts = isolation::names().chain(outage::names()).map(|name| ("cuts::", name));
     let others = lossy::names().chain(steps::names()).chain(polls::names());
-    let others = others.chain([joins::NAME.to_owned()]);
+    let others = others.chain([joins::NAME, compose::NAME].map(str::to_owned));
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
     let is_play = |sampled: &&str| plays.iter().any(|(_, name)| name == sampled);
     assert!(SAMPLE.iter().all(is_play), "the sample names a play that does not exist");
@@ -122,6 +124,7 @@ fn act(words: &[String]) -> Result<(), Failed> {
     let play = isolation::play(name, &data).or_else(|| lossy::play(name, &data));
     let play = play.or_else(|| steps::play(name, &data)).or_else(|| polls::play(name, &data));
     let play = play.or_else(|| outage::play(name, &data)).or_else(|| joins::play(name, &data));
+    let play = play.or_else(|| compose::play(name, &data));
     let play = play.or_else(|| (name == IDLE).then(|| Box::pin(idle(data)) as Play));
     let play = play.ok_or_else(|| format!("no play is called {name}"))?;
     block_on(play)
