@@ -60,7 +60,7 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
             let text = if args.json {
                 to_json(&present).to_string()
             } else {
-                to_table(&present) + &difference(args.cluster.file(), &present)
+                to_table(&present, answered) + &difference(args.cluster.file(), &present)
             };
             crate::cli::write_line(&text)?;
             failure.map_or(Ok(()), Err)
@@ -76,12 +76,15 @@ fn role(present: &Present, member: &Member) -> &'static str {
     }
 }
 
-fn to_table(present: &Present) -> String {
+fn to_table(present: &Present, answered: usize) -> String {
     let row = |it: Member| [it.id.0.to_string(), it.address.clone(), role(present, &it).to_owned()];
     let members = table(&["NODE", "ADDRESS", "ROLE"], present.all().into_iter().map(row));
     let since = match &present.log {
         Some((since, Members { number: number @ 1.., .. })) => {
             format!("configuration {number}, from slot {since} on")
+        }
+        None if answered == 0 => {
+            "none of these answers, so the members may have changed".to_owned()
         }
         Some(_) | None => "the members have never changed".to_owned(),
     };
@@ -173,7 +176,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("room.toml");
         let present = present(&file);
-        let table = to_table(&present);
+        let unknown = Present { log: None, ..present.clone() };
+        assert!(to_table(&unknown, 0).ends_with("the members may have changed"));
+        let table = to_table(&present, 3);
         let rows: Vec<Vec<&str>> =
             table.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(
