@@ -40,6 +40,9 @@ services:
     environment:
       HEALTH_PORT: "7080"
       HEALTH_PATH: /
+      # These two come from your shell, or from a file .env in this folder.
+      INDELIBLE_JOIN_CODE:
+      INDELIBLE_MODERATOR_SECRET:
     volumes: ["page:/var/lib/indelible"]
     # Without 127.0.0.1, everybody who reaches this machine can read and write.
     ports: ["127.0.0.1:7080:7080"]

@@ -224,7 +224,9 @@ mod tests {
         assert_eq!(emptied(both(), |_| true), ["stops"; 2]);
         let hides = |it: &Envelope| (it.from, it.to) != (NodeId(2), NodeId(0));
         assert_eq!(emptied(vec![knows(0, OLD)], hides), ["waits"; 2], "node 1 is unknown");
-        let remove = |members: Members, node| members.after(&Change::Remove(NodeId(node))).unwrap();
+        let remove = |members: Members, node| {
+            members.after(&Change::Remove(NodeId(node))).expect("a member")
+        };
         let members = [0, 1].into_iter().fold(Members::first(&config(2, OLD)), remove);
         let removed = vec![Record::Members { at: Slot(5), members }];
         assert_eq!(emptied(removed, |_| true), ["waits"; 2], "both were removed and forgotten");
@@ -243,7 +245,7 @@ mod tests {
         assert_eq!(persister.persist(effects).expect("cannot fail").into_messages().len(), 1);
     }
 
-    /// Fails if an emptied member waits for founders that have left, although their successors call.
+    /// Fails if an emptied member waits for founders that have left, although a successor calls.
     #[test]
     fn a_call_of_a_later_member_proves_a_history() {
         let mut replica = founding(0, NEW);
