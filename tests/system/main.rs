@@ -26,6 +26,7 @@ mod gateway;
 mod growth;
 mod history;
 mod hosts;
+mod init;
 mod kills;
 mod kv;
 mod ledgers;
@@ -205,6 +206,7 @@ fn tests() -> Vec<Trial> {
         gateway::tests(),
         growth::tests(),
         hosts::tests(),
+        init::tests(),
         kills::tests(),
         kv::tests(),
         ledgers::tests(),

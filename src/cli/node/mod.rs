@@ -1,5 +1,6 @@
 //! `indelible format` and `indelible node`: the store of a member, and its process.
 
+mod init;
 pub(super) mod join;
 pub(super) mod local;
 mod preflight;
@@ -67,7 +68,7 @@ pub(super) struct FormatArgs {
 }
 
 /// Flags for a new store.
-#[derive(clap::Args)]
+#[derive(clap::Args, Debug)]
 pub(super) struct BallastArgs {
     /// Bytes of disk space to reserve in the file `ballast` of the store: at least 16 MiB, or 0 for
     /// none. When the disk is full, remove that file to start the member again
@@ -89,6 +90,7 @@ pub(super) struct BallastArgs {
 #[command(after_long_help = "\
 Examples:
   indelible node -f room.toml --id 0 --store /var/lib/indelible/0
+  indelible node -f room.toml --id 0 --store /var/lib/indelible/0 --init
   indelible node --replicas a:7000,b:7000,c:7000 --id 0 --store /var/lib/indelible/0")]
 pub(super) struct NodeArgs {
     #[command(flatten)]
@@ -96,9 +98,11 @@ pub(super) struct NodeArgs {
     /// Id of the member, as in the cluster file
     #[arg(long, env = "INDELIBLE_ID")]
     id: u16,
-    /// Folder of its store, which `indelible format` has created
+    /// Folder of its store, which `indelible format` or --init has created
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
+    #[command(flatten)]
+    init: init::InitArgs,
     #[command(flatten)]
     run: RunArgs,
 }
@@ -254,7 +258,9 @@ pub(super) fn run(args: NodeArgs) -> Result<(), Failure> {
     args.run.tie()?;
     let cluster = args.cluster.cluster().map_err(retry_if_early)?;
     let (node, store) = (NodeId(args.id), args.store.as_path());
-    serve(&Own { cluster: &cluster, named: &args.cluster, node, store }, None, args.run)
+    let own = Own { cluster: &cluster, named: &args.cluster, node, store };
+    args.init.create_store(&own)?;
+    serve(&own, None, args.run)
 }
 
 /// Gives a certificate that is not valid yet a status after which supervisors restart the node. At
@@ -398,7 +404,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         };
         tokio::select! {
             ended = server.run(storage, machine, stop) => {
-                ended?;
+                ended.map_err(|error| init::failure(own, error))?;
                 own.note_stop();
                 Ok(())
             }

@@ -4,7 +4,7 @@ use crate::sim::faults::founding::is_founding_seed;
 use crate::sim::run_many;
 use crate::test_counts::count;
 
-/// Fails if a founding store votes in place of one that has voted (planted bugs 160 and 161), or
+/// Fails if a founding store votes in place of one that has voted (planted bugs 150 and 151), or
 /// never votes although all members run.
 #[test]
 fn emptied_volumes_never_vote() {
