@@ -19,7 +19,7 @@ use super::world::connection::{Party, Sent};
 use super::world::queue::SimEvent;
 use crate::node::Output;
 use crate::rsm::StateMachine;
-use crate::services::poll::{Answer, Member, PollId, Question, ServiceMessage};
+use crate::services::poll::{Answer, Member, PollId, Question, Row, ServiceMessage};
 use crate::wire::client::Outcome;
 use voter::Voter;
 
@@ -196,9 +196,14 @@ impl World {
             };
             self.poll_checker.judge_poll(*id, shown.as_ref());
         }
-        let Some(Answer::Page { rows, .. }) = ask(&Question::List { after: PollId(0) }) else {
-            panic!("the polls' own words");
-        };
+        let (mut rows, mut more) = (Vec::<Row>::new(), Some(PollId(0)));
+        while let Some(after) = more {
+            let Some(Answer::Page { rows: page, next }) = ask(&Question::List { after }) else {
+                panic!("the polls' own words");
+            };
+            rows.extend(page);
+            more = next;
+        }
         let listed = rows.iter().map(|row| row.poll);
         assert!(listed.eq(ids[1..ids.len() - 1].iter().copied()), "ids: {rows:?}");
         rows.iter().for_each(|row| self.poll_checker.judge_row(None, row));
