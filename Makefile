@@ -15,7 +15,8 @@ SKIPPED := $(CURDIR)/target/skipped-tests.txt
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 
-.PHONY: build run tools lint-scripts demo test all-tests test-build seeds cases lint quick check licenses soak sim \
+.PHONY: build run demo test all-tests test-build seeds cases lint lint-scripts tools quick check \
+	licenses soak sim api-schema bench-api bench-room \
 	sabotage bench bench-growth bench-transfer bench-waits bench-peers bench-check rivals man \
 	released dist clean
 
@@ -149,6 +150,20 @@ bench-check:
 # The lock service beside etcd (Debian: etcd-server, etcd-client): make rivals [PART=bench|all].
 rivals: build
 	@tests/rivals/etcd $(PART)
+
+# The HTTP API beside etcd's JSON gateway (Debian: etcd-server, wrk).
+bench-api: build
+	@tests/rivals/http
+
+# Chat on `all` beside `chat`; 250 tabs; a room of a million lines.
+bench-room: COUNTS := full
+bench-room: build
+	$(TEST) --test system -- --bench --format terse one_cluster::
+	$(TEST) --test system -- --bench --format terse gateway::
+
+# Random requests from the OpenAPI document (PyPI: schemathesis).
+api-schema: build
+	@tests/api-schema
 
 # Manual pages and completions, which `cargo deb` packs.
 SHARE := target/share

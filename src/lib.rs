@@ -87,17 +87,17 @@
 //! | 1 | `wire` | the codec, frames, and the messages of clients |
 //! | 1 | [`cluster`] | the cluster file |
 //! | 2 | [`storage`] | the write-ahead log on sled, the archive on disk, syncs and file locks |
-//! | 2 | [`net`] | name resolution and mutual TLS |
+//! | 2 | [`net`] | name resolution, mutual TLS, and the HTTP server with its limits |
 //! | 3 | [`node`] | protocol, log and state machine together, without sockets or a clock |
 //! | 3 | [`client`] | a session that outlives connections and leaders |
 //! | 4 | [`server`] | threads, sockets, the real clock and monitoring around a node |
 //! | | **services** | |
-//! | 4 | [`services`] | chat, locks and polls: each with its state machine and its client |
+//! | 4 | [`services`] | chat, locks, polls, and `all` of them on one log: machines and clients |
 //! | | **tools** | |
 //! | 5 | [`tools`] | audit, backup, comparison of logs, load, and local clusters |
 //! | 6 | `sim` | deterministic simulation and model checking |
 //! | | **applications** | |
-//! | 7 | `apps` | the master program, the replay of the protocol, web pages, demonstrations |
+//! | 7 | `apps` | the master program, protocol replay, web pages, the HTTP API, demonstrations |
 //! | 8 | `cli` | the command line: parses and prints |
 //!
 //! Rustdoc shows what the author of a service needs. The modules without a link serve the program
