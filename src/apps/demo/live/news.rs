@@ -31,8 +31,8 @@ pub(super) fn of(
             format!("{running} of {all} nodes {run}. {until}")
         }
         _ if is_bad && connected().count() >= majority => format!(
-            "{running} of {all} nodes run, but a wiped node cannot vote yet. Nothing can be decided \
-             until {majority} nodes with their disks are connected."
+            "{running} of {all} nodes run, but a wiped node cannot vote yet. Nothing can be \
+             decided until {majority} nodes with their disks are connected."
         ),
         _ if is_bad => "No majority of the nodes is connected. Nothing can be decided.".to_owned(),
         Some(leader) => format!("Node {} leads. {running} of {all} nodes run.", leader.0),
