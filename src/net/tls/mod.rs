@@ -53,8 +53,6 @@ pub(crate) use chain::Expiry;
 pub(crate) use credentials::provider;
 pub(crate) use peer::Peer;
 
-const LOG_TARGET: &str = "indelible::tls";
-
 /// The maximum number of simultaneous handshakes with strangers, which cost far more than their
 /// other messages. Callers from members' addresses have as many of their own.
 const HANDSHAKES_MAX: usize = 64;

@@ -14,8 +14,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate::{self, Certificate};
-use super::{Error, LOG_TARGET, wrong};
+use super::{Error, wrong};
 use crate::text;
+
+const LOG_TARGET: &str = "indelible::tls";
 
 /// The maximum size of a file in MiB. The bundle of all public authorities has a quarter of it.
 const FILE_MIB_MAX: u64 = 1;

@@ -9,9 +9,11 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::credentials::{self, Credentials};
-use super::{Error, LOG_TARGET, NOTICE, State, Tls, pem, wrong};
+use super::{Error, NOTICE, State, Tls, pem, wrong};
 use crate::cluster::Access;
 use crate::paxos::NodeId;
+
+const LOG_TARGET: &str = "indelible::tls";
 
 /// The interval at which the files are compared with what is in use.
 const INTERVAL: Duration = Duration::from_mins(1);
