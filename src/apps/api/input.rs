@@ -12,7 +12,7 @@ use utoipa::IntoParams;
 use super::digest;
 use super::error::{Code, Error};
 use super::service::Service;
-use crate::net::http::READ_TIMEOUT;
+use crate::net::http::{GRACE, READ_TIMEOUT};
 use crate::services::all::messages::IdempotencyKey;
 use crate::text;
 
@@ -120,21 +120,19 @@ impl<S: Send + Sync> FromRequest<S> for Body {
 }
 
 async fn read(request: Request) -> Result<Vec<u8>, Error> {
-    let too_long = || Code::TooLong.with(format!("a body has at most {BODY_BYTES_MAX} bytes"));
     let declared = request.headers().get(header::CONTENT_LENGTH);
     let declared = declared.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    if declared > Some(BODY_BYTES_MAX) {
-        return Err(too_long());
-    }
     let (mut chunks, mut bytes) = (request.into_body().into_data_stream(), Vec::new());
-    while let Some(chunk) = chunks.next().await {
+    while bytes.len().max(declared.unwrap_or(0)) <= BODY_BYTES_MAX {
+        let Some(chunk) = chunks.next().await else { return Ok(bytes) };
         let chunk = chunk.map_err(|why| Code::BadRequest.with(format!("bad body: {why}")))?;
-        if bytes.len() + chunk.len() > BODY_BYTES_MAX {
-            return Err(too_long());
-        }
         bytes.extend_from_slice(&chunk);
     }
-    Ok(bytes)
+    // Many clients read the answer only after they have sent the whole body.
+    let discarding =
+        async move { while let Ok(Some(Ok(_))) = timeout(GRACE, chunks.next()).await {} };
+    tokio::spawn(timeout(READ_TIMEOUT, discarding));
+    Err(Code::TooLong.with(format!("a body has at most {BODY_BYTES_MAX} bytes")))
 }
 
 impl Kind {

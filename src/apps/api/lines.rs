@@ -21,10 +21,10 @@ use crate::services::all::messages::PAGE_ITEMS_MAX;
 use crate::services::all::{self, Answer, Command, Query, Reply};
 use crate::services::chat::{History, HistoryAsk, Message};
 use crate::wire::client::Entry;
-use crate::wire::codec;
+use crate::wire::{codec, frame};
 
-/// The maximum length of a line's text.
-pub(super) const TEXT_BYTES_MAX: usize = 192 << 10;
+/// The maximum length of a line's text: 191 KiB. A command also holds the name and the key.
+pub(super) const TEXT_BYTES_MAX: usize = frame::BODY_BYTES_MAX - 1024;
 
 /// The number of lines in a page, unless the caller gives another.
 pub(super) const LIMIT_DEFAULT: usize = 100;
@@ -35,7 +35,7 @@ const QUERIES_MAX: usize = 16;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewLine {
-    /// At most 192 KiB, without control characters other than tabs and line ends.
+    /// At most 191 KiB, without control characters other than tabs and line ends.
     #[schema(min_length = 1, example = "the backup is done")]
     text: String,
 }

@@ -107,7 +107,10 @@ impl Service {
 
     fn client(&self, shared: &Shared, ttl: Duration) -> Arc<Client> {
         let mut shared = lock(shared);
-        shared.take_if(|client| client.standing().borrow().lease == Lease::Over);
+        shared.take_if(|client| {
+            client.standing().borrow().lease == Lease::Over
+                || client.refusal().is_some_and(|refusal| refusal.is_final)
+        });
         Arc::clone(shared.get_or_insert_with(|| Arc::new(self.open(client::new_id(), ttl))))
     }
 }
