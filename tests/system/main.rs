@@ -10,6 +10,7 @@
 #![allow(clippy::print_stderr, reason = "a test runner talks on stderr")]
 
 mod advice;
+mod api;
 mod archive;
 mod audits;
 mod backups;
@@ -95,6 +96,7 @@ const ROLES: &[(&str, Role)] =
 
 /// The beginnings of the names of tests that take ten seconds or more.
 const LONG: &[&str] = &[
+    "api::leaders",
     "chat::the_log_so_far",
     "disks::",
     "hosts::",
@@ -194,6 +196,7 @@ fn tests() -> Vec<Trial> {
         need::tests(),
         processes::tests(),
         advice::tests(),
+        api::tests(),
         audits::tests(),
         backups::tests(),
         bad_input::tests(),

@@ -1,0 +1,114 @@
+//! Real clients, unchanged: curl and Python with the commands of the manual, Slack's library, and a
+//! browser.
+
+use std::path::Path;
+
+use libtest_mimic::Failed;
+use serde_json::{Value, json};
+
+use super::gateway::Gateway;
+use super::running;
+use crate::browser::Browser;
+use crate::support::{Output, Run, TestCluster, command};
+
+pub(super) const MANUAL: &str = include_str!("../../../docs/http-api.md");
+
+/// The Python that has slack_sdk.
+pub(super) const PYTHON: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/venv/bin/python");
+
+/// Runs the first block of the manual that has this text. Only the address is replaced.
+async fn printed(cluster: &TestCluster, gateway: &Gateway, text: &str) -> Result<Output, Failed> {
+    let mut blocks = MANUAL.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let block = blocks.find(|block| block.contains(text)).ok_or("the manual lacks the command")?;
+    let script = block.replace("127.0.0.1:7081", &gateway.http.address);
+    let mut shell = command("sh", "-ec");
+    shell.arg(script).env("no_proxy", "*").current_dir(cluster.folder()).run_async().await
+}
+
+/// Fails if a command of the manual or the example stops working, or if the example writes with a
+/// token that is too low.
+pub(super) async fn manual() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = Gateway::start(&cluster, "").await?;
+    let answers = async |text| {
+        let out = printed(&cluster, &gateway, text).await?.success()?;
+        let answers = serde_json::Deserializer::from_str(&out).into_iter();
+        Ok::<Vec<Value>, Failed>(answers.collect::<Result<_, _>>()?)
+    };
+    let [appended, page, grant] = &answers("").await?[..] else { panic!("not three answers") };
+    let line = &page["lines"][0];
+    assert_eq!((&line["slot"], &line["text"]), (&appended["slot"], &json!("the backup is done")));
+    assert_eq!(grant["ttl_ms"], 30_000);
+    assert!(answers("Idempotency-Key").await?[0]["slot"].is_u64());
+    assert_eq!(answers("/v1/polls").await?[0]["choices"], json!(["pizza", "soup"]));
+
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
+    std::os::unix::fs::symlink(examples, cluster.path("examples"))?;
+    let fenced = || printed(&cluster, &gateway, "fenced.py");
+    let (one, other) = tokio::try_join!(fenced(), fenced())?;
+    let mut outputs = [one.success()?, other.success()?];
+    outputs.sort_by_key(|output| !output.contains("is 1\n"));
+    let counts = outputs.iter().flat_map(|output| output.lines().map(|it| &it[it.len() - 1..]));
+    assert_eq!(counts.collect::<String>(), "123456", "{outputs:?}");
+    assert!(gateway.http.call("GET /v1/locks/counter").await?.ok()["holder"].is_null());
+    let later = "import sqlite3; db = sqlite3.connect('counter.db'); \
+                 db.execute('UPDATE counter SET token = 999'); db.commit()";
+    command("python3", "-c").arg(later).current_dir(cluster.folder()).run()?.success()?;
+    fenced().await?.fails(1, "has seen a higher token").map(drop)
+}
+
+/// Fails if the webhook refuses the headers or a message of Slack's library.
+pub(super) async fn slack() -> Result<(), Failed> {
+    const SCRIPT: &str = r#"
+import sys
+from slack_sdk.webhook import WebhookClient
+hook = WebhookClient(sys.argv[1])
+block = {"type": "section", "text": {"type": "mrkdwn", "text": "a block"}}
+for message in {"text": "gr\u00fcn\r\nblau"}, {"attachments": [{"fallback": "firing"}]}, {"blocks": [block]}:
+    answer = hook.send(**message)
+    assert (answer.status_code, answer.body) == (200, "ok"), answer.body
+assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
+"#;
+    let cluster = running("all", 1).await?;
+    std::fs::write(cluster.path("tokens"), "alerts with/slash+plus=\n")?;
+    let gateway = Gateway::start(&cluster, "--tokens=tokens").await?;
+    let url = format!("http://{}/hooks/with/slash+plus=", gateway.http.address);
+    command(PYTHON, "-c").args([SCRIPT, &url]).env("no_proxy", "*").run_async().await?.success()?;
+    let lines = gateway.http.bearer("with/slash+plus=").lines(10).await?;
+    assert_eq!(super::texts(&lines), ["grün blau", "firing", "a block"]);
+    assert!(
+        lines.iter().all(|line| line["sender"] == "alerts") && !gateway.log().contains("slash")
+    );
+    Ok(())
+}
+
+/// Fails if a stream lacks its first id, or if the id of a line is not the slot after it.
+pub(super) async fn event_source() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let mut gateway = Gateway::start(&cluster, "").await?;
+    gateway.http.append("earlier").await?;
+    let browser = Browser::start()?;
+    browser.go(&format!("http://{}/v1/openapi.json", gateway.http.address))?;
+    browser.run(
+        "window.texts = [];
+         const source = new EventSource('/v1/lines');
+         source.addEventListener('start', () => { window.started = true; });
+         source.onmessage = (event) => texts.push(JSON.parse(event.data).text);",
+    )?;
+    browser.wait_for("window.started")?;
+    let mut expected = Vec::new();
+    for text in ["one", "two"] {
+        // The line is written while the browser has no stream.
+        gateway.process.kill()?;
+        cluster.send(&format!("{text}\n"))?;
+        gateway.kill_and_restart().await?;
+        expected.push(text);
+        browser.wait_for(&format!("texts.includes('{text}')"))?;
+    }
+    browser
+        .run("return fetch('/v1/lines', { method: 'POST', body: 'a\\n\\nid: 0' }).then(() => 0)")?;
+    expected.push("a\n\nid: 0");
+    browser.wait_for("texts.length >= 3")?;
+    assert_eq!(browser.run("return texts")?, json!(expected));
+    Ok(())
+}
