@@ -128,7 +128,7 @@ impl Tls {
                 "read the certificate and the rights again: valid until {}",
                 self.state().credentials.expiry.describe()
             ),
-            Some(line) if is_requested || error != last.error => {
+            Some(line) if is_requested || last.error.as_ref() != Some(line) => {
                 tracing::error!(target: LOG_TARGET, "{line}");
             }
             Some(_) => (),
