@@ -51,8 +51,9 @@ pub const ELECTION_POLLS: Duration = Duration::from_secs(8);
 /// The name of the service that runs chat, locks and polls on one log.
 pub(crate) const ALL: &str = "all";
 
-/// The end of the name and of the identity of a cluster that runs [`ALL`].
-const ALL_SUFFIX: &str = "/all";
+/// The end of the name and of the identity of a cluster that runs [`ALL`]. No cluster of a release
+/// has such an identity, since its name cannot end in `/lock`. It can end in `/all`.
+pub(crate) const ALL_SUFFIX: &str = "/chat/lock/poll";
 
 /// The last sentence of each message about a missing majority.
 pub(crate) const LOST_MAJORITY: &str =
@@ -61,7 +62,8 @@ pub(crate) const LOST_MAJORITY: &str =
 /// A cluster: its name, its election timeout, and its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// The name of the cluster. With `service = "all"` in the cluster file, it ends in `/all`.
+    /// The name of the cluster. With `service = "all"` in the cluster file, it has a suffix that
+    /// [`short_name`](Cluster::short_name) removes.
     pub name: String,
     /// The service that runs on the cluster's log. A cluster that [runs all](Cluster::runs_all) has
     /// here the service that [`Client::connect`](crate::client::Client::connect) uses.
@@ -189,10 +191,14 @@ impl Service {
     pub fn of_identity(identity: &str) -> Service {
         let others = Service::ALL.into_iter().filter(|service| !service.is_chat());
         let ends = |service: &Service| identity.ends_with(&service.suffix());
-        others.into_iter().find(ends).unwrap_or_default()
+        others
+            .into_iter()
+            .find(ends)
+            .filter(|_| !identity.ends_with(ALL_SUFFIX))
+            .unwrap_or_default()
     }
 
-    fn suffix(self) -> String {
+    pub(crate) fn suffix(self) -> String {
         if self.is_chat() { String::new() } else { format!("/{}", self.name()) }
     }
 
@@ -598,11 +604,12 @@ mod tests {
         assert_eq!(Access::of(&all).name_of(NodeId(0)), "node-0.room");
         for service in Service::ALL {
             let chosen = all.clone().with_service(service);
-            assert_eq!(chosen.identity(), "room/all");
+            assert_eq!(chosen.identity(), "room/chat/lock/poll");
             assert_eq!(Cluster::parse(&chosen.to_toml()).expect("again"), all);
         }
-        let reason = Cluster::parse("cluster = \"a/all\"\n").expect_err("a name like that");
-        assert!(reason.contains("choose another"), "{reason}");
+        let named = |name| Cluster::from_addresses(name, &["a:1".to_owned()]);
+        assert!(named("room/chat/lock/poll").is_err() && named("room/chat/lock").is_err());
+        assert!(named("room/all").is_ok_and(|released| !released.runs_all()));
     }
 
     #[test]

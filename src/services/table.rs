@@ -2,7 +2,7 @@
 //!
 //! Commands and tools look a service up here, and never match on it. The key is the identity of a
 //! cluster, which its file, its stores and its connections all have: `NAME/SERVICE`, or `NAME` for
-//! the default service. So a row needs no variant of its own in [`Service`].
+//! the default service. That of `all` is `NAME/chat/lock/poll`, so it needs no [`Service`].
 //!
 //! An application's own service has no row, and its cluster has the identity of the default
 //! service. Only the name from [`StateMachine::service`] distinguishes it, which its nodes report
@@ -17,7 +17,7 @@ use super::chat::{self, Chat, Message};
 use super::hosted::BoxedMachine;
 use super::lock::{self, Locks};
 use super::poll::{self, Polls};
-use crate::cluster::{ALL, Cluster, ELECTION_DEFAULT, Service};
+use crate::cluster::{ALL, ALL_SUFFIX, Cluster, ELECTION_DEFAULT, Service};
 #[cfg(doc)]
 use crate::rsm::StateMachine;
 use crate::wire::client::Entry;
@@ -127,8 +127,14 @@ pub(crate) fn of(cluster: &Cluster) -> &'static ServiceSpec {
 
 /// Splits the identity of a cluster into its name and its service.
 pub(crate) fn split(identity: &str) -> (&str, &'static ServiceSpec) {
-    let parts = identity.rsplit_once('/').and_then(|(name, suffix)| Some((name, named(suffix)?)));
-    parts.filter(|(_, spec)| *spec != DEFAULT).unwrap_or((identity, DEFAULT))
+    let (name, service) = match identity.strip_suffix(ALL_SUFFIX) {
+        Some(name) => (name, ALL),
+        None => {
+            let service = Service::of_identity(identity);
+            (identity.strip_suffix(&service.suffix()).unwrap_or(identity), service.name())
+        }
+    };
+    (name, named(service).unwrap_or(DEFAULT))
 }
 
 /// Returns the service of a store: the one that it records, or else the one in its identity.
@@ -186,6 +192,7 @@ mod tests {
     #[test]
     fn the_default_service_has_no_suffix() {
         assert_eq!(split("team/chat"), ("team/chat", DEFAULT));
+        assert_eq!(split("team/all"), ("team/all", DEFAULT));
     }
 
     /// Fails if an unknown service counts as the default, or if a store needs a record.

@@ -49,7 +49,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 
 fn formatted(service: &str, nodes: u16) -> Result<TestCluster, Failed> {
     TestCluster::new(options(nodes), |cluster| match service {
-        "all" => Cluster { name: format!("{}/all", cluster.name), ..cluster },
+        "all" => cluster.with_all_services(),
         "lock" => Cluster { service: Service::Lock, ..cluster },
         "poll" => Cluster { service: Service::Poll, ..cluster },
         _ => cluster,

@@ -147,7 +147,7 @@ async fn three_services() -> Result<(), Failed> {
     rig.kill_all(&NODES);
     let inspect = rig.offline(&format!("inspect --entries node-{survivor}")).run()?;
     assert_eq!(inspect.success()?, lines);
-    rig.offline("inspect node-3").run()?.prints(0, "/all\n")?;
+    rig.offline("inspect node-3").run()?.prints(0, "/chat/lock/poll\n")?;
     let audit = "audit --acks=acks node-0 node-1 node-2 node-3";
     fs::write(rig.path("acks"), &lines)?;
     rig.command(audit).run()?.prints(0, "proved")?;

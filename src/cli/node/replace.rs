@@ -84,7 +84,8 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
             "node {} cannot be replaced: {needed} other members must report what they know, but \
              cluster \"{}\" has only {others}. A backup can begin a new cluster: `indelible \
              restore BACKUP -f FILE --id ID --store DIR`. {LOST_MAJORITY}",
-            node.0, cluster.name
+            node.0,
+            cluster.short_name()
         );
         return Err(Failure::new(Status::Usage, line));
     }

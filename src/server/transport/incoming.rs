@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::address_book::AddressBook;
 use super::{Frames, HELLO_PATIENCE};
 use crate::cluster::is_address;
+use crate::cluster::{ALL, ALL_SUFFIX};
 use crate::node::Event;
 use crate::paxos::{ClientId, Envelope, Incarnation, NodeId};
 use crate::wire::frame;
@@ -316,7 +317,8 @@ fn is_malformed(error: &std::io::Error) -> bool {
 /// Describes the identity of a cluster, which is its name, or `NAME/SERVICE`. The name is quoted,
 /// because it may hold any characters and is written to logs.
 fn describe_cluster(identity: &str) -> String {
-    match identity.rsplit_once('/') {
+    let of_all = identity.strip_suffix(ALL_SUFFIX).map(|name| (name, ALL));
+    match of_all.or_else(|| identity.rsplit_once('/')) {
         Some((name, service)) => format!("{name:?} with the {service} service"),
         None => format!("{identity:?}"),
     }
