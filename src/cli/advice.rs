@@ -147,6 +147,6 @@ fn flags(source: &str) -> Vec<String> {
         let rest = source[at + 2..].chars();
         rest.take_while(|it| it.is_ascii_alphanumeric() || *it == '-').collect()
     };
-    // `---` is a line of a scene.
-    begun.map(name).filter(|name| !name.trim_matches('-').is_empty()).collect()
+    // Lines of scenes and of PEM files begin with more dashes.
+    begun.map(name).filter(|name| name.starts_with(char::is_alphanumeric)).collect()
 }
