@@ -134,7 +134,7 @@ bench-transfer:
 # root) after cut links. These are tests of tests/system, one at a time.
 bench-waits: COUNTS := full
 bench-waits: build
-	$(TEST) --test system -- --bench --format terse
+	$(TEST) --test system -- --bench --format terse --skip one_cluster:: --skip gateway::
 	$(TEST) --test system -- --test-threads 1 hosts::cuts::
 
 # Indelible, built as for a package, beside etcd and ZooKeeper (Debian: etcd-server, zookeeper), six

@@ -149,7 +149,7 @@ fn serve(
                 let may_press = live::may_press(tab.from.ip(), address, &headers);
                 live::serve_tab(tab, Arc::clone(&feed), may_press.then(|| presses.clone()))
             };
-            let guard = Guard::new(&[], &[]);
+            let guard = Guard::for_addresses();
             site::serve_tabs(listener, guard, routes, ending, UNSENT_BYTES_MAX, on_tab).await;
             io::Result::Ok(())
         });

@@ -39,6 +39,8 @@ pub struct Guard {
     others: Vec<String>,
     policy: HeaderValue,
     warnings: Warnings,
+    /// Whether the command has the flag `--host`.
+    has_host_flag: bool,
 }
 
 impl Guard {
@@ -70,7 +72,23 @@ impl Guard {
         let policy = HeaderValue::from_str(&policy);
         let policy = policy.unwrap_or(HeaderValue::from_static("default-src 'none'"));
         let all = |urls: &[String]| urls.iter().map(|url| authority_of(url)).collect();
-        Guard { names: all(names), others: all(others), policy, warnings: Warnings::default() }
+        let (names, others, warnings) = (all(names), all(others), Warnings::default());
+        Guard { names, others, policy, warnings, has_host_flag: true }
+    }
+
+    /// Returns a guard for a command that allows no DNS names.
+    pub(crate) fn for_addresses() -> Guard {
+        Guard { has_host_flag: false, ..Guard::new(&[], &[]) }
+    }
+
+    /// Returns the remedy for a page under this name.
+    fn remedy(&self, name: &str) -> String {
+        match self.has_host_flag {
+            true => format!("start it with --host {name}"),
+            false => {
+                "use an IP address instead, and let a proxy pass on the header Host".to_owned()
+            }
+        }
     }
 
     /// Returns the reason to refuse a request with these headers.
@@ -88,10 +106,8 @@ impl Guard {
         let name = split(host).0;
         let is_named = name == "localhost" || self.names.iter().any(|it| split(it).0 == name);
         (!is_named && address(name).is_none()).then(|| {
-            format!(
-                "This page answers to IP addresses and localhost. To use {name}, start it with \
-                 --host {name}.\n"
-            )
+            let remedy = self.remedy(name);
+            format!("This page answers to IP addresses and localhost. To use {name}, {remedy}.\n")
         })
     }
 
@@ -113,7 +129,8 @@ impl Guard {
         (!is_own).then(|| {
             format!(
                 "Only pages of {host} may connect here. If {origin} is a proxy for this page or \
-                 another gateway, start this one with --host {page}.\n"
+                 another gateway, {}.\n",
+                self.remedy(&page)
             )
         })
     }

@@ -181,6 +181,7 @@ impl Tls {
     }
 
     /// Returns the reason why the last reload failed, until a reload succeeds.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) fn reload_error(&self) -> Option<String> {
         self.last_reload().error.clone()
     }

@@ -46,6 +46,7 @@ pub struct Stats {
     /// The slot of the newest durable snapshot.
     pub snapshot: Slot,
     /// The time at which the oldest snapshot that is not durable yet was taken.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) snapshot_pending: Option<Instant>,
     /// The size of the archive in bytes.
     pub archive_bytes: u64,

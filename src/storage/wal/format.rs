@@ -126,6 +126,7 @@ impl Store {
     }
 
     /// Like [`format`](Store::format), with the mark of a founding store.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) fn format_founding(
         path: &Path,
         identity: &Identity,
@@ -140,6 +141,7 @@ impl Store {
     }
 
     /// Whether this folder has a finished store that was made to replace a lost one.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) fn is_replacement(path: &Path) -> bool {
         Store::exists(path) && path.join(REPLACEMENT).exists()
     }
