@@ -17,6 +17,10 @@ const MISSED: u64 = 400;
 /// The number of new archive entries after which the receiver crashes again.
 const CRASH_AFTER: u64 = 40;
 
+/// The maximum number of events of a run. The bit flips end after half of them: while transfers
+/// fail, the archive grows, and the next one is even less likely to escape them.
+const EVENTS_MAX: u64 = 100_000;
+
 /// The record of a run until the first snapshot is complete.
 struct Story {
     world: World,
@@ -59,11 +63,22 @@ impl Story {
         let world = stranded(seed, flips);
         let (found, own) = (None, 0);
         let mut story = Story { world, lost: 0, crashes: 0, left: 0, found, own, whole: 0 };
-        while story.world.checks.installs == 0 {
+        for event in 0..EVENTS_MAX {
+            if story.world.checks.installs > 0 {
+                return story;
+            }
+            if event == EVENTS_MAX / 2 {
+                let Story { crashes, whole, world, .. } = &mut story;
+                let fetched = world.report.fetched;
+                eprintln!("seed {seed}: {crashes} crashes, {fetched} fetched of {whole}");
+                for node in world.members() {
+                    world.machine(node).archive.spare();
+                }
+            }
             story.world.next();
             story.look();
         }
-        story
+        panic!("seed {seed}: no transfer succeeds, even without bit flips");
     }
 
     fn look(&mut self) {
