@@ -51,6 +51,8 @@ pub(super) struct Lead {
     pub(super) adopted: Option<Vec<Command>>,
     /// The first slot of this ballot: the highest decided mark of its quorum.
     pub(super) first: Slot,
+    /// The member whose promise had that mark.
+    pub(super) first_from: NodeId,
     /// The slot after the last adopted command. Reads wait until everything below is decided.
     pub(super) adopted_end: Slot,
     /// The number of no-ops that fill empty slots among the adopted commands.
@@ -96,6 +98,7 @@ impl Lead {
             ballot: _, // the commander's
             adopted,
             first,
+            first_from: _,  // for a timeout
             adopted_end: _, // for reads
             filled: _,      // for logs
             commander,

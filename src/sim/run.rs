@@ -207,7 +207,7 @@ mod tests {
 
     /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the
     /// lasting checks are the planted bugs in `tests/sabotage`.
-    const FOUND: [(&str, u64); 14] = [
+    const FOUND: [(&str, u64); 15] = [
         ("a leader that fills its holes keeps requests that another has decided", 680),
         ("a leader that was deposed says that a session is gone", 252),
         ("an answer to an earlier life of a node counts, which has forgotten since", 15368),
@@ -222,6 +222,7 @@ mod tests {
         ("the only member waits for the answer of a node that has left", 15088),
         ("the end of a session overtakes its first request", 27),
         ("a new leader replaces the hashes of its followers by older ones", 56903),
+        ("a new leader waits for decided slots from a member that has died", 10052),
     ];
 
     #[test]

@@ -132,6 +132,11 @@ impl Heartbeats {
         echoed.and(self.lags.get(&node)).copied()
     }
 
+    /// Whether a peer that has followed this ballot was not heard in the last `ticks` ticks.
+    pub(crate) fn is_silent(&self, node: NodeId, now: u64, ticks: u64) -> bool {
+        node != self.me && self.echoes.get(&node).is_some_and(|it| it.heard_at + ticks < now)
+    }
+
     /// Whether a quorum, including this node, was heard in the last `reach` ticks.
     pub(crate) fn is_in_touch(&self, now: u64, reach: u64) -> bool {
         self.count(|echoed| echoed.heard_at + reach >= now) >= self.quorum

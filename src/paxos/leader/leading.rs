@@ -38,6 +38,7 @@ impl Replica {
         self.leadership = Leadership::Lead(Box::new(Lead {
             ballot,
             first: adopted.mark,
+            first_from: ahead,
             adopted_end: adopted.mark.plus(adopted.commands.len() as u64),
             commander: Commander::new(ballot, self.config.quorum(), adopted.mark),
             filled: adopted.commands.iter().filter(|it| **it == Command::Noop).count() as u64,
@@ -200,7 +201,11 @@ impl Replica {
     pub(crate) fn tick_leading(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let timing = self.config.timing;
-        if !lead.pulse.is_in_touch(self.now, timing.reach_ticks) {
+        // Perhaps only that member knows that the missing slots are decided. Phase 1 without it
+        // adopts them from the votes of the others.
+        let is_stuck = self.learner.decided() < lead.first
+            && lead.pulse.is_silent(lead.first_from, self.now, timing.reach_ticks * 6);
+        if !lead.pulse.is_in_touch(self.now, timing.reach_ticks) || is_stuck {
             self.step_down(fx);
             self.election.hurry(self.now);
             self.election.wait(&self.config, self.now);
