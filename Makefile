@@ -173,20 +173,12 @@ man: build
 	@for shell in bash zsh fish; do $(BINARY) completions $$shell > $(SHARE)/$$shell; done
 	@echo "manual pages: $(SHARE)/man; completions: $(SHARE)/bash, zsh and fish"
 
-# The programs of releases 0.1.0 and 0.2.0, for tests of upgrades: each built once from its own sources,
-# without optimisation. Today's manifest, and a test beside the program, select exactly the dependencies
-# that the tests compile. The version must differ, or cargo would take a release's artifacts for today's.
-released:
-	@for commit in ceb705f 2b1fd2b; do \
-		program=target/released/indelible-$$commit; test -e $$program && continue; \
-		git cat-file -e $$commit^{commit} || \
-			{ echo "commit $$commit is missing: fetch all history"; exit 1; }; \
-		( work=$$(mktemp -d) && trap 'rm -rf "$$work"' EXIT && \
-		git archive $$commit | tar -x -C $$work --exclude=benches && cp -r benches Cargo.lock $$work && \
-		sed "0,/^version = .*/s//version = \"0.0.0-$$commit\"/" Cargo.toml > $$work/Cargo.toml && \
-		cd $$work && CARGO_TARGET_DIR=$(CURDIR)/target $(CARGO) build --bin indelible --test tidy ) && \
-		mkdir -p target/released && mv target/debug/indelible $$program || exit 1; \
-	done
+# The programs of releases 0.1.0 and 0.2.0, for tests of upgrades. They are built with today's
+# dependencies, and again when those change.
+released: target/released/indelible-2b1fd2b
+target/released/indelible-2b1fd2b: | target/released/indelible-ceb705f
+target/released/indelible-%: Cargo.toml Cargo.lock
+	CARGO=$(CARGO) tests/build-released $* $@
 
 # The committed sources with all crates they need, to build where there is no network. (With
 # --quiet, cargo does not say the configuration that makes it use them.)
