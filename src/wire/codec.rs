@@ -6,13 +6,15 @@
 //! other module uses it directly.
 
 use bincode::Options;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// An error about bytes that do not encode the expected type.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed: {0}")]
 pub struct Malformed(String);
+
+const KNOWN: &str = "our types have encodings of known length";
 
 fn options() -> impl Options {
     bincode::DefaultOptions::new().with_fixint_encoding().with_little_endian()
@@ -25,7 +27,25 @@ fn options() -> impl Options {
 /// If the type cannot be encoded, like a sequence of unknown length. This crate has no such type.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    options().serialize(value).expect("our types have encodings of known length")
+    encode_behind(0, value)
+}
+
+/// Encodes a value behind this number of zeros, which leave room for a header.
+pub(crate) fn encode_behind<T: Serialize>(header_bytes: usize, value: &T) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(header_bytes + length(value));
+    bytes.resize(header_bytes, 0);
+    encode_into(&mut bytes, value);
+    bytes
+}
+
+/// Encodes a value into a writer that never fails.
+pub(crate) fn encode_into<T: Serialize>(writer: impl std::io::Write, value: &T) {
+    options().serialize_into(writer, value).expect(KNOWN);
+}
+
+/// The length of a value's encoding.
+pub(crate) fn length<T: Serialize>(value: &T) -> usize {
+    options().serialized_size(value).expect(KNOWN) as usize
 }
 
 /// Decodes a value from all of the given bytes.
@@ -34,5 +54,10 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 ///
 /// If the bytes do not encode such a value, or if bytes are left over.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
+    decode_borrowed(bytes)
+}
+
+/// Like [`decode`], for a value that refers to the bytes.
+pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Malformed> {
     options().deserialize(bytes).map_err(|error| Malformed(error.to_string()))
 }

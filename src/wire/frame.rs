@@ -4,7 +4,7 @@
 //! CRC-32 of the body (4 bytes, little-endian), and the body: one encoded value. The length is
 //! compared with a limit before any memory is allocated. An invalid frame only ends its connection.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::codec::LengthDelimitedCodec;
@@ -61,14 +61,12 @@ pub fn seal<T: Serialize>(value: &T) -> Bytes {
 /// Encodes a value as a complete frame, with its length.
 #[must_use]
 pub fn framed<T: Serialize>(value: &T) -> Bytes {
-    let body = codec::encode(value);
-    let length = HEADER_BYTES + body.len();
-    let mut frame = BytesMut::with_capacity(LENGTH_BYTES + length);
-    frame.put_u32(length as u32);
-    frame.put_u8(VERSION);
-    frame.put_u32_le(crc32fast::hash(&body));
-    frame.put_slice(&body);
-    frame.freeze()
+    let mut frame = codec::encode_behind(LENGTH_BYTES + HEADER_BYTES, value);
+    let (mut header, body) = frame.split_at_mut(LENGTH_BYTES + HEADER_BYTES);
+    header.put_u32((HEADER_BYTES + body.len()) as u32);
+    header.put_u8(VERSION);
+    header.put_u32_le(crc32fast::hash(body));
+    frame.into()
 }
 
 /// Decodes the value in a frame.

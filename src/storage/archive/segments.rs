@@ -81,7 +81,9 @@ impl Segments {
         if !self.is_settled() && !entries.is_empty() {
             self.settle()?;
         }
-        let (mut batch, mut first) = (Vec::new(), 0);
+        let bytes = entries.iter().map(|(_, body)| segment::entry_bytes(body)).sum::<usize>();
+        let (mut batch, mut first) =
+            (Vec::with_capacity(bytes.min(self.segment_bytes as usize)), 0);
         for (at, (slot, body)) in entries.iter().enumerate() {
             if !self.fits(batch.len(), segment::entry_bytes(body)) {
                 self.extent = self.extent.and_all(&entries[first..at]);

@@ -42,7 +42,7 @@ pub(super) trait Device: Debug + Send {
     /// Replaces the tail by this number of zeros, atomically and durably.
     fn create_tail(&self, bytes: usize) -> io::Result<()>;
 
-    /// Opens the tail for writing. Each call gives a separate open file.
+    /// Opens the tail. Each call gives a separate open file.
     fn open_tail(&self) -> io::Result<Arc<dyn TailFile>>;
 
     /// Syncs the tail and reads it from the disk, not from the page cache.
@@ -61,6 +61,8 @@ pub(super) trait Device: Debug + Send {
 /// An open file of the tail.
 pub(super) trait TailFile: Debug + Send + Sync {
     fn write(&self, bytes: &[u8], at: usize) -> io::Result<()>;
+
+    fn read(&self, bytes: &mut [u8], at: usize) -> io::Result<()>;
 
     /// Makes all writes to the file durable, also those through other open files. Reports a failed
     /// write-back of any block once for each open file.
@@ -140,7 +142,7 @@ impl Device for Folder {
     }
 
     fn open_tail(&self) -> io::Result<Arc<dyn TailFile>> {
-        Ok(Arc::new(OpenOptions::new().write(true).open(&self.tail)?))
+        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(&self.tail)?))
     }
 
     fn read_tail(&self) -> io::Result<Vec<u8>> {
@@ -178,6 +180,10 @@ impl Device for Folder {
 impl TailFile for File {
     fn write(&self, bytes: &[u8], at: usize) -> io::Result<()> {
         self.write_all_at(bytes, at as u64)
+    }
+
+    fn read(&self, bytes: &mut [u8], at: usize) -> io::Result<()> {
+        self.read_exact_at(bytes, at as u64)
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -14,6 +14,10 @@
 //! | 4 | number of values in the group |
 //! | .. | a part of the encoded [`Before`] and records |
 
+use std::io;
+
+use bytes::BufMut;
+
 use super::repair::Before;
 use super::tail::Fill;
 use crate::paxos::{Command, Record};
@@ -23,9 +27,13 @@ use crate::wire::protocol::{self, Since};
 /// The version of values that release 0.1.0 reads, and the oldest that this program reads.
 const OLDEST: u8 = 2;
 
-/// The version of values in a commit with a command that release 0.1.0 does not support. Release
-/// 0.1.0 refuses such a store as too new, not as damaged. This program refuses any higher version.
-pub(super) const VERSION: u8 = 3;
+/// The version of values in a commit with a command that release 0.1.0 does not support, and of a
+/// signpost. Release 0.1.0 refuses such a store as too new, not as damaged.
+const LATER: u8 = 3;
+
+/// The version of a signpost into the long ring of the tail, which release 0.2.0 would overwrite in
+/// the wrong order. This program refuses any higher version.
+pub(super) const VERSION: u8 = 4;
 
 /// The maximum size of a value, in bytes. sled moves a *page* above a quarter of a segment (2 MiB
 /// of 8 MiB) out of its log into files that it never syncs. A leaf splits above 16 items, and may
@@ -60,49 +68,78 @@ pub(super) fn lay_out(
     first: u64,
     fingerprint: u32,
 ) -> Vec<Vec<u8>> {
-    let encoded = codec::encode(&(before, records));
-    let shares: Vec<&[u8]> = encoded.chunks(VALUE_BYTES_MAX - HEADER_BYTES).collect();
-    let places = shares.len() as u32;
-    let version = if records.iter().all(is_old) { OLDEST } else { VERSION };
-    let value = |(share, (place, number)): (&&[u8], (u32, u64))| {
-        seal(version, fingerprint, number, (place, places), share)
-    };
-    shares.iter().zip((0..).zip(first..)).map(value).collect()
+    let content = (before, records);
+    let mut values = Values { values: Vec::new(), left: codec::length(&content) };
+    codec::encode_into(&mut values, &content);
+    let Values { mut values, .. } = values;
+    let places = values.len() as u32;
+    let version = if records.iter().all(is_old) { OLDEST } else { LATER };
+    for (value, (place, number)) in values.iter_mut().zip((0..).zip(first..)) {
+        seal(version, fingerprint, number, (place, places), value);
+    }
+    values
+}
+
+/// A writer that cuts its bytes into values, each behind the room for its header.
+struct Values {
+    values: Vec<Vec<u8>>,
+    /// The number of bytes still to come.
+    left: usize,
+}
+
+impl io::Write for Values {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.values.last().is_none_or(|value| value.len() == VALUE_BYTES_MAX) {
+            let mut value = Vec::with_capacity(VALUE_BYTES_MAX.min(HEADER_BYTES + self.left));
+            value.resize(HEADER_BYTES, 0);
+            self.values.push(value);
+        }
+        let value = self.values.last_mut().expect("there is one by now");
+        let count = bytes.len().min(VALUE_BYTES_MAX - value.len());
+        value.extend_from_slice(&bytes[..count]);
+        self.left -= count;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Returns the value that marks the beginning of the tail in sled. It belongs to a group of 0
 /// values. Release 0.1.0 refuses a store with this value, and reports a later version.
 pub(super) fn signpost(number: u64, fingerprint: u32, fill: Fill) -> Vec<u8> {
-    seal(VERSION, fingerprint, number, (0, 0), &codec::encode(&fill))
+    let (version, mut value) = match fill.long_from {
+        None => (LATER, codec::encode_behind(HEADER_BYTES, &(fill.run, fill.count))),
+        Some(from) => (VERSION, codec::encode_behind(HEADER_BYTES, &(fill.run, fill.count, from))),
+    };
+    seal(version, fingerprint, number, (0, 0), &mut value);
+    value
 }
 
 /// Returns the fill that follows this value, if the value is a signpost.
 pub(super) fn fill_of_signpost(value: &[u8], number: u64, fingerprint: u32) -> Option<Fill> {
     // Most values have the oldest version, and need no second check.
-    let value = Some(value).filter(|value| value.first() == Some(&VERSION))?;
+    let version = *value.first().filter(|version| **version >= LATER)?;
     let part = examine(value, number, fingerprint).ok().filter(|part| part.places == 0)?;
-    codec::decode(part.body).ok()
+    if version == LATER {
+        let (run, count) = codec::decode(part.body).ok()?;
+        return Some(Fill { run, count, long_from: None });
+    }
+    let (run, count, from) = codec::decode(part.body).ok()?;
+    (from <= count).then_some(Fill { run, count, long_from: Some(from) })
 }
 
-/// Returns a value with its header.
-fn seal(
-    version: u8,
-    fingerprint: u32,
-    number: u64,
-    (place, places): (u32, u32),
-    body: &[u8],
-) -> Vec<u8> {
-    let mut value = Vec::with_capacity(HEADER_BYTES + body.len());
-    value.push(version);
-    value.extend_from_slice(&[0; 4]);
-    value.extend_from_slice(&fingerprint.to_le_bytes());
-    value.extend_from_slice(&number.to_le_bytes());
-    value.extend_from_slice(&place.to_le_bytes());
-    value.extend_from_slice(&places.to_le_bytes());
-    value.extend_from_slice(body);
+/// Writes the header of a value.
+fn seal(version: u8, fingerprint: u32, number: u64, (place, places): (u32, u32), value: &mut [u8]) {
+    let mut header = &mut value[5..HEADER_BYTES];
+    header.put_u32_le(fingerprint);
+    header.put_u64_le(number);
+    header.put_u32_le(place);
+    header.put_u32_le(places);
     let checksum = checksum(version, &value[5..]);
+    value[0] = version;
     value[1..5].copy_from_slice(&checksum.to_le_bytes());
-    value
 }
 
 /// The checksum of the bytes after it, and of the version byte except in the oldest version.
@@ -220,8 +257,8 @@ mod tests {
         let Command::Request(request) = testing::command(1) else { unreachable!("a request") };
         assert_eq!(version(Command::RequestAfter(vec![ClientId(1)], request)), 3);
         let mut value = lay_out(Before::default(), &big(0), 7, 99).remove(0);
-        value[0] = 4;
-        assert_eq!(examine(&value, 7, 99), Err(Flaw::Version(4)));
+        value[0] = 5;
+        assert_eq!(examine(&value, 7, 99), Err(Flaw::Version(5)));
     }
 
     #[test]

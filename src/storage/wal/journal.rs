@@ -26,7 +26,7 @@ use super::error::Error;
 use super::group;
 use super::log_codec::EncodedCommit;
 use super::sled_log::SEGMENT_BYTES;
-use super::tail::{self, Fill, Preallocation, Tail};
+use super::tail::{self, Fill, Place, Preallocation, Tail};
 
 const LOG_TARGET: &str = "indelible::wal::journal";
 
@@ -56,7 +56,7 @@ pub(super) struct Found<V> {
     device: Box<dyn Device>,
     fingerprint: u32,
     /// The values in the tail.
-    waiting: BTreeMap<u64, Vec<u8>>,
+    waiting: BTreeMap<u64, Place>,
     fills: VecDeque<(u64, Fill)>,
     /// The last fill, and the number of bytes used in its area.
     last: Option<(Fill, usize)>,
@@ -73,8 +73,8 @@ pub(super) struct Journal {
     sled: Checkpointer,
     /// Whether commits bypass the tail.
     commits_to_sled: bool,
-    /// The values in the tail.
-    waiting: BTreeMap<u64, Vec<u8>>,
+    /// The values in the tail that are not trimmed.
+    waiting: BTreeMap<u64, Place>,
     /// The fills in the tail, each with the number of its first value. Without any fill, sled holds
     /// the whole log.
     fills: VecDeque<(u64, Fill)>,
@@ -85,7 +85,7 @@ pub(super) struct Journal {
 }
 
 /// Reads a log: the `values` in sled, and the tail.
-pub(super) fn read<V: AsRef<[u8]> + for<'v> From<&'v [u8]>>(
+pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
     device: Box<dyn Device>,
     values: Vec<(u64, V)>,
     fingerprint: u32,
@@ -107,15 +107,18 @@ pub(super) fn read<V: AsRef<[u8]> + for<'v> From<&'v [u8]>>(
     found.ignored = found.values.drain(at..).skip(1).map(|(number, _)| number).collect();
     found.fills.push_back((first, fill));
     found.last = Some((fill, 0));
+    let mut newest = BTreeMap::new();
     for record in tail::read(found.device.as_ref(), fill)? {
         if found.fills.back().is_none_or(|(_, fill)| *fill != record.fill) {
             found.fills.push_back((record.first, record.fill));
         }
         found.last = Some((record.fill, record.end));
-        found.waiting.extend((record.first..).zip(record.values));
+        newest.extend((record.first..).zip(record.values));
     }
-    let newest = found.waiting.iter().map(|(number, value)| (*number, value.as_slice().into()));
-    found.values.extend(newest);
+    for (number, (place, value)) in newest {
+        found.waiting.insert(number, place);
+        found.values.push((number, value.into()));
+    }
     Ok(found)
 }
 
@@ -128,7 +131,7 @@ impl<V> Found<V> {
         torn: Range<u64>,
         left: Range<u64>,
     ) -> Result<Journal, Error> {
-        let Found { device, fingerprint, waiting, fills, last, ignored, .. } = self;
+        let Found { device, fingerprint, mut waiting, fills, last, ignored, .. } = self;
         let path = device.tail_path();
         if !torn.is_empty() && last.is_some() {
             return Err(Error::damaged(path, "a complete record holds an incomplete commit"));
@@ -146,7 +149,7 @@ impl<V> Found<V> {
             fingerprint,
             sled,
             commits_to_sled: false,
-            waiting,
+            waiting: waiting.split_off(&left.end),
             fills,
             signpost,
             trimmed: left.end..left.end,
@@ -176,13 +179,13 @@ impl Journal {
     /// Sets whether the following commits bypass the tail. Any error is final.
     pub(super) fn commit_to_sled(&mut self, is_on: bool) -> Result<(), Error> {
         self.commits_to_sled = is_on;
-        if is_on { self.leave_tail() } else { Ok(()) }
+        if is_on { self.leave_tail(Vec::new()) } else { Ok(()) }
     }
 
     fn append_to_sled(&mut self, commit: EncodedCommit) -> Result<(), Error> {
         self.trimmed.end = commit.trimmed.end;
         let values = (commit.first..).zip(commit.values.into_iter().map(Some)).collect();
-        let step = Step { values, ..self.next_step(None) };
+        let step = Step { values, ..self.next_step(None, Vec::new())? };
         self.sled.begin(step)?;
         self.sled.wait()
     }
@@ -194,15 +197,19 @@ impl Journal {
             // The signpost must be on disk before the tail holds anything.
             self.sled.wait()?;
         }
-        let mut is_written = self.tail.append(first, &values)?;
-        if !is_written {
+        let mut places = self.tail.append(first, &values)?;
+        if places.is_none() {
             self.turn(first)?;
-            is_written = self.tail.append(first, &values)?;
+            places = self.tail.append(first, &values)?;
         }
-        self.waiting.extend((first..).zip(values));
         self.trimmed.end = trimmed.end;
+        if !trimmed.is_empty() {
+            self.waiting = self.waiting.split_off(&trimmed.end);
+        }
         // A commit that is longer than an area goes directly to sled, with all commits before it.
-        if is_written { Ok(()) } else { self.leave_tail() }
+        let Some(places) = places else { return self.leave_tail((first..).zip(values).collect()) };
+        self.waiting.extend((first..).zip(places));
+        Ok(())
     }
 
     /// Leaves the log as it is, after an error of the store.
@@ -213,7 +220,7 @@ impl Journal {
     /// Whether the disk has room to move all values to sled, which writes each value up to three
     /// times. sled ends the process on a full disk.
     fn has_room(&self) -> bool {
-        let bytes: usize = self.waiting.values().map(Vec::len).sum();
+        let bytes: usize = self.waiting.values().map(Place::len).sum();
         self.device.free_bytes() > (3 * bytes + 2 * SEGMENT_BYTES) as u64
     }
 
@@ -228,38 +235,66 @@ impl Journal {
 
     /// Begins the step that frees the area of the next fill.
     fn free_next_area(&mut self) -> Result<(), Error> {
+        if self.is_ring_too_short() {
+            let from = self.tail.grow();
+            self.fills.iter_mut().for_each(|(_, fill)| fill.long_from = Some(from));
+        }
         let Some((_, newest)) = self.fills.back().copied() else { return Ok(()) };
+        // A restart need not read the fills whose values are all trimmed.
+        while self.fills.get(1).is_some_and(|(next, _)| *next <= self.trimmed.end) {
+            self.fills.pop_front();
+        }
         while self.fills.pop_front_if(|(_, older)| newest.is_followed_into(*older)).is_some() {}
         let preallocation = self.tail.next_preallocation();
-        let step = self.next_step(self.fills.front().copied());
+        let step = self.next_step(self.fills.front().copied(), Vec::new())?;
         self.sled.begin(Step { preallocation, ..step })
     }
 
-    /// Moves all values to sled.
-    fn leave_tail(&mut self) -> Result<(), Error> {
+    /// Whether the next step would move many values, and the ring can grow instead.
+    fn is_ring_too_short(&self) -> bool {
+        let (Some(growth), Some((_, oldest)), Some((end, _)), Some((_, newest))) =
+            (self.tail.growth(), self.fills.front(), self.fills.get(1), self.fills.back())
+        else {
+            return false;
+        };
+        let moved: usize = self.waiting.range(..end).map(|(_, place)| place.len()).sum();
+        newest.is_followed_into(*oldest)
+            && moved > self.device.area_bytes() / 3
+            && self.device.free_bytes() > 4 * growth as u64
+    }
+
+    /// Moves all values to sled, with the `newest` ones, which are not in the tail.
+    fn leave_tail(&mut self, newest: Vec<(u64, Vec<u8>)>) -> Result<(), Error> {
         self.fills.clear();
         self.sled.wait()?;
-        let step = self.next_step(None);
+        let step = self.next_step(None, newest)?;
         self.sled.begin(step)?;
         self.sled.wait()
     }
 
-    /// Returns the step that moves all values before `signpost`.
-    fn next_step(&mut self, signpost: Option<(u64, Fill)>) -> Step {
+    /// Returns the step that moves all values before `signpost`, and the `newest` ones.
+    fn next_step(
+        &mut self,
+        signpost: Option<(u64, Fill)>,
+        newest: Vec<(u64, Vec<u8>)>,
+    ) -> Result<Step, Error> {
         let (first, before) = (self.trimmed.end, mem::replace(&mut self.signpost, signpost));
         let trimmed = self.trimmed.start..before.map_or(first, |(number, _)| number.min(first));
         self.trimmed = first..first;
         let mut values = BTreeMap::new();
         if before != signpost {
             let rest = signpost.map(|(number, _)| self.waiting.split_off(&number));
-            let moved = mem::replace(&mut self.waiting, rest.unwrap_or_default()).into_iter();
+            let moved = mem::replace(&mut self.waiting, rest.unwrap_or_default());
             values.extend(before.map(|(number, _)| (number, None)));
-            values.extend(moved.filter(|it| it.0 >= first).map(|(n, value)| (n, Some(value))));
+            for (number, place) in moved {
+                values.insert(number, Some(self.tail.value(&place)?));
+            }
+            values.extend(newest.into_iter().map(|(number, value)| (number, Some(value))));
             values.extend(signpost.map(|(number, fill)| {
                 (number, Some(group::signpost(number, self.fingerprint, fill)))
             }));
         }
-        Step { values: values.into_iter().rev().collect(), trimmed, preallocation: None }
+        Ok(Step { values: values.into_iter().rev().collect(), trimmed, preallocation: None })
     }
 }
 
@@ -274,7 +309,7 @@ impl Drop for Journal {
                 target: LOG_TARGET,
                 "{path}: the disk is too full for a store that release 0.1.0 can open"
             );
-        } else if let Err(error) = self.leave_tail() {
+        } else if let Err(error) = self.leave_tail(Vec::new()) {
             tracing::warn!(target: LOG_TARGET, "{error}");
         }
     }
@@ -374,7 +409,8 @@ mod tests {
             case.commit(&[500], case.written.len() as u64 - 5);
             let (_folder, path) = case.killed();
             case.journal.fills.pop_front();
-            let step = case.journal.next_step(case.journal.fills.front().copied());
+            let signpost = case.journal.fills.front().copied();
+            let step = case.journal.next_step(signpost, Vec::new()).expect("read");
             case.commit(&[500, 500], 0);
             let tail = case.folder.path().join("store/tail");
             fs::copy(tail, path.join("tail")).expect("copied");
@@ -441,6 +477,36 @@ mod tests {
         }
         let (_folder, path) = case.killed();
         case.check(&path, "the end");
+    }
+
+    /// This test fails if the ring grows for sparse commits or not for long ones, if a fill changes
+    /// its area when it does, or if a lap of the long ring overwrites values before their move.
+    #[test]
+    fn the_ring_grows_for_long_values() {
+        let is_long = |case: &Case| case.journal.fills[0].1.long_from.is_some();
+        let mut case = Case::new();
+        (0..600).for_each(|_| case.commit(&[100], 0));
+        assert!(!is_long(&case));
+        // Each commit fills an area.
+        for round in 0..56 {
+            case.commit(&[60_000; 4], 0);
+            if round < 18 && round % count(4, 1) == 0 || round == 55 {
+                let (_folder, path) = case.killed();
+                case.check(&path, &format!("round {round}"));
+            }
+        }
+        assert!(is_long(&case));
+    }
+
+    /// This test fails if a value that has changed in the tail replaces the tail, as sled's copy.
+    #[test]
+    fn a_changed_tail_is_not_moved() {
+        let mut case = Case::new();
+        case.commit(&[300], 0);
+        let tail = OpenOptions::new().write(true).open(case.folder.path().join("store/tail"));
+        tail.expect("opens").write_all_at(&[0], 100).expect("written");
+        let error = case.journal.leave_tail(Vec::new()).expect_err("damaged");
+        assert!(error.to_string().contains("it has changed since it was written"), "{error}");
     }
 
     /// This test fails if a part of an incomplete record is used, or if such a record hides the

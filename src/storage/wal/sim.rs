@@ -71,7 +71,9 @@ pub(crate) fn run(seed: u64, trace: Option<&mut Vec<String>>) -> Result<Counts, 
     let area_bytes = pick(&mut rng, [1, 2, 3, 4, 4, 8, 8, 24]) * BLOCK_BYTES;
     let machine = Machine::new(rng.fork(), area_bytes, trace.is_some());
     let trims = pick(&mut rng, [0.0, 0.02, 0.2]);
-    let mut world = World { rng, machine, trims, model: Model::default() };
+    // Only long lives go round the long ring of the tail.
+    let commits_max = if seed % 4 == 3 { 320 } else { 80 };
+    let mut world = World { rng, machine, trims, commits_max, model: Model::default() };
     let lives = || (0..=LIVES).try_for_each(|life| world.live(life == LIVES));
     // The journal's warnings about simulated faults are not for the operator.
     let quietly = || tracing::dispatcher::with_default(&tracing::Dispatch::none(), lives);
@@ -93,6 +95,7 @@ struct World {
     machine: Machine,
     /// The probability that a commit trims the log.
     trims: f64,
+    commits_max: usize,
     model: Model,
 }
 
@@ -174,7 +177,7 @@ impl World {
             self.machine.state().note(format_args!("commits to sled from now on"));
             journal.commit_to_sled(true)?;
         }
-        for _ in 0..self.rng.usize(..80) {
+        for _ in 0..self.rng.usize(..self.commits_max) {
             let commit = encoder.write(&self.records());
             let (first, count) = (commit.first, commit.values.len());
             self.model.open = Some((commit.clone(), encoder.mark()));

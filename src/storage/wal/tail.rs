@@ -14,6 +14,10 @@
 //! | 8 | number of the first value |
 //! | .. | the values, each after its length (4 bytes) |
 //!
+//! The areas form a ring of 16 MiB. If most of an area is still untrimmed when its turn comes, the
+//! ring grows to 64 MiB, until the next clean stop. Otherwise sled would write long values several
+//! times, just before they are trimmed. The signpost (`journal`) says which ring is in use.
+//!
 //! Each record begins at a block and is padded with zeros to whole blocks. So no write touches a
 //! block with an acknowledged record. Release 0.2.0 began records at multiples of 8 bytes, and each
 //! release reads both layouts.
@@ -27,14 +31,15 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::device::{AREA_BYTES, BLOCK_BYTES, Device, Folder, TailFile, write_zeros};
 use super::error::Error;
 
 /// The number of areas. Together they hold more than a log with short commands, so most values are
 /// trimmed before they would be moved to sled.
 const AREAS: usize = 8;
+
+/// The number of areas of a long ring, which holds twice as much as a log with long commands.
+const LONG_AREAS: usize = 32;
 
 /// The number of areas in a new file. The others are added when they are needed.
 const FIRST_AREAS: usize = 2;
@@ -45,11 +50,20 @@ const OLD_ALIGNMENT: usize = 8;
 const HEADER_BYTES: usize = 28;
 
 /// The name of one fill of an area.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fill {
     /// A random number for each time that the log leaves the tail empty.
-    run: u64,
-    count: u32,
+    pub(super) run: u64,
+    pub(super) count: u32,
+    /// The count at which the first lap of the long ring began; `None` while the ring is short.
+    pub(super) long_from: Option<u32>,
+}
+
+/// The place of a value in the tail, and the checksum of the value.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    bytes: Range<usize>,
+    checksum: u32,
 }
 
 /// The file, opened for writing.
@@ -84,17 +98,36 @@ pub(super) struct Record {
     /// The end of the record in its area.
     pub(super) end: usize,
     pub(super) first: u64,
-    pub(super) values: Vec<Vec<u8>>,
+    pub(super) values: Vec<(Place, Vec<u8>)>,
+}
+
+impl Place {
+    fn of(value: &[u8], at: usize) -> Place {
+        Place { bytes: at..at + value.len(), checksum: crc32fast::hash(value) }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
 }
 
 impl Fill {
+    /// A new name, before the first fill. The first fill uses the first area.
+    fn before_first(run: u64) -> Fill {
+        Fill { run, count: AREAS as u32 - 1, long_from: None }
+    }
+
+    fn areas(self) -> usize {
+        if self.long_from.is_some() { LONG_AREAS } else { AREAS }
+    }
+
     fn area(self) -> usize {
-        self.count as usize % AREAS
+        (self.count - self.long_from.unwrap_or(0)) as usize % self.areas()
     }
 
     /// Whether the next fill needs the area of `older`.
     pub(super) fn is_followed_into(self, older: Fill) -> bool {
-        (self.count - older.count) as usize + 1 >= AREAS
+        (self.count - older.count) as usize + 1 >= self.areas()
     }
 }
 
@@ -125,6 +158,31 @@ impl Tail {
         self.fill
     }
 
+    /// The number of bytes by which the ring can grow now. That is possible only in its last area,
+    /// because all fills of this lap must keep their areas.
+    pub(super) fn growth(&self) -> Option<usize> {
+        let is_last = self.fill.long_from.is_none() && self.fill.area() == AREAS - 1;
+        is_last.then_some((LONG_AREAS - AREAS) * self.area_bytes)
+    }
+
+    /// Continues in the long ring, and returns its beginning. The signpost must say so before the
+    /// next fill.
+    pub(super) fn grow(&mut self) -> u32 {
+        assert!(self.growth().is_some(), "a ring grows at its end");
+        *self.fill.long_from.insert(self.fill.count + 1 - AREAS as u32)
+    }
+
+    /// Reads a value back. The page cache has it as a rule, so the process keeps no copy.
+    pub(super) fn value(&self, place: &Place) -> Result<Vec<u8>, Error> {
+        let mut value = vec![0; place.len()];
+        let read = self.file.read(&mut value, place.bytes.start);
+        read.map_err(|error| Error::io(&self.path, error))?;
+        if crc32fast::hash(&value) != place.checksum {
+            return Err(Error::damaged(&self.path, "it has changed since it was written"));
+        }
+        Ok(value)
+    }
+
     /// Returns the area of the next fill if it was never used.
     pub(super) fn next_preallocation(&mut self) -> Option<Preallocation> {
         let area = Fill { count: self.fill.count + 1, ..self.fill }.area();
@@ -139,14 +197,20 @@ impl Tail {
         })
     }
 
-    /// Writes a commit and waits until it is on disk. Returns `false` if this fill has no room for
-    /// it.
-    pub(super) fn append(&mut self, first: u64, values: &[Vec<u8>]) -> Result<bool, Error> {
+    /// Writes a commit and waits until it is on disk. Returns the places of its values, or `None`
+    /// if this fill has no room for it.
+    pub(super) fn append(
+        &mut self,
+        first: u64,
+        values: &[Vec<u8>],
+    ) -> Result<Option<Vec<Place>>, Error> {
         let length = values.iter().map(|value| 4 + value.len()).sum::<usize>();
         let bytes = (HEADER_BYTES + length).next_multiple_of(BLOCK_BYTES);
         if self.used + bytes > self.area_bytes {
-            return Ok(false);
+            return Ok(None);
         }
+        let at = self.fill.area() * self.area_bytes + self.used;
+        let mut places = Vec::with_capacity(values.len());
         self.record.clear();
         self.record.extend_from_slice(&[0; 4]);
         self.record.extend_from_slice(&(length as u32).to_le_bytes());
@@ -155,23 +219,17 @@ impl Tail {
         self.record.extend_from_slice(&first.to_le_bytes());
         for value in values {
             self.record.extend_from_slice(&(value.len() as u32).to_le_bytes());
+            places.push(Place::of(value, at + self.record.len()));
             self.record.extend_from_slice(value);
         }
         let checksum = crc32fast::hash(&self.record[4..]);
         self.record[..4].copy_from_slice(&checksum.to_le_bytes());
         // A write of a partial block would make Linux read the block first, unless it is cached.
         self.record.resize(bytes, 0);
-        let written = self.file.write(&self.record, self.fill.area() * self.area_bytes + self.used);
+        let written = self.file.write(&self.record, at);
         written.and_then(|()| self.file.sync()).map_err(|error| Error::io(&self.path, error))?;
         self.used += bytes;
-        Ok(true)
-    }
-}
-
-impl Fill {
-    /// A new name, before the first fill. The first fill uses the first area.
-    fn before_first(run: u64) -> Fill {
-        Fill { run, count: AREAS as u32 - 1 }
+        Ok(Some(places))
     }
 }
 
@@ -200,10 +258,10 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<Record>, Error
         content => content.map_err(|error| Error::io(path, error))?,
     };
     let mut records = Vec::new();
-    for area in content.chunks(device.area_bytes()) {
+    for (index, area) in content.chunks(device.area_bytes()).enumerate().take(from.areas()) {
         let mut at = 0;
         while at < area.len() {
-            let record = parse(&area[at..], from);
+            let record = parse(&area[at..], index * device.area_bytes() + at, from);
             let length = record.as_ref().map_or(1, |record| record.end);
             at = (at + length).next_multiple_of(OLD_ALIGNMENT);
             records.extend(record.map(|record| Record { end: at, ..record }));
@@ -213,8 +271,9 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<Record>, Error
     Ok(records)
 }
 
-/// Returns the record at the beginning of `bytes`, with its length as its end.
-fn parse(bytes: &[u8], from: Fill) -> Option<Record> {
+/// Returns the record at the beginning of `bytes`, with its length as its end. `at` is their
+/// position in the file.
+fn parse(bytes: &[u8], at: usize, from: Fill) -> Option<Record> {
     let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
     let fill = Fill { count: word(&header[16..])?, ..from };
     if header[8..16] != from.run.to_le_bytes() || fill.count < from.count {
@@ -225,10 +284,11 @@ fn parse(bytes: &[u8], from: Fill) -> Option<Record> {
     if word(header)? != crc32fast::hash(&bytes[4..HEADER_BYTES + length]) {
         return None;
     }
-    let mut values = Vec::new();
+    let (mut values, rest_bytes) = (Vec::new(), length);
     while let Some(length) = word(body) {
         let (value, next) = body[4..].split_at_checked(length as usize)?;
-        values.push(value.to_vec());
+        let end = at + HEADER_BYTES + rest_bytes - next.len();
+        values.push((Place::of(value, end - value.len()), value.to_vec()));
         body = next;
     }
     let first = u64::from_le_bytes(header[20..].try_into().ok()?);
@@ -256,16 +316,16 @@ mod tests {
         };
         let mut tail = Tail::open(&device, None).expect("made");
         let first = tail.turn();
-        assert!(tail.append(0, &[vec![1; 1000], vec![2; 100]]).expect("written"));
-        assert!(tail.append(2, &[vec![3; 1000]]).expect("written"));
-        assert!(!tail.append(3, &[vec![0; AREA_BYTES - 2000]]).expect("no room"));
+        assert!(tail.append(0, &[vec![1; 1000], vec![2; 100]]).expect("written").is_some());
+        assert!(tail.append(2, &[vec![3; 1000]]).expect("written").is_some());
+        assert!(tail.append(3, &[vec![0; AREA_BYTES - 2000]]).expect("no room").is_none());
         assert_eq!(numbers(first), [0, 2]);
         let mut last = first;
         for number in 3..3 + AREAS as u64 {
             assert_eq!(last.is_followed_into(first), number == 2 + AREAS as u64);
             tail.next_preallocation().map_or(Ok(()), |it| it.run()).expect("written");
             last = tail.turn();
-            assert!(tail.append(number, &[vec![4; 10]]).expect("written"));
+            assert!(tail.append(number, &[vec![4; 10]]).expect("written").is_some());
         }
         let expected: Vec<u64> = (2..3 + AREAS as u64).collect();
         assert_eq!(numbers(first), expected, "the beginning is overwritten");
@@ -290,7 +350,9 @@ mod tests {
         let (path, device) = (folder.path().join("tail"), Folder::new(folder.path()));
         let mut tail = Tail::open(&device, None).expect("made");
         let fill = tail.turn();
-        (0..3).for_each(|first| assert!(tail.append(first, &[vec![1; 99]]).expect("written")));
+        (0..3).for_each(|first| {
+            assert!(tail.append(first, &[vec![1; 99]]).expect("written").is_some())
+        });
         let aligned = fs::read(&path).expect("read");
         let length = (HEADER_BYTES + 4 + 99).next_multiple_of(OLD_ALIGNMENT);
         let records = aligned.chunks(BLOCK_BYTES).take(3).flat_map(|block| &block[..length]);
@@ -300,7 +362,7 @@ mod tests {
 
         let last = read(&device, fill).expect("read").pop().expect("a record");
         let mut tail = Tail::open(&device, Some((last.fill, last.end))).expect("opens");
-        assert!(tail.append(3, &[vec![2; 99]]).expect("written"));
+        assert!(tail.append(3, &[vec![2; 99]]).expect("written").is_some());
         assert!(fs::read(&path).expect("read")[..BLOCK_BYTES] == packed[..BLOCK_BYTES]);
         let found = read(&device, fill).expect("read");
         assert_eq!(found.iter().map(|record| record.first).collect::<Vec<_>>(), [0, 1, 2, 3]);

@@ -281,7 +281,7 @@ fn a_newer_format_is_refused_by_number() {
     value[0] = 7;
     log.append(1, &[value]).expect("written");
     drop(log);
-    assert_eq!(newer(&case), (7, 3), "of a value");
+    assert_eq!(newer(&case), (7, 4), "of a value");
     let mut content = fs::read(case.file("identity")).expect("read");
     content[8] = 9;
     fs::write(case.file("identity"), content).expect("written");

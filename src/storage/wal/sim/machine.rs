@@ -348,6 +348,14 @@ impl TailFile for OpenFile {
         })
     }
 
+    fn read(&self, bytes: &mut [u8], at: usize) -> io::Result<()> {
+        // The page cache may have dropped a clean block.
+        let state = &mut *self.machine.state();
+        let source = if state.rng.bool() { &state.cache } else { &state.disk };
+        bytes.copy_from_slice(&source[at..at + bytes.len()]);
+        Ok(())
+    }
+
     fn sync(&self) -> io::Result<()> {
         let error = {
             let state = self.machine.state();
