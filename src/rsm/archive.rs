@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::archive_store::{ArchiveError, ArchiveStore, Extent, MemoryArchive};
+use super::hash::Rolling;
 use crate::paxos::Slot;
 
 /// An append-only list of entries in ascending order, at most one per slot.
@@ -24,6 +25,8 @@ pub struct Archive {
     /// Whether the store may hold entries from before a restart that can be taken back.
     regains: bool,
     fault: RefCell<Option<Arc<ArchiveError>>>,
+    /// The executor's hash, and the bytes that it gets while the next entry is hashed.
+    beside: (Rolling, Bytes),
 }
 
 /// The number of bytes that an entry needs in a message in addition to its body.
@@ -66,7 +69,8 @@ impl Archive {
     #[must_use]
     pub fn on(store: Box<dyn ArchiveStore>) -> Archive {
         let extent = store.extent();
-        Archive { store, tail: Vec::new(), extent, regains: true, fault: RefCell::new(None) }
+        let (fault, beside) = Default::default();
+        Archive { store, tail: Vec::new(), extent, regains: true, fault, beside }
     }
 
     /// Adds the entry of a slot. Adding the last entry again changes nothing.
@@ -79,8 +83,31 @@ impl Archive {
             return;
         }
         assert!(slot >= self.extent.end, "the archive grows in slot order");
-        self.extent = self.extent.then(slot, &body);
+        let (other, others) = (&mut self.beside.0, std::mem::take(&mut self.beside.1));
+        self.extent = self.extent.then_beside(slot, &body, other, &others);
         self.tail.push((slot, body));
+    }
+
+    /// Like [`append`](Archive::append), without a copy if `body` is the command being applied.
+    pub(crate) fn append_command(&mut self, slot: Slot, body: &[u8]) {
+        let command = Some(&self.beside.1).filter(|command| std::ptr::eq(&command[..], body));
+        self.append(slot, command.cloned().unwrap_or_else(|| Bytes::copy_from_slice(body)));
+    }
+
+    /// Adds `bytes` to `hash` during `act`: in one loop with the first entry that it appends, or
+    /// afterwards if there is none.
+    pub(super) fn hashing<T>(
+        &mut self,
+        hash: &mut Rolling,
+        bytes: Bytes,
+        act: impl FnOnce(&mut Archive) -> T,
+    ) -> T {
+        self.beside = (*hash, bytes);
+        let result = act(self);
+        let (mixed, rest) = std::mem::take(&mut self.beside);
+        *hash = mixed;
+        hash.mix(&rest);
+        result
     }
 
     /// The entries from a slot on, in order: at most `bytes_max` bytes, but at least one entry.

@@ -236,12 +236,23 @@ impl Extent {
     /// If `slot` is not above the slots of all earlier entries.
     #[must_use]
     pub fn then(self, slot: Slot, body: &[u8]) -> Extent {
+        self.then_beside(slot, body, &mut Rolling::default(), &[])
+    }
+
+    /// Like [`then`](Extent::then), and adds `others` to another hash at no extra cost.
+    pub(super) fn then_beside(
+        self,
+        slot: Slot,
+        body: &[u8],
+        other: &mut Rolling,
+        others: &[u8],
+    ) -> Extent {
         assert!(self.end <= slot, "the archive grows in slot order");
         let length = body.len() as u64;
         let mut hash = Rolling::from_value(self.hash);
         hash.mix(&slot.0.to_le_bytes());
         hash.mix(&length.to_le_bytes());
-        hash.mix(body);
+        hash.mix_beside(body, other, others);
         Extent {
             end: slot.next(),
             entries: self.entries + 1,

@@ -122,11 +122,28 @@ impl<M: StateMachine> Executor<M> {
     /// machine panics. The executor must not be used afterwards.
     pub fn apply(&mut self, slot: Slot, command: &Command) -> Applied {
         assert_eq!(slot, self.applied, "R2: commands are applied in slot order, without a gap");
-        let Executor { machine, archive, sessions, time_ms, .. } = self;
+        let Executor { machine, archive, sessions, time_ms, hash, .. } = self;
+        hash_head(hash, slot, command);
+        let body = command.request().map(|request| request.body.clone()).unwrap_or_default();
+        let applied = archive.hashing(hash, body, |archive| {
+            Self::execute(machine, sessions, time_ms, Context::new(slot, archive), command)
+        });
+        self.applied = slot.next();
+        self.hash_result(&applied);
+        applied
+    }
+
+    fn execute(
+        machine: &mut M,
+        sessions: &mut Sessions,
+        time_ms: &mut u64,
+        mut context: Context<'_>,
+        command: &Command,
+    ) -> Applied {
+        let slot = context.at;
         if let Command::RequestAfter(left, _) = command {
             sessions.forget(slot, left);
         }
-        let mut context = Context::new(slot, archive);
         let fate = match command {
             Command::Noop | Command::Members(_) => SlotEffect::Nothing,
             Command::Request(request) | Command::RequestAfter(_, request) => {
@@ -155,10 +172,7 @@ impl<M: StateMachine> Executor<M> {
                 SlotEffect::Nothing
             }
         };
-        let applied = Applied { fate, notices: context.into_notices() };
-        self.applied = slot.next();
-        self.hash_slot(slot, command, &applied);
-        applied
+        Applied { fate, notices: context.into_notices() }
     }
 
     /// A snapshot of everything applied.
@@ -290,26 +304,8 @@ impl<M: StateMachine> Executor<M> {
         result
     }
 
-    fn hash_slot(&mut self, slot: Slot, command: &Command, applied: &Applied) {
+    fn hash_result(&mut self, applied: &Applied) {
         let hash = &mut self.hash;
-        hash.mix(&slot.0.to_le_bytes());
-        match command {
-            Command::Noop => (),
-            Command::Request(request) => {
-                hash.mix(&request.client.0.to_le_bytes());
-                hash.mix(&request.number.0.to_le_bytes());
-                hash.mix(&request.body);
-            }
-            Command::End(client) => hash.mix(&client.0.to_le_bytes()),
-            Command::Wake(at_ms) => hash.mix(&at_ms.to_le_bytes()),
-            Command::Members(members) => hash.mix(&members.number.to_le_bytes()),
-            Command::RequestAfter(left, request) => {
-                left.iter().for_each(|client| hash.mix(&client.0.to_le_bytes()));
-                hash.mix(&request.client.0.to_le_bytes());
-                hash.mix(&request.number.0.to_le_bytes());
-                hash.mix(&request.body);
-            }
-        }
         if let SlotEffect::Request { outcome: Outcome::Applied(_, reply), .. } = &applied.fate {
             hash.mix(reply);
         }
@@ -342,6 +338,24 @@ impl<M: StateMachine> Executor<M> {
             hash.mix(&part.to_le_bytes());
         }
         Digest { slot: self.applied, hash: hash.value() }
+    }
+}
+
+/// Hashes a slot and its command, up to the body of a request.
+fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
+    hash.mix(&slot.0.to_le_bytes());
+    match command {
+        Command::Noop | Command::Request(_) => (),
+        Command::End(client) => hash.mix(&client.0.to_le_bytes()),
+        Command::Wake(at_ms) => hash.mix(&at_ms.to_le_bytes()),
+        Command::Members(members) => hash.mix(&members.number.to_le_bytes()),
+        Command::RequestAfter(left, _) => {
+            left.iter().for_each(|client| hash.mix(&client.0.to_le_bytes()));
+        }
+    }
+    if let Some(request) = command.request() {
+        hash.mix(&request.client.0.to_le_bytes());
+        hash.mix(&request.number.0.to_le_bytes());
     }
 }
 

@@ -31,6 +31,20 @@ impl Rolling {
         }
     }
 
+    /// Adds bytes to this hash and others to another one, in the time of one: each step of a hash
+    /// waits for the step before, so the processor has room for a second chain.
+    pub(crate) fn mix_beside(&mut self, bytes: &[u8], other: &mut Rolling, others: &[u8]) {
+        let (mut one, mut two) = (self.0, other.0);
+        for (first, second) in bytes.iter().zip(others) {
+            one = (one ^ u64::from(*first)).wrapping_mul(PRIME);
+            two = (two ^ u64::from(*second)).wrapping_mul(PRIME);
+        }
+        (self.0, other.0) = (one, two);
+        let both = bytes.len().min(others.len());
+        self.mix(&bytes[both..]);
+        other.mix(&others[both..]);
+    }
+
     /// The hash as a number.
     #[must_use]
     pub fn value(self) -> u64 {
@@ -56,5 +70,17 @@ mod tests {
         let mut rest = Rolling::from_value(hash(b"foo"));
         rest.mix(b"bar");
         assert_eq!(rest.value(), hash(b"foobar"));
+    }
+
+    /// Fails if the rest of the longer input is left out.
+    #[test]
+    fn two_chains_in_one_loop_keep_their_values() {
+        for inputs in [[&b"foobar"[..], b"a"], [b"a", b"foobar"], [b"", b"a"], [b"ab", b"cd"]] {
+            let mut apart = [Rolling::from_value(1), Rolling::from_value(2)];
+            let [mut one, mut two] = apart;
+            one.mix_beside(inputs[0], &mut two, inputs[1]);
+            apart.iter_mut().zip(inputs).for_each(|(hash, bytes)| hash.mix(bytes));
+            assert_eq!([one, two], apart);
+        }
     }
 }

@@ -123,8 +123,10 @@ impl Sessions {
                 session.ttl_ms = request.ttl_ms;
             }
             session.last = request.number.0;
-            session.replies = session.replies.split_off(&request.low_water.0);
-            while session.replies.len() >= REPLIES_MAX {
+            let is_seen = |number: &u64| *number < request.low_water.0;
+            while session.replies.len() >= REPLIES_MAX
+                || session.replies.keys().next().is_some_and(is_seen)
+            {
                 session.replies.pop_first();
             }
             session.replies.insert(request.number.0, (slot, apply(session.ttl_ms)));

@@ -67,6 +67,11 @@ impl Message {
         codec::decode(bytes).ok()
     }
 
+    /// Whether [`decode`](Message::decode) would succeed. Copies nothing.
+    fn is_encoded(bytes: &[u8]) -> bool {
+        codec::decode_borrowed::<(&[u8], &[u8])>(bytes).is_ok()
+    }
+
     /// The line `SLOT SENDER: text` with all bytes unescaped and no line end. Line breaks within
     /// the message split it into several lines: see [`printed`](Message::printed).
     #[must_use]
@@ -166,8 +171,8 @@ impl StateMachine for Chat {
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
-        if Message::decode(command).is_some() {
-            context.archive.append(context.at, Bytes::copy_from_slice(command));
+        if Message::is_encoded(command) {
+            context.archive.append_command(context.at, command);
         }
         Vec::new()
     }
