@@ -51,6 +51,11 @@ impl Feed {
         self.cursor
     }
 
+    /// Whether the feed expects no page soon, and so needs no short timer.
+    pub(super) fn is_steady(&self) -> bool {
+        !self.is_paused && self.hurry.is_none()
+    }
+
     /// Returns the message that starts the stream on a new connection.
     pub(super) fn begin(&mut self, now: Instant) -> ToNode {
         self.hurry = Some(0);

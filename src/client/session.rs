@@ -195,11 +195,13 @@ impl Session {
         feed.into_iter().chain(alive).chain(late).collect()
     }
 
-    /// Whether only requests can become overdue. Questions, subscriptions and leases have timers of
-    /// their own.
+    /// Whether only requests can become overdue soon. Questions, leases and a subscription that
+    /// misses a page have short timers of their own.
     pub(super) fn has_only_requests(&self) -> bool {
         let has_questions = self.questions.are_open() || !self.on_ended.is_empty();
-        self.feed.is_none() && !has_questions && self.keeper.ttl().is_zero()
+        self.feed.as_ref().is_none_or(Feed::is_steady)
+            && !has_questions
+            && self.keeper.ttl().is_zero()
     }
 
     /// The time at which the first of the requests sent until now becomes overdue.

@@ -4,11 +4,12 @@
 //! that claim nothing about the disk, make **one** commit, then send the other messages and apply
 //! decided commands. The server or the simulator waits for events; [`Node::handle`] does the rest
 //! and waits only for the disk. This loop batches by design: everything that arrives during one
-//! commit goes into the next.
+//! commit goes into the next. The server does not wait for a slow commit (`commits`).
 //!
 //! | files | subject |
 //! |---|---|
 //! | `event`, `node_message`, `status`, [`trace`] | inputs and outputs of a node |
+//! | `commits`, `disk_watch` | work during a commit; a disk that is slow or hangs |
 //! | `storage`, `recovery` | the start from a store |
 //! | `snapshots`, `log_limit`, `transfer` | log compaction and snapshot transfer |
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
@@ -19,7 +20,9 @@
 //! **Architecture invariant:** synchronous, without clocks or sockets. The simulator runs this
 //! code.
 
+mod commits;
 mod deadlines;
+mod disk_watch;
 mod event;
 mod handover;
 mod last_contact;
@@ -38,18 +41,19 @@ pub mod trace;
 mod transfer;
 mod witness;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::paxos::{
-    ClientId, Command, Config, Effects, Input, Listener, Network, Notice, Observed, Observer,
-    Persister, ReadId, Rejection, Released, Replica, Request, RequestNumber, Slot, Wal,
+    ClientId, Command, Config, Input, Listener, Notice, Observed, Observer, Persister, ReadId,
+    Rejection, Replica, Request, RequestNumber, Slot, Wal,
 };
 use crate::rsm::{ArchiveError, Executor, Outcome, SlotEffect, StateMachine};
 use crate::wire::client::{self, Refusal};
 use deadlines::Deadlines;
+use disk_watch::DiskWatch;
 use last_contact::LastContact;
 use leasing::Leasing;
 use node_message::NodeMessage;
@@ -83,6 +87,9 @@ pub use crate::compat::node::*;
 pub struct Node<W, M> {
     replica: Replica,
     persister: Persister<W>,
+    disk_watch: DiskWatch,
+    /// The snapshots that wait for the log, each with the number of commits that it needs.
+    held_drafts: Vec<(u64, Output)>,
     executor: Executor<M>,
     pending_reads: BTreeMap<ReadId, PendingRead>,
     reads: u64,
@@ -148,8 +155,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         replica.note_applied(executor.applied(), executor.take_checkpoints());
         let schedule = SnapshotSchedule::new(pace, newest);
         let mut node = Node {
+            disk_watch: DiskWatch::new(replica.config().timing.election_ticks),
             replica,
             persister: Persister::new(wal),
+            held_drafts: Vec::new(),
             executor,
             pending_reads: BTreeMap::new(),
             reads: 0,
@@ -173,90 +182,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.observer.add(observer);
     }
 
-    /// Processes these events with one commit. Messages to the node itself may need another commit.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log or the archive fails, or if this node's state differs from that of a
-    /// majority. Any error is final: the node must stop and send nothing more.
-    pub fn handle(
-        &mut self,
-        events: impl IntoIterator<Item = Event>,
-        network: &mut impl Network,
-    ) -> Result<Vec<Output>, Error<W::Error>> {
-        let mut outputs = Vec::new();
-        let mut inputs = Vec::new();
-        for event in events {
-            self.admit(event, &mut inputs, &mut outputs)?;
-        }
-        inputs.splice(0..0, self.first.drain(..));
-        loop {
-            let effects = self.step_all(inputs);
-            let mut released = self.commit(effects, network).map_err(Error::Log)?;
-            let own = released.take_loopback(self.replica.config().node);
-            let notices = released.take_notices();
-            network.send(released);
-            if self.replica.awaited_founders().is_some_and(BTreeSet::is_empty) {
-                self.persister.end_founding().map_err(Error::Log)?;
-                self.replica.end_founding();
-            }
-            inputs = self.apply(notices, &mut outputs)?;
-            inputs.extend(own.into_iter().map(Input::Message));
-            if inputs.is_empty() {
-                self.flush_archive()?;
-                return Ok(outputs);
-            }
-        }
-    }
-
     /// Whether every member supports at least this protocol version, as far as this node knows. A
     /// command that a version introduced may be proposed only while this is true. A member counts
     /// only if it has connected since this node started.
     #[must_use]
     pub fn all_speak(&self, protocol: u16) -> bool {
         self.peer_versions.all(self.replica.config(), protocol)
-    }
-
-    /// Writes the records that make a later loss detectable. Called in idle moments and at a clean
-    /// stop.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error of the log, which is final.
-    pub fn settle(&mut self) -> Result<(), W::Error> {
-        self.persister.settle()
-    }
-
-    fn step_all(&mut self, inputs: Vec<Input>) -> Effects {
-        let mut joined: Option<Effects> = None;
-        for input in inputs.into_iter().chain([Input::Flush]) {
-            let effects = self.replica.step(input);
-            joined = Some(match joined {
-                Some(earlier) => earlier.then(effects),
-                None => effects,
-            });
-        }
-        joined.expect("a flush at least")
-    }
-
-    fn commit(
-        &mut self,
-        mut effects: Effects,
-        network: &mut impl Network,
-    ) -> Result<Released, W::Error> {
-        let mut early = self.persister.release_early(&mut effects);
-        self.report(&mut early, network);
-        network.send(early);
-        let mut released = self.persister.persist_heard(effects, &mut self.observer)?;
-        self.report(&mut released, network);
-        Ok(released)
-    }
-
-    /// Reports the messages that leave, and drops those that the network loses on purpose.
-    fn report(&mut self, released: &mut Released, network: &mut impl Network) {
-        let lost = released.take_lost(network);
-        lost.iter().for_each(|envelope| self.observer.lose(envelope));
-        self.observer.sent(released.messages());
     }
 
     /// Converts an event into inputs for the core, or answers it at once.
@@ -291,6 +222,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.last_contact.pass(elapsed);
                 self.last_contact.note_leader(self.replica.leader());
                 inputs.extend(self.tick_snapshots(elapsed)?);
+                inputs.extend(self.tick_disk(elapsed));
             }
             Event::Clock(time_ms) => self.deadlines.note_clock(time_ms),
             Event::Skip(count) => inputs.push(Input::Skip(count)),

@@ -8,8 +8,9 @@
 //! - [`Effects`] has no accessor. The messages of a step can only go to a [`Persister`].
 //! - [`Effects::send`], the default, holds a message back until the step's records are durable.
 //!   [`Effects::send_early`] takes only messages that claim nothing about this node's disk.
-//! - [`Persister::persist`] commits first and then makes a [`Released`], the only type that a
-//!   [`Network`] takes. Each step must be persisted once and in order.
+//! - Only the [`Persister`] makes a [`Released`], the only type that a [`Network`] takes. It does
+//!   so after the commit, which may run on another thread (`persister`). Each step must be
+//!   persisted once and in order.
 //!
 //! A promise cannot be sent before the commit:
 //!
@@ -35,7 +36,7 @@
 //! # drop(fx);
 //! ```
 //!
-//! Only this file can make a `Released`, so no message overtakes its records:
+//! Only this module can make a `Released`, so no message overtakes its records:
 //!
 //! ```compile_fail
 //! # use indelible::paxos::*;
@@ -99,11 +100,14 @@ use super::message::{
     Handover, Heartbeat, Message, Recall, Recollection, Rejoin, Removed, Resend,
 };
 use super::notice::Notice;
-use super::observer::{Observed, Observer};
 
+mod persister;
 mod record;
 mod state;
 
+pub(crate) use persister::{Commit, Committed};
+
+pub use persister::Persister;
 pub use record::{Chain, Record};
 pub use state::{AcceptorState, Vote};
 mod sealed {
@@ -207,7 +211,7 @@ impl Effects {
     }
 }
 
-/// Messages and notices whose records are on disk. Only this file can make this type.
+/// Messages and notices whose records are on disk. Only this module can make this type.
 #[must_use = "released messages are meant to leave"]
 #[derive(Debug, Default)]
 pub struct Released {
@@ -350,89 +354,5 @@ pub trait Wal {
     /// If the write fails, as for [`commit`](Wal::commit).
     fn settle(&mut self) -> Result<(), Self::Error> {
         Ok(())
-    }
-}
-
-/// The gate between a node and the network: releases messages once their records are on disk.
-#[derive(Clone, Debug)]
-pub struct Persister<W> {
-    wal: W,
-    next_step: u64,
-    failed: bool,
-}
-
-impl<W: Wal> Persister<W> {
-    /// A gate in front of this log.
-    #[must_use]
-    pub fn new(wal: W) -> Persister<W> {
-        Persister { wal, next_step: 0, failed: false }
-    }
-
-    /// Releases, before the commit, the messages that claim nothing about the disk.
-    pub fn release_early(&self, effects: &mut Effects) -> Released {
-        Released { messages: std::mem::take(&mut effects.early), notices: Vec::new() }
-    }
-
-    /// Commits the records of the steps, then releases their messages and notices.
-    ///
-    /// # Errors
-    ///
-    /// If the log fails. After an error, nothing is released any more.
-    ///
-    /// # Panics
-    ///
-    /// If a step was dropped, repeated or reordered, or if an earlier commit failed.
-    pub fn persist(&mut self, effects: Effects) -> Result<Released, W::Error> {
-        self.persist_heard(effects, &mut ())
-    }
-
-    /// Like [`persist`](Persister::persist), and reports the records and their sync to an observer.
-    ///
-    /// # Errors
-    ///
-    /// If the log fails. After an error, nothing is released any more.
-    ///
-    /// # Panics
-    ///
-    /// In the same cases as [`persist`](Persister::persist).
-    pub fn persist_heard(
-        &mut self,
-        effects: Effects,
-        observer: &mut impl Observer,
-    ) -> Result<Released, W::Error> {
-        assert!(!self.failed, "a failed commit is final: nothing may be said after it");
-        assert_eq!(self.next_step, effects.steps.start, "each step is persisted once, in order");
-        self.next_step = effects.steps.end;
-        self.wal.check().inspect_err(|_| self.failed = true)?;
-        if !effects.records.is_empty() {
-            effects.records.iter().for_each(|record| observer.hear(Observed::Recorded(record)));
-            self.failed = true;
-            self.wal.commit(&effects.records)?;
-            self.failed = false;
-            observer.hear(Observed::Synced);
-        }
-        let mut messages = effects.early;
-        messages.extend(effects.sealed);
-        Ok(Released { messages, notices: effects.notices })
-    }
-
-    /// Calls [`Wal::settle`].
-    ///
-    /// # Errors
-    ///
-    /// If the log fails.
-    pub fn settle(&mut self) -> Result<(), W::Error> {
-        self.wal.settle()
-    }
-
-    /// Calls [`Wal::end_founding`].
-    pub(crate) fn end_founding(&mut self) -> Result<(), W::Error> {
-        self.wal.end_founding().inspect_err(|_| self.failed = true)
-    }
-
-    /// The log, for inspection.
-    #[must_use]
-    pub fn wal(&self) -> &W {
-        &self.wal
     }
 }

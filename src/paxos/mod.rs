@@ -201,6 +201,7 @@ pub use claims::{Claim, Ground};
 pub use command::{ClientId, Command, Request, RequestNumber};
 pub use config::{Config, Limits, Timing};
 pub use durable::{AcceptorState, Chain, Effects, Network, Persister, Record, Released, Wal};
+pub(crate) use durable::{Commit, Committed};
 pub(crate) use election::scout::Scout;
 pub use members::{Change, Members, Seat};
 pub use message::Message;

@@ -1,12 +1,13 @@
 //! A node as a process: sockets, threads and the real clock around [`Node`].
 //!
-//! There are four threads. The main thread reads all sockets and does all the waiting. The thread
-//! `node` owns the node and its log, and writes to the sockets. Only this thread reads the clock
-//! for the node. The bulk sender sends the answers to many clients at a time. The snapshot writer
-//! makes snapshots durable. The threads share one bounded queue of jobs, a queue to each peer and
-//! to each client, and the node's progress: the applied slot, the leader, and a beat that proves
-//! the `node` thread alive. Clients must leave a node whose disk has stalled. If a log file or a
-//! trace is configured, one more thread writes it (`output`).
+//! The main thread reads all sockets and does all the waiting. *The node's thread* owns the node,
+//! reads the clock for it, and writes to the sockets. Two threads named `node` take turns in that
+//! role, so that one goes on while the other waits for a slow commit. The bulk sender sends the
+//! answers to many clients at a time. The snapshot writer makes snapshots durable. The threads
+//! share one bounded queue of jobs, a queue to each peer and to each client, and the node's
+//! progress: the applied slot, the leader, and a beat that proves the node's thread alive. Clients
+//! must leave a node whose disk hangs. If a log file or a trace is configured, one more thread
+//! writes it (`output`).
 //!
 //! | folder | subject |
 //! |---|---|
@@ -21,7 +22,8 @@
 //! This file starts and connects the parts. `options` has the settings, and [`Server`].
 //!
 //! **Architecture invariant:** waiting and changing are separate. `select` waits and changes
-//! nothing; the node's thread changes state and waits for nothing but the disk.
+//! nothing; the node's thread changes state and waits for nothing but the disk, and for that only
+//! briefly.
 
 mod connection;
 mod event_loop;
@@ -61,6 +63,7 @@ use connection::bulk_sender::BulkSender;
 use connection::limits::ConnectionLimits;
 use connection::refusals::Refusals;
 use connection::registry::Connections;
+use connection::shared_pages::SharedPages;
 use event_loop::EventLoop;
 use event_loop::jobs::{Job, JobQueue};
 use event_loop::peers::Peers;
@@ -129,6 +132,7 @@ struct Shared {
     /// The queue for messages of peers.
     peer_jobs: JobQueue,
     progress: Progress,
+    pages: Arc<SharedPages>,
     peers: Arc<Peers>,
     limits: Arc<ConnectionLimits>,
     refusals: Arc<Refusals>,
@@ -262,11 +266,14 @@ where
     let (ended, end) = oneshot::channel();
     let (election, pages, network) = (cluster.election, Arc::clone(&book), Arc::clone(&peers));
     let answers = BulkSender::start()?;
+    let own_jobs = jobs.clone();
     let thread = std::thread::Builder::new().name("node".to_owned()).spawn(move || {
-        // An error means that nobody waits for the end any more: the process is ending.
         let node = (node, snapshot_writer);
-        let event_loop = EventLoop::new(node, network, publisher, pages, election, answers);
-        let _ = ended.send(event_loop.with_recorder(recorder).run(inbox));
+        let event_loop = EventLoop::new(node, inbox, network, publisher, pages, election, answers);
+        let outcome = event_loop::threads::run(event_loop.with_recorder(recorder), own_jobs)?;
+        // An error means that nobody waits for the end any more: the process is ending.
+        let _ = ended.send(outcome);
+        std::io::Result::Ok(())
     })?;
     let log_writer =
         LogWriter::start(log_file, jobs.clone(), progress.applied.clone(), reopen_log_file)?;
@@ -274,6 +281,7 @@ where
     let (allow_faults, loss, greeted) = (options.allow_faults, options.loss, Arc::default());
     let is_witness = config.is_witness();
     let shared = Shared {
+        pages: Arc::new(SharedPages::new(jobs.clone(), progress.applied.clone())),
         identity,
         book,
         allow_faults,
@@ -300,7 +308,7 @@ where
         meter.watch_callers(&shared.limits, &shared.refusals);
     }
     let outcome = accept_until_end(listener, &shared, log_writer, end, stop).await;
-    thread.join().map_err(|payload| panicked("the node's thread", &*payload))?;
+    thread.join().map_err(|payload| panicked("the node's thread", &*payload))??;
     outcome
 }
 

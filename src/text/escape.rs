@@ -41,6 +41,14 @@ pub fn is_harmful(char: char) -> bool {
 /// characters except tabs, and any byte that would look like the start of an escape. Also escapes
 /// each byte for which `is_ambiguous` holds; the function gets that byte and all bytes after it.
 pub fn print_plainly(text: &mut String, bytes: &[u8], is_ambiguous: impl Fn(&[u8]) -> bool) {
+    // Most text is plain ASCII. Without an early exit, the compiler checks many bytes at once.
+    let is_plain = |byte: &u8| (b' '..=b'~').contains(byte) & (*byte != b'\\');
+    if bytes.iter().fold(true, |all, byte| all & is_plain(byte))
+        && !(0..bytes.len()).any(|at| is_ambiguous(&bytes[at..]))
+        && let Ok(plain) = std::str::from_utf8(bytes)
+    {
+        return text.push_str(plain);
+    }
     let is_harmful = |char| is_harmful(char) && char != '\t';
     let mut plain = 0;
     for (at, byte) in bytes.iter().enumerate() {

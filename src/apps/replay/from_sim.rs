@@ -106,7 +106,7 @@ impl SimRecorder {
                     turn.effects.extend(effect(turn.node, *observed));
                 }
             }
-            Shot::Done(_, replica, disk) => self.play(*replica, disk),
+            Shot::Done(_, replica, _) => self.play(*replica),
             Shot::Lost(envelope) => {
                 if let Some(packet) = self.take(envelope) {
                     self.timeline.stay();
@@ -131,7 +131,7 @@ impl SimRecorder {
     /// Ends the recording, perhaps in the middle of a turn, and returns its moments.
     pub fn finish(&mut self) -> Vec<Moment> {
         if let Some(node) = self.turn.as_ref().map(|turn| turn.node) {
-            self.play(None, &AcceptorState::default());
+            self.play(None);
             self.timeline.write(node);
         }
         let end = self.end.unwrap_or(u64::MAX);
@@ -178,7 +178,7 @@ impl SimRecorder {
     }
 
     /// Replays a turn on the timeline, unless it is routine.
-    fn play(&mut self, replica: Option<&Replica>, disk: &AcceptorState) {
+    fn play(&mut self, replica: Option<&Replica>) {
         let Some(Turn { at_ms, node, mut inputs, effects }) = self.turn.take() else { return };
         let (role, decided) = self.timeline.known(node);
         let leads = replica.is_some_and(Replica::is_leading);
@@ -222,7 +222,8 @@ impl SimRecorder {
         }
         self.replay(node, effects);
         if let Some(replica) = replica {
-            let votes = disk.votes(decided).take_while(|(slot, _)| *slot < replica.decided());
+            let votes =
+                replica.state().votes(decided).take_while(|(slot, _)| *slot < replica.decided());
             let notices = votes.map(|(slot, vote)| Notice::Decided(slot, vote.command.clone()));
             let notices: Vec<Notice> = notices.collect();
             self.timeline.notices(node, replica, &notices, narration::has_vote(&inputs));

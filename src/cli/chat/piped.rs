@@ -25,8 +25,8 @@ use crate::cluster::Cluster;
 use crate::text::{ReadError, Reader};
 use crate::wire::frame::BODY_BYTES_MAX;
 
-/// Number of lines to read ahead.
-const LINES_MAX: usize = 1;
+/// Number of lines to read ahead, so that the threads need not wake each other for each line.
+const LINES_MAX: usize = 32;
 
 /// Number of pages that may wait to be printed.
 const PAGES_MAX: usize = 1;

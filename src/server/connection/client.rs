@@ -5,6 +5,7 @@
 //! stalled, as the other members do.
 
 use std::io::Cursor;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -61,7 +62,7 @@ pub(crate) async fn serve(
         shared: shared.clone(),
         replies: replies.clone(),
         subscribed,
-        subscription: Subscription::new(jobs.clone(), replies.clone()),
+        subscription: Subscription::new(jobs.clone(), Arc::clone(&shared.pages), replies.clone()),
         leader,
         configuration: 0,
         beats: 0,

@@ -13,4 +13,5 @@ pub(super) mod limits;
 pub(super) mod refusals;
 pub(super) mod registry;
 pub(super) mod reply_queue;
+pub(super) mod shared_pages;
 pub(super) mod subscription;

@@ -67,6 +67,10 @@ impl ReplyQueue {
         ReplyQueue(Arc::new(Shared { protocol, socket, outbox, left, drained }))
     }
 
+    pub(crate) fn is_same(&self, other: &ReplyQueue) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     pub(crate) fn protocol(&self) -> u16 {
         self.0.protocol
     }
@@ -79,13 +83,17 @@ impl ReplyQueue {
 
     /// Adds an answer, which `flush` writes later. Returns false like `tell`.
     pub(crate) fn add(&self, message: &FromNode) -> bool {
+        self.add_framed(message, frame::framed(message))
+    }
+
+    /// Like [`add`](ReplyQueue::add), for a message that is encoded already.
+    pub(crate) fn add_framed(&self, message: &FromNode, framed: Bytes) -> bool {
         let mut open = self.outbox();
         let Some(outbox) = open.as_mut() else { return false };
         outbox.has_spoken = true;
         if !message.is_known_to(self.0.protocol) || outbox.dropper.drops() {
             return true;
         }
-        let framed = frame::framed(message);
         if framed.len() <= frame::ANSWER_BYTES_MAX {
             return self.push(outbox, framed);
         }

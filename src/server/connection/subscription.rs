@@ -4,32 +4,39 @@
 //! read the last one. So a slow reader delays nobody, and no entries pile up for it.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use super::reply_queue::ReplyQueue;
+use super::shared_pages::{Page, SharedPages};
 use crate::paxos::Slot;
-use crate::server::event_loop::PAGE_BYTES;
 use crate::server::event_loop::jobs::{JobQueue, Reading};
-use crate::wire::client::{Entry, FromNode};
 use crate::wire::frame;
 
 /// The position of a client in the archive, and the fetch of its next page.
 pub(crate) struct Subscription {
     jobs: JobQueue,
+    pages: Arc<SharedPages>,
     replies: ReplyQueue,
     /// The first slot of the next page, if the client has subscribed.
     next: Option<Slot>,
     reading: Reading,
+    /// Whether the client has asked for `next`. That page is up to date, and shared with nobody.
+    is_first: bool,
     /// The pending fetch of the page that begins at `next`.
     fetch: Option<Fetch>,
 }
 
-/// The first slot behind a fetched page, and its entries. `None` means that the node is stopping.
-type Fetched = Option<(Slot, Vec<Entry>)>;
-type Fetch = Pin<Box<dyn Future<Output = Fetched> + Send>>;
+/// The fetch of a page. `None` means that the node is stopping.
+type Fetch = Pin<Box<dyn Future<Output = Option<Arc<Page>>> + Send>>;
 
 impl Subscription {
-    pub(crate) fn new(jobs: JobQueue, replies: ReplyQueue) -> Subscription {
-        Subscription { jobs, replies, next: None, reading: Reading::Filtered, fetch: None }
+    pub(crate) fn new(
+        jobs: JobQueue,
+        pages: Arc<SharedPages>,
+        replies: ReplyQueue,
+    ) -> Subscription {
+        let reading = Reading::Filtered;
+        Subscription { jobs, pages, replies, next: None, reading, is_first: true, fetch: None }
     }
 
     /// Moves to the page that begins at this slot. Clients repeat their request when a page is
@@ -38,7 +45,7 @@ impl Subscription {
     pub(crate) fn seek(&mut self, (from, reading): (Slot, Reading)) {
         if (self.next, self.reading) != (Some(from), reading) {
             (self.next, self.reading) = (Some(from), reading);
-            self.fetch = None;
+            (self.is_first, self.fetch) = (true, None);
         }
     }
 
@@ -52,9 +59,15 @@ impl Subscription {
         let Some(next) = self.next.filter(|next| *next < applied) else { return };
         if self.fetch.is_none() {
             let (jobs, replies, reading) = (self.jobs.clone(), self.replies.clone(), self.reading);
+            let is_shared = !self.is_first && reading == Reading::Filtered;
+            let shared = is_shared.then(|| Arc::clone(&self.pages));
             self.fetch = Some(Box::pin(async move {
                 replies.has_room().await;
-                jobs.page(next, reading).await
+                if let Some(shared) = shared {
+                    return shared.page(next).await;
+                }
+                let (end, entries) = jobs.page(next, reading).await?;
+                Some(Page::new(next, end, entries))
             }));
         }
     }
@@ -62,18 +75,14 @@ impl Subscription {
     /// Waits for the pending page, and sends it. Returns `None` if the node is stopping or the
     /// client does not read. Never returns if no fetch is pending.
     pub(crate) async fn send_page(&mut self) -> Option<()> {
-        let (Some(fetch), Some(first)) = (&mut self.fetch, self.next) else {
-            return std::future::pending().await;
-        };
-        let fetched = fetch.await;
-        self.fetch = None;
-        let (next, entries) = fetched?;
-        let is_long = entries.iter().any(|entry| entry.body.len() > PAGE_BYTES);
-        let page = FromNode::Entries { first, next, entries };
+        let Some(fetch) = &mut self.fetch else { return std::future::pending().await };
+        let page = fetch.await;
+        (self.is_first, self.fetch) = (false, None);
+        let page = page?;
         // The stream ends at an entry that fits no frame. The client could use no later page.
-        let fits = !is_long || frame::framed(&page).len() <= frame::ANSWER_BYTES_MAX;
-        self.next = fits.then_some(next);
-        self.replies.tell(&page).then_some(())
+        self.next = (page.framed.len() <= frame::ANSWER_BYTES_MAX).then_some(page.next);
+        let is_there = self.replies.add_framed(&page.message, page.framed.clone());
+        (is_there && self.replies.flush()).then_some(())
     }
 }
 
@@ -93,7 +102,8 @@ mod tests {
         const END: Slot = Slot(9);
         let (jobs, _, mut inbox) = queue(false);
         let (_client, replies) = client().await;
-        let mut subscription = Subscription::new(jobs, replies);
+        let pages = SharedPages::new(jobs.clone(), tokio::sync::watch::channel(END).1);
+        let mut subscription = Subscription::new(jobs, Arc::new(pages), replies);
         for _ in 0..3 {
             subscription.seek((Slot(0), Reading::Filtered));
             subscription.fetch_next(END);

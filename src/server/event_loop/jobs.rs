@@ -54,6 +54,8 @@ pub(crate) enum Job {
     Gone(ClientId),
     /// The snapshot writer failed. The node must stop.
     Fail(Arc<ArchiveError>),
+    /// A commit has ended on the other thread. The job only wakes the loop.
+    Committed,
     /// An order to settle the log and end.
     Stop,
 }

@@ -1,11 +1,12 @@
 //! The loop of the node's thread: waits for a job, drains the queue, and handles all jobs at once.
 //!
 //! A turn first handles what the peers sent, and then what clients sent. So the votes on earlier
-//! requests give their answers before the commit of new requests begins.
+//! requests give their answers before the commit of new requests begins. The loop returns whenever
+//! a commit is due, and `threads` resumes it: after that commit, or beside a slow one.
 //!
 //! Only this loop reads the clock for the node. Each turn reports the elapsed time to the node
-//! first. So after a stalled commit the node learns of its own silence before it sees any new
-//! message, and a leader with a dead disk has stopped leading when it wakes.
+//! first. So a node that was blocked learns of its own silence before it sees any new message, and
+//! a leader with a dead disk has stopped leading when it wakes.
 //!
 //! `jobs` is the queue into the loop, and `batching` groups client requests for one commit.
 //! Messages leave through `peer_network`, over the connections in `peers`. `progress` reports to
@@ -17,11 +18,14 @@ pub(super) mod peer_network;
 pub(super) mod peers;
 pub(super) mod progress;
 pub(super) mod snapshot_writer;
+pub(super) mod threads;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 
 use super::connection::bulk_sender::BulkSender;
@@ -32,7 +36,9 @@ use super::output::recovery_log::RecoveryLog;
 use super::output::status_log::{self, StatusLog};
 use super::stats::recorder::StatsRecorder;
 use crate::node::{self, Event, Node, Output};
-use crate::paxos::{ClientId, Incarnation, Members, NodeId, Request, RequestNumber, Slot, Wal};
+use crate::paxos::{
+    ClientId, Commit, Incarnation, Members, NodeId, Request, RequestNumber, Slot, Wal,
+};
 use crate::rsm::StateMachine;
 use crate::server::transport::address_book::AddressBook;
 use crate::wire::client::{FromNode, Order, Role};
@@ -43,6 +49,7 @@ use peer_network::{DECIDE_DELAY, PeerNetwork};
 use peers::Peers;
 use progress::Publisher;
 use snapshot_writer::SnapshotWriter;
+use threads::Ended;
 
 const LOG_TARGET: &str = "indelible::server::drive";
 
@@ -64,9 +71,32 @@ const QUEUED_AFTER: Duration = Duration::from_millis(100);
 /// The size of one archive page in bytes.
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
-/// The node, its clock, and the queues for its answers.
-pub(super) struct EventLoop<W, M> {
+type Outcome<T, W> = Result<T, node::Error<<W as Wal>::Error>>;
+
+/// The next part of a turn. A commit may come between any two.
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Peers,
+    Clients,
+    Report,
+    Stop,
+}
+
+/// The node, its clock, and the queues for its jobs and answers.
+pub(super) struct EventLoop<W: Wal, M> {
     node: Node<W, M>,
+    phase: Phase,
+    inbox: mpsc::UnboundedReceiver<Waiting>,
+    /// Limits the wait for the inbox.
+    timer: Runtime,
+    /// The buffer for the jobs of a turn.
+    turn: Vec<Waiting>,
+    /// The jobs for the end of this turn.
+    later: Vec<Job>,
+    /// Whether this turn is the last one.
+    stops: bool,
+    /// Brings the commit that has ended on the other thread.
+    ended: (Sender<Ended<W>>, Receiver<Ended<W>>),
     snapshot_writer: SnapshotWriter,
     network: PeerNetwork,
     peers: Arc<Peers>,
@@ -97,6 +127,7 @@ pub(super) struct EventLoop<W, M> {
 impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     pub(super) fn new(
         (node, snapshot_writer): (Node<W, M>, SnapshotWriter),
+        inbox: mpsc::UnboundedReceiver<Waiting>,
         peers: Arc<Peers>,
         publisher: Publisher,
         book: Arc<AddressBook>,
@@ -104,8 +135,16 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         bulk_sender: BulkSender,
     ) -> EventLoop<W, M> {
         let stores = node.replica().config().peers().map(|peer| (peer, None)).collect();
+        let timer = Builder::new_current_thread().enable_time().build();
         EventLoop {
             node,
+            phase: Phase::Peers,
+            inbox,
+            timer: timer.expect("a timer needs nothing that can be refused"),
+            turn: Vec::with_capacity(TURN_MAX),
+            later: Vec::new(),
+            stops: false,
+            ended: channel(),
             snapshot_writer,
             network: PeerNetwork::new(Arc::clone(&peers)),
             peers,
@@ -138,54 +177,88 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         self
     }
 
-    /// Runs until it is told to stop, or the log fails.
-    pub(super) fn run(
-        mut self,
-        mut inbox: mpsc::UnboundedReceiver<Waiting>,
-    ) -> Result<(), node::Error<W::Error>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let runtime = runtime.expect("a timer needs nothing that can be refused");
-        let mut turn = Vec::with_capacity(TURN_MAX);
+    /// Goes on after a commit, or else beside the one in flight. Runs until the next commit is due,
+    /// and returns it. Returns `None` after the order to stop.
+    fn resume(&mut self, ended: Option<Ended<W>>) -> Outcome<Option<Commit<W>>, W> {
+        if let Some(ended) = ended {
+            self.finish(ended)?;
+        } else if self.node.is_committing() {
+            let outputs = self.node.proceed(&mut self.network)?;
+            self.deliver(outputs);
+        }
         loop {
-            if self.batcher.pause() {
-                turn.extend(std::iter::from_fn(|| inbox.try_recv().ok()).take(TURN_MAX));
-            } else {
-                let is_waiting = self.network.is_waiting() || !self.batcher.is_empty();
-                let timeout = if is_waiting { DECIDE_DELAY } else { self.tick };
-                let waited = runtime.block_on(async {
-                    tokio::time::timeout(timeout, inbox.recv_many(&mut turn, TURN_MAX)).await
-                });
-                match waited {
-                    Ok(0) => return self.settle(),
-                    Ok(_) => (),
-                    Err(_) if !self.is_settled && !is_waiting => {
-                        self.settle()?;
-                        self.is_settled = true;
-                    }
-                    Err(_) => (),
+            if let Some(commit) = self.node.take_commit() {
+                return Ok(Some(commit));
+            }
+            if let Some(ended) = self.ended_commit() {
+                self.finish(ended)?;
+                continue;
+            }
+            self.phase = match self.phase {
+                Phase::Peers => {
+                    self.hear_peers()?;
+                    Phase::Clients
                 }
-            }
-            let is_last = self.turn(&mut turn)?;
-            self.network.send_waiting(if is_last { Duration::ZERO } else { DECIDE_DELAY });
-            if is_last {
-                return self.settle();
-            }
+                Phase::Clients => {
+                    self.hear_clients()?;
+                    Phase::Report
+                }
+                Phase::Report => {
+                    self.report();
+                    if self.stops { Phase::Stop } else { Phase::Peers }
+                }
+                Phase::Stop => return self.node.settle().map(|()| None).map_err(node::Error::Log),
+            };
         }
     }
 
-    fn settle(&mut self) -> Result<(), node::Error<W::Error>> {
-        self.node.settle().map_err(node::Error::Log)
+    /// Returns the commit in flight if it has ended. Waits for it if the loop cannot go on.
+    fn ended_commit(&mut self) -> Option<Ended<W>> {
+        if !self.node.is_committing() {
+            return None;
+        }
+        if !self.node.is_blocked() && !self.stops {
+            return self.ended.1.try_recv().ok();
+        }
+        // A leader that has handed over sends its clients to the next one.
+        self.publisher.publish(self.node.applied(), self.leader(), false);
+        self.ended.1.recv().ok()
     }
 
-    /// Handles the collected jobs. Returns true if one of them was the order to stop.
-    fn turn(&mut self, turn: &mut Vec<Waiting>) -> Result<bool, node::Error<W::Error>> {
+    fn finish(&mut self, (committed, took): Ended<W>) -> Outcome<(), W> {
+        let committed = committed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        took.into_iter().for_each(|took| self.batcher.note_commit(took));
+        let outputs = self.node.finish(committed, &mut self.network)?;
+        self.deliver(outputs);
+        Ok(())
+    }
+
+    /// Waits for jobs, up to a tick. Returns false if the node is idle.
+    fn collect(&mut self, turn: &mut Vec<Waiting>) -> bool {
+        if self.batcher.pause() {
+            turn.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(TURN_MAX));
+            return true;
+        }
+        let is_waiting = self.network.is_waiting() || !self.batcher.is_empty();
+        let timeout = if is_waiting { DECIDE_DELAY } else { self.tick };
+        let jobs = self.inbox.recv_many(turn, TURN_MAX);
+        let waited = self.timer.block_on(async { tokio::time::timeout(timeout, jobs).await });
+        self.stops |= waited == Ok(0);
+        is_waiting || waited.is_ok()
+    }
+
+    /// Collects the next jobs, and handles the events of the peers.
+    fn hear_peers(&mut self) -> Outcome<(), W> {
+        let mut turn = std::mem::take(&mut self.turn);
+        if !self.collect(&mut turn) && !self.is_settled && !self.node.is_committing() {
+            self.node.stage_settle();
+            self.is_settled = true;
+        }
         let mut events = Vec::with_capacity(turn.len() + 1);
-        let mut later = Vec::new();
         events.extend(self.tick());
         if !events.is_empty() && self.node.deadline().is_some() {
             events.push(Event::Clock(now_ms()));
         }
-        let mut stop = false;
         for waiting in turn.drain(..) {
             self.recorder.take(&waiting);
             match waiting.job {
@@ -196,15 +269,15 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 Job::Receiving(from) => self.node.note_receiving(from),
                 Job::Ask(event, reply) => {
                     let event = self.route(event, reply);
-                    self.batcher.add(event);
+                    self.batcher.add(event, waiting.bytes);
                 }
                 Job::Order(Order::Skip(count), done) if self.leads() => {
-                    self.batcher.add(Event::Skip(count));
-                    later.push(Job::Order(Order::Skip(count), done));
+                    self.batcher.add(Event::Skip(count), 0);
+                    self.later.push(Job::Order(Order::Skip(count), done));
                 }
                 Job::Order(Order::Heal, done) if self.leads() => {
-                    self.batcher.add(Event::Heal);
-                    later.push(Job::Order(Order::Heal, done));
+                    self.batcher.add(Event::Heal, 0);
+                    self.later.push(Job::Order(Order::Heal, done));
                 }
                 Job::Fail(error) => return Err(error.into()),
                 Job::Handover(to, done) => {
@@ -215,44 +288,61 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                         self.reconfigurations.begin(&self.node, &self.book, seen, &change, done);
                     events.extend(begun);
                 }
-                Job::Stop => stop = true,
+                Job::Stop => self.stops = true,
+                Job::Committed => (),
                 job @ (Job::Order(..)
                 | Job::Page(..)
                 | Job::Status(_)
                 | Job::Snapshot(_)
                 | Job::Members(_)
-                | Job::Gone(_)) => later.push(job),
+                | Job::Gone(_)) => self.later.push(job),
             }
         }
+        self.turn = turn;
         self.is_settled &= self.batcher.is_empty() && events.iter().all(is_time);
-        self.handle(events)?;
-        let asked = match stop {
+        self.handle(events)
+    }
+
+    /// Handles the events of the clients, unless they should wait for more.
+    fn hear_clients(&mut self) -> Outcome<(), W> {
+        let asked = match self.stops {
             true => self.batcher.take_all(),
             false => self.batcher.take(self.node.replica().is_deciding()),
         };
-        self.handle(asked)?;
+        self.handle(asked)
+    }
+
+    /// Ends a turn: publishes the node's state, and handles the jobs that ask for it.
+    fn report(&mut self) {
         self.tell_queued();
         self.flush();
         self.publish();
         self.leadership_transfers.answer(&self.node);
         self.reconfigurations.answer(&self.node);
-        for job in later {
+        for job in std::mem::take(&mut self.later) {
             self.after(job);
         }
-        Ok(stop)
+        self.network.send_waiting(if self.stops { Duration::ZERO } else { DECIDE_DELAY });
     }
 
-    /// Handles these events with one commit, and sends the answers.
-    fn handle(&mut self, events: Vec<Event>) -> Result<(), node::Error<W::Error>> {
+    /// Handles these events, whose records share a commit.
+    fn handle(&mut self, events: Vec<Event>) -> Outcome<(), W> {
         if !events.is_empty() {
-            let outputs = self.node.handle(events, &mut self.network)?;
-            self.answer(outputs);
-            self.flush();
+            let outputs = self.node.begin(events, &mut self.network)?;
+            self.deliver(outputs);
+        }
+        Ok(())
+    }
+
+    /// Sends the answers, and reports changes of the node's state.
+    fn deliver(&mut self, outputs: Vec<Output>) {
+        self.answer(outputs);
+        self.flush();
+        if !self.node.is_blocked() {
             self.note_stores();
             self.recovery_log.tell(&self.node, &self.book);
             self.status_log.tell(&self.node);
         }
-        Ok(())
     }
 
     /// Writes the added answers to their sockets.
@@ -349,6 +439,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     }
 
     fn answer(&mut self, outputs: Vec<Output>) {
+        let mut last_answered = None;
         for output in outputs {
             self.recorder.note(&output);
             let (client, answer) = match output {
@@ -358,7 +449,10 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 }
                 Output::Queued(client, number) => (client, FromNode::Queued(number)),
                 Output::Reply { client, number, slot, outcome } => {
-                    self.batcher.expect_one();
+                    // A client with many requests in flight should not hold back those that came.
+                    if last_answered.replace(client) != Some(client) {
+                        self.batcher.expect_one();
+                    }
                     (client, FromNode::Reply { number, slot, outcome })
                 }
                 Output::Rejected(client, number, why) => {
@@ -435,7 +529,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     /// Adds an answer, which `flush` sends. Returns false if the client is gone.
     fn add(&mut self, replies: ReplyQueue, answer: &FromNode) -> bool {
         let is_there = replies.add(answer);
-        self.answered.push(replies);
+        if !self.answered.last().is_some_and(|last| last.is_same(&replies)) {
+            self.answered.push(replies);
+        }
         is_there
     }
 
@@ -478,8 +574,12 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             self.beat = Instant::now();
             self.recorder.publish(&self.node, &self.network);
         }
-        let leader = self.node.leader().or_else(|| self.successor());
-        self.publisher.publish(self.node.applied(), leader, is_beat);
+        self.publisher.publish(self.node.applied(), self.leader(), is_beat);
+    }
+
+    /// The leader that clients should call.
+    fn leader(&self) -> Option<NodeId> {
+        self.node.leader().or_else(|| self.successor())
     }
 
     /// Returns a member that can lead, if this node has left. Nobody informs it of the leader any

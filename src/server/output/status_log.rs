@@ -21,6 +21,8 @@ pub(crate) struct StatusLog {
     evidence: Evidence,
     /// The source of the snapshot transfer.
     transfer: Option<NodeId>,
+    /// The number of handovers because of a slow disk.
+    handovers: u64,
 }
 
 impl StatusLog {
@@ -28,6 +30,12 @@ impl StatusLog {
     pub(crate) fn tell<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
         let replica = node.replica();
         self.tell_view(replica.view(), replica.config());
+        if std::mem::replace(&mut self.handovers, node.slow_disk_handovers()) < self.handovers {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "this node hands over: its disk is much slower than those of the other members"
+            );
+        }
         self.tell_tenure(replica);
         self.tell_transfer(node);
     }

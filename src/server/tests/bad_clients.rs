@@ -280,7 +280,7 @@ impl Wal for Stalling {
     }
 }
 
-/// Fails if the pulse comes from a thread that does not wait for the disk.
+/// Fails if a leader whose commit hangs neither hands over nor falls silent.
 #[tokio::test]
 async fn clients_leave_a_leader_whose_disk_has_stalled() {
     let gates: [Gate; 3] = Default::default();
@@ -300,7 +300,9 @@ async fn clients_leave_a_leader_whose_disk_has_stalled() {
     assert_eq!(rig.probe(leader).await.status().await.expect("answers").role, Role::Leader);
     gates[usize::from(leader.0)].shut(true);
     assert_eq!(send("b").await, Slot(1));
-    assert_ne!(client.standing().borrow().leader, Some(leader));
+    let has_left = standing.wait_for(|it| it.connected.is_some_and(|node| node != leader));
+    drop(timeout(PATIENCE, has_left).await.expect("in time").expect("lives"));
+    assert_eq!(send("c").await, Slot(2));
     gates[usize::from(leader.0)].shut(false);
     rig.stop().await;
 }

@@ -10,7 +10,7 @@ use crate::net::tls::WriteHalf;
 use bytes::{Buf, Bytes};
 
 /// The maximum number of frames in one write.
-const BATCH: usize = 64;
+const BATCH: usize = 256;
 
 /// The queue, with its socket.
 #[derive(Debug)]

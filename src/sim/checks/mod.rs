@@ -142,11 +142,11 @@ impl Checks {
     }
 
     /// Checks the invariants of a node after each event.
-    pub(super) fn after<M: StateMachine>(&mut self, node: &Node<Disk, M>) {
+    pub(super) fn after<M: StateMachine>(&mut self, node: &Node<Disk, M>, disk: &Disk) {
         let replica = node.replica();
-        let (id, store) = (replica.config().node, node.wal().store());
+        let (id, store) = (replica.config().node, disk.store());
         let from = self.compared.get(&store).copied().unwrap_or_default();
-        let promised = node.wal().inspect(AcceptorState::promised);
+        let promised = disk.inspect(AcceptorState::promised);
         demand(id, invariants::a1(self.promises.get(&store).copied(), promised));
         self.promises.extend(promised.map(|promised| (store, promised)));
         demand(id, invariants::r5(replica, LEFT_EMPTY));
@@ -280,6 +280,16 @@ impl Checks {
             demand(envelope.from, lawful);
             self.watermarks.insert(ballot, to);
         }
+    }
+
+    /// Checks that a node's own snapshot at this slot is not ahead of its durable log.
+    pub(super) fn drafts(&self, disk: &Disk, end: Slot) {
+        disk.inspect(|image| {
+            for (slot, command) in self.decided.range(image.mark().min(end)..end) {
+                let is_held = image.vote(*slot).is_some_and(|vote| vote.command == *command);
+                assert!(is_held, "a snapshot of {} overtakes its log in slot {slot}", disk.node());
+            }
+        });
     }
 
     pub(super) fn asked(&mut self, node: NodeId, id: u64) {

@@ -282,7 +282,7 @@ impl World {
 
     /// Creates a dangerous situation on purpose: sometimes crashes a node right after it has sent a
     /// Prepare, has asked for decided slots or a transfer, or has made a snapshot durable.
-    pub(super) fn after_question(&mut self, node: NodeId) {
+    pub(crate) fn after_question(&mut self, node: NodeId) {
         let share = self.scenario.process.crash_after_question;
         if self.faults && share > 0.0 && self.rng.f64() < share {
             self.plan(0, SimEvent::End(node));

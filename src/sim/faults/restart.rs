@@ -40,7 +40,8 @@ impl World {
         };
         match (opened, verdict) {
             (Ok(mut opened), None) => {
-                if let Some(observer) = self.trace.observer(disk.store()) {
+                if let Some(observer) = self.trace.observer(disk.store(), self.late_commits.are_on)
+                {
                     opened.listen(observer);
                 }
                 if self.scenario.snapshot_slots > 0 {
@@ -48,7 +49,7 @@ impl World {
                 }
                 self.note(node, "starts", String::new);
                 self.checks.on_restart(node, &self.disks[index], opened.replica().state());
-                self.checks.after(&opened);
+                self.checks.after(&opened, &self.disks[index]);
                 self.divergence.on_restart(&opened, &self.checks);
                 self.machines[index].start(opened, self.now);
                 for late in self.late_duplicates.late(&mut self.rng, node) {

@@ -183,15 +183,20 @@ impl World {
         for ghost in &mut ghosts {
             let (node, index, now) = (ghost.machine.id, usize::from(ghost.machine.id.0), self.now);
             self.seclude(ghost);
-            if ghost.machine.is_busy(now) {
+            if now < ghost.machine.busy_until {
                 continue;
             }
             std::mem::swap(&mut self.machines[index], &mut ghost.machine);
             std::mem::swap(&mut self.disks[index], &mut ghost.disk);
-            let mut events = self.machines[index].take_inbox();
-            events.extend(self.tick_of(node));
             self.haunting = ghost.isolated;
-            self.handle(node, events);
+            // One call for each gap of a late commit.
+            self.advance_commit(node);
+            self.advance_commit(node);
+            if !self.machines[index].is_busy(now) {
+                let mut events = self.machines[index].take_inbox();
+                events.extend(self.tick_of(node));
+                self.handle(node, events);
+            }
             self.haunting = None;
             std::mem::swap(&mut self.machines[index], &mut ghost.machine);
             std::mem::swap(&mut self.disks[index], &mut ghost.disk);

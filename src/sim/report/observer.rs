@@ -33,11 +33,17 @@ pub(crate) fn shoot(camera: &Camera, shot: Shot<'_>) {
 }
 
 /// Shows a camera what one node does.
-pub(crate) struct CameraObserver(pub(crate) Camera);
+pub(crate) struct CameraObserver {
+    pub(crate) camera: Camera,
+    /// Whether the node has late commits, which are shown when they reach the disk.
+    pub(crate) is_late: bool,
+}
 
 impl Observer for CameraObserver {
     fn hear(&mut self, observed: Observed<'_>) {
-        shoot(&self.0, Shot::Observed(observed));
+        if !(self.is_late && matches!(observed, Observed::Recorded(_) | Observed::Synced)) {
+            shoot(&self.camera, Shot::Observed(observed));
+        }
     }
 }
 
@@ -53,6 +59,22 @@ impl World {
             && !self.is_ghost(node)
         {
             self.disk(node).inspect(|disk| shoot(camera, Shot::Note(line, disk)));
+        }
+    }
+
+    /// Shows the camera a late commit that has just reached the disk, as a turn of its own.
+    pub(crate) fn show_commit(&self, node: NodeId) {
+        let running = self.machines[usize::from(node.0)].node.as_ref();
+        if let (Some(camera), Some(running)) = (self.trace.camera(), running)
+            && !self.is_ghost(node)
+        {
+            let (disk, replica) = (self.disk(node), Some(running.replica()));
+            shoot(camera, Shot::Turn(self.now, node, &[]));
+            for record in &disk.written() {
+                shoot(camera, Shot::Observed(Observed::Recorded(record)));
+            }
+            shoot(camera, Shot::Observed(Observed::Synced));
+            disk.inspect(|disk| shoot(camera, Shot::Done(node, replica, disk)));
         }
     }
 

@@ -111,9 +111,12 @@ impl Trace {
     }
 
     /// Returns an observer for a node that starts on this store, if somebody watches the nodes.
-    pub(crate) fn observer(&self, store: Store) -> Option<Box<dyn Observer + Send>> {
+    /// `is_late` says whether the node has late commits.
+    pub(crate) fn observer(&self, store: Store, is_late: bool) -> Option<Box<dyn Observer + Send>> {
         match &self.trace_output {
-            TraceOutput::Camera(camera) => Some(Box::new(CameraObserver(camera.clone()))),
+            TraceOutput::Camera(camera) => {
+                Some(Box::new(CameraObserver { camera: camera.clone(), is_late }))
+            }
             TraceOutput::Sinks(sinks) => {
                 let tracer = sinks.tracer.clone()?;
                 Some(Box::new(TracerObserver { store, teller: Teller::default(), tracer }))

@@ -184,6 +184,12 @@ impl Disk {
         std::mem::take(&mut self.0.borrow_mut().busy_ticks)
     }
 
+    /// Draws the duration of a commit, in ticks.
+    pub(crate) fn draw_delay(&self) -> u64 {
+        self.0.borrow_mut().wait();
+        self.take_busy()
+    }
+
     pub(crate) fn busy(&self) -> u64 {
         self.0.borrow().busy_ticks
     }
@@ -196,6 +202,11 @@ impl Disk {
     /// Returns the records that reached the disk since the last call.
     pub(crate) fn take_written(&self) -> Vec<Record> {
         std::mem::take(&mut self.0.borrow_mut().written)
+    }
+
+    /// Like [`take_written`](Disk::take_written), but leaves the records for that call.
+    pub(crate) fn written(&self) -> Vec<Record> {
+        self.0.borrow().written.clone()
     }
 
     /// Returns the numbered records that a node would read after a crash now.

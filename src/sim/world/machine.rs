@@ -6,6 +6,7 @@ use fastrand::Rng;
 
 use super::archive::SimArchive;
 use super::disk::Disk;
+use super::late_commits::InFlight;
 use super::state_machine::SimStateMachine;
 use crate::node::{Draft, Event, Node};
 use crate::paxos::NodeId;
@@ -20,6 +21,7 @@ pub(crate) struct Machine {
     pub(crate) id: NodeId,
     pub(crate) node: Option<Running>,
     pub(crate) archive: SimArchive,
+    pub(crate) commit: Option<InFlight>,
     /// Snapshots that are being written and are not durable yet.
     pub(crate) drafts: VecDeque<Draft>,
     /// The events that arrived while the node was busy. The node handles all of them in one turn.
@@ -47,6 +49,7 @@ impl Machine {
             id,
             node: None,
             archive,
+            commit: None,
             drafts: VecDeque::new(),
             inbox: Vec::new(),
             busy_until: 0,
@@ -68,6 +71,7 @@ impl Machine {
     /// Ends the node, and returns whether there was one.
     pub(crate) fn stop(&mut self, rng: &mut Rng) -> bool {
         self.inbox.clear();
+        self.commit = None;
         if self.node.take().is_none() {
             return false;
         }
@@ -90,7 +94,7 @@ impl Machine {
     }
 
     pub(crate) fn is_busy(&self, now: u64) -> bool {
-        now < self.busy_until
+        now < self.busy_until || self.node.as_ref().is_some_and(Node::is_blocked)
     }
 
     /// Keeps an event until the node is free.

@@ -1,7 +1,8 @@
 //! The simulated world: machines, links and clients, driven by one `queue` of events.
 //!
 //! - A `machine` runs a real node with a `state_machine` of three services. Its `disk`, `archive`
-//!   and `clocks` are simulated, and it may speak the protocol of earlier `releases`.
+//!   and `clocks` are simulated, and it may speak the protocol of earlier `releases`. It waits for
+//!   its disk, or has `late_commits`.
 //! - The `network` connects the nodes. In every fourth seed, one node has `slow_links`.
 //! - Each chat `client`, lock holder and voter has a `connection`: the real session of
 //!   [`client`](crate::client), with its retries, low-water mark and lease. The `client_network`
@@ -13,6 +14,7 @@ pub(super) mod client_network;
 pub(super) mod clocks;
 pub(super) mod connection;
 pub(super) mod disk;
+pub(super) mod late_commits;
 pub(super) mod machine;
 pub(super) mod network;
 pub(super) mod queue;
@@ -40,12 +42,13 @@ use super::report::observer::{self, Shot};
 use super::report::trace::{self, Line, Trace, TraceOutput};
 use super::report::transfer_stats::TransferProgress;
 use crate::node::{self, Event, Output};
-use crate::paxos::{Envelope, Message, Network, NodeId, Pledged, Released};
+use crate::paxos::{Committed, Envelope, Message, Network, NodeId, Pledged, Released};
 use crate::wire::codec;
 use archive::SimArchive;
 use client::Client;
 use clocks::Clocks;
 use disk::Disk;
+use late_commits::LateCommits;
 use machine::{Machine, TRUE_RATE};
 use network::Net;
 use queue::{Queue, SimEvent};
@@ -74,6 +77,7 @@ pub(super) struct World {
     pub(super) clocks: Clocks,
     pub(super) net: Net,
     pub(super) late_duplicates: LateDuplicates,
+    pub(super) late_commits: LateCommits,
     pub(super) history: History<ChatSummary>,
     pub(super) checks: Checks,
     pub(super) snapshot_schedule: SnapshotSchedule,
@@ -148,6 +152,7 @@ impl World {
             net: Net::new(machines_max, scenario.election_ticks, scenario.network.clone())
                 .with_bandwidth(seed),
             late_duplicates: LateDuplicates::new(scenario.network.kept),
+            late_commits: LateCommits::of(seed, &scenario),
             rng: Rng::with_seed(seed ^ 0xC0FFEE),
             now: 0,
             leapt: 0,
@@ -208,6 +213,7 @@ impl World {
             SimEvent::Misled(party, output) => self.misled(party, *output),
             SimEvent::Tick(node) => self.tick(node),
             SimEvent::Wake(node) => self.wake(node),
+            SimEvent::Commit(node) => self.advance_commit(node),
             SimEvent::Keep(node) => {
                 if let Some(event) = self.machine(node).keep_draft() {
                     self.report.copies += u64::from(self.scenario.is_witness(node));
@@ -308,6 +314,11 @@ impl World {
     }
 
     pub(super) fn handle(&mut self, node: NodeId, events: Vec<Event>) {
+        self.take_turn(node, events, None);
+    }
+
+    /// Gives a node these events, or the end of a late commit, and checks what it does.
+    fn take_turn(&mut self, node: NodeId, events: Vec<Event>, ended: Option<Committed<Disk>>) {
         let index = usize::from(node.0);
         for event in &events {
             self.note_event(node, event);
@@ -325,7 +336,7 @@ impl World {
         if let Some(camera) = &camera {
             observer::shoot(camera, Shot::Turn(self.now, node, &events));
         }
-        let events = self.with_protocols(node, events);
+        let events = if ended.is_some() { events } else { self.with_protocols(node, events) };
         let Machine { node: running, archive, .. } = &mut self.machines[index];
         let Some(running) = running.as_mut() else { return };
         let progress = TransferProgress::by(running);
@@ -333,7 +344,10 @@ impl World {
         let (checks, stores) = (&mut self.checks, &self.stores);
         let (from, passed) = (&self.disks[index], Vec::new());
         let mut gate = Gate { now: self.now, from, archive, stores, checks, passed };
-        let outcome = running.handle(events, &mut gate);
+        let outcome = match self.late_commits.are_on {
+            true => late_commits::drive(running, events, ended, &mut gate),
+            false => running.handle(events, &mut gate).map(|outputs| (outputs, None)),
+        };
         let passed = gate.passed;
         if let Some(camera) = &camera {
             let replica = outcome.is_ok().then(|| running.replica());
@@ -343,19 +357,29 @@ impl World {
         self.checks.committed(&self.disks[index], archive);
         let busy = self.disks[index].take_busy();
         let failed = match outcome {
-            Ok(outputs) => {
-                self.checks.after(running);
+            Ok((outputs, commit)) => {
+                self.checks.after(running, &self.disks[index]);
                 progress.count(running, &mut self.report);
                 if let Some(told) = &told {
                     self.divergence.after(running, &self.checks);
-                    self.divergence.goes_on(running, told);
+                    // A blocked node stops at the end of its commit, and says nothing until then.
+                    if !running.is_blocked() {
+                        self.divergence.goes_on(running, told);
+                    }
                 }
                 let applied = running.applied();
                 for output in &outputs {
-                    if let Output::Answer { id, result: Ok(_) } = output {
-                        self.checks.answers(node, *id, applied);
+                    match output {
+                        Output::Answer { id, result: Ok(_) } => {
+                            self.checks.answers(node, *id, applied);
+                        }
+                        Output::Draft(draft) if draft.slot <= applied => {
+                            self.checks.drafts(&self.disks[index], draft.slot);
+                        }
+                        _ => (),
                     }
                 }
+                commit.into_iter().for_each(|commit| self.begin_commit(node, commit));
                 self.judge_news();
                 self.reply(node, busy, outputs);
                 None

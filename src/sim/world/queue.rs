@@ -26,6 +26,8 @@ pub(crate) enum SimEvent {
     Tick(NodeId),
     /// A machine that was busy may be able to continue.
     Wake(NodeId),
+    /// A late commit may have reached the disk, or its outcome the node.
+    Commit(NodeId),
     /// A snapshot may have become durable.
     Keep(NodeId),
     Restart(NodeId),

@@ -21,7 +21,7 @@ use super::prometheus::Prometheus;
 use super::{Authority, get, start, wait_for};
 use crate::history::PACE;
 use crate::need::Need;
-use crate::support::{Run, TestCluster, command, data, exit, options, test_if, until};
+use crate::support::{Run, TestCluster, data, exit, options, test_if, until};
 
 const NEEDS: &[Need] = &[Need::Program("promtool"), Need::Program("gcc")];
 
@@ -55,14 +55,10 @@ impl Scene {
     /// Starts the healthy cluster only. `enter` comes before the command of each faulty node.
     async fn new(nodes: u16, enter: &[&str]) -> Result<Scene, Failed> {
         let (ports, faults) = (Ports::reserve(2 * usize::from(nodes))?, data()?);
-        let library = faults.path().join("faults.so");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/monitoring/faults.c");
-        command("gcc", "-shared -fPIC -o").arg(&library).arg(source).run()?.success()?;
+        let preload = crate::slow_disks::preloading(&faults)?;
         let place = |node: u16| {
-            let words = enter.iter().chain(&["prlimit", "--nofile=200", "env"]);
-            let mut enter: Vec<String> = words.map(ToString::to_string).collect();
-            enter.push(format!("LD_PRELOAD={}", library.display()));
-            enter.push(format!("FAULTS={}/{node}", faults.path().display()));
+            let words = enter.iter().chain(&["prlimit", "--nofile=200"]).map(ToString::to_string);
+            let enter = words.chain(preload(node)).collect();
             Place { enter, ..Place::loopback(ports.port(node.into())) }
         };
         let options = Options { allow_faults: true, ..options(nodes) };
@@ -218,6 +214,13 @@ async fn disk() -> Result<(), Failed> {
     scene.inject(leader, "hang")?;
     prometheus.expect(&[&format!("NodeStalled n{}", leader.0)]).await?;
     scene.heal(leader, "hang")?;
+
+    wait_for(scene.http(leader), "/readyz", 200).await?;
+    let leader = scene.rig.wait_for_leader().await?;
+    scene.rig.stop(leader);
+    // The others elect a leader meanwhile, or the write could not succeed.
+    scene.rig.send("meanwhile\n")?;
+    scene.rig.resume(leader);
     until("a leader has stalled", async || Ok(has_warned(&scene.rig, "its event loop stalled")))
         .await?;
 

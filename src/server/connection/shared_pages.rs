@@ -1,0 +1,166 @@
+//! The pages of new archive entries, which all subscribers of a node share.
+//!
+//! Pages are sent in *rounds*. A round ends at the slot that was applied when it began, so readers
+//! that keep up need the same pages, and each is read and encoded once. The more readers a round
+//! has served, the later the next one may begin. Under load, each reader is therefore woken for
+//! fewer, larger pages. After a quiet moment, a new entry is sent at once.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep_until};
+
+use crate::paxos::Slot;
+use crate::server::event_loop::jobs::{JobQueue, Reading};
+use crate::wire::client::{Entry, FromNode};
+use crate::wire::frame;
+
+/// The minimum length of a round for each reader: several times the cost of waking that reader.
+const ROUND_PER_READER: Duration = Duration::from_micros(750);
+
+/// The limit of that minimum.
+const ROUND_MAX: Duration = Duration::from_millis(100);
+
+/// The number of readers that are served without any delay.
+const FEW_READERS: u32 = 3;
+
+/// The number of pages that a round keeps for other readers.
+const PAGES_KEPT: usize = 8;
+
+/// A page as a message, and encoded.
+#[derive(Debug)]
+pub(crate) struct Page {
+    first: Slot,
+    pub(crate) next: Slot,
+    pub(crate) message: FromNode,
+    pub(crate) framed: Bytes,
+}
+
+impl Page {
+    pub(crate) fn new(first: Slot, next: Slot, entries: Vec<Entry>) -> Arc<Page> {
+        let message = FromNode::Entries { first, next, entries };
+        Arc::new(Page { first, next, framed: frame::framed(&message), message })
+    }
+}
+
+/// The present round of a node.
+#[derive(Debug)]
+pub(crate) struct SharedPages {
+    jobs: JobQueue,
+    applied: watch::Receiver<Slot>,
+    round: Mutex<Round>,
+}
+
+#[derive(Debug)]
+struct Round {
+    began: Instant,
+    end: Slot,
+    /// The number of readers that have reached the end.
+    readers: u32,
+    pages: VecDeque<Arc<Page>>,
+}
+
+impl Round {
+    fn new(end: Slot) -> Round {
+        Round { began: Instant::now(), end, readers: 0, pages: VecDeque::new() }
+    }
+
+    /// The time at which the next round may begin.
+    fn over_at(&self) -> Instant {
+        self.began + ROUND_MAX.min(ROUND_PER_READER * self.readers.saturating_sub(FEW_READERS))
+    }
+}
+
+impl SharedPages {
+    pub(crate) fn new(jobs: JobQueue, applied: watch::Receiver<Slot>) -> SharedPages {
+        SharedPages { jobs, applied, round: Mutex::new(Round::new(Slot(0))) }
+    }
+
+    /// Returns the filtered page that begins at this applied slot; `None` if the node is stopping.
+    pub(crate) async fn page(&self, first: Slot) -> Option<Arc<Page>> {
+        let mut round = self.round.lock().await;
+        while first >= round.end && Instant::now() < round.over_at() {
+            let over_at = round.over_at();
+            drop(round);
+            sleep_until(over_at).await;
+            round = self.round.lock().await;
+        }
+        // A later command may hide an entry, so an outdated round serves nobody for long.
+        let applied = *self.applied.borrow();
+        if applied > round.end && (first >= round.end || round.began.elapsed() >= 2 * ROUND_MAX) {
+            *round = Round::new(applied);
+        }
+        let page = match round.pages.iter().find(|page| page.first == first) {
+            Some(page) => Arc::clone(page),
+            None => {
+                let (next, mut entries) = self.jobs.page(first, Reading::Filtered).await?;
+                entries.retain(|entry| entry.slot < round.end);
+                let page = Page::new(first, next.min(round.end), entries);
+                round.pages.truncate(PAGES_KEPT - 1);
+                round.pages.push_front(Arc::clone(&page));
+                page
+            }
+        };
+        round.readers += u32::from(page.next == round.end);
+        Some(page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::event_loop::jobs::{Job, queue};
+
+    /// Returns the pages of a node that has an entry in each slot, and the sender of its progress.
+    /// The node is always one slot further than it has published.
+    fn node() -> (SharedPages, watch::Sender<Slot>) {
+        let ((jobs, _, mut inbox), (publish, applied)) = (queue(false), watch::channel(Slot(1)));
+        let published = applied.clone();
+        tokio::spawn(async move {
+            while let Some(waiting) = inbox.recv().await {
+                let Job::Page(first, _, answer) = waiting.job else { panic!("not for a page") };
+                let next = published.borrow().next();
+                let entry = |slot| Entry { slot: Slot(slot), body: Bytes::new() };
+                answer.send((next, (first.0..next.0).map(entry).collect())).expect("awaited");
+            }
+        });
+        (SharedPages::new(jobs, applied), publish)
+    }
+
+    /// Fails if each reader gets a page of its own, or if a page reaches beyond its round.
+    #[tokio::test]
+    async fn readers_share_a_page_and_meet_at_the_end_of_a_round() {
+        let (pages, publish) = node();
+        publish.send_replace(Slot(5));
+        let first = pages.page(Slot(2)).await.expect("a page");
+        assert!(Arc::ptr_eq(&first, &pages.page(Slot(2)).await.expect("a page")));
+        let other = pages.page(Slot(4)).await.expect("a page");
+        let entries = vec![Entry { slot: Slot(4), body: Bytes::new() }];
+        assert_eq!(other.message, FromNode::Entries { first: Slot(4), next: Slot(5), entries });
+        publish.send_replace(Slot(9));
+        assert_eq!(pages.page(Slot(5)).await.expect("a page").next, Slot(9));
+    }
+
+    /// Fails if a page outlives the command that hides one of its entries.
+    #[tokio::test]
+    async fn an_old_round_ends_with_the_next_command() {
+        let (pages, publish) = node();
+        let old = pages.page(Slot(0)).await.expect("a page");
+        pages.round.lock().await.began -= 2 * ROUND_MAX;
+        publish.send_replace(Slot(2));
+        assert_eq!((old.next, pages.page(Slot(0)).await.expect("a page").next), (Slot(1), Slot(2)));
+    }
+
+    /// Fails if a few readers wait, or if many wait without a limit.
+    #[test]
+    fn a_round_lasts_longer_with_more_readers() {
+        let length = |readers| {
+            let round = Round { readers, ..Round::new(Slot(0)) };
+            (round.over_at() - round.began).as_millis()
+        };
+        assert_eq!([0, 3, 43, 4096].map(length), [0, 0, 30, 100]);
+    }
+}
