@@ -15,8 +15,9 @@ use crate::storage::wal::{self, Identity, Store};
 use crate::wire::codec;
 use crate::wire::introduction::Members;
 
-/// A number of slots that no cluster decides in a second.
-const SLOTS_A_SECOND: u64 = 100_000;
+/// A number of slots that no cluster decides in a second. With a much higher one, tokens would
+/// exceed 2^53 within years, and lose digits in JavaScript.
+const SLOTS_A_SECOND: u64 = 10_000_000;
 
 /// The number of pages between two syncs of the archive, which limits the number of open files.
 const PAGES_TO_SYNC: u64 = 256;
