@@ -15,6 +15,7 @@ mod archive;
 mod audits;
 mod backups;
 mod bad_input;
+mod bench;
 mod browser;
 mod cases;
 mod certificates;
@@ -38,6 +39,7 @@ mod lock_command;
 mod lock_job;
 mod locks;
 mod logs;
+mod long_values;
 mod loss;
 mod master;
 mod members;
@@ -69,6 +71,7 @@ mod services;
 mod shutdown_ioctl;
 mod skip_slot;
 mod slow_clients;
+mod slow_disks;
 mod small;
 mod store;
 mod strace;
@@ -229,6 +232,9 @@ fn tests() -> Vec<Trial> {
         names::tests(),
         new_members::tests(),
         node_disk::tests(),
+        slow_disks::tests(),
+        long_values::tests(),
+        bench::tests(),
         one_cluster::tests(),
         one_machine::tests(),
         packaging::tests(),

@@ -10,7 +10,7 @@ use super::load;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::message_loss::LossArgs;
 use crate::cli::common::remote::RemoteArgs;
-use crate::client::{self, Client, Options};
+use crate::client::{self, Client, IN_FLIGHT_MAX, Options};
 use crate::cluster::{ALL, Cluster, MEMBERS_MAX, Service};
 use crate::net::tls;
 use crate::tools::load::{Amount, Load, Tally, Work};
@@ -18,15 +18,16 @@ use crate::tools::local::{self, Rig};
 
 /// Measure the throughput and latency of a cluster.
 ///
-/// The load is a closed loop: each client sends its next message when it has the reply to the last
-/// one. `bench` prints the rate of acknowledged messages and the percentiles of their latency. The
+/// The load is a closed loop: each client sends its next message when a reply has arrived.
+/// `bench` prints the rate of acknowledged messages and the percentiles of their latency. The
 /// messages stay in the log of the room. With --locks each client locks and unlocks a lock of its
 /// own, and `bench` counts these pairs.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible bench --local 3       # on three nodes that are started for this, and removed
-  indelible bench -f room.toml --clients 64 --seconds 10")]
+  indelible bench -f room.toml --clients 64 --seconds 10
+  indelible bench --local 3 --clients 1 --depth 256")]
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
@@ -40,6 +41,9 @@ pub(crate) struct BenchArgs {
     /// Number of clients
     #[arg(long, env = "INDELIBLE_CLIENTS", default_value_t = 16)]
     clients: usize,
+    /// Number of messages that each client has in flight, up to 256
+    #[arg(long, env = "INDELIBLE_DEPTH", default_value_t = 1, value_name = "N")]
+    depth: usize,
     /// Seconds to measure. A tenth of this is added before, to warm up
     #[arg(long, env = "INDELIBLE_SECONDS", default_value_t = 5)]
     seconds: u64,
@@ -71,6 +75,14 @@ impl BenchArgs {
 pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
     if args.clients == 0 || args.seconds == 0 {
         return Err(Failure::new(Status::Usage, "--clients and --seconds must be at least 1"));
+    }
+    if !(1..=IN_FLIGHT_MAX).contains(&args.depth) {
+        let line = format!("--depth {}: a client has 1 to {IN_FLIGHT_MAX} in flight", args.depth);
+        return Err(Failure::new(Status::Usage, line));
+    }
+    if args.locks && args.depth > 1 {
+        let line = "--depth is for messages: a client must have its lock before it releases it";
+        return Err(Failure::new(Status::Usage, line));
     }
     let tally = crate::cli::runtime()?.block_on(async {
         match args.local {
@@ -115,7 +127,8 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<Tally, Failure> 
     let ttl = if args.locks { LEASE } else { Duration::ZERO };
     let options = Options { ttl, loss: args.lossy.loss(), ..Options::default() };
     let open = || Client::open_with(cluster, client::new_id(), options);
-    let tally = Load::new(args.clients, name, work, amount).run(open, || ()).await?;
+    let load = Load::new(args.clients, name, work, amount).with_depth(args.depth);
+    let tally = load.run(open, || ()).await?;
     if tally.acknowledged == 0 {
         return Err(load::timed_out(&tally, "nothing was acknowledged"));
     }
@@ -133,8 +146,8 @@ fn report(args: &BenchArgs, tally: &Tally) -> String {
     }
     if args.json {
         let object = json!({
-            "clients": args.clients, "size": args.size, "seconds": args.seconds,
-            "acknowledged": count, "rate": rate,
+            "clients": args.clients, "depth": args.depth, "size": args.size,
+            "seconds": args.seconds, "acknowledged": count, "rate": rate,
         });
         return load::with_latency(object, tally);
     }
@@ -145,5 +158,7 @@ fn report(args: &BenchArgs, tally: &Tally) -> String {
             "{count} locked and unlocked, {rate:.0}/s with {clients} clients; {latency}"
         );
     }
-    format!("{count} acknowledged, {rate:.0}/s with {clients} clients of {size} bytes; {latency}")
+    let depth = if args.depth > 1 { format!(" at depth {}", args.depth) } else { String::new() };
+    let load = format!("{clients} clients of {size} bytes{depth}");
+    format!("{count} acknowledged, {rate:.0}/s with {load}; {latency}")
 }

@@ -1,8 +1,8 @@
 //! Load for a cluster: clients that send requests, and what they measure.
 //!
 //! A client sends a chat message, or takes and releases a lock of its own. It sends the next
-//! request when the reply to the last one has arrived (a closed loop), and gives up when a reply
-//! takes too long. The load ends after a number of messages, which the clients share, or after a
+//! request when a reply has arrived (a closed loop), and gives up when one takes too long.
+//! The load ends after a number of messages, which the clients share, or after a
 //! time. Latency is what a user sees: the time from the call of the client library to the reply,
 //! including lost connections and changes of the leader.
 //!
@@ -16,7 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
@@ -31,6 +33,8 @@ use crate::services::lock::{Ask, Mode, Said, ServiceMessage};
 pub struct Load {
     /// Number of clients.
     clients: usize,
+    /// Number of requests that each client has in flight.
+    depth: usize,
     /// Name of the sender of their messages.
     name: Bytes,
     /// Kind of request.
@@ -112,7 +116,12 @@ impl Load {
     /// Returns a load of this number of clients, which all send under `name`.
     #[must_use]
     pub fn new(clients: usize, name: impl Into<Bytes>, work: Work, amount: Amount) -> Load {
-        Load { clients, name: name.into(), work, amount }
+        Load { clients, depth: 1, name: name.into(), work, amount }
+    }
+
+    /// Lets each client have this number of chat messages in flight.
+    pub(crate) fn with_depth(self, depth: usize) -> Load {
+        Load { depth, ..self }
     }
 
     /// Runs the load with clients that `open` creates, and calls `on_reply` for each reply. The
@@ -161,10 +170,16 @@ struct Loop {
 impl Loop {
     async fn run(self, on_reply: impl Fn()) -> Result<(Tally, Client), Error> {
         let mut tally = Tally::new();
-        while let Some((number, limit)) = self.draw() {
-            let asked = Instant::now();
-            tally.sent += 1;
-            let answer = timeout(limit, self.ask(number)).await.unwrap_or(Ok(None));
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            while in_flight.len() < self.load.depth
+                && let Some((number, limit)) = self.draw()
+            {
+                tally.sent += 1;
+                let (asked, answer) = (Instant::now(), timeout(limit, self.ask(number)));
+                in_flight.push(async move { (asked, answer.await.unwrap_or(Ok(None))) });
+            }
+            let Some((asked, answer)) = in_flight.next().await else { break };
             // A client without a reply sends nothing more.
             let Some(()) = answer? else {
                 tally.refusal = self.client.refusal();
@@ -175,6 +190,7 @@ impl Loop {
             }
             on_reply();
         }
+        drop(in_flight);
         tally.retried = self.client.standing().borrow().retried;
         Ok((tally, self.client))
     }
