@@ -137,8 +137,8 @@ bench-waits: build
 	$(TEST) --test system -- --bench --format terse --skip one_cluster:: --skip gateway::
 	$(TEST) --test system -- --test-threads 1 hosts::cuts::
 
-# Indelible, built as for a package, beside etcd and ZooKeeper (Debian: etcd-server, zookeeper), six
-# minutes; with PART=failover the gap after the death of a leader.
+# Indelible, built as for a package, beside etcd and ZooKeeper (Debian: etcd-server, zookeeper), a
+# quarter of an hour. PART="long disks" selects parts: see benches/peers/main.rs.
 bench-peers:
 	@$(BENCH) --profile packaged --bench peers -- $(PART)
 

@@ -13,8 +13,10 @@ use super::servers::{Server, retry};
 /// The argument that makes this program the echo server.
 pub(crate) const ROLE: &str = "--be-the-echo-server";
 
+const FRAME_BYTES: usize = 256;
+
 pub(crate) struct Echo {
-    server: Server,
+    pub(crate) servers: Vec<Server>,
     port: u16,
 }
 
@@ -22,8 +24,8 @@ pub(crate) async fn start(folder: &Path) -> Outcome<Echo> {
     let port = super::servers::free_ports(1)?[0];
     let mut command = Command::new(std::env::current_exe()?);
     command.args([ROLE, &port.to_string()]);
-    let server = Server::start(&mut command, &folder.join("echo"))?;
-    let echo = Echo { server, port };
+    let server = Server::start(command, &folder.join("echo"))?;
+    let echo = Echo { servers: vec![server], port };
     retry(|| echo.session()).await?;
     Ok(echo)
 }
@@ -38,7 +40,7 @@ pub(crate) fn serve() -> Outcome<()> {
             let (mut stream, _) = listener.accept().await?;
             stream.set_nodelay(true)?;
             tokio::spawn(async move {
-                let mut frame = [0; super::VALUE_BYTES];
+                let mut frame = [0; FRAME_BYTES];
                 while stream.read_exact(&mut frame).await.is_ok() {
                     stream.write_all(&frame).await?;
                 }
@@ -49,10 +51,6 @@ pub(crate) fn serve() -> Outcome<()> {
 }
 
 impl Echo {
-    pub(crate) fn processes(&self) -> Vec<u32> {
-        vec![self.server.id()]
-    }
-
     pub(crate) async fn session(&self) -> Outcome<Caller> {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).await?;
         stream.set_nodelay(true)?;

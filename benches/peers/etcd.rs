@@ -1,4 +1,4 @@
-//! etcd 3, over gRPC: `KV.Put`, and `Maintenance.Status` to find the leader.
+//! etcd 3, over gRPC: `KV.Put`, `KV.Range`, and `Maintenance.Status` to find the leader.
 //!
 //! The few protobuf fields that this takes are written by hand.
 
@@ -10,57 +10,44 @@ use h2::client::SendRequest;
 use tokio::net::TcpStream;
 
 use super::Outcome;
-use super::load::Session;
-use super::servers::{Server, free_ports, retry};
+use super::load::{Reader, Session};
+use super::servers::{Layout, Links, Server, free_ports, retry};
 
 pub(crate) struct Etcd {
-    servers: Vec<Option<Server>>,
-    ports: Vec<u16>,
-    folder: std::path::PathBuf,
+    pub(crate) servers: Vec<Server>,
+    /// The ports for clients.
+    pub(crate) ports: Vec<u16>,
+    _links: Links,
 }
 
-/// Starts three members with the defaults that they come with.
-pub(crate) async fn start(folder: &Path) -> Outcome<Etcd> {
-    let folder = folder.join("etcd");
-    let mut etcd = Etcd { servers: vec![None, None, None], ports: free_ports(6)?, folder };
-    (0..3).try_for_each(|member| etcd.start(member))?;
-    retry(|| etcd.leader()).await?;
-    Ok(etcd)
-}
-
-impl Etcd {
-    pub(crate) fn start(&mut self, member: usize) -> Outcome<()> {
-        let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let peers = (0..3).map(|member| format!("m{member}={}", url(self.ports[3 + member])));
-        let (client, peer) = (url(self.ports[member]), url(self.ports[3 + member]));
-        let folder = self.folder.join(member.to_string());
+/// Starts members with the defaults that they come with.
+pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<Etcd> {
+    let (links, ports) = (Links::new(layout)?, free_ports(layout.nodes)?);
+    let url = |port: u16| format!("http://127.0.0.1:{port}");
+    let peers = links.public.iter().enumerate().map(|(at, port)| format!("m{at}={}", url(*port)));
+    let (peers, mut servers) = (peers.collect::<Vec<_>>().join(","), Vec::new());
+    for (member, port) in ports.iter().enumerate() {
+        let (client, folder) = (url(*port), folder.join(format!("etcd/{member}")));
         let mut command = Command::new("etcd");
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         // Nothing is compacted in a run, and the default quota would end it.
         command.args(["--log-level", "error", "--quota-backend-bytes", "8589934592"]);
         command.args(["--name", &format!("m{member}"), "--data-dir"]).arg(folder.join("data"));
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &peers.collect::<Vec<_>>().join(",")]);
-        self.servers[member] = Some(Server::start(&mut command, &folder)?);
-        Ok(())
+        command.args(["--listen-peer-urls", &url(links.own[member])]);
+        command.args(["--initial-advertise-peer-urls", &url(links.public[member])]);
+        command.args(["--initial-cluster", &peers]);
+        servers.push(Server::start(command, &folder)?);
     }
+    let etcd = Etcd { servers, ports, _links: links };
+    retry(|| etcd.leader()).await?;
+    Ok(etcd)
+}
 
-    pub(crate) fn kill(&mut self, member: usize) -> Outcome<()> {
-        self.servers[member].take().map_or(Ok(()), |mut server| server.kill())
-    }
-
-    pub(crate) fn processes(&self) -> Vec<u32> {
-        self.servers.iter().flatten().map(Server::id).collect()
-    }
-
-    pub(crate) fn ports(&self) -> [u16; 3] {
-        [self.ports[0], self.ports[1], self.ports[2]]
-    }
-
+impl Etcd {
     /// The member that leads, by its own account.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
-        for member in 0..3 {
+        for member in 0..self.ports.len() {
             let Ok(mut caller) = Caller::connect(self.ports[member]).await else { continue };
             let status = caller.call("/etcdserverpb.Maintenance/Status", BytesMut::new()).await;
             let Ok(status) = status else { continue };
@@ -136,6 +123,17 @@ impl Session for Caller {
             put.put(bytes);
         }
         self.call("/etcdserverpb.KV/Put", put).await.map(drop)
+    }
+}
+
+impl Reader for Caller {
+    async fn read(&mut self) -> Outcome<()> {
+        // RangeRequest: 1 key. It is linearizable by default.
+        let mut range = BytesMut::new();
+        range.put_u8(1 << 3 | LENGTH_DELIMITED);
+        put_varint(&mut range, self.key.len() as u64);
+        range.put(self.key.as_bytes());
+        self.call("/etcdserverpb.KV/Range", range).await.map(drop)
     }
 }
 

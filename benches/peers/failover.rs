@@ -1,86 +1,67 @@
-//! The gap in acknowledged writes when the leader is killed, under 64 clients.
+//! The gap in acknowledged writes when the leader is killed or falls silent, under 64 clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use indelible::client::Client;
+use futures_util::future::try_join_all;
+use rustix::process::Signal;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::Outcome;
-use super::etcd::{Caller, Etcd};
 use super::load::{Session, value};
-use super::ours::Ours;
+use super::servers::retry;
 use super::system::System;
+use super::{Outcome, etcd, zookeeper};
 
 const CLIENTS: usize = 64;
 
-/// How long the load runs before a kill.
-const STEADY: Duration = Duration::from_secs(1);
+/// The time for a restarted server to catch up.
+const CATCH_UP: Duration = Duration::from_secs(3);
 
-/// How long a gap is looked for after a kill, and how long a restarted server has to catch up.
-const WINDOW: Duration = Duration::from_secs(3);
+/// The time for which answers that were sent before a fault may still arrive.
+const STRAGGLERS: Duration = Duration::from_millis(200);
 
-/// Kills the leader of each system so many times, and prints the gaps.
-pub(crate) async fn run(systems: Vec<System>, kills: usize) -> Outcome<()> {
-    for system in systems {
-        let (name, mut gaps) = (system.name(), Vec::new());
-        match system {
-            System::Indelible(mut ours) => {
-                let watch = Watch::start(sessions(&ours).await?);
-                for _ in 0..kills {
-                    gaps.push(kill_ours(&mut ours, &watch).await?);
-                }
+/// The time after which a client of a peer leaves a silent server, as our own clients do.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// Causes each fault so many times in each system, and prints the gaps.
+pub(crate) async fn run(systems: Vec<System>, faults: usize) -> Outcome<()> {
+    for mut system in systems {
+        let watch = match &system {
+            System::Indelible(ours) => {
+                Watch::start(try_join_all((0..CLIENTS).map(|_| ours.roaming())).await?)
             }
-            System::Etcd(mut etcd) => {
-                // The clients spread over the members, as etcd's own clients do.
-                let session = |next| Roaming { ports: etcd.ports(), next, caller: None };
-                let watch = Watch::start((0..CLIENTS).map(session).collect());
-                for _ in 0..kills {
-                    gaps.push(kill_etcd(&mut etcd, &watch).await?);
-                }
+            System::Etcd(it) => Watch::start(Roaming::all(&it.ports, etcd::Caller::connect)),
+            System::ZooKeeper(it) => {
+                Watch::start(Roaming::all(&it.ports, zookeeper::Caller::connect))
             }
-            System::ZooKeeper(_) | System::Echo(_) => continue,
+            System::Echo(_) => continue,
+        };
+        for (signal, fate) in [(Signal::KILL, "killed"), (Signal::STOP, "stopped")] {
+            let mut gaps = Vec::new();
+            for _ in 0..faults {
+                gaps.push(strike(&mut system, signal, &watch).await?);
+            }
+            gaps.sort_unstable();
+            let (name, median, longest) = (system.name(), gaps[faults / 2], gaps[faults - 1]);
+            println!("{name:<10} {faults} leaders {fate}: gap {median:.2?}, at most {longest:.2?}");
         }
-        gaps.sort_unstable();
-        let [median, longest] = [gaps[gaps.len() / 2], gaps[gaps.len() - 1]];
-        println!(
-            "{name:<10} {kills} leaders killed: gap {median:?} (median), {longest:?} (longest)"
-        );
     }
     Ok(())
 }
 
-async fn sessions(ours: &Ours) -> Outcome<Vec<Client>> {
-    let mut sessions = Vec::new();
-    for _ in 0..CLIENTS {
-        sessions.push(ours.roaming().await?);
-    }
-    Ok(sessions)
-}
-
-async fn kill_ours(ours: &mut Ours, watch: &Watch) -> Outcome<Duration> {
-    sleep(STEADY).await;
-    let leader = ours.rig.leader().await.ok_or("nobody leads")?;
+/// Sends the leader a signal, and returns the gap. Restarts that server afterwards.
+async fn strike(system: &mut System, signal: Signal, watch: &Watch) -> Outcome<Duration> {
+    sleep(CATCH_UP).await;
+    watch.acknowledgement().await?;
+    let leader = system.leader().await?;
     watch.reset();
-    ours.rig.kill(leader);
-    sleep(WINDOW).await;
+    system.server(leader).signal(signal)?;
+    sleep(STRAGGLERS).await;
+    watch.acknowledgement().await?;
     let gap = watch.gap();
-    ours.rig.start(leader)?;
-    sleep(WINDOW).await;
-    Ok(gap)
-}
-
-async fn kill_etcd(etcd: &mut Etcd, watch: &Watch) -> Outcome<Duration> {
-    sleep(STEADY).await;
-    let leader = etcd.leader().await?;
-    watch.reset();
-    etcd.kill(leader)?;
-    sleep(WINDOW).await;
-    let gap = watch.gap();
-    etcd.start(leader)?;
-    sleep(WINDOW).await;
+    system.server(leader).restart()?;
     Ok(gap)
 }
 
@@ -118,7 +99,7 @@ impl Watch {
             let acknowledged = Arc::clone(&acknowledged);
             clients.spawn(async move {
                 for number in 0.. {
-                    if session.write(value(index, number)).await.is_ok() {
+                    if session.write(value(index, number, 256)).await.is_ok() {
                         acknowledged.note();
                     }
                 }
@@ -131,38 +112,48 @@ impl Watch {
         self.acknowledged.gap_us.store(0, Ordering::Relaxed);
     }
 
-    /// The longest gap since the reset, also if it still lasts.
+    /// Waits for the next acknowledgement.
+    async fn acknowledgement(&self) -> Outcome<()> {
+        let last = || self.acknowledged.last_us.load(Ordering::Relaxed);
+        let before = last();
+        retry(async || (last() > before).then_some(()).ok_or("nothing is acknowledged".into()))
+            .await
+    }
+
+    /// The longest gap since the reset.
     fn gap(&self) -> Duration {
-        let now = self.acknowledged.began.elapsed().as_micros() as u64;
-        let open = now.saturating_sub(self.acknowledged.last_us.load(Ordering::Relaxed));
-        Duration::from_micros(open.max(self.acknowledged.gap_us.load(Ordering::Relaxed)))
+        Duration::from_micros(self.acknowledged.gap_us.load(Ordering::Relaxed))
     }
 }
 
-/// A session with etcd that goes to the next member when a call fails.
-struct Roaming {
-    ports: [u16; 3],
+/// A session that goes to the next server when a call fails.
+struct Roaming<S, F> {
+    ports: Vec<u16>,
     next: usize,
-    caller: Option<Caller>,
+    connect: fn(u16) -> F,
+    session: Option<S>,
 }
 
-impl Session for Roaming {
+impl<S, F> Roaming<S, F> {
+    /// The clients spread over the servers, as the peers' own clients do.
+    fn all(ports: &[u16], connect: fn(u16) -> F) -> Vec<Roaming<S, F>> {
+        let one = |next| Roaming { ports: ports.to_vec(), next, connect, session: None };
+        (0..CLIENTS).map(one).collect()
+    }
+}
+
+impl<S: Session, F: Future<Output = Outcome<S>> + Send + 'static> Session for Roaming<S, F> {
     async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
-        let mut caller = match self.caller.take() {
-            Some(caller) => caller,
+        let mut session = match self.session.take() {
+            Some(session) => session,
             None => {
+                sleep(Duration::from_millis(20)).await;
                 self.next = (self.next + 1) % self.ports.len();
-                match Caller::connect(self.ports[self.next]).await {
-                    Ok(caller) => caller,
-                    Err(error) => {
-                        sleep(Duration::from_millis(5)).await;
-                        return Err(error);
-                    }
-                }
+                timeout(SILENCE, (self.connect)(self.ports[self.next])).await??
             }
         };
-        caller.write(value).await?;
-        self.caller = Some(caller);
+        timeout(SILENCE, session.write(value)).await??;
+        self.session = Some(session);
         Ok(())
     }
 }

@@ -16,6 +16,28 @@ pub(crate) trait Session: Send + 'static {
     fn write(&mut self, value: Vec<u8>) -> impl Future<Output = Outcome<()>> + Send;
 }
 
+/// A client that can also read linearizably.
+pub(crate) trait Reader: Session {
+    fn read(&mut self) -> impl Future<Output = Outcome<()>> + Send;
+}
+
+/// A session that reads in place of each write.
+pub(crate) struct Reading<R>(pub(crate) R);
+
+impl<R: Reader> Session for Reading<R> {
+    async fn write(&mut self, _value: Vec<u8>) -> Outcome<()> {
+        self.0.read().await
+    }
+}
+
+/// The clients of a load, and their requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Case {
+    /// The size of each write; `None` for reads.
+    pub(crate) bytes: Option<usize>,
+    pub(crate) clients: usize,
+}
+
 /// How long a load runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
@@ -39,6 +61,7 @@ const LATENCY_MAX_US: u64 = 60_000_000;
 /// Runs the loop with these sessions against servers with these process ids.
 pub(crate) async fn run<S: Session>(
     sessions: Vec<S>,
+    bytes: usize,
     plan: Plan,
     servers: &[u32],
 ) -> Outcome<Measured> {
@@ -54,7 +77,7 @@ pub(crate) async fn run<S: Session>(
                     break;
                 }
                 let began = counts.load(Ordering::Relaxed).then(Instant::now);
-                session.write(value(index, number)).await?;
+                session.write(value(index, number, bytes)).await?;
                 if let Some(began) = began
                     && !ends.load(Ordering::Relaxed)
                 {
@@ -80,8 +103,8 @@ pub(crate) async fn run<S: Session>(
 }
 
 /// A value that differs from all others of this load.
-pub(crate) fn value(client: usize, number: u64) -> Vec<u8> {
+pub(crate) fn value(client: usize, number: u64, bytes: usize) -> Vec<u8> {
     let mut value = format!("{client} {number} ").into_bytes();
-    value.resize(super::VALUE_BYTES, b'x');
+    value.resize(bytes, b'x');
     value
 }

@@ -1,17 +1,16 @@
-//! Indelible beside etcd and ZooKeeper: three nodes each, on this machine, in one run.
+//! Indelible beside etcd and ZooKeeper, on this machine, in one run.
 //!
 //! A closed loop drives each system over its own protocol: every client has a connection to the
-//! leader, writes 256 bytes, and writes again when the answer is in. All servers run from the start;
-//! the systems are measured in turn, round after round, after a warm-up that lets the JVM compile.
-//! The limits of the machine stand beside them: one `fdatasync` of a preallocated file, and a server
-//! that only echoes.
+//! leader, and sends its next request when the answer is in. All servers of a part run from its
+//! start; the systems are measured in turn, round after round, after a warm-up that lets the JVM
+//! compile. A system that is not installed is reported and left out.
 //!
-//! `make bench-peers` runs it, `make bench-peers PART=failover` kills leaders instead. A system that
-//! is not installed is reported and left out. With `PART="--against PROGRAM"`, another build of
-//! Indelible takes the place of the peers.
+//! `make bench-peers PART="long reads"` runs some of the [`PARTS`]. With `--against PROGRAM`,
+//! another build of Indelible takes the place of the peers.
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
+mod alone;
 mod echo;
 mod etcd;
 mod failover;
@@ -21,36 +20,49 @@ mod plot;
 mod report;
 mod servers;
 mod system;
+#[expect(dead_code, reason = "tests count the bytes")]
+#[path = "../../tests/system/transfers/throttle.rs"]
+mod throttle;
 mod zookeeper;
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use load::Plan;
+use load::{Case, Plan};
 use report::{Report, Row};
+use servers::Layout;
 use system::System;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Clients of one measurement, each.
-const CLIENTS: [usize; 5] = [1, 16, 64, 256, 1024];
+/// The parts of the benchmark, with their subjects.
+const PARTS: [(&str, &str); 10] = [
+    ("short", "writes of 256 bytes, beside a server that only echoes"),
+    ("long", "writes of 4 KiB and 64 KiB"),
+    ("reads", "linearizable reads"),
+    ("five", "five nodes"),
+    ("far", "a round trip of 40 ms between nodes"),
+    ("failover", "a leader that is killed, or falls silent"),
+    ("disks", "slow syncs, of the leader or of all nodes"),
+    ("depth", "one connection with 256 requests in flight"),
+    ("readers", "16 writers beside 100 readers"),
+    ("steady", "elections in ten minutes of full load; only by name"),
+];
 
-/// Bytes of each write.
-const VALUE_BYTES: usize = 256;
-
-const USAGE: &str = "peers [--rounds N] [--seconds S] [--clients N,N..] [--plot FILE.svg] \
-                     [--against PROGRAM], or peers failover [--kills N]";
+const USAGE: &str = "peers [PART..] [--rounds N] [--seconds S] [--clients N,N..] [--kills N] \
+                     [--plot FILE.svg] [--against PROGRAM]";
 
 struct Options {
+    parts: Vec<String>,
     rounds: usize,
     kills: usize,
     plan: Plan,
+    /// The numbers of clients in the part `short`.
     clients: Vec<usize>,
     plot: Option<PathBuf>,
     /// Another build of Indelible, which takes the place of the peers.
     against: Option<PathBuf>,
-    fails_over: bool,
 }
 
 fn main() -> Outcome<()> {
@@ -61,18 +73,24 @@ fn main() -> Outcome<()> {
     let options = parse(args)?;
     // Several threads would wake each other on the cores that the servers need.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(run(&options))
+    for (part, subject) in PARTS {
+        if options.parts.is_empty() && part != "steady" || options.parts.contains(&part.into()) {
+            println!("\n# {part}: {subject}");
+            runtime.block_on(run(part, &options))?;
+        }
+    }
+    Ok(())
 }
 
 fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
     let mut options = Options {
+        parts: Vec::new(),
         rounds: 3,
-        kills: 50,
+        kills: 5,
         plan: Plan { warm_up: Duration::from_millis(500), measure: Duration::from_secs(3) },
-        clients: CLIENTS.to_vec(),
+        clients: vec![1, 16, 64, 256, 1024],
         plot: None,
         against: None,
-        fails_over: false,
     };
     while let Some(arg) = args.next() {
         let mut value = || args.next().ok_or(USAGE);
@@ -86,63 +104,59 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
             }
             "--plot" => options.plot = Some(value()?.into()),
             "--against" => options.against = Some(value()?.into()),
-            "failover" => options.fails_over = true,
-            _ => return Err(USAGE.into()),
+            part if PARTS.iter().any(|(name, _)| *name == part) => options.parts.push(arg),
+            _ => return Err(format!("{USAGE}; parts: {:?}", PARTS.map(|it| it.0)).into()),
         }
     }
     Ok(options)
 }
 
-async fn run(options: &Options) -> Outcome<()> {
-    let folder = servers::folder()?;
-    let today = ours::start("indelible", Path::new(env!("CARGO_BIN_EXE_indelible"))).await?;
-    let mut systems = vec![System::Indelible(Box::new(today))];
-    if let Some(program) = &options.against {
-        systems.push(System::Indelible(Box::new(ours::start("other", program).await?)));
-    } else {
-        match etcd::start(folder.path()).await {
-            Ok(started) => systems.push(System::Etcd(started)),
-            Err(error) => println!("etcd is left out: {error}"),
+async fn run(part: &str, options: &Options) -> Outcome<()> {
+    let writes = |clients: &[usize], bytes| -> Vec<Case> {
+        clients.iter().map(|clients| Case { clients: *clients, bytes: Some(bytes) }).collect()
+    };
+    let (layout, cases) = match part {
+        "short" => (Layout::THREE, writes(&options.clients, 256)),
+        "long" => (Layout::THREE, [writes(&[16], 4 << 10), writes(&[16], 64 << 10)].concat()),
+        "reads" => (Layout::THREE, [1, 64].map(|clients| Case { clients, bytes: None }).to_vec()),
+        "five" => (Layout { nodes: 5, ..Layout::THREE }, writes(&[1, 64], 256)),
+        "far" => {
+            let round_trip = Duration::from_millis(40);
+            (Layout { round_trip, ..Layout::THREE }, writes(&[1, 256], 256))
         }
-    }
-    if options.fails_over {
+        "failover" => (Layout::THREE, Vec::new()),
+        "disks" => return alone::slow_disks(options).await,
+        "depth" => return alone::depth(options).await,
+        "readers" => return alone::readers(options).await,
+        _ => return alone::steady().await,
+    };
+    let folder = servers::folder()?;
+    let mut systems = System::start_all(folder.path(), layout, options.against.as_deref()).await?;
+    if part == "failover" {
         return failover::run(systems, options.kills).await;
     }
-    if options.against.is_none() {
-        match zookeeper::start(folder.path()).await {
-            Ok(started) => systems.push(System::ZooKeeper(started)),
-            Err(error) => println!("ZooKeeper is left out: {error}"),
-        }
+    // ZooKeeper has no linearizable reads.
+    systems.retain(|system| part != "reads" || !matches!(system, System::ZooKeeper(_)));
+    for system in &systems {
+        system.warm_up().await?;
+    }
+    if part == "short" {
+        systems.push(System::Echo(echo::start(folder.path()).await?));
     }
     let mut report = Report::default();
-    // The JVM compiles for a while.
-    let measure = Duration::from_secs(if options.against.is_none() { 15 } else { 2 });
-    for system in &mut systems {
-        let plan = Plan { warm_up: Duration::ZERO, measure };
-        let warm = match system.measure(64, plan).await {
-            Ok(warm) => warm,
-            // A system that has just started may refuse writes for a moment.
-            Err(error) => {
-                println!("{} failed, and is loaded once more: {error}", system.name());
-                system.measure(64, plan).await?
-            }
-        };
-        println!("{} is warm after {} operations", system.name(), warm.latency_us.len());
-    }
-    systems.push(System::Echo(echo::start(folder.path()).await?));
     Row::print_heading();
     for round in 1..=options.rounds {
         println!("round {round}: one fdatasync takes {:?}", servers::sync_time(folder.path())?);
-        for clients in &options.clients {
-            for system in &mut systems {
-                let row = Row::measure(system, *clients, options.plan).await?;
+        for case in &cases {
+            for system in &systems {
+                let row = Row::measure(system, *case, options.plan).await?;
                 println!("{row}");
                 report.add(row);
             }
         }
     }
     report.print();
-    if let Some(path) = &options.plot {
+    if let Some(path) = options.plot.as_ref().filter(|_| part == "short") {
         std::fs::write(path, plot::draw(&report))?;
     }
     Ok(())

@@ -1,64 +1,108 @@
-//! Indelible, as `indelible bench --local 3` starts it, over its own protocol.
+//! Indelible, over its own protocol.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use indelible::client::{Client, new_id};
-use indelible::paxos::{ClientId, NodeId, Request, RequestNumber};
+use indelible::Cluster;
+use indelible::client::{Client, Probe, new_id};
+use indelible::paxos::{ClientId, Request, RequestNumber};
 use indelible::services::chat::Message;
-use indelible::tools::local::{Options, Rig};
-use indelible::wire::client::{FromNode, ToNode};
+use indelible::wire::client::{FromNode, NodeStatus, Role, ToNode};
 use indelible::wire::frame;
 use indelible::wire::hello::{self, Greeting, Hello};
 use indelible::wire::introduction::Introduction;
-use indelible::wire::protocol::NEWEST;
+use indelible::wire::protocol::INTRODUCED;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::Outcome;
-use super::load::Session;
+use super::load::{Reader, Session};
+use super::servers::{self, Layout, Links, Server, retry};
 
 pub(crate) struct Ours {
     pub(crate) name: &'static str,
-    pub(crate) rig: Rig,
+    pub(crate) servers: Vec<Server>,
+    program: PathBuf,
+    file: PathBuf,
+    cluster: Cluster,
+    links: Links,
 }
 
-/// Starts three nodes of this program: of today's sources, or of another build to compare it with.
-pub(crate) async fn start(name: &'static str, program: &Path) -> Outcome<Ours> {
-    let data = std::env::var_os("INDELIBLE_BENCH_DIR").unwrap_or_else(|| "target".into());
-    let mut rig = Rig::format(Options {
-        nodes: 3,
-        data: data.into(),
-        keep: false,
-        program: program.into(),
-        allow_faults: false,
-        log: "error".to_owned(),
-    })?;
-    rig.start_all()?;
-    rig.ready(Duration::from_secs(30)).await?;
-    Ok(Ours { name, rig })
+/// The program of today's sources, or the one in `INDELIBLE_PROGRAM`.
+pub(crate) fn program() -> PathBuf {
+    std::env::var_os("INDELIBLE_PROGRAM").map_or(env!("CARGO_BIN_EXE_indelible").into(), Into::into)
+}
+
+/// Starts nodes of this program with their defaults. `adjust` may change the command of each.
+pub(crate) async fn start(
+    name: &'static str,
+    program: &Path,
+    folder: &Path,
+    layout: Layout,
+    adjust: impl Fn(usize, &mut Command),
+) -> Outcome<Ours> {
+    let (folder, links) = (folder.join(name), Links::new(layout)?);
+    let addresses: Vec<String> = links.public.iter().map(|port| address(*port)).collect();
+    let (cluster, file) = (Cluster::from_addresses(name, &addresses)?, folder.join("cluster.toml"));
+    std::fs::create_dir_all(&folder)?;
+    cluster.write(&file)?;
+    let program = program.to_owned();
+    let mut ours = Ours { name, servers: Vec::new(), program, file, cluster, links };
+    for node in 0..layout.nodes {
+        let own = |verb| {
+            let mut command = ours.command(verb);
+            command.arg(format!("--id={node}")).arg("--store").arg(folder.join(format!("s{node}")));
+            command
+        };
+        servers::output(&mut own("format"))?;
+        let mut command = own("node");
+        adjust(node, command.arg("--listen").arg(address(ours.links.own[node])));
+        ours.servers.push(Server::start(command, &folder.join(node.to_string()))?);
+    }
+    for node in 0..layout.nodes {
+        let votes = async || ours.status(node).await?.votes.then_some(()).ok_or("no vote".into());
+        retry(votes).await?;
+    }
+    retry(|| ours.leader()).await?;
+    Ok(ours)
+}
+
+fn address(port: u16) -> String {
+    format!("127.0.0.1:{port}")
 }
 
 impl Ours {
-    pub(crate) fn processes(&self) -> Vec<u32> {
-        (0..3).filter_map(|node| self.rig.process_id(NodeId(node))).collect()
+    /// A command of the program, for this cluster.
+    pub(crate) fn command(&self, verb: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.arg(verb).arg("-f").arg(&self.file);
+        command
     }
 
-    /// The address of the leader.
-    pub(crate) async fn leader(&mut self) -> Outcome<String> {
-        let leader = self.rig.leader().await.ok_or("nobody leads")?;
-        Ok(self.rig.cluster().member(leader).ok_or("no member")?.address.clone())
+    pub(crate) async fn status(&self, node: usize) -> Outcome<NodeStatus> {
+        let (address, cluster) = (address(self.links.own[node]), self.cluster.identity());
+        Ok(Probe::dial(&address, &cluster, Duration::from_secs(5)).await?.status().await?)
+    }
+
+    pub(crate) async fn leader(&self) -> Outcome<usize> {
+        for node in 0..self.servers.len() {
+            if self.status(node).await.is_ok_and(|status| status.role == Role::Leader) {
+                return Ok(node);
+            }
+        }
+        Err("nobody leads".into())
     }
 
     /// A session over a connection to the leader.
-    pub(crate) async fn session(&self, leader: &str) -> Outcome<Caller> {
-        let stream = TcpStream::connect(leader).await?;
+    pub(crate) async fn session(&self, leader: usize) -> Outcome<Caller> {
+        let stream = TcpStream::connect(address(self.links.own[leader])).await?;
         stream.set_nodelay(true)?;
         let mut stream = BufReader::new(stream);
         let client = new_id();
-        let (cluster, caller) = (self.rig.cluster().identity(), hello::Caller::Client { client });
-        let hello = Hello::new(&cluster, caller).speaking(NEWEST);
+        let (cluster, caller) = (self.cluster.identity(), hello::Caller::Client { client });
+        let hello = Hello::new(&cluster, caller).speaking(INTRODUCED);
         stream.write_all(&frame::framed(&hello)).await?;
         let mut caller = Caller { stream, client, last: 0 };
         match frame::open(&caller.frame().await?)? {
@@ -72,7 +116,7 @@ impl Ours {
 
     /// A session of the client library, which finds the next leader by itself.
     pub(crate) async fn roaming(&self) -> Outcome<Client> {
-        let mut client = Client::connect(self.rig.cluster());
+        let mut client = Client::connect(&self.cluster);
         client.write(b"begin".to_vec()).await?;
         Ok(client)
     }
@@ -105,6 +149,20 @@ impl Session for Caller {
                 FromNode::Reply { number, .. } if number.0 == self.last => return Ok(()),
                 FromNode::Rejected { why, .. } => return Err(format!("{why:?}").into()),
                 _ => {}
+            }
+        }
+    }
+}
+
+impl Reader for Caller {
+    /// Asks the room a query with a short answer.
+    async fn read(&mut self) -> Outcome<()> {
+        self.last += 1;
+        let query = ToNode::Query { id: self.last, body: Bytes::new() };
+        self.stream.write_all(&frame::framed(&query)).await?;
+        loop {
+            if let FromNode::Answer { result, .. } = frame::open(&self.frame().await?)? {
+                return result.map(drop).map_err(|why| format!("{why:?}").into());
             }
         }
     }

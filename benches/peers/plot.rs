@@ -59,7 +59,7 @@ pub(crate) fn draw(report: &Report) -> String {
                 svg,
                 "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\" fill=\"{colour}\">\
                  <title>{system}, {} clients: {:.0}/s, {:.2} ms</title></circle>",
-                row.clients, row.rate, row.p50_ms
+                row.case.clients, row.rate, row.p50_ms
             );
         }
         if let Some((x, y)) = rows.last().map(at) {

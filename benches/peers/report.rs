@@ -1,9 +1,10 @@
 //! The figures: a line for each measurement, then medians and ratios.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::Outcome;
-use super::load::Plan;
+use super::load::{Case, Plan};
 use super::servers::memory_mb;
 use super::system::System;
 
@@ -11,8 +12,8 @@ use super::system::System;
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
     pub(crate) system: &'static str,
-    pub(crate) clients: usize,
-    /// Acknowledged writes a second.
+    pub(crate) case: Case,
+    /// Acknowledged requests a second.
     pub(crate) rate: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
@@ -21,40 +22,45 @@ pub(crate) struct Row {
     /// Processor time for each write, in microseconds: of all servers, and of all clients.
     servers_us: f64,
     clients_us: f64,
+    /// Bytes that a server writes to the disk for each byte of payload.
+    amplification: f64,
     /// Memory of the largest server.
     memory_mb: u64,
 }
 
 impl Row {
-    pub(crate) async fn measure(system: &mut System, clients: usize, plan: Plan) -> Outcome<Row> {
-        let measured = system.measure(clients, plan).await?;
+    pub(crate) async fn measure(system: &System, case: Case, plan: Plan) -> Outcome<Row> {
+        let measured = system.measure(case, plan).await?;
         let (latency, usage) = (&measured.latency_us, measured.usage);
         let writes = latency.len().max(1) as f64;
         let quantile = |at| latency.value_at_quantile(at) as f64 / 1e3;
         Ok(Row {
             system: system.name(),
-            clients,
+            case,
             rate: latency.len() as f64 / plan.measure.as_secs_f64(),
             p50_ms: quantile(0.5),
             p99_ms: quantile(0.99),
             flushes: usage.flushes as f64 / writes,
             servers_us: usage.servers.as_secs_f64() * 1e6 / writes,
             clients_us: usage.clients.as_secs_f64() * 1e6 / writes,
+            amplification: case.bytes.map_or(0.0, |it| usage.written as f64 / writes / it as f64),
             memory_mb: memory_mb(&system.processes()),
         })
     }
 
     pub(crate) fn print_heading() {
         println!(
-            "{:<10} {:>7} {:>9} {:>9} {:>9} {:>9} {:>11} {:>11} {:>7}",
+            "{:<10} {:>7} {:>6} {:>9} {:>9} {:>9} {:>9} {:>11} {:>11} {:>8} {:>7}",
             "system",
             "clients",
-            "writes/s",
+            "bytes",
+            "a second",
             "p50 ms",
             "p99 ms",
             "flushes",
             "servers us",
             "clients us",
+            "written",
             "MB"
         );
     }
@@ -62,12 +68,14 @@ impl Row {
 
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Row { system, clients, rate, p50_ms, p99_ms, flushes, .. } = self;
-        let Row { servers_us, clients_us, memory_mb, .. } = self;
+        let Row { system, case, rate, p50_ms, p99_ms, flushes, .. } = self;
+        let Row { servers_us, clients_us, amplification, memory_mb, .. } = self;
+        let (clients, bytes) = (case.clients, case.bytes.unwrap_or(0));
         write!(
             f,
-            "{system:<10} {clients:>7} {rate:>9.0} {p50_ms:>9.2} {p99_ms:>9.2} {flushes:>9.3} \
-             {servers_us:>11.0} {clients_us:>11.0} {memory_mb:>7}"
+            "{system:<10} {clients:>7} {bytes:>6} {rate:>9.0} {p50_ms:>9.2} {p99_ms:>9.2} \
+             {flushes:>9.3} {servers_us:>11.0} {clients_us:>11.0} {amplification:>8.2} \
+             {memory_mb:>7}"
         )
     }
 }
@@ -92,13 +100,11 @@ impl Report {
         systems
     }
 
-    /// The median of each figure over the rounds, ascending by clients.
+    /// The median of each figure over the rounds, ascending by size and clients.
     pub(crate) fn medians(&self, system: &str) -> Vec<Row> {
-        let mut counts: Vec<usize> = self.0.iter().map(|row| row.clients).collect();
-        counts.sort_unstable();
-        counts.dedup();
-        let of = |clients| {
-            let is_meant = |row: &&Row| row.system == system && row.clients == clients;
+        let cases: BTreeSet<Case> = self.0.iter().map(|row| row.case).collect();
+        let of = |case| {
+            let is_meant = |row: &&Row| row.system == system && row.case == case;
             let rows: Vec<&Row> = self.0.iter().filter(is_meant).collect();
             let median = |figure: fn(&Row) -> f64| median(rows.iter().map(|row| figure(row)));
             Some(Row {
@@ -108,11 +114,12 @@ impl Report {
                 flushes: median(|row| row.flushes),
                 servers_us: median(|row| row.servers_us),
                 clients_us: median(|row| row.clients_us),
+                amplification: median(|row| row.amplification),
                 memory_mb: median(|row| row.memory_mb as f64) as u64,
                 ..(*rows.first()?).clone()
             })
         };
-        counts.into_iter().filter_map(of).collect()
+        cases.into_iter().filter_map(of).collect()
     }
 
     /// Prints medians, and the ratio of Indelible's rate to the better peer's.
@@ -122,17 +129,21 @@ impl Report {
         for system in self.systems() {
             self.medians(system).iter().for_each(|row| println!("{row}"));
         }
-        println!("\n{:>7} {:>16} {:>16}", "clients", "rate / peer's", "p99 / peer's");
+        println!(
+            "\n{:>7} {:>6} {:>16} {:>16}",
+            "clients", "bytes", "rate / peer's", "p99 / peer's"
+        );
         for ours in self.medians("indelible") {
             let mut peers = self.systems();
             peers.retain(|system| !["indelible", "echo"].contains(system));
             let peers = peers.into_iter().flat_map(|peer| self.medians(peer));
-            let peers: Vec<Row> = peers.filter(|peer| peer.clients == ours.clients).collect();
+            let peers: Vec<Row> = peers.filter(|peer| peer.case == ours.case).collect();
             let Some(best) = peers.iter().max_by(|a, b| a.rate.total_cmp(&b.rate)) else {
                 continue;
             };
             let (rate, p99) = (ours.rate / best.rate, ours.p99_ms / best.p99_ms);
-            println!("{:>7} {rate:>16.2} {p99:>16.2}  ({})", ours.clients, best.system);
+            let (clients, bytes) = (ours.case.clients, ours.case.bytes.unwrap_or(0));
+            println!("{clients:>7} {bytes:>6} {rate:>16.2} {p99:>16.2}  ({})", best.system);
         }
     }
 }

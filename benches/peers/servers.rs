@@ -5,9 +5,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::Outcome;
+use super::throttle::Throttle;
 
 /// Creates a folder for the stores of all servers, in `INDELIBLE_BENCH_DIR` or in `target`.
 pub(crate) fn folder() -> Outcome<tempfile::TempDir> {
@@ -15,36 +19,99 @@ pub(crate) fn folder() -> Outcome<tempfile::TempDir> {
     Ok(tempfile::Builder::new().prefix("peers").tempdir_in(folder)?)
 }
 
-/// Ports that are free now.
+/// Ports that are free now, and that this process has not chosen before. They lie below those
+/// that the system gives to outgoing connections.
 pub(crate) fn free_ports(count: usize) -> Outcome<Vec<u16>> {
-    let listeners: Result<Vec<_>, _> =
-        (0..count).map(|_| std::net::TcpListener::bind(("127.0.0.1", 0))).collect();
-    Ok(listeners?.iter().map(|it| Ok(it.local_addr()?.port())).collect::<io::Result<_>>()?)
+    static NEXT: AtomicU16 = AtomicU16::new(27_000);
+    let unused = (0..1000).map(|_| NEXT.fetch_add(1, Ordering::Relaxed));
+    let free = unused.filter(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok());
+    let ports: Vec<u16> = free.take(count).collect();
+    if ports.len() == count { Ok(ports) } else { Err("too few ports are free".into()) }
 }
 
-/// A server, which is killed when this is dropped.
-pub(crate) struct Server(Child);
+/// The number of nodes, and their distance.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Layout {
+    pub(crate) nodes: usize,
+    pub(crate) round_trip: Duration,
+}
+
+impl Layout {
+    pub(crate) const THREE: Layout = Layout { nodes: 3, round_trip: Duration::ZERO };
+}
+
+/// The ports between nodes, with a proxy in front of each if they are far apart.
+pub(crate) struct Links {
+    /// The port at which each node listens.
+    pub(crate) own: Vec<u16>,
+    /// The port at which the other nodes reach it.
+    pub(crate) public: Vec<u16>,
+    _proxies: Vec<Throttle>,
+}
+
+impl Links {
+    pub(crate) fn new(layout: Layout) -> Outcome<Links> {
+        let own = free_ports(layout.nodes)?;
+        if layout.round_trip.is_zero() {
+            return Ok(Links { public: own.clone(), own, _proxies: Vec::new() });
+        }
+        let proxy = |port: &u16| Throttle::start(0, *port, u64::MAX, layout.round_trip / 2);
+        let proxies = own.iter().map(proxy).collect::<io::Result<Vec<_>>>()?;
+        let public = proxies.iter().map(|proxy| proxy.address().port()).collect();
+        Ok(Links { own, public, _proxies: proxies })
+    }
+}
+
+/// Runs a command to its end, and returns its output.
+pub(crate) fn output(command: &mut Command) -> Outcome<Vec<u8>> {
+    let output = command.output()?;
+    if !output.status.success() {
+        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr)).into());
+    }
+    Ok(output.stdout)
+}
+
+/// A process, which is killed when this is dropped.
+pub(crate) struct Server {
+    child: Child,
+    command: Command,
+}
 
 impl Server {
     /// Starts a program that logs into a file of this folder.
-    pub(crate) fn start(command: &mut Command, folder: &Path) -> Outcome<Server> {
+    pub(crate) fn start(mut command: Command, folder: &Path) -> Outcome<Server> {
         fs::create_dir_all(folder)?;
         let log = File::create(folder.join("log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        Server::spawn(command)
+    }
+
+    pub(crate) fn spawn(mut command: Command) -> Outcome<Server> {
         let child = command.spawn().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => format!("no program {:?}", command.get_program()),
             _ => error.to_string(),
         })?;
-        Ok(Server(child))
+        Ok(Server { child, command })
     }
 
-    pub(crate) fn id(&self) -> u32 {
-        self.0.id()
+    pub(crate) fn runs(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
     }
 
-    pub(crate) fn kill(&mut self) -> Outcome<()> {
-        self.0.kill()?;
-        self.0.wait()?;
+    pub(crate) fn signal(&self, signal: Signal) -> Outcome<()> {
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
+    }
+
+    /// Kills the process, and starts it again.
+    pub(crate) fn restart(&mut self) -> Outcome<()> {
+        self.kill()?;
+        self.child = self.command.spawn()?;
+        Ok(())
+    }
+
+    fn kill(&mut self) -> Outcome<()> {
+        self.child.kill()?;
+        self.child.wait()?;
         Ok(())
     }
 }
@@ -53,6 +120,11 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.kill();
     }
+}
+
+/// The process ids of these servers.
+pub(crate) fn ids(servers: &[Server]) -> Vec<u32> {
+    servers.iter().map(|server| server.child.id()).collect()
 }
 
 /// Tries again until it works, or 30 seconds are over.
@@ -79,6 +151,8 @@ pub(crate) struct Usage {
     pub(crate) clients: Duration,
     /// Flushes of the disks of this machine: an `fdatasync` takes one.
     pub(crate) flushes: u64,
+    /// Bytes that those disks have written, for each server.
+    pub(crate) written: u64,
 }
 
 impl Usage {
@@ -86,7 +160,8 @@ impl Usage {
         Usage {
             servers: servers.iter().map(|id| processor_time(&id.to_string())).sum(),
             clients: processor_time("self"),
-            flushes: flushes(),
+            flushes: disks(18),
+            written: disks(9) * 512 / servers.len() as u64,
         }
     }
 
@@ -95,6 +170,7 @@ impl Usage {
             servers: self.servers.saturating_sub(earlier.servers),
             clients: self.clients.saturating_sub(earlier.clients),
             flushes: self.flushes.saturating_sub(earlier.flushes),
+            written: self.written.saturating_sub(earlier.written),
         }
     }
 }
@@ -118,10 +194,14 @@ pub(crate) fn memory_mb(processes: &[u32]) -> u64 {
     processes.iter().map(of).max().unwrap_or(0) / 1024
 }
 
-/// The flushes of all whole disks: the sixteenth figure of a line.
-fn flushes() -> u64 {
+/// The sum of one figure of `/proc/diskstats` over all whole disks.
+fn disks(column: usize) -> u64 {
     let stats = fs::read_to_string("/proc/diskstats").unwrap_or_default();
-    let of = |line: &str| line.split_whitespace().nth(18)?.parse::<u64>().ok();
+    let of = |line: &str| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let is_disk = Path::new("/sys/block").join(words.get(2)?).join("device").exists();
+        words.get(column).filter(|_| is_disk)?.parse::<u64>().ok()
+    };
     stats.lines().filter_map(of).sum()
 }
 

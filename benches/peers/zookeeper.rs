@@ -9,28 +9,32 @@ use tokio::net::TcpStream;
 
 use super::Outcome;
 use super::load::Session;
-use super::servers::{Server, free_ports, retry};
+use super::servers::{Layout, Links, Server, free_ports, retry};
 
 /// Where Debian's package `zookeeper` has it.
 const CLASS_PATH: &str = "/usr/share/java/zookeeper.jar";
 
 pub(crate) struct ZooKeeper {
-    servers: Vec<Server>,
-    ports: Vec<u16>,
+    pub(crate) servers: Vec<Server>,
+    /// The ports for clients.
+    pub(crate) ports: Vec<u16>,
+    _links: Links,
 }
 
-/// Starts three servers with the defaults that they come with.
-pub(crate) async fn start(folder: &Path) -> Outcome<ZooKeeper> {
+/// Starts servers with the defaults that they come with.
+pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<ZooKeeper> {
     if !Path::new(CLASS_PATH).exists() {
         return Err(format!("{CLASS_PATH} is missing (Debian: zookeeper)").into());
     }
-    let (folder, ports) = (folder.join("zookeeper"), free_ports(9)?);
-    let mut members = String::new();
-    for id in 0..3 {
-        members += &format!("server.{id}=127.0.0.1:{}:{}\n", ports[3 + id], ports[6 + id]);
-    }
+    let (folder, links) = (folder.join("zookeeper"), Links::new(layout)?);
+    let (ports, elections) = (free_ports(layout.nodes)?, free_ports(layout.nodes)?);
     let mut servers = Vec::new();
-    for (id, port) in ports.iter().take(3).enumerate() {
+    for (id, port) in ports.iter().enumerate() {
+        let mut members = String::new();
+        for (member, election) in elections.iter().enumerate() {
+            let port = if member == id { links.own[member] } else { links.public[member] };
+            members += &format!("server.{member}=127.0.0.1:{port}:{election}\n");
+        }
         let (own, data) = (folder.join(id.to_string()), folder.join(format!("{id}/data")));
         std::fs::create_dir_all(&data)?;
         std::fs::write(data.join("myid"), id.to_string())?;
@@ -44,20 +48,16 @@ pub(crate) async fn start(folder: &Path) -> Outcome<ZooKeeper> {
         let mut command = Command::new("java");
         command.args(["-cp", CLASS_PATH, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]);
         command.arg(own.join("zoo.cfg"));
-        servers.push(Server::start(&mut command, &own)?);
+        servers.push(Server::start(command, &own)?);
     }
-    let zookeeper = ZooKeeper { servers, ports };
+    let zookeeper = ZooKeeper { servers, ports, _links: links };
     retry(|| zookeeper.leader()).await?;
     Ok(zookeeper)
 }
 
 impl ZooKeeper {
-    pub(crate) fn processes(&self) -> Vec<u32> {
-        self.servers.iter().map(Server::id).collect()
-    }
-
     pub(crate) async fn leader(&self) -> Outcome<usize> {
-        for member in 0..3 {
+        for member in 0..self.ports.len() {
             let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.ports[member])).await else {
                 continue;
             };
@@ -72,7 +72,20 @@ impl ZooKeeper {
     }
 
     pub(crate) async fn session(&self, leader: usize) -> Outcome<Caller> {
-        let stream = TcpStream::connect(("127.0.0.1", self.ports[leader])).await?;
+        Caller::connect(self.ports[leader]).await
+    }
+}
+
+/// A session with one call at a time.
+pub(crate) struct Caller {
+    stream: BufReader<TcpStream>,
+    path: String,
+    last: i32,
+}
+
+impl Caller {
+    pub(crate) async fn connect(port: u16) -> Outcome<Caller> {
+        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
         let stream = BufReader::new(stream);
         let mut caller = Caller { stream, path: format!("/{}", uuid::Uuid::new_v4()), last: 0 };
@@ -96,16 +109,7 @@ impl ZooKeeper {
         caller.call(1, &create).await?;
         Ok(caller)
     }
-}
 
-/// A session with one call at a time.
-pub(crate) struct Caller {
-    stream: BufReader<TcpStream>,
-    path: String,
-    last: i32,
-}
-
-impl Caller {
     /// Calls an operation. Answers begin with the call's number, a zxid, and an error code.
     async fn call(&mut self, operation: i32, request: &[u8]) -> Outcome<()> {
         self.last = self.last.wrapping_add(1) & i32::MAX;
