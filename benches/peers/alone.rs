@@ -90,10 +90,8 @@ pub(crate) async fn slow_disks(options: &Options) -> Outcome<()> {
             if one.ours.leader().await? != 0 {
                 servers::output(one.ours.command("handover").arg("--to=0"))?;
             }
-            let figures = one.bench("--clients=2", 1)?;
-            one.bench("--clients=2", 1)?;
-            println!("after 2 s of load, node {} leads; node 0 is slow", one.ours.leader().await?);
-            Ok(figures)
+            // It would hand over after that.
+            one.bench("--clients=2", 1)
         }
         2 => all.bench("--clients=1", seconds),
         _ => all.bench("--clients=64", seconds),

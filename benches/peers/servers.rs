@@ -127,11 +127,11 @@ pub(crate) fn ids(servers: &[Server]) -> Vec<u32> {
     servers.iter().map(|server| server.child.id()).collect()
 }
 
-/// Tries again until it works, or 30 seconds are over.
+/// Tries again until it works, or 90 seconds are over.
 pub(crate) async fn retry<T, F: Future<Output = Outcome<T>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Outcome<T> {
-    let until = Instant::now() + Duration::from_secs(30);
+    let until = Instant::now() + Duration::from_secs(90);
     loop {
         match attempt().await {
             Err(_) if Instant::now() < until => {
