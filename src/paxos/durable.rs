@@ -337,7 +337,8 @@ pub trait Wal {
         Ok(())
     }
 
-    /// Checks that the log still exists. The node calls this method before it sends any message.
+    /// Checks that the log still exists. The node calls this method before each commit, and before
+    /// it releases messages while no commit is in flight.
     ///
     /// # Errors
     ///

@@ -3,7 +3,7 @@
 //! `accept` takes each connection within the `limits`, `authentication` checks its certificate, and
 //! `refusals` counts and logs those that fail. `client` serves one client, which `registry` lists.
 //! Answers leave through a `reply_queue`, with the help of the `bulk_sender`, and `subscription`
-//! streams the archive.
+//! streams the archive, in the `shared_pages` of all readers.
 
 pub(super) mod accept;
 pub(super) mod authentication;
