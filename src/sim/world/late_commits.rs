@@ -1,6 +1,6 @@
 //! Commits that end late, in two of five seeds. The node goes on meanwhile, as in the server.
 //!
-//! Such a commit has two gaps, in each of which the node may crash: until the records are on the
+//! A late commit has two gaps, in each of which the node may crash: until the records are on the
 //! disk, and from then until the node hears of it. In some runs, one node's disk stays slow.
 
 use super::World;
