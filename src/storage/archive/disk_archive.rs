@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
+use super::file_system::{FileSystem, Os};
 use super::segments::Segments;
 use super::snapshots::Snapshots;
 use crate::paxos::Slot;
@@ -37,7 +38,7 @@ struct Shared {
 /// The maximum size of a segment, in bytes. A thousand segments hold ten million short entries. A
 /// quarter of this size halves the time of a page read, but doubles the time of an append, since
 /// each file needs a sync of its own.
-const SEGMENT_BYTES: u64 = 1 << 20;
+pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 
 const POISONED: &str = "nothing is written after a panic on the other thread";
 
@@ -60,9 +61,10 @@ impl DiskArchive {
     ///
     /// # Errors
     ///
-    /// Fails if a folder is missing or unreadable, or if every snapshot lacks archive entries.
+    /// Fails if a folder is missing or cannot be read or synced, or if every snapshot lacks archive
+    /// entries.
     pub fn open(store: &Path, fingerprint: u32) -> Result<DiskArchive, ArchiveError> {
-        DiskArchive::with_segments(store, fingerprint, SEGMENT_BYTES)
+        DiskArchive::open_in(Arc::new(Os), store, fingerprint, SEGMENT_BYTES)
     }
 
     /// Syncs the whole archive, and closes the files that are complete. A long archive has more
@@ -86,24 +88,39 @@ impl DiskArchive {
 
     /// Whether a store has archive folders. A node creates the folders when it first opens the
     /// store.
-    pub(super) fn is_there(store: &Path) -> Result<bool, ArchiveError> {
-        let there = folders(store).map(|folder| is_folder(&folder));
+    pub(super) fn is_there(files: &dyn FileSystem, store: &Path) -> Result<bool, ArchiveError> {
+        let there = folders(store).map(|folder| is_folder(files, &folder));
         Ok(there.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&true))
     }
 
-    pub(super) fn with_segments(
+    /// Like [`open`](DiskArchive::open), on this file system and with this size of a segment.
+    pub(super) fn open_in(
+        files: Arc<dyn FileSystem>,
+        store: &Path,
+        fingerprint: u32,
+        segment_bytes: u64,
+    ) -> Result<DiskArchive, ArchiveError> {
+        let archive = DiskArchive::read_in(files, store, fingerprint, segment_bytes)?;
+        archive.segments().sync_inherited()?;
+        archive.snapshots().sync_inherited()?;
+        Ok(archive)
+    }
+
+    /// Like [`open_in`](DiskArchive::open_in), but syncs nothing. The caller must not write.
+    pub(super) fn read_in(
+        files: Arc<dyn FileSystem>,
         store: &Path,
         fingerprint: u32,
         segment_bytes: u64,
     ) -> Result<DiskArchive, ArchiveError> {
         let [archive, snapshots] = folders(store);
         for folder in [&archive, &snapshots] {
-            if !is_folder(folder)? {
+            if !is_folder(&*files, folder)? {
                 return Err(ArchiveError::damaged(folder, "the folder is gone"));
             }
         }
-        let mut snapshots = Snapshots::new(&snapshots, fingerprint);
-        let mut segments = Segments::new(&archive, fingerprint, segment_bytes);
+        let mut snapshots = Snapshots::new(Arc::clone(&files), &snapshots, fingerprint);
+        let mut segments = Segments::new(files, &archive, fingerprint, segment_bytes);
         go_to_newest(&mut segments, &snapshots)?;
         snapshots.cut(segments.extent());
         let shared = Shared {
@@ -113,6 +130,11 @@ impl DiskArchive {
             failure: FirstFailure::default(),
         };
         Ok(DiskArchive { shared: Arc::new(shared) })
+    }
+
+    /// Like [`ArchiveStore::regain`], but syncs nothing. The caller must not write.
+    pub(super) fn regain_unsynced(&self) -> Result<bool, ArchiveError> {
+        self.segments().regain_unsynced()
     }
 
     fn segments(&self) -> MutexGuard<'_, Segments> {
@@ -142,13 +164,8 @@ fn folders(store: &Path) -> [PathBuf; 2] {
     [store.join("archive"), store.join("snapshots")]
 }
 
-/// Whether a path is a folder. A missing permission is an error, not a missing folder.
-fn is_folder(path: &Path) -> Result<bool, ArchiveError> {
-    match fs::metadata(path) {
-        Ok(metadata) => Ok(metadata.is_dir()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(ArchiveError::io(path, error)),
-    }
+fn is_folder(files: &dyn FileSystem, path: &Path) -> Result<bool, ArchiveError> {
+    files.is_folder(path).map_err(|error| ArchiveError::io(path, error))
 }
 
 /// Moves the end of the archive to the newest snapshot with complete entries. Falling back to the

@@ -3,10 +3,10 @@
 //! The header is called a seal. A seal has magic bytes, a version, and the CRC-32 of the content
 //! that follows. The seal is checked before any content is used.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::file_system::FileSystem;
 use crate::paxos::Slot;
 
 /// A kind of file: an archive segment or a snapshot.
@@ -33,11 +33,9 @@ impl Kind {
     }
 
     /// The slots of all files of this kind, ascending.
-    pub(super) fn list(&self, folder: &Path) -> io::Result<Vec<Slot>> {
-        let mut slots = Vec::new();
-        for entry in fs::read_dir(folder)? {
-            slots.extend(entry?.file_name().to_str().and_then(|name| self.slot(name)));
-        }
+    pub(super) fn list(&self, files: &dyn FileSystem, folder: &Path) -> io::Result<Vec<Slot>> {
+        let names = files.names(folder)?;
+        let mut slots: Vec<Slot> = names.iter().filter_map(|it| self.slot(it.to_str()?)).collect();
         slots.sort_unstable();
         Ok(slots)
     }
@@ -72,7 +70,10 @@ impl Kind {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+    use crate::storage::archive::file_system::Os;
 
     /// Fails if names do not sort by slot, or if any digits count as a slot.
     #[test]
@@ -84,7 +85,7 @@ mod tests {
         for other in ["12.seg", "00000000000000000012.snap", ".tmp12", "x"] {
             fs::write(folder.path().join(other), "").expect("written");
         }
-        let slots = SEGMENT.list(folder.path()).expect("read");
+        let slots = SEGMENT.list(&Os, folder.path()).expect("read");
         assert_eq!(slots, [Slot(900), Slot(1000), Slot(u64::MAX)]);
     }
 

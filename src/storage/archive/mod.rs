@@ -17,6 +17,7 @@
 //! from the disk itself. Entries below the newest snapshot are synced. A missing or changed entry
 //! below the newest snapshot is damage: the error names the file and the position, and nothing is
 //! removed. Entries after a snapshot begin a new segment, so no append puts synced entries at risk.
+//! A killed process may leave changes that are visible but not durable, so opening syncs them.
 //! **Any error of a write or a sync is final.**
 //!
 //! Plain files suit an archive better than a database. The table compares segments with sled and
@@ -36,6 +37,7 @@
 
 mod disk_archive;
 mod file;
+mod file_system;
 mod read_only;
 mod segment;
 mod segments;

@@ -1,7 +1,8 @@
 //! A read-only view of an archive on disk: appended entries stay in memory.
 //!
 //! A tool that inspects a store applies its log, as a node does at its start, which appends to the
-//! archive. The read-only view keeps new entries in memory and changes no file.
+//! archive. The read-only view keeps new entries in memory, and neither changes nor syncs a file:
+//! a disk that has gone read-only refuses syncs too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::DiskArchive;
+use super::disk_archive::{DiskArchive, SEGMENT_BYTES};
+use super::file_system::{FileSystem, Os};
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
@@ -35,8 +37,17 @@ impl ReadOnlyArchive {
     ///
     /// Fails if a file is unreadable, or if every snapshot lacks archive entries.
     pub fn open(store: &Path, fingerprint: u32) -> Result<ReadOnlyArchive, ArchiveError> {
-        let below = match DiskArchive::is_there(store)? {
-            true => Some(DiskArchive::open(store, fingerprint)?),
+        ReadOnlyArchive::open_in(Arc::new(Os), store, fingerprint)
+    }
+
+    /// Like [`open`](ReadOnlyArchive::open), on this file system.
+    pub(super) fn open_in(
+        files: Arc<dyn FileSystem>,
+        store: &Path,
+        fingerprint: u32,
+    ) -> Result<ReadOnlyArchive, ArchiveError> {
+        let below = match DiskArchive::is_there(&*files, store)? {
+            true => Some(DiskArchive::read_in(files, store, fingerprint, SEGMENT_BYTES)?),
             false => None,
         };
         Ok(ReadOnlyArchive::above(store, below))
@@ -124,7 +135,7 @@ impl ArchiveStore for ReadOnlyArchive {
         if !layers.above.is_empty() {
             return Ok(false);
         }
-        let regained = layers.below.as_mut().map_or(Ok(false), ArchiveStore::regain)?;
+        let regained = layers.below.as_ref().map_or(Ok(false), DiskArchive::regain_unsynced)?;
         layers.extent = layers.base();
         Ok(regained)
     }

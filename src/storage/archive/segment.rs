@@ -4,11 +4,11 @@
 //! before this segment. The entries follow, each with a CRC-32, its length, its slot and its body.
 //! The checksum of each entry starts from the node's fingerprint.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::file::{SEAL_BYTES, SEGMENT};
+use super::file_system::FileSystem;
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, Extent};
 use crate::wire::codec;
@@ -66,13 +66,14 @@ fn checksum(fingerprint: u32, header: &[u8], body: &[u8]) -> u32 {
 impl Segment {
     /// Reads the segment that starts at slot `start`, up to `limit` bytes.
     pub(super) fn read(
+        files: &dyn FileSystem,
         folder: &Path,
         start: Slot,
         fingerprint: u32,
         limit: u64,
     ) -> Result<Segment, ArchiveError> {
         let path = SEGMENT.path(folder, start);
-        let mut bytes = match fs::read(&path) {
+        let mut bytes = match files.read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(ArchiveError::damaged(&path, "it is gone"));

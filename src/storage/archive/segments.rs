@@ -6,21 +6,21 @@
 //! Nothing is appended to a segment after its sync, because a torn write would destroy the synced
 //! entries in its last block.
 
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::file::SEGMENT;
+use super::file_system::{FileSystem, OpenFile};
 use super::segment::{self, Segment};
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, Extent};
-use crate::storage::disk::sync;
 
 #[derive(Debug)]
 pub(super) struct Segments {
+    files: Arc<dyn FileSystem>,
     folder: PathBuf,
     fingerprint: u32,
     /// The maximum size of a segment, in bytes. An entry that would exceed it starts a new segment.
@@ -31,7 +31,7 @@ pub(super) struct Segments {
     /// The number of valid bytes in the last segment.
     offset: u64,
     /// The last segment, opened for writing at the first append.
-    writer: Option<Arc<File>>,
+    writer: Option<Arc<dyn OpenFile>>,
     /// Whether the last segment takes more entries: it was begun after the last sync or cut.
     is_open: bool,
     unsynced: Vec<Written>,
@@ -42,20 +42,27 @@ pub(super) struct Segments {
 #[derive(Clone, Debug)]
 struct Written {
     start: Slot,
-    file: Arc<File>,
+    file: Arc<dyn OpenFile>,
 }
 
 /// The files that a sync must cover. The sync runs without a lock on the archive.
 #[derive(Debug)]
 pub(super) struct Unsynced {
+    files: Arc<dyn FileSystem>,
     folder: PathBuf,
     written: Vec<Written>,
 }
 
 impl Segments {
     /// The archive in a folder, with its end at slot 0.
-    pub(super) fn new(folder: &Path, fingerprint: u32, segment_bytes: u64) -> Segments {
+    pub(super) fn new(
+        files: Arc<dyn FileSystem>,
+        folder: &Path,
+        fingerprint: u32,
+        segment_bytes: u64,
+    ) -> Segments {
         Segments {
+            files,
             folder: folder.to_owned(),
             fingerprint,
             segment_bytes,
@@ -102,14 +109,27 @@ impl Segments {
         self.writer.is_some()
     }
 
+    /// Syncs the names of all segments, and the length of the last one. An earlier process may have
+    /// removed or truncated segments without a sync.
+    pub(super) fn sync_inherited(&self) -> Result<(), ArchiveError> {
+        if !self.starts.is_empty() {
+            self.files.sync_and_drop_cache(&self.path()).map_err(|error| self.error(error))?;
+        }
+        sync_folder(&*self.files, &self.folder)
+    }
+
     /// Cuts the files to the end of the archive, from the last on, so an interruption leaves no
     /// gap.
     fn settle(&mut self) -> Result<(), ArchiveError> {
         let mut above = self.list()?;
         above.drain(..above.partition_point(|start| *start < self.extent.end));
-        for start in above.into_iter().rev() {
-            let path = SEGMENT.path(&self.folder, start);
-            fs::remove_file(&path).map_err(|error| ArchiveError::io(&path, error))?;
+        for start in above.iter().rev() {
+            let path = SEGMENT.path(&self.folder, *start);
+            self.files.remove(&path).map_err(|error| ArchiveError::io(&path, error))?;
+        }
+        // A power cut must not bring a removed segment back between the new ones.
+        if !above.is_empty() {
+            sync_folder(&*self.files, &self.folder)?;
         }
         if self.starts.is_empty() {
             return Ok(());
@@ -117,7 +137,7 @@ impl Segments {
         let file = self.open_last(false)?;
         // Even a truncation to the same length may write the last block again.
         if self.last_goes_on()? {
-            file.set_len(self.offset).map_err(|error| self.error(error))?;
+            file.truncate(self.offset).map_err(|error| self.error(error))?;
         }
         Ok(())
     }
@@ -137,9 +157,8 @@ impl Segments {
         self.write(&mut segment::header(self.fingerprint, self.extent))
     }
 
-    fn open_last(&mut self, is_new: bool) -> Result<Arc<File>, ArchiveError> {
-        let opened = OpenOptions::new().write(true).create_new(is_new).open(self.path());
-        let file = Arc::new(opened.map_err(|error| self.error(error))?);
+    fn open_last(&mut self, is_new: bool) -> Result<Arc<dyn OpenFile>, ArchiveError> {
+        let file = self.files.open(&self.path(), is_new).map_err(|error| self.error(error))?;
         self.writer = Some(Arc::clone(&file));
         self.unsynced.push(Written { start: self.last(), file: Arc::clone(&file) });
         Ok(file)
@@ -147,7 +166,7 @@ impl Segments {
 
     fn write(&mut self, batch: &mut Vec<u8>) -> Result<(), ArchiveError> {
         if let Some(file) = &self.writer {
-            file.write_all_at(batch, self.offset).map_err(|error| self.error(error))?;
+            file.write(batch, self.offset).map_err(|error| self.error(error))?;
         }
         self.offset += batch.len() as u64;
         batch.clear();
@@ -183,7 +202,11 @@ impl Segments {
     fn segment(&self, index: usize) -> Result<Segment, ArchiveError> {
         let is_last = index + 1 == self.starts.len();
         let limit = if is_last { self.offset } else { u64::MAX };
-        Segment::read(&self.folder, self.starts[index], self.fingerprint, limit)
+        self.read(self.starts[index], limit)
+    }
+
+    fn read(&self, start: Slot, limit: u64) -> Result<Segment, ArchiveError> {
+        Segment::read(&*self.files, &self.folder, start, self.fingerprint, limit)
     }
 
     pub(super) fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
@@ -202,9 +225,7 @@ impl Segments {
             _ if starts.first().is_some_and(|first| *first != Slot(0)) => {
                 return Err(ArchiveError::damaged(&self.folder, "its first segment is gone"));
             }
-            Some(last) => {
-                Segment::read(&self.folder, *last, self.fingerprint, u64::MAX)?.reach(to)?
-            }
+            Some(last) => self.read(*last, u64::MAX)?.reach(to)?,
             None if to == Extent::default() => 0,
             None => {
                 let what = format!("there is nothing, but the snapshot names {to}");
@@ -226,26 +247,46 @@ impl Segments {
     /// content again from the disk. Recovered entries are therefore durable, and later syncs need
     /// no descriptor of this file. (Each sync covers the folder too.)
     pub(super) fn regain(&mut self) -> Result<bool, ArchiveError> {
-        if self.writer.is_some() {
-            return Ok(false);
-        }
-        let start = if self.last_goes_on()? { self.last() } else { self.extent.end };
+        let Some(start) = self.continuation()? else { return Ok(false) };
         let path = SEGMENT.path(&self.folder, start);
-        if !path.exists() {
-            return Ok(false);
+        self.files.sync_and_drop_cache(&path).map_err(|error| ArchiveError::io(&path, error))?;
+        Ok(self.extend_into(start))
+    }
+
+    /// Like [`regain`](Segments::regain), but without a sync, which a read-only disk refuses.
+    pub(super) fn regain_unsynced(&mut self) -> Result<bool, ArchiveError> {
+        Ok(self.continuation()?.is_some_and(|start| self.extend_into(start)))
+    }
+
+    /// Returns the first slot of the segment that may hold the entries after the end.
+    fn continuation(&self) -> Result<Option<Slot>, ArchiveError> {
+        if self.writer.is_some() {
+            return Ok(None);
         }
-        sync::drop_cache(&path).map_err(|error| ArchiveError::io(&path, error))?;
-        let read = Segment::read(&self.folder, start, self.fingerprint, u64::MAX);
-        let beyond = read.and_then(|segment| segment.beyond(self.extent));
+        if self.last_goes_on()? {
+            return Ok(Some(self.last()));
+        }
+        let path = SEGMENT.path(&self.folder, self.extent.end);
+        match self.files.length(&path) {
+            Ok(_) => Ok(Some(self.extent.end)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(ArchiveError::io(&path, error)),
+        }
+    }
+
+    /// Moves the end of the archive past the complete entries of a segment. Returns whether the end
+    /// has moved.
+    fn extend_into(&mut self, start: Slot) -> bool {
+        let beyond = self.read(start, u64::MAX).and_then(|segment| segment.beyond(self.extent));
         // No message relied on these entries, so damage is not an error here.
         let Some((extent, offset)) = beyond.ok().filter(|(to, _)| *to != self.extent) else {
-            return Ok(false);
+            return false;
         };
         if self.starts.last() != Some(&start) {
             self.starts.push(start);
         }
         (self.extent, self.offset) = (extent, offset);
-        Ok(true)
+        true
     }
 
     /// Whether the last segment is longer than its valid part.
@@ -253,7 +294,7 @@ impl Segments {
         if self.starts.is_empty() {
             return Ok(false);
         }
-        let length = fs::metadata(self.path()).map_err(|error| self.error(error))?.len();
+        let length = self.files.length(&self.path()).map_err(|error| self.error(error))?;
         Ok(length > self.offset)
     }
 
@@ -262,11 +303,14 @@ impl Segments {
         let is_held = up_to.entries <= self.extent.entries;
         assert!(is_held, "what a snapshot names is appended before");
         self.is_open = false;
-        Unsynced { folder: self.folder.clone(), written: std::mem::take(&mut self.unsynced) }
+        let written = std::mem::take(&mut self.unsynced);
+        Unsynced { files: Arc::clone(&self.files), folder: self.folder.clone(), written }
     }
 
     fn list(&self) -> Result<Vec<Slot>, ArchiveError> {
-        SEGMENT.list(&self.folder).map_err(|error| ArchiveError::io(&self.folder, error))
+        SEGMENT
+            .list(&*self.files, &self.folder)
+            .map_err(|error| ArchiveError::io(&self.folder, error))
     }
 
     fn last(&self) -> Slot {
@@ -277,7 +321,7 @@ impl Segments {
         SEGMENT.path(&self.folder, self.last())
     }
 
-    fn error(&self, error: std::io::Error) -> ArchiveError {
+    fn error(&self, error: io::Error) -> ArchiveError {
         ArchiveError::io(&self.path(), error)
     }
 }
@@ -286,22 +330,27 @@ impl Unsynced {
     pub(super) fn sync(&self) -> Result<(), ArchiveError> {
         for Written { start, file } in &self.written {
             let path = SEGMENT.path(&self.folder, *start);
-            sync::data(file).map_err(|error| ArchiveError::io(&path, error))?;
+            file.sync().map_err(|error| ArchiveError::io(&path, error))?;
         }
-        sync::folder(&self.folder).map_err(|error| ArchiveError::io(&self.folder, error))
+        sync_folder(&*self.files, &self.folder)
     }
+}
+
+fn sync_folder(files: &dyn FileSystem, folder: &Path) -> Result<(), ArchiveError> {
+    files.sync_folder(folder).map_err(|error| ArchiveError::io(folder, error))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::archive::file_system::Os;
 
     /// Fails if a sync omits a full segment or the last segment. A snapshot would then count as
     /// durable without its archive entries.
     #[test]
     fn all_that_was_written_is_to_be_synced() {
         let folder = tempfile::tempdir().expect("a folder");
-        let mut segments = Segments::new(folder.path(), 7, 100);
+        let mut segments = Segments::new(Arc::new(Os), folder.path(), 7, 100);
         let mut take = |slots: std::ops::Range<u64>| {
             let entry = |slot| (Slot(slot), Bytes::from(vec![0; 60]));
             let entries: Vec<_> = slots.map(entry).collect();

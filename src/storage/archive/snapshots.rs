@@ -4,17 +4,17 @@
 //! A sealed snapshot file has the node's fingerprint, the slot, the archive's extent, and the
 //! state.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::file::SNAPSHOT;
+use super::file_system::FileSystem;
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, Extent};
-use crate::storage::disk::sync;
 use crate::wire::codec;
 
 const LOG_TARGET: &str = "indelible::shelf::snapshots";
@@ -33,6 +33,7 @@ pub(super) struct Snapshot {
 
 #[derive(Debug)]
 pub(super) struct Snapshots {
+    files: Arc<dyn FileSystem>,
     folder: PathBuf,
     fingerprint: u32,
     /// The maximum number of archive entries for a valid snapshot. A snapshot with more entries
@@ -44,8 +45,14 @@ pub(super) struct Snapshots {
 const COUNT: usize = 2;
 
 impl Snapshots {
-    pub(super) fn new(folder: &Path, fingerprint: u32) -> Snapshots {
-        Snapshots { folder: folder.to_owned(), fingerprint, entries: u64::MAX }
+    pub(super) fn new(files: Arc<dyn FileSystem>, folder: &Path, fingerprint: u32) -> Snapshots {
+        Snapshots { files, folder: folder.to_owned(), fingerprint, entries: u64::MAX }
+    }
+
+    /// Syncs the names of the snapshots. An earlier process may have ended between the rename of a
+    /// snapshot and its sync, and this process trims the log because of that snapshot.
+    pub(super) fn sync_inherited(&self) -> Result<(), ArchiveError> {
+        self.files.sync_folder(&self.folder).map_err(|error| self.error(error))
     }
 
     /// Records that the archive was cut, since other entries may follow from there.
@@ -71,19 +78,20 @@ impl Snapshots {
         state: &[u8],
     ) -> Result<(), ArchiveError> {
         let older = self.held()?.into_iter().map(|older| older.slot).find(|older| *older < slot);
-        remove_temporaries(&self.folder).map_err(|error| self.error(error))?;
+        self.remove_temporaries().map_err(|error| self.error(error))?;
         let fingerprint = self.fingerprint;
         let state = Bytes::copy_from_slice(state);
         let content = codec::encode(&Snapshot { fingerprint, slot, archive, state });
         let path = SNAPSHOT.path(&self.folder, slot);
-        sync::replace(&path, &SNAPSHOT.seal(&content))
+        self.files
+            .replace(&path, &SNAPSHOT.seal(&content))
             .map_err(|error| ArchiveError::io(&path, error))?;
         self.entries = archive.entries;
         self.remove_all_but([Some(slot), older]).map_err(|error| self.error(error))
     }
 
     fn remove_all_but(&self, keep: [Option<Slot>; COUNT]) -> io::Result<()> {
-        let mut others = SNAPSHOT.list(&self.folder)?;
+        let mut others = SNAPSHOT.list(&*self.files, &self.folder)?;
         others.retain(|slot| !keep.contains(&Some(*slot)));
         self.remove(&others)
     }
@@ -92,9 +100,9 @@ impl Snapshots {
     /// cannot reappear after a crash.
     fn remove(&self, slots: &[Slot]) -> io::Result<()> {
         for slot in slots {
-            fs::remove_file(SNAPSHOT.path(&self.folder, *slot))?;
+            self.files.remove(&SNAPSHOT.path(&self.folder, *slot))?;
         }
-        if slots.is_empty() { Ok(()) } else { sync::folder(&self.folder) }
+        if slots.is_empty() { Ok(()) } else { self.files.sync_folder(&self.folder) }
     }
 
     /// The two newest valid snapshots of the current history, newest first.
@@ -107,11 +115,11 @@ impl Snapshots {
 
     /// All undamaged snapshots, newest first. Logs a warning for each damaged snapshot.
     pub(super) fn whole(&self) -> Result<Vec<Snapshot>, ArchiveError> {
-        let slots = SNAPSHOT.list(&self.folder).map_err(|error| self.error(error))?;
+        let slots = SNAPSHOT.list(&*self.files, &self.folder).map_err(|error| self.error(error))?;
         let mut whole = Vec::new();
         for slot in slots.into_iter().rev() {
             let path = SNAPSHOT.path(&self.folder, slot);
-            let sealed = fs::read(&path).map_err(|error| ArchiveError::io(&path, error))?;
+            let sealed = self.files.read(&path).map_err(|error| ArchiveError::io(&path, error))?;
             match self.read(slot, &sealed) {
                 Ok(snapshot) => whole.push(snapshot),
                 Err(what) => tracing::warn!(
@@ -139,16 +147,15 @@ impl Snapshots {
     fn error(&self, error: io::Error) -> ArchiveError {
         ArchiveError::io(&self.folder, error)
     }
-}
 
-/// Removes temporary files. The names of temporary files start with the prefix that `tempfile`
-/// uses.
-fn remove_temporaries(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(".tmp") {
-            fs::remove_file(entry.path())?;
+    /// Removes temporary files. The names of temporary files start with the prefix that `tempfile`
+    /// uses.
+    fn remove_temporaries(&self) -> io::Result<()> {
+        for name in self.files.names(&self.folder)? {
+            if name.to_string_lossy().starts_with(".tmp") {
+                self.files.remove(&self.folder.join(name))?;
+            }
         }
+        Ok(())
     }
-    Ok(())
 }

@@ -4,11 +4,13 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::DiskArchive;
 use super::file::{SEGMENT, SNAPSHOT};
+use super::file_system::Os;
 use crate::paxos::Slot;
 use crate::rsm::archive_store::contract;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
@@ -45,7 +47,7 @@ impl Case {
     }
 
     fn open_as(&self, fingerprint: u32) -> Result<DiskArchive, ArchiveError> {
-        DiskArchive::with_segments(self.folder.path(), fingerprint, SEGMENT_BYTES)
+        DiskArchive::open_in(Arc::new(Os), self.folder.path(), fingerprint, SEGMENT_BYTES)
     }
 
     fn open_archive(&self) -> DiskArchive {
@@ -57,13 +59,13 @@ impl Case {
     }
 
     fn segments(&self) -> Vec<PathBuf> {
-        let slots = SEGMENT.list(&self.archive()).expect("read");
+        let slots = SEGMENT.list(&Os, &self.archive()).expect("read");
         slots.into_iter().map(|slot| SEGMENT.path(&self.archive(), slot)).collect()
     }
 
     fn snapshots(&self) -> Vec<PathBuf> {
         let folder = self.folder.path().join("snapshots");
-        let slots = SNAPSHOT.list(&folder).expect("read");
+        let slots = SNAPSHOT.list(&Os, &folder).expect("read");
         slots.into_iter().map(|slot| SNAPSHOT.path(&folder, slot)).collect()
     }
 
@@ -122,7 +124,8 @@ fn assert_holds(archive: &DiskArchive, count: u64) {
 fn the_disk_keeps_the_contract() {
     for segment_bytes in [1, SEGMENT_BYTES, 1 << 20] {
         let case = Case::fresh();
-        let open = || DiskArchive::with_segments(case.folder.path(), FINGERPRINT, segment_bytes);
+        let open =
+            || DiskArchive::open_in(Arc::new(Os), case.folder.path(), FINGERPRINT, segment_bytes);
         let tear = || {
             let last = case.segments().pop().expect("a segment");
             let file = fs::OpenOptions::new().write(true).open(last).expect("opens");

@@ -16,11 +16,11 @@ use crate::storage::wal::Identity;
 
 /// The log of one store.
 #[derive(Debug)]
-pub(super) struct Log {
+pub(crate) struct Log {
     /// The name of the store in messages.
-    pub(super) name: String,
-    pub(super) identity: Identity,
-    pub(super) state: AcceptorState,
+    pub(crate) name: String,
+    pub(crate) identity: Identity,
+    pub(crate) state: AcceptorState,
 }
 
 /// The logs of one cluster; at least one.

@@ -34,6 +34,8 @@ use crate::storage::wal;
 
 pub use fetch::{Fetched, fetch};
 pub use file::{Header, Reader};
+#[cfg(feature = "sim")]
+pub(crate) use logs::Log;
 pub use restore::restore;
 pub use stores::{Recovered, Stores, StoresError};
 

@@ -17,7 +17,7 @@ use super::{Error, own_service};
 use crate::cluster::{Cluster, Service};
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
-use crate::rsm::{Archive, ArchiveError, Extent, SnapshotStore, StateMachine};
+use crate::rsm::{Archive, ArchiveError, Executor, Extent, SnapshotStore, StateMachine};
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
@@ -35,6 +35,8 @@ pub struct Stores {
     logs: Logs,
     /// The intact snapshots, each alone with its archive and the path of its store; newest first.
     snapshots: Vec<(PathBuf, RecoveredFiles)>,
+    /// The first file of an archive that the disk has failed to read.
+    read_error: Option<wal::Error>,
     /// The members with which the cluster began, if they are known.
     first_voters: Option<Vec<NodeId>>,
     /// The stores, whose locks keep nodes from starting.
@@ -143,20 +145,35 @@ impl Stores {
     /// If a store is missing or in use, if its log is damaged, or if the stores belong to different
     /// clusters.
     pub fn read(paths: &[impl AsRef<Path>]) -> Result<Stores, StoresError> {
-        let (mut logs, mut snapshots, mut locks) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut stores, mut locks) = (Vec::new(), Vec::new());
         for path in paths.iter().map(AsRef::as_ref) {
             let contents = Contents::read(path)?;
             let identity = contents.identity().clone();
-            match snapshots_in(path, identity.fingerprint()) {
-                Ok(found) => snapshots.extend(found.map(|files| (path.to_owned(), files))),
-                Err(error) => warn(&error),
-            }
-            logs.push(Log { name: path.display().to_string(), identity, state: contents.state() });
+            let archive = ReadOnlyArchive::open(path, identity.fingerprint());
+            let log = Log { name: path.display().to_string(), identity, state: contents.state() };
+            stores.push((log, archive));
             locks.push(contents);
         }
-        snapshots.sort_by_key(|(_, files)| Reverse(files.snapshots[0].0));
         let first_voters = paths.iter().find_map(|path| Contents::first_members(path.as_ref()));
-        Ok(Stores { logs: Logs::of_one_cluster(logs)?, snapshots, first_voters, contents: locks })
+        Ok(Stores { contents: locks, ..Stores::new(stores, first_voters)? })
+    }
+
+    /// Combines the logs and the archives of stores.
+    pub(crate) fn new(
+        stores: Vec<(Log, Result<ReadOnlyArchive, ArchiveError>)>,
+        first_voters: Option<Vec<NodeId>>,
+    ) -> Result<Stores, StoresError> {
+        let (mut logs, mut snapshots, mut read_error) = (Vec::new(), Vec::new(), None);
+        for (log, archive) in stores {
+            match archive.and_then(snapshots_in) {
+                Ok(found) => snapshots.extend(found.map(|files| (PathBuf::from(&log.name), files))),
+                Err(error) => skip(&error, &mut read_error),
+            }
+            logs.push(log);
+        }
+        snapshots.sort_by_key(|(_, files)| Reverse(files.snapshots[0].0));
+        let logs = Logs::of_one_cluster(logs)?;
+        Ok(Stores { logs, snapshots, read_error, first_voters, contents: Vec::new() })
     }
 
     /// Checks that the stores belong to this cluster. Stores of release 0.1.0 do not record their
@@ -223,30 +240,52 @@ impl Stores {
         machine: impl Fn() -> M,
         target: &Path,
     ) -> Result<Recovered, StoresError> {
-        let mut snapshots = std::mem::take(&mut self.snapshots).into_iter();
         let mut file = Writer::create(target)?;
+        let service = self.service_of_backup(machine().service())?.to_owned();
+        let (mut executor, recovered) = self.recover(machine)?;
+        let snapshot = executor.snapshot();
+        let cluster = self.name().to_owned();
+        // `restore` estimates from this date how far the old cluster went on without these stores.
+        file.add(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
+        copy(executor.archive_mut(), |page| file.add(page)).map_err(|failed| match failed {
+            Failed::Archive(error) => {
+                Error::io(Path::new("archive"), io::Error::other(error)).into()
+            }
+            Failed::Final(error) => error,
+        })?;
+        Ok(Recovered { bytes: file.finish()?, ..recovered })
+    }
+
+    /// Returns the state and the archive for the backup, from the newest snapshot that is usable.
+    pub(crate) fn recover<M: StateMachine>(
+        &mut self,
+        machine: impl Fn() -> M,
+    ) -> Result<(Executor<M>, Recovered), StoresError> {
+        let mut snapshots = std::mem::take(&mut self.snapshots).into_iter();
         loop {
             // The default is the empty state, whose archive in memory cannot fail.
             let (store, files) = snapshots.next().unwrap_or_default();
-            match self.write(files, machine(), &mut file) {
-                Ok(recovered) => return Ok(Recovered { bytes: file.finish()?, ..recovered }),
+            match self.recover_from(files, machine()) {
+                Ok(recovered) => return Ok(recovered),
+                // The missing slots may be intact in the file that could not be read.
+                Err(Failed::Final(gap @ StoresError::Gap { .. })) => {
+                    return Err(self.read_error.take().map_or(gap, StoresError::Store));
+                }
                 Err(Failed::Final(error)) => return Err(error),
                 Err(Failed::Archive(error)) if error.is_unreadable() => {
                     return Err(StoresError::Unreadable { store, error });
                 }
-                Err(Failed::Archive(error)) => warn(&error),
+                Err(Failed::Archive(error)) => skip(&error, &mut self.read_error),
             }
         }
     }
 
-    /// Writes the backup that begins at the snapshot in `files`. The caller finishes the file.
-    fn write<M: StateMachine>(
+    /// Applies the commands of all logs to the snapshot in `files`.
+    fn recover_from<M: StateMachine>(
         &self,
         files: RecoveredFiles,
         machine: M,
-        file: &mut Writer,
-    ) -> Result<Recovered, Failed> {
-        let service = self.service_of_backup(machine.service())?.to_owned();
+    ) -> Result<(Executor<M>, Recovered), Failed> {
         let mut executor = match node::replay::<M, ()>(&AcceptorState::default(), files, machine) {
             Ok(executor) => executor,
             Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
@@ -270,18 +309,8 @@ impl Stores {
 
         // A pipe cannot take back what it got, so the archive is checked before the first byte.
         copy(executor.archive_mut(), |_| Ok(()))?;
-        let snapshot = executor.snapshot();
-        let cluster = self.name().to_owned();
-        // `restore` estimates from this date how far the old cluster went on without these stores.
-        file.add(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
-        copy(executor.archive_mut(), |page| file.add(page)).map_err(|failed| match failed {
-            Failed::Archive(error) => {
-                Failed::from(Error::io(Path::new("archive"), io::Error::other(error)))
-            }
-            failed => failed,
-        })?;
         let (accepted, entries) = (adopted.len() as u64, executor.archive().extent().entries);
-        Ok(Recovered { decided, accepted, entries, bytes: 0, incomplete })
+        Ok((executor, Recovered { decided, accepted, entries, bytes: 0, incomplete }))
     }
 
     /// Returns the service for the header of a backup that a state machine of this name makes.
@@ -310,10 +339,8 @@ impl Stores {
 
 /// Returns each intact snapshot of a store with the archive.
 fn snapshots_in(
-    store: &Path,
-    fingerprint: u32,
+    archive: ReadOnlyArchive,
 ) -> Result<impl Iterator<Item = RecoveredFiles>, ArchiveError> {
-    let archive = ReadOnlyArchive::open(store, fingerprint)?;
     Ok(archive.kept()?.into_iter().map(move |snapshot| RecoveredFiles {
         shelf: Box::new(archive.clone()),
         snapshots: vec![snapshot],
@@ -332,8 +359,8 @@ fn copy(
         let page = archive.page(copied.end, PAGE_BYTES);
         archive.check().map_err(Failed::Archive)?;
         if page.is_empty() {
-            let error = io::Error::other("its entries do not match the snapshot");
-            return Err(Failed::Archive(Arc::new(ArchiveError::io(Path::new("archive"), error))));
+            let what = "its entries do not match the snapshot";
+            return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
         copied = copied.and_all(&page);
         add(&page)?;
@@ -341,10 +368,14 @@ fn copy(
     Ok(())
 }
 
-/// Logs that a snapshot or its archive is left out.
-fn warn(error: &ArchiveError) {
+/// Logs that a snapshot or its archive is left out, and keeps the first error of the disk.
+fn skip(error: &ArchiveError, read_error: &mut Option<wal::Error>) {
     let (path, what) = match error {
-        ArchiveError::Io { path, source } => (path, source.to_string()),
+        ArchiveError::Io { path, source } => {
+            let error = io::Error::new(source.kind(), source.to_string());
+            read_error.get_or_insert(wal::Error::Io { path: path.clone(), error });
+            (path, source.to_string())
+        }
         ArchiveError::Damaged { path, what } => (path, what.clone()),
     };
     tracing::warn!(

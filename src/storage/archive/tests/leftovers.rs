@@ -8,6 +8,7 @@ use super::{Case, FINGERPRINT, append_and_keep, assert_holds, entries, extent, s
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveStore, Extent, SnapshotStore};
 use crate::storage::archive::file::{SEGMENT, SNAPSHOT};
+use crate::storage::archive::file_system::Os;
 use crate::storage::archive::{DiskArchive, segment};
 
 /// Creates an archive with 12 entries below a snapshot, and later ones up to `count`.
@@ -185,7 +186,7 @@ fn a_third_snapshot_is_left_out() {
     let kept = case.open_archive().kept().expect("read");
     assert_eq!(kept.iter().map(|it| it.0).collect::<Vec<_>>(), [extent(9).end, extent(6).end]);
     append_and_keep(&mut case.open_archive(), 9..12);
-    assert_eq!(SNAPSHOT.list(oldest.parent().expect("a folder")).expect("read").len(), 2);
+    assert_eq!(SNAPSHOT.list(&Os, oldest.parent().expect("a folder")).expect("read").len(), 2);
 }
 
 /// Fails if a restart accepts entries that an earlier run appended without a snapshot or a sync, or
@@ -218,7 +219,7 @@ fn regain(archive: &mut DiskArchive) -> u64 {
 #[test]
 fn a_torn_end_is_taken_back_up_to_the_tear() {
     let whole = grown(40);
-    let start = SEGMENT.list(&whole.archive()).expect("read").pop().expect("a segment");
+    let start = SEGMENT.list(&Os, &whole.archive()).expect("read").pop().expect("a segment");
     let before = entries(0..40).iter().filter(|(slot, _)| *slot < start).count() as u64;
     let last = whole.segments().pop().expect("a segment");
     let length = fs::metadata(last).expect("there").len();

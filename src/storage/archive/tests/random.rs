@@ -4,12 +4,15 @@
 //! extra snapshot, a stored entry that is missing after a restart, or a recovery after later
 //! appends.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::{Case, FINGERPRINT};
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveStore, Extent, MemoryArchive, SnapshotStore};
+use crate::storage::archive::file_system::Os;
 use crate::storage::archive::{DiskArchive, ReadOnlyArchive};
 
 #[derive(Clone, Debug)]
@@ -147,7 +150,8 @@ fn assert_reads_the_same(pair: &Pair) {
 }
 
 fn open(case: &Case, segment_bytes: u64) -> DiskArchive {
-    DiskArchive::with_segments(case.folder.path(), FINGERPRINT, segment_bytes).expect("opens")
+    DiskArchive::open_in(Arc::new(Os), case.folder.path(), FINGERPRINT, segment_bytes)
+        .expect("opens")
 }
 
 /// Runs a quarter of the usual number of cases, because each step may wait for the disk.

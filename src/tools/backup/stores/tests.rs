@@ -162,6 +162,19 @@ fn a_log_takes_the_place_of_a_damaged_archive() {
     assert_eq!(back_up(&[&trimmed, &whole]).expect("a backup").1.snapshot, state_at(6));
 }
 
+/// Fails if slots count as trimmed or damaged although their file only could not be read.
+#[test]
+fn a_read_error_is_not_reported_as_damage() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = Content { decided: 3..6, snapshot: Some(5), ..Content::default() };
+    let store = store.write(folder.path());
+    let segment = store.join("archive/00000000000000000000.seg");
+    fs::remove_file(&segment).expect("removed");
+    fs::create_dir(&segment).expect("a folder, which cannot be read like a file");
+    let why = back_up(&[&store]).expect_err("no backup").to_string();
+    assert!(why.contains("0.seg") && !why.contains("damaged"), "{why}");
+}
+
 /// Fails if the chat service replays the log of another service: the backup would be empty.
 #[test]
 fn the_stores_of_another_service_do_not_pass_for_chat() {
