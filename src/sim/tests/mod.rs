@@ -2,6 +2,7 @@
 
 pub(super) mod departing_clients;
 mod founding;
+mod scripted;
 mod topologies;
 mod transfers;
 mod witness_trim;

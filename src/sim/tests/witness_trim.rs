@@ -26,6 +26,9 @@ const LOG_SLOTS: u64 = 60;
 /// arrive until a copy is durable.
 const HELD_MAX: u64 = 180;
 
+/// The number of election timeouts within which the absent replica must catch up.
+const CATCH_UP_ELECTIONS: u64 = 500;
+
 /// Runs two replicas and a witness without faults. One replica is away while the other decides many
 /// slots with the witness alone.
 fn pressed(seed: u64, log_slots: u64) -> World {
@@ -66,7 +69,9 @@ fn goes_on(mut world: World) {
     let decided = world.checks.decided();
     world.crash_for(LOST, "for good", u64::MAX / 2);
     world.restart(AWAY);
+    let deadline = world.now + world.scenario.election_ticks * CATCH_UP_ELECTIONS;
     while world.machine(AWAY).node.as_ref().is_none_or(|node| node.applied().0 < decided) {
+        assert!(world.now < deadline, "the last replica never gets the decided slots");
         world.next();
     }
     world.replace(LOST, false);

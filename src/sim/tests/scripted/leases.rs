@@ -1,0 +1,60 @@
+//! Tests that no session ends while its client holds the lease.
+
+use super::cluster::{Cluster, ELECTION, request};
+use crate::node::{Event, Output};
+use crate::paxos::{ClientId, Message, Request};
+
+const CLIENT: ClientId = ClientId(1);
+
+/// The time to live of the session, which is far longer than an election.
+const TTL: u64 = 20 * ELECTION;
+
+const ALL: &[usize] = &[0, 1, 2];
+
+fn leased(number: u64) -> Request {
+    Request { ttl_ms: TTL, ..request(CLIENT.0, number) }
+}
+
+/// Returns a cluster with a leased session, in which the proposals of node 0 now get lost.
+fn stalled() -> Cluster {
+    let mut cluster = Cluster::new(3, 0);
+    cluster.submit(0, ALL, &leased(1));
+    cluster.loses = |it| matches!(it, Message::Accept(_));
+    cluster
+}
+
+fn assert_is_open(cluster: &Cluster, leader: usize) {
+    let has_ended = cluster.outputs(leader).contains(&Output::Ended(CLIENT));
+    assert!(!has_ended, "the session ends while its client holds the lease");
+}
+
+/// The first leader proposes the end of a session to nobody, and the second renews the lease. Fails
+/// if the second does so before it has decided a slot: the third would adopt the end.
+#[test]
+fn a_renewed_lease_survives_the_expiry_of_a_deposed_leader() {
+    let mut cluster = stalled();
+    let slot = cluster.replica(0).decided();
+    cluster.run_until(ALL, "an expiry", |it| it.replica(0).state().vote(slot).is_some());
+    cluster.loses = |_| false;
+    cluster.elect(1, &[1, 2]);
+    cluster.handle(1, [Event::KeepAlive { client: CLIENT, id: 1 }]);
+    let renewed = Output::Alive { client: CLIENT, id: 1 };
+    cluster.run_until(&[1, 2], "a renewal", |cluster| cluster.outputs(1).contains(&renewed));
+    cluster.restart(0);
+    cluster.elect(2, &[0, 2]);
+    cluster.write(2, &[0, 2]);
+    assert_is_open(&cluster, 2);
+}
+
+/// Fails if a session expires while its request is in flight, whose reply renews the lease.
+#[test]
+fn a_session_does_not_expire_right_behind_its_request() {
+    let mut cluster = stalled();
+    cluster.run(ALL, TTL - ELECTION);
+    cluster.handle(0, [Event::Request(leased(2))]);
+    cluster.run(ALL, 2 * ELECTION);
+    cluster.loses = |_| false;
+    cluster.await_reply(0, ALL, &leased(2));
+    cluster.write(0, ALL);
+    assert_is_open(&cluster, 0);
+}

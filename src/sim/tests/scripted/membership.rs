@@ -1,0 +1,59 @@
+//! Tests that a change of the members lets no outdated vote or store count.
+
+use super::cluster::{Cluster, ELECTION};
+use crate::node::Event;
+use crate::paxos::{Change, Message, NodeId};
+
+/// A leader fills its empty slots, and finds another leader's change of members in the first one.
+/// Fails if it fills the later slots, too: a duplicate of its `Decide` would make a follower learn
+/// no-ops in slots of the new members.
+#[test]
+fn slots_after_an_adopted_change_belong_to_the_new_members() {
+    let mut cluster = Cluster::new(4, 0);
+    cluster.handle(0, [Event::Skip(3)]);
+    cluster.elect(1, &[1, 2, 3]);
+    cluster.propose_change(1, &Change::Remove(NodeId(3)));
+    cluster.exchange(&[1, 2]);
+    cluster.loses = |it| matches!(it, Message::Prepare(it) if it.ballot.configuration() > 0);
+    cluster.handle(0, [Event::Heal]);
+    cluster.run_until(&[0, 2, 3], "a change", |it| it.replica(2).config().configuration() > 0);
+    cluster.loses = |_| false;
+    cluster.handle(2, cluster.sent_to(2, |it| matches!(it, Message::Decide(_))));
+    cluster.elect(0, &[0, 1]);
+    cluster.write(0, &[0, 1]);
+}
+
+/// Nodes 0 and 1 answer the replacement of node 4, and are then removed by the others, which decide
+/// a write with the old machine. Fails if the answers still count: the replacement and node 3 would
+/// be a quorum without that write.
+#[test]
+fn recovery_responses_of_former_members_do_not_count() {
+    let mut cluster = Cluster::new(5, 2);
+    let new = cluster.replace(4);
+    cluster.run(&[0, 1, new], ELECTION);
+    for node in [0, 1] {
+        cluster.change(2, &[2, 3, 4], &Change::Remove(NodeId(node)));
+    }
+    cluster.write(2, &[2, 4]);
+    cluster.run_until(&[3, new], "the changes", |it| it.replica(new).config().configuration() == 2);
+    cluster.run(&[3, new], ELECTION);
+    assert!(!cluster.replica(new).may_vote(), "a quorum lacks an acknowledged write");
+    cluster.run_until(&[2, 3, new], "a recovery", |cluster| cluster.replica(new).may_vote());
+}
+
+/// Fails if a node that learns of its promotion votes without the rollback check.
+#[test]
+fn a_copy_from_the_time_as_a_learner_never_votes() {
+    let mut cluster = Cluster::new(3, 0);
+    let new = cluster.add_learner(0, &[0, 1, 2]);
+    let all = [0, 1, 2, new];
+    cluster.run(&all, ELECTION);
+    let old = cluster.backup(new);
+    cluster.change(0, &all, &Change::Vote(NodeId(3)));
+    cluster.write(0, &[0, 2, new]);
+    cluster.run(&all, ELECTION);
+    cluster.restart_from(new, old);
+    let is_checked = |it: &Cluster| it.has_stopped(new) || it.replica(new).may_vote();
+    cluster.run_until(&[1, new], "the rollback check", is_checked);
+    assert!(cluster.has_stopped(new), "a store that was rolled back votes");
+}
