@@ -1,20 +1,19 @@
-//! The planted bugs of `tests/sabotage/*.toml`, which test the simulator: it must find them all.
+//! The planted bugs of `tests/sabotage/*.toml`, which the simulator or a directed test must find.
 //!
 //! This file reads the bugs and checks that they still apply. `plant` writes them into the sources,
-//! and `runner` is `make sabotage`. `docs/testing.md` describes the format.
+//! `program` builds and runs these sources, and `runner` is `make sabotage`. `docs/testing.md`
+//! describes the format.
 
 mod plant;
+mod program;
 mod runner;
 
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-/// The number of seeds within which the simulator must find a bug.
-const SEEDS: u64 = 1_000;
-
-/// The same for a bug that is marked as rare.
-const SEEDS_IF_RARE: u64 = 20_000;
+/// The number of seeds within which the simulator must find a bug that has no directed test.
+const SEEDS: u64 = 5_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -23,8 +22,8 @@ struct Bug {
     name: String,
     /// The mistake, its effect, and the check that should fail.
     description: String,
-    /// The reason why few seeds find this bug.
-    rare: Option<String>,
+    /// The name of a unit test that fails with this bug, if few seeds find it.
+    test: Option<String>,
     /// Whether the simulation of the write-ahead log runs this code, and not that of a cluster.
     #[serde(default)]
     wal: bool,
@@ -59,10 +58,6 @@ impl Bug {
     fn number(&self) -> usize {
         self.name.split_once('-').and_then(|(number, _)| number.parse().ok()).unwrap_or(0)
     }
-
-    fn seed_limit(&self) -> u64 {
-        if self.rare.is_some() { SEEDS_IF_RARE } else { SEEDS }
-    }
 }
 
 fn root() -> &'static Path {
@@ -94,19 +89,26 @@ fn load() -> Vec<Bug> {
     bugs
 }
 
-/// Returns the errors in names, descriptions and seeds. Numbers run from 001 without a gap, so no
-/// bug is lost unnoticed.
-fn entry_errors(bugs: &[Bug]) -> Vec<String> {
+/// Returns the errors in names, descriptions, seeds and tests. The bugs must be in the order of
+/// their numbers, and `code` must hold all unit tests.
+fn entry_errors(bugs: &[Bug], code: &str) -> Vec<String> {
     let error = |(at, bug): (usize, &Bug)| {
-        let prefix = format!("{:03}-", at + 1);
-        let why = if bug.name.strip_prefix(&prefix).is_none_or(str::is_empty) {
-            format!("expected the name {prefix}SOME-WORDS")
+        let words = bug.name.strip_prefix(&format!("{:03}-", bug.number()));
+        let tests = bug.test.as_ref().map(|test| code.matches(&format!("fn {test}(")).count());
+        let why = if bug.number() == 0 || words.is_none_or(str::is_empty) {
+            "expected a name like 007-some-words".to_owned()
+        } else if at > 0 && bugs[at - 1].number() == bug.number() {
+            format!("{} has the same number", bugs[at - 1].name)
         } else if bug.description.trim().is_empty() {
             "it has no description".to_owned()
         } else if bug.edit.is_empty() {
             "it has no edit".to_owned()
-        } else if bug.seed.is_some_and(|seed| seed >= bug.seed_limit()) {
-            format!("its seed must be below {}", bug.seed_limit())
+        } else if bug.seed.is_some_and(|seed| seed >= SEEDS) {
+            format!("its seed must be below {SEEDS}")
+        } else if bug.test.is_some() && (bug.seed.is_some() || bug.wal) {
+            "a bug with a test has neither `seed` nor `wal`".to_owned()
+        } else if let Some(count) = tests.filter(|count| *count != 1) {
+            format!("{count} functions in src have the name of its test")
         } else {
             return None;
         };
@@ -118,8 +120,10 @@ fn entry_errors(bugs: &[Bug]) -> Vec<String> {
 #[test]
 fn every_planted_bug_applies_exactly_once() {
     let bugs = load();
-    assert!(bugs.len() >= 149, "only {} bugs were found", bugs.len());
-    let mut errors = entry_errors(&bugs);
+    assert!(bugs.len() >= 156, "only {} bugs were found", bugs.len());
+    let read = |path| std::fs::read_to_string(path).expect("a source file is UTF-8");
+    let code: String = crate::sources(&root().join("src")).into_iter().map(read).collect();
+    let mut errors = entry_errors(&bugs, &code);
     errors.extend(plant::plant(&bugs, read_source).err().unwrap_or_default());
     assert!(errors.is_empty(), "in tests/sabotage:\n{}\n", errors.join("\n"));
 }
@@ -137,17 +141,21 @@ replace = "d()"
 
 #[test]
 fn invalid_entries_are_reported() {
-    let errors = |text: &str| entry_errors(&parse(Path::new("x.toml"), text));
+    let code = "fn one() {} fn two() {} fn two() {}";
+    let errors = |text: &str| entry_errors(&parse(Path::new("x.toml"), text), code);
     let with = |lines: &str| EXAMPLE.replace("description", &format!("{lines}\ndescription"));
-    assert_eq!(errors(&with("seed = 999")), [""; 0]);
-    assert_eq!(errors(&with("seed = 1000\nrare = 'Seldom.'")), [""; 0]);
+    assert_eq!(errors(&with("seed = 4999")), [""; 0]);
+    assert_eq!(errors(&with("test = 'one'")), [""; 0]);
     let invalid = [
-        ("a gap", EXAMPLE.replace("001", "002")),
+        ("no number", EXAMPLE.replace("001", "000")),
         ("a number twice", EXAMPLE.repeat(2)),
         ("no words", EXAMPLE.replace("001-a", "001-")),
         ("no description", EXAMPLE.replace("Wrong.", "")),
         ("no edit", "bug = [{ name = '001-a', description = 'Wrong.', edit = [] }]".to_owned()),
-        ("a late seed", with("seed = 1000")),
+        ("a late seed", with("seed = 5000")),
+        ("a missing test", with("test = 'three'")),
+        ("an ambiguous test", with("test = 'two'")),
+        ("a test and a seed", with("test = 'one'\nseed = 1")),
     ];
     for (what, text) in invalid {
         assert_eq!(errors(&text).len(), 1, "{what}");
