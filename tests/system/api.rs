@@ -4,6 +4,7 @@ mod chaos;
 mod clients;
 mod gateway;
 mod locks;
+mod outages;
 mod page;
 
 use std::fs;
@@ -29,6 +30,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::slow_streams_miss_nothing_and_delay_nobody", slow_streams),
         test("api::chat_and_poll_clusters_serve_their_routes", single_services),
         test("api::without_a_majority_calls_fail_and_streams_wait", no_majority),
+        test("api::streams_report_a_lost_majority_and_recover", outages::streams),
+        test("api::pages_that_are_read_together_all_arrive", outages::burst),
         test("api::the_page_and_the_api_share_names_polls_and_hidden_lines", page::run),
         test("api::holds_on_a_lock_cluster", locks::plain),
         test("api::holds_with_certificates", locks::encrypted),
@@ -323,22 +326,25 @@ async fn single_services() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a call waits for ever, or if a stream gets 503, after which an `EventSource` gives up.
+/// Fails if a call waits for ever, also in the queue for pages; or if a stream gets 503, after which
+/// an `EventSource` gives up, or looks like that of a quiet room.
 async fn no_majority() -> Result<(), Failed> {
     let mut cluster = formatted("all", 3)?;
     cluster.start(NodeId(0))?;
     let gateway = Gateway::start(&cluster, "").await?;
     let (http, keyed) = (&gateway.http, gateway.http.key("k"));
-    let (line, hold, page, mut stream) = tokio::try_join!(
+    let pages = (0..200).map(|_| http.try_send("GET /v1/lines", b""));
+    let (line, hold, pages, mut stream) = tokio::try_join!(
         keyed.try_send("POST /v1/lines", b"once"),
         http.try_send("PUT /v1/locks/a/holds/1", b""),
-        http.try_send("GET /v1/lines", b""),
+        futures_util::future::try_join_all(pages),
         http.follow("?from=0"),
     )?;
-    for answer in [line, hold, page] {
+    for answer in [line, hold].into_iter().chain(pages) {
         assert!(answer.fails("503 unavailable").contains("unknown"));
         assert!(answer.head.contains("retry-after: 1"), "{answer:?}");
     }
+    assert_eq!(stream.next_of_any_kind().await?.ok_or("no event")?.name, "unavailable");
     cluster.up().await?;
     let slot = keyed.append("once").await?;
     assert_eq!(stream.event().await?.data["slot"], slot);

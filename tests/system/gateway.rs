@@ -31,6 +31,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("gateway::a_proxy_works_or_is_explained", proxy),
         test("gateway::each_kind_of_message_has_a_limit", limits),
         test("gateway::a_page_notices_another_log", another_log),
+        test("gateway::a_page_learns_of_a_lost_majority", lost_majority),
+        test("gateway::tabs_that_ask_together_all_get_their_lines", burst),
         test("gateway::a_poll_cluster_loses_and_reveals_nothing", poll_cluster),
     ];
     own.into_iter().chain(room::tests()).chain(scale::tests()).collect()
@@ -47,6 +49,44 @@ async fn running(shape: impl FnOnce(Cluster) -> Cluster) -> Result<TestCluster, 
 #[track_caller]
 fn assert_says(text: &Value, part: &str) {
     assert!(text.as_str().is_some_and(|text| text.contains(part)), "{text} lacks {part:?}");
+}
+
+/// The gateway reaches one node of three. Fails if the socket looks like that of a quiet room, or
+/// if the page waits on after the others are back.
+async fn lost_majority() -> Result<(), Failed> {
+    let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
+    cluster.up().await?;
+    let web = Web::of(&[&cluster], "")?;
+    let mut tab = web.tab(json!({})).await?;
+    tab.when("state", |state| state["leader"].is_u64()).await?;
+    let others = [NodeId(1), NodeId(2)];
+    others.iter().for_each(|node| cluster.stop(*node));
+    let is_cut_off = |state: &Value| state["nodes"] == json!([true, false, false]);
+    tab.when("state", |state| is_cut_off(state) && state["waiting_since"].is_u64()).await?;
+    tab.unread.clear();
+    others.iter().for_each(|node| cluster.resume(*node));
+    tab.when("state", |state| state["waiting_since"].is_null()).await?;
+    cluster.send("after\n")?;
+    tab.lines_until("after").await.map(drop)
+}
+
+/// The answers together exceed the node's queue for the gateway's connection. Fails if the node
+/// closes that connection, or if a tab keeps its turn.
+async fn burst() -> Result<(), Failed> {
+    let mut cluster = running(Cluster::with_all_services).await?;
+    cluster.send(&format!("{}\n", "x".repeat(25_000)).repeat(12))?;
+    let web = Web::of(&[&cluster], "")?;
+    let mut tabs = try_join_all((0..40).map(|_| web.tab(json!({ "secret": "ann" })))).await?;
+    try_join_all(tabs.iter_mut().map(|tab| tab.next("lines"))).await?;
+    // The queries arrive together after this pause.
+    cluster.stop(NodeId(0));
+    try_join_all(tabs.iter_mut().map(|tab| tab.send(json!({ "newer": 0 })))).await?;
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    cluster.resume(NodeId(0));
+    try_join_all(tabs.iter_mut().map(|tab| tab.next("newer"))).await?;
+    let log = cluster.log(NodeId(0));
+    assert!(!log.contains("does not read"), "{log}");
+    Ok(())
 }
 
 /// Fails if a flag is accepted that would have no effect, or if help or a refusal quotes a secret.

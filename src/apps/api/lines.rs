@@ -136,7 +136,9 @@ pub(super) async fn add(
 /// Read a page of lines, or follow them
 ///
 /// With `Accept: text/event-stream`, the answer is an endless stream of server-sent events. The
-/// data of each unnamed event is a `Line`.
+/// data of each unnamed event is a `Line`. Named events are no lines: `start` gives the position of
+/// a stream without `from`, and `hidden` the slot of a line that was hidden. `unavailable` repeats
+/// while the gateway reaches no majority, so that lines may be missing, and `available` ends that.
 #[utoipa::path(
     get, path = "/v1/lines",
     params(
@@ -191,7 +193,8 @@ pub(super) fn check_within(from: Slot, end: Slot) -> Result<(), Error> {
 /// Reads up to `limit` lines from a slot on.
 pub(super) async fn page(service: &Service, from: Slot, limit: usize) -> Result<Page, Error> {
     if !service.is_room() {
-        let history: History = service.query(codec::encode(&HistoryAsk { from }).into()).await?;
+        let query = codec::encode(&HistoryAsk { from });
+        let history: History = service.query_page(query.into()).await?;
         let more = history.next.is_some() || history.entries.len() > limit;
         let lines: Vec<_> = history.entries.iter().take(limit).filter_map(Line::of_chat).collect();
         return Ok(Page { next: lines.last().map_or(from.0, |it| it.slot + 1), lines, more });
@@ -199,7 +202,7 @@ pub(super) async fn page(service: &Service, from: Slot, limit: usize) -> Result<
     let mut page = Page { lines: Vec::new(), next: from.0, more: true };
     for _ in 0..QUERIES_MAX {
         let query = Query::From { from: Slot(page.next), limit: limit as u32 };
-        let Answer::Lines(found) = service.query(query.encode()).await? else {
+        let Answer::Lines(found) = service.query_page(query.encode()).await? else {
             return Err(Error::unexpected());
         };
         page.lines.extend(found.lines.into_iter().map(|(slot, line)| Line::new(slot, line)));

@@ -2,12 +2,16 @@
 //!
 //! A client that fails a call is replaced. So the gateway stops to resend a request soon after it
 //! has answered 503, long before the request's idempotency key expires.
+//!
+//! Queries for pages take turns, so that their answers never overflow the node's queue for the
+//! shared connection. A call waits for its turn for as long as the cluster answers those before it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{Code, Error};
 use crate::client::{self, Client, Lease, Options, Probe};
@@ -18,6 +22,14 @@ use crate::wire::codec;
 
 /// The time after which a call without an answer of the cluster fails.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum number of pages in flight. A page has about 256 KiB, and nodes before release 0.4.0
+/// close a connection on which 4 MiB wait.
+const PAGES_MAX: usize = 12;
+
+/// The least time that a query gets with its turn. After an outage, the oldest call has no time
+/// left. Without this minimum, no query would be answered for as long as new calls fill the queue.
+const TURN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// The time to live of the session for commands. The nodes then forget that of a dead gateway.
 const SESSION_TTL: Duration = Duration::from_secs(60);
@@ -37,13 +49,19 @@ pub(super) struct Service {
     writer: Shared,
     /// The client for queries, whose long answers thus delay no command.
     reader: Shared,
+    /// The turns of the queries for pages.
+    pages: Semaphore,
+    /// The time at which the last page arrived.
+    page_at: Mutex<Instant>,
 }
 
 type Shared = Mutex<Option<Arc<Client>>>;
 
 impl Service {
     pub(super) fn new(name: &'static str, cluster: &Cluster) -> Service {
-        Service { name, cluster: cluster.clone(), writer: None.into(), reader: None.into() }
+        let (writer, reader) = (None.into(), None.into());
+        let (pages, page_at) = (Semaphore::new(PAGES_MAX), Instant::now().into());
+        Service { name, cluster: cluster.clone(), writer, reader, pages, page_at }
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
@@ -64,7 +82,7 @@ impl Service {
     pub(super) async fn submit(&self, command: Bytes) -> Result<(Slot, Bytes), Error> {
         let client = self.client(&self.writer, SESSION_TTL);
         let reply = async { client.submit(command).await?.reply().await };
-        let reply = call_shared(&self.writer, &client, reply).await?;
+        let reply = call_shared(&self.writer, &client, CALL_TIMEOUT, reply).await?;
         Ok((reply.slot, reply.body.ok_or_else(Error::unexpected)?))
     }
 
@@ -77,13 +95,36 @@ impl Service {
         }
     }
 
-    /// Performs a linearizable read.
+    /// Performs a linearizable read whose answer is short.
     pub(super) async fn query<A: serde::de::DeserializeOwned>(
         &self,
         query: Bytes,
     ) -> Result<A, Error> {
         let client = self.client(&self.reader, Duration::ZERO);
-        decode(&call_shared(&self.reader, &client, client.query(query)).await?)
+        decode(&call_shared(&self.reader, &client, CALL_TIMEOUT, client.query(query)).await?)
+    }
+
+    /// Performs a linearizable read whose answer may be a full page.
+    pub(super) async fn query_page<A: serde::de::DeserializeOwned>(
+        &self,
+        query: Bytes,
+    ) -> Result<A, Error> {
+        let start = Instant::now();
+        let time_left = || CALL_TIMEOUT.saturating_sub(start.max(*lock(&self.page_at)).elapsed());
+        let mut turn = std::pin::pin!(self.pages.acquire());
+        let _turn = loop {
+            let client = self.client(&self.reader, Duration::ZERO);
+            match client.within(time_left(), &mut turn).await {
+                Some(turn) => break turn,
+                None if time_left().is_zero() => return Err(unavailable(&client)),
+                None => (),
+            }
+        };
+        let client = self.client(&self.reader, Duration::ZERO);
+        let limit = time_left().max(TURN_TIMEOUT_MIN);
+        let page = call_shared(&self.reader, &client, limit, client.query(query)).await?;
+        *lock(&self.page_at) = Instant::now();
+        decode(&page)
     }
 
     /// Returns a slot above that of every acknowledged command.
@@ -102,7 +143,7 @@ impl Service {
                 sleep(PROBE_BACKOFF).await;
             }
         };
-        call_shared(&self.reader, &client, asking).await
+        call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await
     }
 
     fn client(&self, shared: &Shared, ttl: Duration) -> Arc<Client> {
@@ -118,9 +159,10 @@ impl Service {
 async fn call_shared<T>(
     shared: &Shared,
     client: &Arc<Client>,
+    limit: Duration,
     call: impl Future<Output = Result<T, client::Error>>,
 ) -> Result<T, Error> {
-    if let Some(Ok(done)) = client.within(CALL_TIMEOUT, call).await {
+    if let Some(Ok(done)) = client.within(limit, call).await {
         return Ok(done);
     }
     lock(shared).take_if(|current| Arc::ptr_eq(current, client));

@@ -4,9 +4,13 @@
 //! stream that is behind the feed reads pages, and only after its client has taken the last one. So
 //! streams cost the nodes little, and a client that does not read holds little memory.
 //!
+//! A subscription is silent both in a quiet room and without a majority. So the feed also sends
+//! queries over its connection, and streams report when these get no answer.
+//!
 //! Invariant: a stream has sent exactly the lines from its start to its cursor, in order.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,19 +20,26 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Semaphore, broadcast, mpsc};
+use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Gateway;
 use super::caller::Caller;
 use super::error::Error;
 use super::lines::{self, Line, check_within};
-use super::service::{Service, lock};
-use crate::client::{self, Page};
+use super::service::{CALL_TIMEOUT, Service, lock};
+use crate::client::{self, Client, Page};
 use crate::paxos::Slot;
 use crate::services::all::Event;
 
 pub(super) const CONTENT_TYPE: &str = "text/event-stream";
+
+/// The event that repeats while no majority answers. It has no id, since it is no part of the log.
+const UNAVAILABLE: &[u8] = b"event: unavailable\ndata: {\"message\":\"no majority of the cluster \
+    answers this gateway, so lines may be missing: wait, or resume at another gateway\"}\n\n";
+
+/// The event that follows the last [`UNAVAILABLE`].
+const AVAILABLE: &[u8] = b"event: available\ndata: {}\n\n";
 
 /// The interval of the comments that keep proxies from closing an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(15);
@@ -55,6 +66,8 @@ pub(super) struct Feed {
     /// The channel of the running subscription, and the slot at which its next chunk begins.
     running: Mutex<Option<(broadcast::Sender<Arc<Chunk>>, Slot)>>,
     reads: Semaphore,
+    /// Whether a majority has answered the last query. Receivers are woken after each query.
+    has_majority: watch::Sender<bool>,
 }
 
 /// The encoded events of the slots `first..next`.
@@ -72,6 +85,8 @@ struct Stream<'a> {
     gateway: &'a Arc<Gateway>,
     service: &'a Service,
     output: &'a mpsc::Sender<Bytes>,
+    /// Whether the last report to the client was [`UNAVAILABLE`].
+    is_unavailable: AtomicBool,
 }
 
 /// Answers with a stream that begins at this slot, or at the end of the log.
@@ -88,7 +103,8 @@ pub(super) async fn open(
     let (output, events) = mpsc::channel(1);
     tokio::spawn(async move {
         let (_permit, Ok(service)) = (permit, gateway.lines()) else { return };
-        let stream = Stream { gateway: &gateway, service, output: &output };
+        let stream =
+            Stream { gateway: &gateway, service, output: &output, is_unavailable: false.into() };
         tokio::select! {
             biased;
             () = gateway.dismisses(&caller) => {}
@@ -116,8 +132,9 @@ impl Stream<'_> {
                 Some(end) => break end,
                 None => end = self.service.end_of_log().await.ok(),
             }
+            self.report(end.is_some()).await?;
         };
-        let mut cursor = from.unwrap_or(end);
+        let cursor = from.unwrap_or(end);
         check_within(cursor, end).ok()?;
         if from.is_none() {
             // Without an id, a client that reconnects before the first line would skip lines.
@@ -125,6 +142,22 @@ impl Stream<'_> {
             write_event(&mut start, cursor, &json!({ "next": cursor.0 }));
             self.send(start.into()).await?;
         }
+        let mut has_majority = self.gateway.feed.has_majority.subscribe();
+        let reporting = async {
+            loop {
+                has_majority.changed().await.ok()?;
+                let is_available = *has_majority.borrow_and_update();
+                self.report(is_available).await?;
+            }
+        };
+        tokio::select! {
+            ended = self.follow(cursor, end) => ended,
+            ended = reporting => ended,
+        }
+    }
+
+    /// Sends the lines from `cursor` on. The log has reached `end`.
+    async fn follow(&self, mut cursor: Slot, end: Slot) -> Option<()> {
         let (mut chunks, fed) = self.gateway.feed.join(self.gateway, end);
         self.catch_up(&mut cursor, end.max(fed)).await?;
         loop {
@@ -144,9 +177,13 @@ impl Stream<'_> {
     /// Reads and sends pages until the cursor has reached `target`. All slots below it are decided.
     async fn catch_up(&self, cursor: &mut Slot, target: Slot) -> Option<()> {
         while *cursor < target {
-            let room = self.output.reserve().await.ok()?;
-            let _permit = self.gateway.feed.reads.acquire().await.ok()?;
-            let Ok(page) = lines::page(self.service, *cursor, lines::LIMIT_DEFAULT).await else {
+            // The free place is not kept, because a report may need it during the read.
+            drop(self.output.reserve().await.ok()?);
+            let permit = self.gateway.feed.reads.acquire().await.ok()?;
+            let page = lines::page(self.service, *cursor, lines::LIMIT_DEFAULT).await;
+            drop(permit);
+            self.report(page.is_ok()).await?;
+            let Ok(page) = page else {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
@@ -159,9 +196,19 @@ impl Stream<'_> {
                 }
                 write_event(&mut bytes, Slot(line.slot).next(), line);
             }
-            room.send(bytes.into());
+            drop(page);
+            self.send(bytes.into()).await?;
         }
         Some(())
+    }
+
+    /// Reports each failure to reach a majority, and the first success after one.
+    async fn report(&self, is_available: bool) -> Option<()> {
+        let was_unavailable = self.is_unavailable.swap(!is_available, Ordering::Relaxed);
+        if is_available && !was_unavailable {
+            return Some(());
+        }
+        self.send(Bytes::from_static(if is_available { AVAILABLE } else { UNAVAILABLE })).await
     }
 
     async fn send(&self, bytes: Bytes) -> Option<()> {
@@ -171,7 +218,8 @@ impl Stream<'_> {
 
 impl Default for Feed {
     fn default() -> Feed {
-        Feed { running: None.into(), reads: Semaphore::new(READS_MAX) }
+        let has_majority = watch::Sender::new(true);
+        Feed { running: None.into(), reads: Semaphore::new(READS_MAX), has_majority }
     }
 }
 
@@ -192,11 +240,28 @@ impl Feed {
         (chunks.subscribe(), *next)
     }
 
-    /// Publishes chunks until no stream is left, or the nodes refuse the subscription for good, as
-    /// those of a restored cluster do.
+    /// Runs until no stream is left, or the nodes refuse the subscription for good, as those of a
+    /// restored cluster do.
     async fn run(&self, gateway: &Gateway, from: Slot) -> Option<()> {
         let service = gateway.lines().ok()?;
         let client = service.open(client::new_id(), Duration::ZERO);
+        tokio::select! {
+            ended = self.publish_chunks(service, &client, from) => ended,
+            ended = self.watch_majority(&client) => ended,
+        }
+    }
+
+    /// Publishes whether queries are answered, which only a leader with a majority can do.
+    async fn watch_majority(&self, client: &Client) -> Option<()> {
+        loop {
+            // Any linearizable read would do. The answer of the service does not matter.
+            let answer = client.within(CALL_TIMEOUT, client.query(Bytes::new())).await;
+            self.has_majority.send_replace(answer.transpose().ok()?.is_some());
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn publish_chunks(&self, service: &Service, client: &Client, from: Slot) -> Option<()> {
         let mut pages = client.subscribe(from).await.ok()?;
         while !client.refusal().is_some_and(|refusal| refusal.is_final) {
             let chunk = match timeout(RETRY_DELAY, pages.recv()).await {

@@ -97,6 +97,7 @@ struct Reader {
 impl Reader {
     async fn run(mut self, mut stream: Stream) -> Result<(), String> {
         while let Some(bytes) = stream.next().await {
+            self.replies.wait_for_window().await;
             let bytes = match bytes {
                 Ok(bytes) => bytes,
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
@@ -137,7 +138,10 @@ impl Reader {
             ToNode::End => Event::End(client),
             ToNode::Leave => Event::Leave(client),
             ToNode::Lease { id, session } => Event::Lease { id, session },
-            ToNode::Query { id, body } => Event::Query { id, body },
+            ToNode::Query { id, body } => {
+                self.replies.expect_answer();
+                Event::Query { id, body }
+            }
             // A witness has no archive. The client then calls another node.
             ToNode::Subscribe { .. } | ToNode::SubscribeRaw { .. } if self.shared.is_witness => {
                 return None;

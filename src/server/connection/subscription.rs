@@ -73,7 +73,7 @@ impl Subscription {
     }
 
     /// Waits for the pending page, and sends it. Returns `None` if the node is stopping or the
-    /// client does not read. Never returns if no fetch is pending.
+    /// client is gone. Never returns if no fetch is pending.
     pub(crate) async fn send_page(&mut self) -> Option<()> {
         let Some(fetch) = &mut self.fetch else { return std::future::pending().await };
         let page = fetch.await;

@@ -226,7 +226,7 @@ async fn orders_to_fail_are_refused_unless_they_were_allowed() {
     rig.stop().await;
 }
 
-/// Fails if the server keeps an unlimited number of answers for a client that does not read.
+/// Fails if the server goes on reading from a client that does not read, or keeps it for ever.
 #[tokio::test]
 async fn a_client_that_asks_and_does_not_read_is_hung_up_on() {
     let rig = Rig::start(1);
@@ -241,7 +241,8 @@ async fn a_client_that_asks_and_does_not_read_is_hung_up_on() {
         }
         panic!("256 MiB of answers wait for somebody who does not read");
     };
-    timeout(PATIENCE, asking).await.expect("in time");
+    // The server waits for its write timeout first.
+    timeout(3 * PATIENCE, asking).await.expect("in time");
     is_well(&rig).await;
     rig.stop().await;
 }

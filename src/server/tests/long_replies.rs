@@ -1,4 +1,5 @@
-//! Tests of replies, answers, notices and archive entries that do not fit into a frame.
+//! Tests of replies, answers, notices and archive entries that do not fit into a frame, or that
+//! together exceed the queue of a connection.
 
 use bytes::Bytes;
 use tokio::time::timeout;
@@ -15,7 +16,7 @@ use crate::wire::frame::ANSWER_BYTES_MAX;
 const LONGEST: usize = ANSWER_BYTES_MAX - 41;
 
 /// Counts its commands. `reply N`, `notice N` and `entry N` produce N bytes of that kind. The query
-/// `count` returns the count, and any other too much.
+/// `count` returns the count, `page` a quarter of a frame, and any other too much.
 #[derive(Default)]
 struct Inflating(u8);
 
@@ -33,7 +34,11 @@ impl StateMachine for Inflating {
     }
 
     fn query(&self, query: &[u8], _archive: &Archive) -> Vec<u8> {
-        vec![self.0; if query == b"count" { 1 } else { ANSWER_BYTES_MAX }]
+        match query {
+            b"count" => vec![self.0],
+            b"page" => vec![self.0; ANSWER_BYTES_MAX / 4],
+            _ => vec![self.0; ANSWER_BYTES_MAX],
+        }
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -122,5 +127,46 @@ async fn a_client_of_protocol_4_keeps_its_connection() {
         });
     }
     assert_eq!(outcomes, [Outcome::Forgotten, Outcome::Applied(Bytes::new())]);
+    rig.stop().await;
+}
+
+/// Fails if the node closes the connection, or answers more queries at once than its queue holds.
+/// This client never retries.
+#[tokio::test]
+async fn queries_that_arrive_together_are_all_answered() {
+    const QUERIES: u64 = 160;
+    let rig = Rig::of(1, Inflating::default);
+    send(&Client::connect(&rig.cluster), "reply", 1).await.expect("a node leads");
+    let mut reader = Stranger::speaking(&rig, ClientId(7), 5).await;
+    for id in 0..QUERIES {
+        reader.say(&ToNode::Query { id, body: "page".into() }).await;
+    }
+    // A node without backpressure overflows its queue in this time.
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    let reading = async {
+        let mut next = 0;
+        while next < QUERIES {
+            if let FromNode::Answer { id, result } = reader.hear().await.expect("connected") {
+                assert_eq!((id, result.is_ok()), (next, true));
+                next += 1;
+            }
+        }
+    };
+    within(reading).await;
+    rig.stop().await;
+}
+
+/// Fails if a reply that the full queue has dropped never comes, or if a retry is applied again.
+#[tokio::test]
+async fn long_replies_that_exceed_the_queue_together_all_arrive() {
+    let rig = Rig::of(1, Inflating::default);
+    let (client, mut tickets) = (Client::connect(&rig.cluster), Vec::new());
+    for _ in 0..24 {
+        tickets.push(client.submit(format!("reply {LONGEST}").into()).await.expect("open"));
+    }
+    for (ticket, count) in tickets.into_iter().zip(1..) {
+        let reply = within(ticket.reply()).await.expect("applied").body.expect("kept");
+        assert_eq!((reply.len(), reply[0]), (LONGEST, count));
+    }
     rig.stop().await;
 }

@@ -202,8 +202,22 @@ impl Answer {
 }
 
 impl Stream {
-    /// Returns the next complete event, or `None` at the end of the stream.
+    /// Returns the next event of the log, or `None` at the end of the stream. A busy machine can
+    /// cause reports about the majority at any time.
     pub(super) async fn next(&mut self) -> Result<Option<Event>, Failed> {
+        let reading = async {
+            loop {
+                let event = self.next_of_any_kind().await?;
+                if !event.as_ref().is_some_and(|it| it.name.ends_with("available")) {
+                    return Ok(event);
+                }
+            }
+        };
+        timeout(PATIENCE, reading).await.map_err(|_| "the stream has no line, and no end")?
+    }
+
+    /// Returns the next complete event, or `None` at the end of the stream.
+    pub(super) async fn next_of_any_kind(&mut self) -> Result<Option<Event>, Failed> {
         let reading = async {
             let mut event = Event::default();
             loop {

@@ -136,6 +136,7 @@ async fn answer_one(hub: &Hub, question: Question, out: &Out) -> Option<()> {
 
 /// Returns up to `count` lines before a slot.
 async fn before(hub: &Hub, slot: u64, count: u32) -> Option<Span> {
+    let _turn = hub.reads.acquire().await.ok()?;
     let Some(room) = &hub.room else { return chat_before(hub, slot, count, |_| true).await };
     let page = room.before(Some(Slot(slot)), count, None).await.ok()?;
     Some(Span { next: slot, ..Span::of_room(&page) })
@@ -161,6 +162,7 @@ async fn chat_before(
 
 /// Returns some lines from a slot on, and none only at the end of the log.
 async fn from(hub: &Hub, first: u64) -> Option<Span> {
+    let _turn = hub.reads.acquire().await.ok()?;
     let Some(room) = &hub.room else {
         let entries = hub.asker.history(Slot(first)).await?.entries;
         let lines: Vec<_> =

@@ -68,6 +68,10 @@ const BUFFER_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of searches that the nodes work on for this gateway at a time.
 const SEARCHES_MAX: usize = 2;
 
+/// The maximum number of pages of history that this gateway has in flight. A page has about
+/// 256 KiB, and nodes before release 0.4.0 close a connection on which 4 MiB wait.
+const READS_MAX: usize = 8;
+
 const NOT_FOUND: &str = "The room has no such page. If a proxy shows the room under a path, it \
     must remove that path. In nginx, end the address of proxy_pass with a slash.\n";
 
@@ -102,6 +106,8 @@ struct Hub {
     /// The session of all tabs with the room of an `all` cluster.
     room: Option<RoomClient>,
     searches: Semaphore,
+    /// The turns of the tabs' other queries for the past. No tab holds one while it sends.
+    reads: Semaphore,
     /// Notified when a tab has sent a line.
     said: Arc<Notify>,
     nodes: Nodes,
@@ -151,6 +157,7 @@ impl Hub {
             asker,
             room,
             searches: Semaphore::new(SEARCHES_MAX),
+            reads: Semaphore::new(READS_MAX),
             said,
             nodes,
             lines,

@@ -209,7 +209,9 @@ impl Page<'_> {
         // All later hides come through the gateway's feed.
         self.hub.lines.end().await;
         loop {
+            let turn = self.hub.reads.acquire().await;
             let Ok(slots) = room.hidden(Slot(from)).await else { return Some(()) };
+            drop(turn);
             from = slots.last()?.0 + 1;
             out.send(&ToPage::Hidden(slots.iter().map(|slot| slot.0).collect())).await;
         }

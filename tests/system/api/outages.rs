@@ -1,0 +1,64 @@
+//! Streams without a majority, and the burst of reads that follows an outage.
+
+use futures_util::future::try_join_all;
+use indelible::paxos::NodeId;
+use libtest_mimic::Failed;
+
+use super::gateway::{Gateway, Stream};
+use super::running;
+use crate::support::Run;
+
+/// The gateway reaches one node of three, which keeps its connections alive. Fails if the stream
+/// looks like that of a quiet room, if a report moves its position, or if it does not recover.
+pub(super) async fn streams() -> Result<(), Failed> {
+    let mut cluster = running("all", 3).await?;
+    let gateway = Gateway::start(&cluster, "").await?;
+    let mut stream = gateway.http.follow("?from=0").await?;
+    gateway.http.key("1").append("before").await?;
+    assert_eq!(stream.event().await?.data["text"], "before");
+    let leader = cluster.wait_for_leader().await?;
+    let others = [1, 2].map(|step| NodeId((leader.0 + step) % 3));
+    others.iter().for_each(|node| cluster.stop(*node));
+    until_report(&mut stream, "unavailable").await?;
+    others.iter().for_each(|node| cluster.resume(*node));
+    until_report(&mut stream, "available").await?;
+    gateway.http.key("2").append("after").await?;
+    assert_eq!(stream.event().await?.data["text"], "after");
+    Ok(())
+}
+
+/// Waits for the event with this name. Earlier reports may come first.
+async fn until_report(stream: &mut Stream, name: &str) -> Result<(), Failed> {
+    for _ in 0..10 {
+        let event = stream.next_of_any_kind().await?.ok_or("the stream has ended")?;
+        assert!(event.name.ends_with("available") && event.id.is_empty(), "{event:?}");
+        if event.name == name {
+            return Ok(());
+        }
+    }
+    Err(format!("the stream has no event `{name}`").into())
+}
+
+/// The answers together exceed the node's queue for the gateway's connection. Fails if the node
+/// closes that connection, or if a call that waits for its turn gets 503.
+pub(super) async fn burst() -> Result<(), Failed> {
+    let mut cluster = running("all", 1).await?;
+    let gateway = Gateway::start(&cluster, "").await?;
+    let lines = format!("{}\n", "x".repeat(25_000)).repeat(12);
+    cluster.command("chat --name=ann").run_with(lines)?.success()?;
+    let first = gateway.http.call("GET /v1/lines").await?;
+    assert!(first.body.len() > 200_000);
+    // The queries arrive together after this pause.
+    cluster.stop(NodeId(0));
+    let reads = try_join_all((0..80).map(|_| gateway.http.try_send("GET /v1/lines", b"")));
+    let resuming = async {
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        cluster.resume(NodeId(0));
+    };
+    for answer in tokio::join!(reads, resuming).0? {
+        assert!(answer.body == first.body, "{}: {:.200}", answer.status, answer.body);
+    }
+    let log = cluster.log(NodeId(0));
+    assert!(!log.contains("does not read"), "{log}");
+    Ok(())
+}
