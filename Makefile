@@ -18,7 +18,7 @@ DIST := indelible-$(VERSION)
 .PHONY: build run demo test all-tests test-build seeds cases lint lint-scripts tools quick check \
 	licenses soak sim api-schema bench-api bench-room \
 	sabotage bench bench-growth bench-transfer bench-waits bench-peers bench-check rivals man \
-	released dist clean
+	released released-all dist clean
 
 build:
 	$(CARGO) build --release --locked
@@ -50,7 +50,7 @@ all-tests: build
 	INDELIBLE_SKIPPED=$(SKIPPED) $(TEST) --no-fail-fast
 
 # `released` takes the program out of the folder in which the tests are built, so it comes first.
-test-build: | $(filter released,$(MAKECMDGOALS))
+test-build: | $(filter released released-all,$(MAKECMDGOALS))
 	$(TEST) --no-run
 
 # The simulator takes only the time in which the other tests wait.
@@ -94,8 +94,9 @@ licenses:
 	$(CARGO) deny --locked --all-features check licenses bans sources
 
 # The same tests with their full counts, on new random cases: the first line prints the seed, and
-# `make soak INDELIBLE_SEED=n` repeats a run. What it finds becomes a test with a name.
-soak: build
+# `make soak INDELIBLE_SEED=n` repeats a run. What it finds becomes a test with a name. The upgrades
+# start from every release here, which needs the git history.
+soak: build released-all
 	@seed=$${INDELIBLE_SEED:-$$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}; \
 	echo "the seed of this soak: INDELIBLE_SEED=$$seed"; \
 	INDELIBLE_SOAK=1 INDELIBLE_COUNTS=full INDELIBLE_SEED=$$seed PROPTEST_RNG_SEED=$$seed \
@@ -173,10 +174,12 @@ man: build
 	@for shell in bash zsh fish; do $(BINARY) completions $$shell > $(SHARE)/$$shell; done
 	@echo "manual pages: $(SHARE)/man; completions: $(SHARE)/bash, zsh and fish"
 
-# The programs of releases 0.1.0 and 0.2.0, for tests of upgrades. They are built with today's
-# dependencies, and again when those change.
-released: target/released/indelible-2b1fd2b
-target/released/indelible-2b1fd2b: | target/released/indelible-ceb705f
+# The program of the newest release, 0.3.0, for tests of upgrades; `released-all` adds 0.2.0 and
+# 0.1.0. They are built with today's dependencies, one at a time, and again when those change.
+released: target/released/indelible-ed00de3
+released-all: target/released/indelible-ceb705f
+target/released/indelible-ceb705f: | target/released/indelible-2b1fd2b
+target/released/indelible-2b1fd2b: | target/released/indelible-ed00de3
 target/released/indelible-%: Cargo.toml Cargo.lock
 	CARGO=$(CARGO) tests/build-released $* $@
 

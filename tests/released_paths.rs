@@ -1,7 +1,9 @@
-//! Every public path of release 0.2.0 (commit `2b1fd2b`), which has all paths of 0.1.0, too.
+//! Every public path of release 0.2.0 (commit `2b1fd2b`), which has all paths of 0.1.0, too, and
+//! the paths that release 0.3.0 (commit `ed00de3`) has added.
 //!
-//! The test is that this file compiles. The list comes from the rustdoc JSON of that commit, hidden
-//! items included. Never remove a name: give a moved or renamed item an alias in `src/compat.rs`.
+//! The test is that this file compiles. The first list comes from the rustdoc JSON of its commit,
+//! and the second from the `pub` items in the public modules of its sources. Both include hidden
+//! items. Never remove a name: give a moved or renamed item an alias in `src/compat.rs`.
 
 #[test]
 #[rustfmt::skip]
@@ -198,6 +200,137 @@ fn every_released_path_can_be_imported() {
         Stores}; }
     { use indelible::wire::protocol::{BACKUP, CHANGING, DENYING, HANDOVER, INTRODUCED, LEAVING,
         LOSING, NEWEST, OLDEST, Since}; }
+}
+
+#[test]
+#[rustfmt::skip]
+#[allow(unused_imports)]
+fn every_path_that_0_3_has_added_can_be_imported() {
+    { use indelible::paxos::{ForkCheck, message::ForkCheck as _}; }
+    { use indelible::{apps, storage, tools}; }
+    { use indelible::apps::{demo, master, replay, web}; }
+    { use indelible::apps::demo::{Error, Options, kill, live, locks, lost_disk, polls, proof,
+        views}; }
+    { use indelible::apps::demo::kill::{Options, play}; }
+    { use indelible::apps::demo::live::play; }
+    { use indelible::apps::demo::locks::play; }
+    { use indelible::apps::demo::lost_disk::play; }
+    { use indelible::apps::demo::polls::play; }
+    { use indelible::apps::demo::proof::{Audited, prove}; }
+    { use indelible::apps::demo::views::{Ground, Loopback, Options, Step, play, steps}; }
+    { use indelible::apps::master::{Error, Options, parse, run}; }
+    { use indelible::apps::master::parse::{CLIENTS_MAX, Command, SKIP_MAX}; }
+    { use indelible::apps::replay::{Cell, Contents, Moment, Script, Sent, State, What, book,
+        from_script, from_sim, recorder, recording, run, traces}; }
+    { use indelible::apps::replay::book::{BOOK, Chapter, Scene, lines}; }
+    { use indelible::apps::replay::from_script::lines; }
+    { use indelible::apps::replay::from_sim::{STEPS, STEP_MS, SimRecorder}; }
+    { use indelible::apps::replay::recorder::{DOWN, Recorder}; }
+    { use indelible::apps::replay::recording::Recording; }
+    { use indelible::apps::replay::run::{lines, moments}; }
+    { use indelible::apps::replay::traces::{Error, lines}; }
+    { use indelible::apps::web::{guard, live, page, room, site}; }
+    { use indelible::apps::web::guard::Guard; }
+    { use indelible::apps::web::live::{Feed, NodeState, Press, State, attend, routes}; }
+    { use indelible::apps::web::room::{Clusters, serve}; }
+    { use indelible::apps::web::site::{File, MESSAGE_BYTES_MAX, SOCKET, TABS_MAX, Tab, files,
+        serve}; }
+    { use indelible::cli::run; }
+    { use indelible::net::{dns, tls}; }
+    { use indelible::net::dns::{connect, resolve}; }
+    { use indelible::net::tls::{Certificate, Error, Failed, Mode, NOTICE, ReadHalf, Stream, Tls,
+        WriteHalf, alert, authority, connect, date, install, installed, session_id}; }
+    { use indelible::net::tls::authority::{Authority, Owner, Pair, read_certificate}; }
+    { use indelible::node::trace; }
+    { use indelible::node::trace::{Line, Sent, Started, Teller, Written}; }
+    { use indelible::paxos::doubles; }
+    { use indelible::paxos::doubles::NullWal; }
+    { use indelible::paxos::message::ForkCheck; }
+    { use indelible::rsm::{ArchiveError, ArchiveStore, CheckError, Flaw, MemoryArchive,
+        archive_store, check}; }
+    { use indelible::rsm::archive_store::{ArchiveError, ArchiveStore, Extent, MemoryArchive,
+        SnapshotStore, SnapshotToken, contract, memory}; }
+    { use indelible::rsm::archive_store::contract::run; }
+    { use indelible::rsm::archive_store::memory::MemoryArchive; }
+    { use indelible::server::{Stats, monitoring, transport}; }
+    { use indelible::server::monitoring::{Monitor, is_under_systemd}; }
+    { use indelible::server::transport::{Frames, HELLO_PATIENCE, address_book, give_up_after,
+        incoming, listener, outgoing, prepare, tally}; }
+    { use indelible::server::transport::address_book::AddressBook; }
+    { use indelible::server::transport::incoming::{Identity, Incoming, PeerConnection, Refused,
+        Sink, greet, hear_peer, meet}; }
+    { use indelible::server::transport::listener::{Error, listen, listen_to_others}; }
+    { use indelible::server::transport::outgoing::{Outgoing, QUEUE_BYTES_MAX, QUEUE_MESSAGES_MAX,
+        Traffic, to_all}; }
+    { use indelible::server::transport::tally::{Counted, Tally}; }
+    { use indelible::services::lock::{ServiceMessage, client, messages}; }
+    { use indelible::services::lock::client::{Ear, Error, LockClient, Outcome, PATIENCE_DEFAULT,
+        Questions, TTL_DEFAULT, Terms, Want}; }
+    { use indelible::services::lock::messages::{Answer, Ask, Broken, By, EDGES_MAX, Edge, Hold,
+        LABEL_BYTES_MAX, Line, Mode, NAMES_MAX, NAME_BYTES_MAX, PAGE_BYTES_MAX, Question,
+        REASON_BYTES_MAX, Refusal, Said, ServiceMessage, Told, Wait, Waiter}; }
+    { use indelible::services::poll::{ServiceMessage, client, messages, roles, supervisor}; }
+    { use indelible::services::poll::client::{Error, Kept, PollClient, ResultError, Results, Terms,
+        Vote}; }
+    { use indelible::services::poll::messages::{Answer, Ask, ENTRY_BYTES_MAX, FOR_MS_MAX, NAMES_MAX,
+        NAME_BYTES_MAX, PAGE_BYTES_MAX, QUESTION_BYTES_MAX, Question, Refusal, Said, ServiceMessage,
+        Told, UNSETTLED_MAX}; }
+    { use indelible::services::poll::roles::{ADDRESS_BYTES_MAX, Backup, Office, SERVERS_MAX,
+        Server}; }
+    { use indelible::services::poll::supervisor::{Launch, MISSED, Options, Revival, clock,
+        heartbeat, note_start, note_stop, run}; }
+    { use indelible::sim::{Scenario, Sinks, checks, faults}; }
+    { use indelible::sim::checks::{history, linearizability, slot_order}; }
+    { use indelible::sim::checks::history::{Answer, Ask, History, Ledger, Model, Moment, OpId,
+        Operation, Seen, Told}; }
+    { use indelible::sim::checks::linearizability::{STEPS_MAX, Verdict, WIDTH_MAX}; }
+    { use indelible::sim::checks::slot_order::Contradiction; }
+    { use indelible::sim::faults::scenario; }
+    { use indelible::sim::faults::scenario::{Disk, Load, LockWorkload, Network, PollWorkload,
+        Process, Scenario}; }
+    { use indelible::storage::{archive, disk, wal}; }
+    { use indelible::storage::archive::{DiskArchive, ReadOnlyArchive}; }
+    { use indelible::storage::disk::{ballast, hook, lock, presence, slots, stderr, sync, verdict}; }
+    { use indelible::storage::disk::ballast::{free, hold}; }
+    { use indelible::storage::disk::hook::{Registration, fail, register}; }
+    { use indelible::storage::disk::lock::{Lock, Refusal}; }
+    { use indelible::storage::disk::presence::Presence; }
+    { use indelible::storage::disk::slots::{Found, Slots, VALUE_BYTES_MAX}; }
+    { use indelible::storage::disk::stderr::{flush, write}; }
+    { use indelible::storage::disk::sync::{data, drop_cache, file, folder, name, read_through,
+        replace}; }
+    { use indelible::storage::disk::verdict::{Verdict, line}; }
+    { use indelible::storage::wal::{ClusterFacts, CommitMode, Contents, Error, Identity, MemoryWal,
+        Options, Recovery, Store, contract, error, fatal_line, identity, memory, store}; }
+    { use indelible::storage::wal::contract::run; }
+    { use indelible::storage::wal::error::Error; }
+    { use indelible::storage::wal::identity::Identity; }
+    { use indelible::storage::wal::memory::MemoryWal; }
+    { use indelible::storage::wal::store::{CommitMode, Options, Recovery, Store}; }
+    { use indelible::text::escape; }
+    { use indelible::text::escape::{is_harmful, print, print_plainly, read}; }
+    { use indelible::tools::{audit, backup, load, local}; }
+    { use indelible::tools::audit::{Acknowledged, Book, Exhibit, Failed, Invariant, Ledger, Place,
+        Proof, Read, Refuted, Slots, compare, trace}; }
+    { use indelible::tools::audit::trace::{Broken, Replay, Replayed, Rule}; }
+    { use indelible::tools::backup::{Error, Fetched, Header, Reader, Recovered, Stores, StoresError,
+        fetch, restore}; }
+    { use indelible::tools::load::{Amount, Error, Load, Tally, Work, storm}; }
+    { use indelible::tools::load::storm::{Acknowledgement, Storm}; }
+    { use indelible::tools::local::{Driven, Error, Options, Pause, Place, Rig, Verdict, driven,
+        driver, folder, idle, place, ports, process, rig, tied}; }
+    { use indelible::tools::local::driven::{Drive, Driven, Driving, FRAME_BYTES_MAX, State,
+        TEXT_BYTES_MAX}; }
+    { use indelible::tools::local::driver::drive; }
+    { use indelible::tools::local::folder::RunFolder; }
+    { use indelible::tools::local::idle::{Started, Verdict, judge, leader}; }
+    { use indelible::tools::local::place::Place; }
+    { use indelible::tools::local::ports::Ports; }
+    { use indelible::tools::local::process::{Output, Process}; }
+    { use indelible::tools::local::rig::{Error, Options, Rig}; }
+    { use indelible::tools::local::tied::{die_with, end_with_stdin}; }
+    { use indelible::wire::service_message; }
+    { use indelible::wire::service_message::ServiceMessage; }
 }
 
 /// Fails to compile if a new private field takes away an auto trait that the release had.

@@ -13,7 +13,7 @@ use super::{LinkError, Present, Probe, View};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::Ballot;
 use crate::wire::client::{NodeStatus, Role};
-use crate::wire::introduction::Connections;
+use crate::wire::introduction::{Connections, Introduction};
 
 /// The default time that a member may take to answer.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,6 +94,8 @@ pub(crate) struct MemberReport {
     /// The connections. A member that does not answer has none. One that answers but reports none,
     /// as release 0.1.0, has unencrypted ones from all others.
     pub(crate) connections: Connections,
+    /// The member's release and protocol, among other facts; `None` if it accepts no connection.
+    pub(crate) introduction: Option<Introduction>,
 }
 
 /// Returns the cluster with its present members, and the reports of all members and learners in the
@@ -120,10 +122,13 @@ async fn reports_of(cluster: &Cluster, members: &[Member], timeout: Duration) ->
     let report = |(mut member, answer): (Member, Result<(Probe, _, _), _>)| match answer {
         Ok((probe, status, view)) => {
             probe.address().clone_into(&mut member.address);
-            MemberReport { member, status, view, connections: probe.connections().unwrap_or(plain) }
+            let connections = probe.connections().unwrap_or(plain);
+            let introduction = Some(probe.introduction().clone());
+            MemberReport { member, status, view, connections, introduction }
         }
         Err(error) => {
-            MemberReport { member, status: Err(error), view: None, connections: Default::default() }
+            let connections = Connections::default();
+            MemberReport { member, status: Err(error), view: None, connections, introduction: None }
         }
     };
     let answers = ask_all(cluster, members, timeout, query).await;

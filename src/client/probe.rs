@@ -167,6 +167,11 @@ impl Probe {
         self.link.introduction.connections
     }
 
+    /// Returns the facts that the node has reported about itself.
+    pub(super) fn introduction(&self) -> &introduction::Introduction {
+        &self.link.introduction
+    }
+
     /// Returns the members with which the node's cluster began.
     #[must_use]
     pub fn first_members(&self) -> Option<introduction::Members> {

@@ -19,15 +19,25 @@ use super::client::{
 use super::frame;
 use super::hello::{Caller, Greeting, Hello};
 use super::introduction::{Configuration, Introduction, Members, Place};
+use super::protocol::Since;
 use crate::paxos::*;
 
 const GOLDEN: &str = include_str!("golden.txt");
 
-/// Examples by name, as frames in hexadecimal.
+/// Examples by name, as frames in hexadecimal, and the number of examples that each protocol adds.
 #[derive(Default)]
-struct Album(BTreeMap<String, String>);
+struct Album(BTreeMap<String, String>, BTreeMap<u16, usize>);
 
 impl Album {
+    /// Adds an example that only some protocols may know.
+    fn add_versioned<T>(&mut self, name: &str, value: &T)
+    where
+        T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug + Since,
+    {
+        *self.1.entry(value.since()).or_default() += 1;
+        self.add(name, value);
+    }
+
     fn add<T>(&mut self, name: &str, value: &T)
     where
         T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug,
@@ -60,6 +70,15 @@ fn no_format_has_changed() {
         assert_eq!(line, golden, "a format has changed: see the head of this file");
     }
     assert_eq!(found.lines().count(), GOLDEN.lines().count(), "every kind has its golden bytes");
+}
+
+/// Fails if a new message or command claims a released protocol, whose programs cannot read it.
+#[test]
+fn the_released_protocols_are_closed() {
+    let mut album = Album::default();
+    [messages, records, to_node, from_node].iter().for_each(|add| add(&mut album));
+    let released: Vec<(u16, usize)> = album.1.into_iter().filter(|it| it.0 <= 5).collect();
+    assert_eq!(released, [(3, 56), (4, 14), (5, 5)], "a new variant needs a later protocol");
 }
 
 const NODE: NodeId = NodeId(2);
@@ -140,7 +159,7 @@ fn messages(album: &mut Album) {
     ];
     for message in all {
         let name = format!("message {}", name_of_message(&message));
-        album.add(&name, &Envelope { from: NodeId(1), to: NODE, message });
+        album.add_versioned(&name, &Envelope { from: NodeId(1), to: NODE, message });
     }
 }
 
@@ -224,8 +243,8 @@ fn records(album: &mut Album) {
         album.add(&format!("record {name}"), &record);
     }
     let after = Command::RequestAfter(vec![request().client], request());
-    album.add("command request after", &after);
-    album.add("command members", &Command::Members(members()));
+    album.add_versioned("command request after", &after);
+    album.add_versioned("command members", &Command::Members(members()));
 }
 
 fn members() -> crate::paxos::Members {
@@ -330,7 +349,7 @@ fn to_node(album: &mut Album) {
             ToNode::Change { .. } => "change",
             ToNode::SubscribeRaw { .. } => "subscribe raw",
         };
-        album.add(&format!("to node {name}"), &message);
+        album.add_versioned(&format!("to node {name}"), &message);
     }
 }
 
@@ -372,7 +391,7 @@ fn from_node(album: &mut Album) {
         FromNode::EntryTooLong { slot: Slot(9) },
     ];
     for message in all {
-        album.add(&format!("from node {}", name_from_node(&message)), &message);
+        album.add_versioned(&format!("from node {}", name_from_node(&message)), &message);
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, Malformed};
-use super::protocol::{NEWEST, OLDEST};
+use super::protocol::{NEWEST, OF_RELEASE_0_3, OLDEST};
 use crate::paxos::{Config, Digest, Incarnation, NodeId};
 
 /// The facts that one side of a connection reports about itself.
@@ -114,6 +114,16 @@ impl Introduction {
         }
     }
 
+    /// The release that the sender runs. Release 0.1.0 reports none, and 0.3.0 reports 0.2.0.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "it serves `status`"))]
+    pub(crate) fn release(&self) -> &str {
+        match (self.program.as_str(), self.protocol) {
+            ("", OLDEST) => "0.1.0",
+            ("0.2.0", OF_RELEASE_0_3) => "0.3.0",
+            (program, _) => program,
+        }
+    }
+
     /// The reason why two nodes must not count each other's votes: their logs began with different
     /// states or different members. Returns `None` if the first members were the same, or if one of
     /// the nodes reports none. The present members may differ, since one of the nodes may lag.
@@ -121,8 +131,10 @@ impl Introduction {
     pub fn conflict(&self, mine: &Introduction) -> Option<String> {
         if self.restored != mine.restored {
             return Some(format!(
-                "it {}, and this node {}: they would decide the same slots twice. Restore all \
-                 members from the same backup, with the same first slot",
+                "it {}, and this node {}: they would decide the same slots twice. Keep all \
+                 stores. If a majority of the members works, recover the other member with \
+                 `indelible replace ID -f FILE --store DIR`. Only if the cluster has never run, \
+                 create that member's store as the others: from the same backup and first slot",
                 beginning(self.restored),
                 beginning(mine.restored)
             ));
@@ -264,6 +276,16 @@ mod tests {
         assert_eq!(frame::open::<Introduction>(&frame::seal(&parts)).expect("read"), own);
         let empty = frame::seal(&Parts::new());
         assert_eq!(frame::open::<Introduction>(&empty).expect("read"), Introduction::missing());
+    }
+
+    /// Fails if two releases cannot be told apart.
+    #[test]
+    fn each_release_is_known_by_its_introduction() {
+        let own = Introduction::own(None);
+        let of = |protocol| Introduction { protocol, program: "0.2.0".to_owned(), ..own.clone() };
+        let all = [Introduction::missing(), of(4), of(5), own.clone()];
+        let expected = ["0.1.0", "0.2.0", "0.3.0", env!("CARGO_PKG_VERSION")];
+        assert_eq!(all.each_ref().map(Introduction::release), expected);
     }
 
     /// Fails if a cluster with one replaced store is taken for another cluster, or a cluster whose

@@ -60,8 +60,16 @@ const TOO_LONG: u16 = 5;
 /// The first protocol in which a client can ask for the entries that are hidden from readers.
 const RAW_ARCHIVE: u16 = 5;
 
-/// The newest protocol that this release supports. Protocols 3 and 4 are released, and closed.
-pub const NEWEST: u16 = 5;
+/// The protocol of release 0.3.0, whose program reports itself as 0.2.0.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "it serves `status`"))]
+pub(super) const OF_RELEASE_0_3: u16 = 5;
+
+/// The first protocol in which a node probes its links before a handover.
+#[allow(dead_code, reason = "no message uses it yet")]
+pub(crate) const LINK_PROBES: u16 = 6;
+
+/// The newest protocol that this release supports. Protocols 3 to 5 are released, and closed.
+pub const NEWEST: u16 = 6;
 
 /// Something sent between processes that not every release understands.
 pub trait Since {

@@ -6,6 +6,7 @@ mod gateway;
 mod locks;
 mod outages;
 mod page;
+mod released;
 
 use std::fs;
 
@@ -41,6 +42,8 @@ pub(crate) fn tests() -> Vec<Trial> {
             &[Program("curl"), Program("openssl"), Program("python3")],
             clients::manual,
         ),
+        test_if("api::the_released_team_goes_on", &[Program("xz")], released::stores),
+        test_if("api::the_released_team_is_restored", &[Program("xz")], released::backup),
         test_if("api::slack_sdk_posts", &[Program(clients::PYTHON)], clients::slack),
         test_if(
             "api::an_event_source_resumes",
@@ -326,8 +329,8 @@ async fn single_services() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a call waits for ever, also in the queue for pages; or if a stream gets 503, after which
-/// an `EventSource` gives up, or looks like that of a quiet room.
+/// Fails if a call waits for ever, also in the queue for pages; or if a stream gets 503, after
+/// which an `EventSource` gives up, or looks like that of a quiet room.
 async fn no_majority() -> Result<(), Failed> {
     let mut cluster = formatted("all", 3)?;
     cluster.start(NodeId(0))?;

@@ -13,13 +13,17 @@ use libtest_mimic::{Completion, Failed, Trial};
 
 use crate::scale;
 
-/// The program of release 0.1.0, as built by `make released`.
+/// The program of release 0.1.0, as built by `make released-all`.
 pub(crate) const PROGRAM_0_1: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-ceb705f");
 
 /// The program of release 0.2.0, likewise.
 pub(crate) const PROGRAM_0_2: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-2b1fd2b");
+
+/// The program of release 0.3.0, as built by `make released`.
+pub(crate) const PROGRAM_0_3: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-ed00de3");
 
 /// The resolver rule keeps the browser from every network but the loopback. A file may read the
 /// page of another file, so that a test can look into a page.
@@ -87,7 +91,8 @@ impl Need {
         const HOST: &str = "run the tests outside of a container";
         let (what, remedy) = match self {
             Need::Program(name) => (name, INSTALL),
-            Need::Released(_) => ("a released program", "run `make released`"),
+            Need::Released(PROGRAM_0_3) => ("the newest release", "run `make released`"),
+            Need::Released(_) => ("an older release", "run `make released-all` or `make soak`"),
             Need::Root => ("root", "run the tests as root"),
             Need::Loop => ("loop devices", HOST),
             Need::Container => ("process namespaces", HOST),

@@ -1,10 +1,10 @@
-//! Programs written against releases 0.1.0 and 0.2.0 compile and run unchanged.
+//! Programs written against releases 0.1.0 to 0.3.0 compile and run unchanged.
 //!
 //! Red as soon as a name, an argument or a field that they use is gone, or does something else.
 
 use indelible::node::Pace;
 use indelible::tools::local::ports::Ports;
-use indelible::{Client, Cluster, NodeId, Storage, server};
+use indelible::{Client, Cluster, NodeId, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
 
 use crate::history;
@@ -16,7 +16,22 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("programs::the_released_counter_runs", || finished(&counter::run())),
         Trial::test("programs::the_released_lock_client_runs", || finished(&lock::run())),
         Trial::test("programs::the_released_shapes_run", || finished(&shapes::run())),
-        test("programs::the_released_kv_example_survives_a_restart", kv),
+        test("programs::the_kv_example_of_0_2_survives_a_restart", || {
+            use kv_0_2::{Kv, read, write};
+            kv(
+                Kv::default,
+                async |it| Ok(read(it, "colour").await?),
+                async |it, key, old, new| Ok(write(it, key, old, new).await?),
+            )
+        }),
+        test("programs::the_kv_example_of_0_3_survives_a_restart", || {
+            use kv_0_3::{Kv, read, write};
+            kv(
+                Kv::default,
+                async |it| Ok(read(it, "colour").await?),
+                async |it, key, old, new| Ok(write(it, key, old, new).await?),
+            )
+        }),
     ]
 }
 
@@ -45,12 +60,20 @@ program!(shapes, "../released/2b1fd2b/api/shapes.rs");
 #[rustfmt::skip]
 #[path = "../released/2b1fd2b/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
-mod kv_example;
+mod kv_0_2;
+
+#[rustfmt::skip]
+#[path = "../released/ed00de3/api/kv_example.rs"]
+#[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
+mod kv_0_3;
 
 /// Runs the service and the client functions of the example. Its `main` has fixed ports, and is
 /// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.
-async fn kv() -> Result<(), Failed> {
-    use kv_example::{Kv, read, write};
+async fn kv<M: StateMachine + Send + 'static>(
+    machine: fn() -> M,
+    read_colour: impl AsyncFn(&Client) -> Result<String, Failed>,
+    write: impl AsyncFn(&Client, &str, Option<&str>, &str) -> Result<String, Failed>,
+) -> Result<(), Failed> {
     let (data, ports) = (data()?, Ports::reserve(1)?);
     let cluster = Cluster::from_addresses("kv", &[format!("127.0.0.1:{}", ports.port(0))])?;
     let store = data.path().join("0");
@@ -61,11 +84,11 @@ async fn kv() -> Result<(), Failed> {
         let options = server::Options { pace, ..server::Options::of(&storage) };
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let stopped = async { stopped.await.unwrap_or_default() };
-        let node = server::run(&cluster, options, storage, Kv::default(), stopped);
+        let node = server::run(&cluster, options, storage, machine(), stopped);
         let calls = async {
             let (client, _stops_the_node) = (Client::connect(&cluster), stop);
             assert_eq!(write(&client, "colour", Some(old), new).await?, "ok");
-            assert_eq!(read(&client, "colour").await?, new);
+            assert_eq!(read_colour(&client).await?, new);
             // The next life must find the value in a snapshot.
             while history::snapshots(&store).len() < 2 {
                 write(&client, "other", None, "key").await?;

@@ -9,6 +9,7 @@
 //! | `ceb705f`, release 0.1.0 | a room, a lock and a poll cluster |
 //! | `8bf83cb`, the first with the tail | a killed room, with commits in the tails |
 //! | `2b1fd2b`, release 0.2.0 | all three; a room killed after a reconfiguration, its backup |
+//! | `ed00de3`, release 0.3.0 | the same; in `team.tar.xz`, an `all` cluster (`api::released`) |
 //!
 //! The tests fail if a record, a tail, a snapshot, an identity or a backup has a new layout under
 //! the same version, or if the state of a service has an additional field.
@@ -33,11 +34,9 @@ pub(crate) fn tests() -> Vec<Trial> {
     let network = &[Need::Program("xz"), Need::Program("nsenter"), Need::Root, Need::Network];
     let mut tests = vec![
         test_if("released::a_killed_room_goes_on", xz, || room(WITH_TAILS)),
-        test_if("released::a_reconfigured_room_goes_on", network, reconfigured),
-        test_if("released::a_backup_is_restored", xz, backup),
         Trial::test("released::all_flags_exist", flags),
     ];
-    for commit in [RELEASE_0_1, RELEASE_0_2] {
+    for commit in [RELEASE_0_1, RELEASE_0_2, RELEASE_0_3] {
         let name = |test| format!("released::{commit}::{test}");
         tests.extend([
             test_if(&name("a_room_goes_on"), xz, move || room(commit)),
@@ -45,6 +44,14 @@ pub(crate) fn tests() -> Vec<Trial> {
             test_if(&name("polls_go_on"), xz, move || polls(commit)),
             test_if(&name("looking_changes_nothing"), reader, move || looking(commit)),
         ]);
+        if commit != RELEASE_0_1 {
+            tests.extend([
+                test_if(&name("a_reconfigured_room_goes_on"), network, move || {
+                    reconfigured(commit)
+                }),
+                test_if(&name("a_backup_is_restored"), xz, move || backup(commit)),
+            ]);
+        }
     }
     tests
 }
@@ -58,6 +65,9 @@ const WITH_TAILS: &str = "8bf83cb";
 /// The commit of release 0.2.0.
 const RELEASE_0_2: &str = "2b1fd2b";
 
+/// The commit of release 0.3.0.
+pub(crate) const RELEASE_0_3: &str = "ed00de3";
+
 async fn room(commit: &str) -> Result<(), Failed> {
     let mut fixture = Fixture::unpack(commit, "room")?;
     fixture.continues_room().await?;
@@ -65,8 +75,8 @@ async fn room(commit: &str) -> Result<(), Failed> {
 }
 
 /// Node 3 has joined and node 0 was removed. All lines and all lists of members are in the tails.
-async fn reconfigured() -> Result<(), Failed> {
-    let mut fixture = Fixture::unpack(RELEASE_0_2, "moved")?;
+async fn reconfigured(commit: &str) -> Result<(), Failed> {
+    let mut fixture = Fixture::unpack(commit, "moved")?;
     fixture.use_recorded_addresses()?;
     fixture.continues_room().await?;
     let members = fixture.output("members")?;
@@ -74,8 +84,8 @@ async fn reconfigured() -> Result<(), Failed> {
     fixture.stop_and_audit().await
 }
 
-async fn backup() -> Result<(), Failed> {
-    let mut fixture = Fixture::unpack(RELEASE_0_2, "moved")?;
+async fn backup(commit: &str) -> Result<(), Failed> {
+    let mut fixture = Fixture::unpack(commit, "moved")?;
     let (rig, checked) = (&fixture.rig, "moved (chat), all below slot 83, 80 entries");
     rig.offline("backup --check moved.backup").run()?.prints(0, checked)?;
     fixture.stores().iter().try_for_each(fs::remove_dir_all)?;
@@ -93,7 +103,11 @@ async fn backup() -> Result<(), Failed> {
 /// gone, or if its help no longer lists the flag.
 fn flags() -> Result<(), Failed> {
     let mut commands: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for line in include_str!("../released/2b1fd2b/flags.txt").lines() {
+    let released = [
+        include_str!("../released/2b1fd2b/flags.txt"),
+        include_str!("../released/ed00de3/flags.txt"),
+    ];
+    for line in released.into_iter().flat_map(str::lines) {
         let (command, flag) = line.split_at(line.find("--").unwrap_or(line.len()));
         commands.entry(command.trim()).or_default().extend(flag.split_whitespace());
     }
@@ -165,7 +179,8 @@ async fn looking(commit: &str) -> Result<(), Failed> {
 
 /// Unpacks those files of a commit's archive whose names begin with `prefix`.
 pub(crate) fn unpack(commit: &str, prefix: &str, folder: &Path) -> Result<(), Failed> {
-    let archive = format!("{}/tests/released/{commit}/stores.tar.xz", env!("CARGO_MANIFEST_DIR"));
+    let name = if prefix.starts_with("team") { "team" } else { "stores" };
+    let archive = format!("{}/tests/released/{commit}/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = command("tar", "--no-same-owner --wildcards -xJf");
     tar.args([archive, format!("{prefix}*")]).current_dir(folder).run()?.success().map(drop)
 }

@@ -1,4 +1,5 @@
-//! Tests of upgrades from releases 0.1.0 and 0.2.0, node by node and under load.
+//! Tests of upgrades from each release, node by node and under load. The continuous integration
+//! builds only the newest release, and `make soak` all of them.
 //!
 //! The released program formats the stores, and clients of both releases use every mix of nodes.
 //! Each release leads once while it is in the minority. One node is upgraded after a SIGKILL.
@@ -7,8 +8,8 @@
 //! have executed the same log. The audits of both programs must prove from the disks that no
 //! acknowledged message is missing.
 //!
-//! With release 0.2.0, each program also joins a cluster of the other one through a snapshot, takes
-//! a backup of it, and removes a member. The members change in a mixed cluster, too.
+//! From release 0.2.0 on, each program also joins a cluster of the other one through a snapshot,
+//! takes a backup of it, and removes a member. The members change in a mixed cluster, too.
 //!
 //! The tests fail if a hello offers only the newest protocol, if a released node or client gets a
 //! message that it does not know, or if a store that was closed cleanly has a record or a tail that
@@ -25,7 +26,7 @@ use indelible::tools::local::Options;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
-use crate::need::{Need, PROGRAM_0_1, PROGRAM_0_2};
+use crate::need::{Need, PROGRAM_0_1, PROGRAM_0_2, PROGRAM_0_3};
 use crate::support::{Output, PATIENCE, PROGRAM, Run, TestCluster, command, exit, options};
 use crate::support::{test_if, until};
 use crate::{ending, history};
@@ -36,10 +37,12 @@ const NODES: u16 = 3;
 const PACE: [&str; 2] = ["--snapshot-every=200", "--margin-slots=50"];
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let (first, second) = (&[Need::Released(PROGRAM_0_1)], &[Need::Released(PROGRAM_0_2)]);
+    let first = &[Need::Released(PROGRAM_0_1)];
+    let (second, third) = (&[Need::Released(PROGRAM_0_2)], &[Need::Released(PROGRAM_0_3)]);
     vec![
-        test_if("upgrade::from_0_1_node_by_node", first, || upgrade(PROGRAM_0_1)),
-        test_if("upgrade::from_0_2_node_by_node", second, || upgrade(PROGRAM_0_2)),
+        test_if("upgrade::from_0_1_node_by_node", first, || upgrade(PROGRAM_0_1, "0.1.0")),
+        test_if("upgrade::from_0_2_node_by_node", second, || upgrade(PROGRAM_0_2, "0.2.0")),
+        test_if("upgrade::from_0_3_node_by_node", third, || upgrade(PROGRAM_0_3, "0.3.0")),
     ]
 }
 
@@ -52,7 +55,7 @@ struct Upgrade {
     upgraded: [bool; NODES as usize],
 }
 
-async fn upgrade(released: &'static str) -> Result<(), Failed> {
+async fn upgrade(released: &'static str, version: &str) -> Result<(), Failed> {
     let mut it = start(released).await?;
     let can_reconfigure = released != PROGRAM_0_1;
     if can_reconfigure {
@@ -62,6 +65,7 @@ async fn upgrade(released: &'static str) -> Result<(), Failed> {
     let [first, second] = [1, 2].map(|step| NodeId((old_leader.0 + step) % NODES));
 
     it.replace(first, true).await?;
+    it.shows_versions(version).await?;
     it.let_lead(true).await?;
     if can_reconfigure {
         it.works_with(PROGRAM, NODES + 1).await?;
@@ -173,6 +177,20 @@ impl Upgrade {
         let refused = run(&self.rig, PROGRAM, &format!("remove {}", removed.0)).await?;
         let why = format!("node {} runs an earlier release", earlier.0);
         refused.fails(exit::UNAVAILABLE, &why).map(drop)
+    }
+
+    /// Checks that `status` tells the upgraded nodes from those of the release with this version.
+    async fn shows_versions(&self, version: &str) -> Result<(), Failed> {
+        let expected = self.upgraded.map(|it| if it { env!("CARGO_PKG_VERSION") } else { version });
+        until("`status` shows each version", async || {
+            let json = run(&self.rig, PROGRAM, "status --json").await?.json();
+            let table = run(&self.rig, PROGRAM, "status").await?.out;
+            let mut rows = expected.iter().enumerate().zip(table.lines().skip(1));
+            let is_shown =
+                rows.all(|((at, it), row)| json[at]["version"] == *it && row.ends_with(it));
+            Ok(is_shown && table.lines().count() > expected.len())
+        })
+        .await
     }
 
     /// Checks that clients of both releases get answers.

@@ -8,13 +8,12 @@ use crate::cli::common::exit::Failure;
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
-use crate::client::View;
 use crate::client::admin::{self, MemberReport};
 use crate::cluster::{Cluster, Member};
 use crate::net::tls::{NOTICE, date};
 use crate::paxos::Slot;
 use crate::wire::client::{NodeStatus, Role};
-use crate::wire::introduction::Connections;
+use crate::wire::introduction::{Connections, Introduction};
 
 /// Show the state of each member of a cluster.
 ///
@@ -40,6 +39,7 @@ Columns:
   APPLIED  every slot below is applied to the state machine
   HOLES    slots that the member lacks
   STATE    hash of its applied state: equal wherever APPLIED is equal
+  VERSION  release that the member runs
 
 Examples:
   indelible status -f room.toml
@@ -126,16 +126,17 @@ fn encryption(reports: &[MemberReport]) -> String {
 fn to_table(reports: &[MemberReport]) -> String {
     let header = [
         "NODE", "ADDRESS", "ROLE", "VIEW", "PRIMARY", "BALLOT", "LEADER", "DECIDED", "APPLIED",
-        "HOLES", "STATE",
+        "HOLES", "STATE", "VERSION",
     ];
-    let rows = reports.iter().map(|MemberReport { member, status, view, .. }| match status {
-        Ok(it) => row(member, it, *view),
-        Err(error) => silent(member, &error.to_string()),
+    let rows = reports.iter().map(|report| match &report.status {
+        Ok(status) => row(report, status),
+        Err(error) => silent(&report.member, &error.to_string()),
     });
     table(&header, rows)
 }
 
-fn row(member: &Member, status: &NodeStatus, view: Option<View>) -> [String; 11] {
+fn row(report: &MemberReport, status: &NodeStatus) -> [String; 12] {
+    let MemberReport { member, view, introduction, .. } = report;
     let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let applies = status.role != Role::Witness;
     [
@@ -150,6 +151,7 @@ fn row(member: &Member, status: &NodeStatus, view: Option<View>) -> [String; 11]
         or_none(applies.then(|| status.applied.to_string())),
         ranges(&status.holes),
         or_none(applies.then(|| format!("{:016x}", status.digest.hash))),
+        or_none(introduction.as_ref().map(|it| it.release().to_owned())),
     ]
 }
 
@@ -200,12 +202,12 @@ fn lacks(status: &NodeStatus, reports: &[MemberReport]) -> Vec<(Slot, Slot)> {
 
 /// Returns the row of a member that does not answer. The reason is in the last column, where it
 /// widens no other.
-fn silent(member: &Member, error: &str) -> [String; 11] {
-    let mut row: [String; 11] = std::array::from_fn(|_| "-".to_owned());
+fn silent(member: &Member, error: &str) -> [String; 12] {
+    let mut row: [String; 12] = std::array::from_fn(|_| "-".to_owned());
     row[0] = member.id.0.to_string();
     row[1].clone_from(&member.address);
     row[2] = "no answer".to_owned();
-    row[10] = format!("({error})");
+    row[11] = format!("({error})");
     row
 }
 
@@ -226,13 +228,16 @@ fn pairs(ranges: &[(Slot, Slot)]) -> Vec<[u64; 2]> {
 }
 
 fn to_json(reports: &[MemberReport]) -> String {
-    let one = |MemberReport { member, status, view, connections }: &MemberReport| -> Value {
+    let one = |report: &MemberReport| -> Value {
+        let MemberReport { member, status, view, connections, introduction } = report;
         let (id, address) = (member.id.0, &member.address);
         match status {
             Err(error) => json!({ "node": id, "address": address, "error": error.to_string() }),
             Ok(it) => json!({
                 "node": id,
                 "address": address,
+                "version": introduction.as_ref().map(Introduction::release),
+                "protocol": introduction.as_ref().map(|it| it.protocol),
                 "incarnation": it.incarnation.0,
                 "role": role(it),
                 "votes": it.votes,
