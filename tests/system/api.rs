@@ -33,6 +33,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::without_a_majority_calls_fail_and_streams_wait", no_majority),
         test("api::streams_report_a_lost_majority_and_recover", outages::streams),
         test("api::pages_that_are_read_together_all_arrive", outages::burst),
+        test("api::a_long_wait_for_a_turn_is_no_outage", outages::long_queue),
         test("api::the_page_and_the_api_share_names_polls_and_hidden_lines", page::run),
         test("api::holds_on_a_lock_cluster", locks::plain),
         test("api::holds_with_certificates", locks::encrypted),

@@ -1,5 +1,8 @@
 //! Streams without a majority, and the burst of reads that follows an outage.
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
 use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
@@ -7,6 +10,7 @@ use libtest_mimic::Failed;
 use super::gateway::{Gateway, Stream};
 use super::running;
 use crate::support::Run;
+use crate::transfers::throttle::Throttle;
 
 /// The gateway reaches one node of three, which keeps its connections alive. Fails if the stream
 /// looks like that of a quiet room, if a report moves its position, or if it does not recover.
@@ -52,7 +56,7 @@ pub(super) async fn burst() -> Result<(), Failed> {
     cluster.stop(NodeId(0));
     let reads = try_join_all((0..80).map(|_| gateway.http.try_send("GET /v1/lines", b"")));
     let resuming = async {
-        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        tokio::time::sleep(Duration::from_millis(300)).await;
         cluster.resume(NodeId(0));
     };
     for answer in tokio::join!(reads, resuming).0? {
@@ -60,5 +64,23 @@ pub(super) async fn burst() -> Result<(), Failed> {
     }
     let log = cluster.log(NodeId(0));
     assert!(!log.contains("does not read"), "{log}");
+    Ok(())
+}
+
+/// Over a link with a round trip of 400 ms, the last calls wait longer for their turn than the
+/// timeout of a call. Fails if that wait counts although the cluster answers.
+pub(super) async fn long_queue() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let node: SocketAddr = cluster.address(NodeId(0)).parse()?;
+    let link = Throttle::start(0, node.port(), 100 << 20, Duration::from_millis(200))?;
+    let mut remote = cluster.cluster().clone();
+    remote.nodes[0].address = link.address().to_string();
+    remote.write(&cluster.cluster_file())?;
+    let gateway = Gateway::start(&cluster, "").await?;
+    gateway.http.call("GET /v1/lines").await?.ok();
+    let reads = (0..240).map(|_| gateway.http.try_send("GET /v1/lines", b""));
+    for answer in try_join_all(reads).await? {
+        answer.ok();
+    }
     Ok(())
 }

@@ -18,7 +18,7 @@ use crate::support::{Run, TestCluster, options};
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 pub(super) async fn stores() -> Result<(), Failed> {
-    let cluster = without_stores()?;
+    let cluster = without_stores("team")?;
     for node in NODES {
         fs::rename(cluster.path(&format!("team-{}", node.0)), cluster.store(node))?;
     }
@@ -26,17 +26,18 @@ pub(super) async fn stores() -> Result<(), Failed> {
 }
 
 pub(super) async fn backup() -> Result<(), Failed> {
-    let cluster = without_stores()?;
+    let cluster = without_stores("restored")?;
     for node in NODES {
-        let restore = format!("restore team.backup --id={} --ballast=0", node.0);
+        let restore =
+            format!("restore team.backup --id={} --ballast=0 --first-slot=1000000", node.0);
         cluster.on_store(node, &restore).run()?.success()?;
     }
     goes_on(cluster).await
 }
 
-/// Returns a cluster of the same name, with the released files in its folder.
-fn without_stores() -> Result<TestCluster, Failed> {
-    let named = |it: Cluster| Cluster { name: "team".to_owned(), ..it }.with_all_services();
+/// Returns a cluster of this name, with the released files in its folder.
+fn without_stores(name: &str) -> Result<TestCluster, Failed> {
+    let named = |it: Cluster| Cluster { name: name.to_owned(), ..it }.with_all_services();
     let mut cluster = TestCluster::new(options(3), named)?;
     unpack(RELEASE_0_3, "team", cluster.folder())?;
     NODES.into_iter().try_for_each(|node| cluster.wipe(node))?;
