@@ -53,6 +53,8 @@ fn a_copy_from_the_time_as_a_learner_never_votes() {
     cluster.write(0, &[0, 2, new]);
     cluster.run(&all, ELECTION);
     cluster.restart_from(new, old);
+    // A fork check would stop the copy earlier, but safety does not depend on that message.
+    cluster.loses = |it| matches!(it, Message::ForkCheck(_));
     let is_checked = |it: &Cluster| it.has_stopped(new) || it.replica(new).may_vote();
     cluster.run_until(&[1, new], "the rollback check", is_checked);
     assert!(cluster.has_stopped(new), "a store that was rolled back votes");
