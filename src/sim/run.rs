@@ -51,6 +51,7 @@ pub fn run_filmed(seed: u64, scenario: Scenario, camera: Camera) -> Result<Repor
 fn whole(mut world: World) -> Report {
     world.storm();
     if !world.end_with_bare_majority() {
+        world.run_with_lasting_faults();
         world.calm();
     }
     world.judge()

@@ -10,7 +10,7 @@ use crate::sim::world::machine::Running;
 use crate::sim::world::state_machine::ChatSummary;
 
 /// The number of election timeouts within which the cluster must recover after the faults stop.
-const PATIENCE_ELECTIONS: u64 = 40;
+const RECOVERY_ELECTIONS: u64 = 40;
 
 /// The number of times to live within which a lock holder must get its locks.
 const LIVES: u64 = 3;
@@ -32,6 +32,12 @@ impl World {
     ///
     /// Panics if the cluster does not recover in time, and shows which node waits for which.
     pub(crate) fn calm(&mut self) {
+        self.heal_all();
+        self.report.lost = !self.recovers(World::is_lost);
+    }
+
+    /// Stops the faults, replaces the unsound stores, and starts all nodes.
+    pub(crate) fn heal_all(&mut self) {
         self.stop_faults();
         self.stop_failed_founders();
         for node in self.members() {
@@ -43,7 +49,6 @@ impl World {
             }
             self.heal(node);
         }
-        self.report.lost = !self.recovers(World::is_lost);
     }
 
     /// Ends the faults of the network and of clients, and plans no new ones.
@@ -83,44 +88,51 @@ impl World {
     ///
     /// Panics if the cluster does not recover in time.
     pub(crate) fn recovers(&mut self, is_lost: impl Fn(&World) -> bool) -> bool {
-        if is_lost(self) {
-            return false;
+        let timeout = self.recovery_timeout();
+        // Nodes with wrong snapshots never return, so the cluster can be lost at any time.
+        if self.run_until(timeout, |world| is_lost(world) || world.is_well()) {
+            return !is_lost(self);
         }
+        assert!(
+            self.hangs_on_one_astray(),
+            "not well {timeout} ticks after the last fault:\n{}",
+            self.standing()
+        );
+        false
+    }
+
+    /// The time within which a cluster without faults must serve its clients.
+    pub(crate) fn recovery_timeout(&self) -> u64 {
         // A connection reset loses messages, which clients send again at their next turn.
         let turns = self.scenario.load.request_ticks * 2 * 64;
         // The session of a dead client ends after its time to live, which frees its locks.
         let tenancy = &self.scenario.tenancy;
         let lives = tenancy.ttl_ticks_max * LIVES * u64::from(tenancy.holders);
-        let patience = self.scenario.election_ticks * PATIENCE_ELECTIONS + turns + lives;
-        let patience = patience + self.polls_take();
-        let mut end = self.now + patience;
+        self.scenario.election_ticks * RECOVERY_ELECTIONS + turns + lives + self.polls_take()
+    }
+
+    /// Runs until a condition holds, and returns whether that happened in time. A snapshot
+    /// transfer extends the timeout, within a limit.
+    pub(crate) fn run_until(&mut self, timeout: u64, holds: impl Fn(&World) -> bool) -> bool {
+        let mut end = self.now + timeout;
         // A transfer takes a round trip and a tick for each chunk, which may hold only one entry.
         let chunks = self.checks.decided() + SNAPSHOT_CHUNKS;
         let last = end + chunks * (2 + self.scenario.election_ticks / 2);
-        while !self.is_well() {
+        while !holds(self) {
             self.next();
-            // Nodes with wrong snapshots never return, so the cluster can be lost here, too.
-            if is_lost(self) {
-                return false;
-            }
             if self.is_transferring() {
-                end = end.max(last.min(self.now + patience));
+                end = end.max(last.min(self.now + timeout));
             }
-            if self.now >= end && self.hangs_on_one_astray() {
+            if self.now >= end {
                 return false;
             }
-            assert!(
-                self.now < end,
-                "not well {patience} ticks after the last fault:\n{}",
-                self.standing()
-            );
         }
         true
     }
 
     /// Whether the cluster can never recover: fewer nodes than a quorum can return, or a decided
     /// value is on no disk any more.
-    fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         let decided = self.disks.iter().map(|disk| disk.inspect(AcceptorState::mark)).max();
         self.able_voters().len() < self.quorum() || !self.is_held_below(decided.unwrap_or_default())
     }

@@ -7,10 +7,12 @@
 //! - `reconfiguration` adds and removes members, in every fourth seed.
 //! - `late_duplicates` delivers an old reply again when it could pass for a new one.
 //! - `bare_majority` ends some runs with all but a majority of the machines dead.
+//! - `lasting` demands progress under slow disks, partitions and slow links that stay.
 
 pub(super) mod bare_majority;
 pub(super) mod bit_rot;
 pub(super) mod founding;
+pub(super) mod lasting;
 pub(super) mod late_duplicates;
 pub(super) mod reconfiguration;
 pub(super) mod restart;

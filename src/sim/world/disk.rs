@@ -43,6 +43,8 @@ struct DiskState {
     failed: bool,
     /// How long the commits of the current turn took, in ticks.
     busy_ticks: u64,
+    /// The duration of each sync while the disk is slow, in ticks.
+    sync_ticks: u64,
     rot: Option<BitRot>,
     /// A copy of the whole store, taken at some earlier time.
     backup: Option<Box<Backup>>,
@@ -165,6 +167,7 @@ impl Disk {
             written: Vec::new(),
             failed: false,
             busy_ticks: 0,
+            sync_ticks: 0,
             rot: None,
             backup: None,
             is_rolled_back: false,
@@ -177,6 +180,12 @@ impl Disk {
     /// Ends all disk faults for the rest of the run.
     pub(crate) fn spare(&self) {
         self.0.borrow_mut().faults = false;
+        self.slow_down(0);
+    }
+
+    /// Makes each sync of a late commit take this time, until [`spare`](Disk::spare).
+    pub(crate) fn slow_down(&self, sync_ticks: u64) {
+        self.0.borrow_mut().sync_ticks = sync_ticks;
     }
 
     /// Returns how long the commits took since the last call, in ticks.
@@ -186,8 +195,11 @@ impl Disk {
 
     /// Draws the duration of a commit, in ticks.
     pub(crate) fn draw_delay(&self) -> u64 {
-        self.0.borrow_mut().wait();
-        self.take_busy()
+        let mut inner = self.0.borrow_mut();
+        inner.wait();
+        // A commit syncs the log, and often the high-water mark after it.
+        let syncs = if inner.sync_ticks > 0 { inner.rng.u64(1..=2) } else { 0 };
+        std::mem::take(&mut inner.busy_ticks) + syncs * inner.sync_ticks
     }
 
     pub(crate) fn busy(&self) -> u64 {

@@ -147,6 +147,11 @@ impl Net {
         self.cut_where(until, |from, to| is_inside(from) != is_inside(to));
     }
 
+    /// Cuts one direction of a link until the network heals.
+    pub(crate) fn cut_link(&mut self, from: NodeId, to: NodeId) {
+        self.link(from, to).cut_until = u64::MAX;
+    }
+
     pub(crate) fn rejoin(&mut self, node: NodeId) {
         self.cut_where(0, |from, to| from == node.0 || to == node.0);
     }

@@ -1,0 +1,174 @@
+//! Faults that stay: slow disks, partial partitions and slow links, in a share of the runs.
+//!
+//! The faults spare a *connected majority*: a replica, the *hub*, with two-way links to a majority
+//! of sound members. The disks of that majority may all be slow. The other members may have any
+//! links, and disks of any speed. The cluster must elect a leader, decide requests, answer reads
+//! and feed its subscribers while the faults last.
+
+#[cfg(test)]
+mod tests;
+
+use crate::paxos::NodeId;
+use crate::sim::faults::scenario::length;
+use crate::sim::world::World;
+use crate::sim::world::client::Client;
+
+/// The longest sync within the connected majority, and outside it, in election timeouts.
+const MAJORITY_SYNC_ELECTIONS: u64 = 4;
+const MINORITY_SYNC_ELECTIONS: u64 = 100;
+
+/// The number of times that each client writes and reads. The later rounds find a cluster that
+/// loses its leader again.
+const ROUNDS: usize = 3;
+
+/// The number of the majority's slowest syncs that a round may take, beyond the usual timeout.
+const ROUND_SYNCS: u64 = 100;
+
+impl World {
+    /// Imposes lasting faults in a third of the runs with crashes, and checks the progress under
+    /// them. [`World::calm`] ends these faults.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the connected majority does not serve its clients in time.
+    pub(crate) fn run_with_lasting_faults(&mut self) {
+        if self.scenario.process.restart_ticks == 0 || self.rng.u8(0..3) > 0 {
+            return;
+        }
+        self.heal_all();
+        // A repair or a reconfiguration may need members outside the majority, so it ends first.
+        if !self.is_intact() && !self.recovers(World::is_lost) {
+            return;
+        }
+        let Some(majority) = self.choose_connected_majority() else { return };
+        self.note(majority[0], "is the hub", || format!("of {majority:?}"));
+        // Without late commits, a node stands still during each commit, unlike a server.
+        let has_slow_disks = self.late_commits.are_on && self.rng.u8(0..4) > 0;
+        let sync_ticks = if has_slow_disks { self.slow_down_disks(&majority) } else { 0 };
+        if !has_slow_disks || self.rng.bool() {
+            self.cut_links_around(&majority);
+        }
+        if self.rng.u8(0..4) == 0 {
+            self.slow_down_links();
+        }
+        self.disturb_leader();
+        let configuration = self.present().number;
+        let timeout = self.recovery_timeout() + sync_ticks * ROUND_SYNCS;
+        let is_served = (0..ROUNDS).all(|_| self.serve_round(timeout));
+        // A reconfiguration that was still undecided may have taken the majority away.
+        assert!(
+            is_served || self.present().number != configuration,
+            "no progress in {timeout} ticks of lasting faults:\n{}",
+            self.standing()
+        );
+        // A commit in flight would outlast the end of the faults.
+        for node in self.members().filter(|_| has_slow_disks) {
+            self.crash(node, "abandons a slow commit");
+        }
+    }
+
+    /// Whether the faults so far have left all stores, states and members as they were.
+    fn is_intact(&self) -> bool {
+        let is_intact = |node: NodeId| {
+            let (disk, machine) = (self.disk(node), &self.machines[usize::from(node.0)]);
+            let is_first_store = disk.store().1.0 == 1 && !disk.is_founding();
+            is_first_store && !disk.is_rotten() && !machine.archive.is_rotten()
+        };
+        self.scenario.joiners == 0
+            && self.able_voters().len() == usize::from(self.scenario.members)
+            && self.members().all(is_intact)
+    }
+
+    /// Chooses a majority with the hub first. Half of the choices avoid the leader.
+    fn choose_connected_majority(&mut self) -> Option<Vec<NodeId>> {
+        if self.members().any(|node| self.divergence.may_go_astray(node)) {
+            return None;
+        }
+        let mut sound = self.able_voters();
+        self.rng.shuffle(&mut sound);
+        let avoided = self.leader().filter(|_| self.rng.bool());
+        sound.sort_by_key(|node| Some(*node) == avoided);
+        let hub = sound.iter().position(|node| !self.scenario.is_witness(*node))?;
+        sound.swap(0, hub);
+        sound.get(..self.quorum()).map(<[NodeId]>::to_vec)
+    }
+
+    /// Slows down all disks equally, or some of them, or those of the minority. Returns the
+    /// longest sync within the majority.
+    fn slow_down_disks(&mut self, majority: &[NodeId]) -> u64 {
+        let election = self.scenario.election_ticks;
+        let common = length(&mut self.rng, election * MAJORITY_SYNC_ELECTIONS);
+        let (kind, mut slowest) = (self.rng.u8(0..3), 0);
+        for node in self.members() {
+            let is_inside = majority.contains(&node);
+            let ticks = match kind {
+                0 => common,
+                1 if self.rng.bool() => 0,
+                1 if is_inside => common,
+                _ if is_inside => 0,
+                _ if self.rng.bool() => length(&mut self.rng, election * MAJORITY_SYNC_ELECTIONS),
+                _ => length(&mut self.rng, election * MINORITY_SYNC_ELECTIONS),
+            };
+            self.note(node, "slow disk", || format!("{ticks} ticks a sync"));
+            self.disk(node).slow_down(ticks);
+            slowest = slowest.max(if is_inside { ticks } else { 0 });
+        }
+        slowest
+    }
+
+    /// Cuts the minority off, or random links that the hub does not need, or all of those.
+    fn cut_links_around(&mut self, majority: &[NodeId]) {
+        let (kind, is_one_way) = (self.rng.u8(0..3), self.scenario.network.one_way);
+        for (one, other) in self.pairs() {
+            let is_inside = majority.contains(&one) && majority.contains(&other);
+            let is_needed = is_inside && (kind == 0 || [one, other].contains(&majority[0]));
+            if is_needed || (kind == 1 && self.rng.bool()) {
+                continue;
+            }
+            let spared = if is_one_way && kind == 1 { self.rng.usize(0..4) } else { 2 };
+            for (at, (from, to)) in [(one, other), (other, one)].into_iter().enumerate() {
+                if at != spared {
+                    self.note(from, "cut", || format!("to {to} for good"));
+                    self.net.cut_link(from, to);
+                }
+            }
+        }
+    }
+
+    fn pairs(&self) -> Vec<(NodeId, NodeId)> {
+        let above = |one: NodeId| self.members().filter(move |other| one < *other);
+        self.members().flat_map(|one| above(one).map(move |other| (one, other))).collect()
+    }
+
+    /// Limits the links of one node to between 16 and 64 kB in an election timeout, with a round
+    /// trip of up to half an election timeout.
+    fn slow_down_links(&mut self) {
+        let (node, election) =
+            (NodeId(self.rng.u16(0..self.count())), self.scenario.election_ticks);
+        let (bytes, delay) = (self.rng.u32(16_000..=64_000), self.rng.u64(0..=election * 3 / 16));
+        self.note(node, "slow links", || format!("{bytes} bytes a timeout, delay {delay}"));
+        self.net.throttle(node, f64::from(bytes) / election as f64, delay);
+    }
+
+    /// Forces an election in three of four runs.
+    fn disturb_leader(&mut self) {
+        let away = 1 + self.rng.u64(0..self.scenario.election_ticks * 2);
+        match (self.rng.u8(0..4), self.leader()) {
+            (0, _) => self.members().for_each(|node| self.crash_for(node, "all restart", away)),
+            (1, Some(leader)) => self.crash_for(leader, "restarts", away),
+            (2, _) => {
+                let any = NodeId(self.rng.u16(0..self.count()));
+                self.hand_over(any);
+            }
+            _ => (),
+        }
+    }
+
+    /// Lets each client write and read once. Returns whether all clients are served in time.
+    fn serve_round(&mut self, timeout: u64) -> bool {
+        for client in &mut self.clients {
+            client.issue(self.now, &mut self.history);
+        }
+        self.run_until(timeout, |world| world.clients.iter().all(Client::is_done))
+    }
+}
