@@ -1,26 +1,33 @@
 //! Notices a disk that is slow or hangs, from the time that passes during commits.
 //!
 //! A leader's disk is slow if the others decide well before its own vote is durable, commit after
-//! commit. The leader then hands over: it would slow the cluster down once a follower fails. The
-//! measure is relative, so nobody hands over if all disks are slow, or stall together.
+//! commit. The measure is relative, so no disk counts as slow if all are, or stall together.
+//! The leader then hands over, because it would soon have to wait for its disk. But it keeps the
+//! leadership unless one of the members that decide without it reaches all the others of them.
 //!
-//! A node whose commit hangs falls silent, so that its peers, clients and monitoring notice.
+//! A node whose commit hangs falls silent, so that its peers, clients and monitoring notice. A disk
+//! that is always this slow does not hang: its node would never keep a leadership until a decision.
 
 use super::Node;
-use crate::paxos::{Input, Wal};
+use crate::paxos::{Input, Slot, Wal};
 use crate::rsm::StateMachine;
 
 /// A commit is late if it ends this fraction of an election timeout after the decision.
 const LATE_FRACTION: u64 = 16;
 
+/// The factor by which a late commit also exceeds the time of a decision, and a hanging commit the
+/// time of the commit before. Commits on one disk differ by less: they take one sync or two.
+const MARGIN: u64 = 3;
+
 /// The number of election timeouts for which a leader's commits may be late in a row.
 const SLOW_ELECTIONS: u64 = 2;
 
-/// The number of handovers that each double that time. A successor may be unable to lead.
+/// The number of handovers that each double that time. This node may be elected again.
 const BACKOFF_MAX: u64 = 4;
 
-/// The number of election timeouts after which a commit counts as hanging.
+/// The number of election timeouts after which a commit counts as hanging: at least, and at most.
 const HANG_ELECTIONS: u64 = 5;
+const HANG_ELECTIONS_MAX: u64 = 20;
 
 /// The delays of a node's commits, in ticks.
 #[derive(Clone, Debug)]
@@ -28,17 +35,45 @@ pub(super) struct DiskWatch {
     election: u64,
     /// The age of the commit in flight.
     age: u64,
-    /// The part of that time in which slots were decided without this leader's vote.
+    /// The duration of the last commit with votes.
+    previous: u64,
+    /// The part of the age in which slots were decided without this leader's vote.
     outrun: u64,
     /// The time by which the latest commits were late, since the last one that was not.
     late: u64,
     /// The number of handovers that a slow disk has caused.
     handovers: u64,
+    decisions: DecisionTimer,
+}
+
+/// Measures a leader's time from a proposal to its decision, for one proposal at a time.
+#[derive(Clone, Debug, Default)]
+struct DecisionTimer {
+    /// The end of the proposals at the last tick.
+    proposed: Slot,
+    /// The end of the proposal that is timed, and its age.
+    sample: Option<(Slot, u64)>,
+    /// The latest result.
+    ticks: u64,
+}
+
+impl DecisionTimer {
+    fn tick(&mut self, elapsed: u64, proposed: Slot, decided: Slot) {
+        if std::mem::replace(&mut self.proposed, proposed) < proposed {
+            self.sample.get_or_insert((proposed, 0));
+        }
+        match &mut self.sample {
+            Some((end, age)) if decided < *end => *age += elapsed,
+            Some((_, age)) => (self.ticks, self.sample) = (*age, None),
+            None => (),
+        }
+    }
 }
 
 impl DiskWatch {
     pub(super) fn new(election: u64) -> DiskWatch {
-        DiskWatch { election, age: 0, outrun: 0, late: 0, handovers: 0 }
+        let decisions = DecisionTimer::default();
+        DiskWatch { election, age: 0, previous: 0, outrun: 0, late: 0, handovers: 0, decisions }
     }
 
     /// Notes time in which a commit was in flight.
@@ -53,13 +88,17 @@ impl DiskWatch {
 
     /// The time by which the commit in flight is late.
     fn lateness(&self) -> u64 {
-        self.outrun.saturating_sub(self.election / LATE_FRACTION)
+        let tolerance = (self.election / LATE_FRACTION).max(self.decisions.ticks * MARGIN);
+        self.outrun.saturating_sub(tolerance)
     }
 
     /// Notes the end of a commit.
     pub(super) fn on_commit(&mut self, had_votes: bool) {
         if had_votes && self.lateness() == 0 {
             self.late = 0;
+        }
+        if had_votes {
+            self.previous = self.age;
         }
         (self.age, self.outrun) = (0, 0);
     }
@@ -69,27 +108,44 @@ impl DiskWatch {
     }
 
     pub(super) fn hangs(&self) -> bool {
-        self.age >= self.election * HANG_ELECTIONS
+        let (least, most) = (self.election * HANG_ELECTIONS, self.election * HANG_ELECTIONS_MAX);
+        self.age >= (self.previous * MARGIN).clamp(least, most)
     }
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Advances the time. Returns the order to hand over if this node leads with a slow disk.
     pub(super) fn tick_disk(&mut self, elapsed: u64) -> Option<Input> {
-        if !self.is_committing() {
+        let (is_leading, decided) = (self.replica.is_leading(), self.replica.decided());
+        match is_leading {
+            true => self.disk_watch.decisions.tick(elapsed, self.replica.end(), decided),
+            false => self.disk_watch.decisions = DecisionTimer::default(),
+        }
+        if self.is_committing() {
+            let vote = self.persister.first_pending_vote();
+            self.disk_watch.pass(elapsed, is_leading && vote.is_some_and(|slot| slot < decided));
+        }
+        if self.replica.is_handing_over() {
             return None;
         }
-        let is_decided = |slot| slot < self.replica.decided();
-        let is_outrun = self.replica.is_leading()
-            && self.persister.first_pending_vote().is_some_and(is_decided);
-        self.disk_watch.pass(elapsed, is_outrun);
-        if !self.disk_watch.is_slow() || self.replica.is_handing_over() {
-            return None;
+        if self.disk_watch.is_slow() {
+            self.disk_watch.late = 0;
+            self.check_successor();
         }
-        let heir = self.heir(None).ok()?;
-        self.disk_watch.late = 0;
+        let successor = self.replica.take_checked_successor()?;
         self.disk_watch.handovers += 1;
-        Some(Input::Handover(heir))
+        Some(Input::Handover(successor))
+    }
+
+    /// Chooses a successor from a quorum that decides without this node, and checks its links.
+    /// Earlier releases do not forward the probes, so this node keeps leading among them.
+    fn check_successor(&mut self) {
+        let voters = self.replica.fastest_voters();
+        if voters.len() >= self.replica.config().quorum()
+            && let Ok(successor) = self.next_in_ring(voters.clone())
+        {
+            self.replica.check_links(successor, &voters);
+        }
     }
 
     /// The number of handovers that this node has begun because its disk was slow.
@@ -144,5 +200,21 @@ mod tests {
         assert!(watch.hangs());
         watch.on_commit(false);
         assert!(!watch.hangs());
+    }
+
+    /// Fails if a leader falls silent in each commit of a disk that is always slow, or if such a
+    /// disk can hang unnoticed.
+    #[test]
+    fn the_limit_for_a_commit_follows_the_one_before() {
+        let mut watch = DiskWatch::new(400);
+        watch.pass(2000, false);
+        watch.on_commit(true);
+        for limit in [6000, 8000, 8000] {
+            watch.pass(limit - 1, false);
+            assert!(!watch.hangs());
+            watch.pass(1, false);
+            assert!(watch.hangs());
+            watch.on_commit(true);
+        }
     }
 }

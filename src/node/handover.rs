@@ -47,18 +47,21 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ///
     /// If this node does not lead, or if no such member can.
     pub fn heir(&self, to: Option<NodeId>) -> Result<NodeId, NoHeir> {
-        let config = self.replica.config();
-        let me = config.node;
+        let me = self.replica.config().node;
         if !self.replica.is_leading() {
             return Err(NoHeir::NotLeading(me));
         }
         if let Some(to) = to {
             return self.obstacle(to).map_or(Ok(to), |why| Err(NoHeir::Unfit(to, why)));
         }
-        let mut unfit = Vec::new();
-        let mut ring: Vec<NodeId> = config.peers().collect();
-        ring.sort_by_key(|node| (*node < me, *node));
-        for node in ring {
+        self.next_in_ring(self.replica.config().peers().collect())
+    }
+
+    /// The first of these peers after this node in the ring that can lead.
+    pub(super) fn next_in_ring(&self, mut peers: Vec<NodeId>) -> Result<NodeId, NoHeir> {
+        let (me, mut unfit) = (self.replica.config().node, Vec::new());
+        peers.sort_by_key(|node| (*node < me, *node));
+        for node in peers {
             match self.obstacle(node) {
                 Some(why) => unfit.push((node, why)),
                 None => return Ok(node),

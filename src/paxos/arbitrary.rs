@@ -205,6 +205,7 @@ impl Mouth {
             | Message::Handover(_)
             | Message::HoldsAmong(_)
             | Message::Removed(_)
+            | Message::LinkProbe(_)
             | Message::ForkCheck(_)
             | Message::Preempted(_)
             | Message::Accepted(_)

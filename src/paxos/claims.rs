@@ -84,6 +84,7 @@ impl Claim {
             | Message::Rejoin(_)
             | Message::Handover(_)
             | Message::Removed(_)
+            | Message::LinkProbe(_)
             | Message::ForkCheck(_) => None,
         }
     }

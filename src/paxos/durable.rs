@@ -97,7 +97,7 @@ use super::ballot::NodeId;
 use super::config::Config;
 use super::message::{
     Accept, Canvass, CanvassAnswer, CatchUp, CatchUpAsk, Decide, Echo, Envelope, ForkCheck,
-    Handover, Heartbeat, Message, Recall, Recollection, Rejoin, Removed, Resend,
+    Handover, Heartbeat, LinkProbe, Message, Recall, Recollection, Rejoin, Removed, Resend,
 };
 use super::notice::Notice;
 
@@ -140,6 +140,7 @@ claims_nothing!(
     Rejoin,
     Removed,
     ForkCheck,
+    LinkProbe,
 );
 
 /// The effects of a step: records to write, messages to send, and notices for the node around the

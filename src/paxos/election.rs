@@ -5,6 +5,10 @@
 //! ballots alone. No node campaigns without a yes from a quorum, so a live leader is not disturbed
 //! (Ongaro 9.6). Any node that reaches a quorum can become leader, even if single links fail (Ng et
 //! al., *Omni-Paxos*). A node that cannot reach a quorum never gets to outbid another.
+//!
+//! A campaign needs the syncs of two promises in a row, and a node is silent during its own. So a
+//! campaign has a long timeout, but keeps other candidates away only as long as a leader's
+//! heartbeat does. Both times double with each campaign that a node sees fail.
 
 pub(super) mod campaigning;
 pub(super) mod scout;
@@ -27,6 +31,8 @@ pub(super) struct Election {
     /// The time of the next canvass, unless a leader is heard before.
     deadline: u64,
     canvass: Option<Tally>,
+    /// The number of ballots that this node has promised since it last knew an elected leader.
+    campaigns: u32,
     rounds: u64,
     jitter: u64,
 }
@@ -43,6 +49,12 @@ struct Tally {
 /// The number of retries of a canvass during which its answers count: about an election timeout.
 const RETRIES_COUNTED: u64 = 3;
 
+/// The timeout of a first campaign, in election timeouts.
+const CAMPAIGN_ELECTIONS: u64 = 8;
+
+/// The number of failed campaigns that each double the timeouts.
+const BACKOFF_MAX: u32 = 4;
+
 impl Election {
     /// The state of a node that starts at time `now` and finds this promise on its disk.
     pub(super) fn new(config: &Config, promised: Option<Ballot>, now: u64) -> Election {
@@ -52,6 +64,7 @@ impl Election {
             grace_until: now,
             deadline: now,
             canvass: None,
+            campaigns: 0,
             rounds: 0,
             jitter: config.seed,
         };
@@ -69,9 +82,10 @@ impl Election {
     }
 
     /// The leader heard within the last R ticks, if any (see [`Timing`](super::config::Timing)).
+    /// A candidate counts as a leader, and for longer after failed campaigns.
     pub(super) fn heard(&self, config: &Config, now: u64) -> Option<NodeId> {
         let (node, at) = self.heard?;
-        (now <= at + config.timing.reach_ticks).then_some(node)
+        (now <= at + self.backoff(config.timing.reach_ticks)).then_some(node)
     }
 
     /// The highest ballot heard since the start, if any.
@@ -89,7 +103,35 @@ impl Election {
         self.heard = Some((ballot.node, now));
         self.view = self.view.max(Some(ballot));
         self.canvass = None;
-        self.wait_in_ring(config, Some(ballot.node), now, config.timing.election_ticks);
+        let timeout = self.backoff(config.timing.election_ticks);
+        self.wait_in_ring(config, Some(ballot.node), now, timeout);
+    }
+
+    /// Records a promise to a candidate, which may be this node, or a retry of its Prepare.
+    pub(super) fn on_promised(&mut self, config: &Config, ballot: Ballot, now: u64) {
+        self.campaigns = self.campaigns.saturating_add(u32::from(self.view < Some(ballot)));
+        self.hear(config, ballot, now);
+    }
+
+    /// Ends the backoff, because a campaign has succeeded.
+    pub(super) fn on_elected(&mut self) {
+        self.campaigns = 0;
+    }
+
+    /// The time after which this node gives up a campaign that begins now.
+    pub(super) fn campaign_timeout(&self, config: &Config) -> u64 {
+        self.backoff(config.timing.election_ticks * CAMPAIGN_ELECTIONS)
+    }
+
+    /// Gives all other nodes their turn first, because this node's disk may be the slow one.
+    pub(super) fn on_campaign_timeout(&mut self, config: &Config, now: u64) {
+        self.heard = None;
+        let timeout = self.backoff(config.timing.election_ticks);
+        self.wait_in_ring(config, Some(config.node), now, timeout);
+    }
+
+    fn backoff(&self, ticks: u64) -> u64 {
+        ticks << self.campaigns.saturating_sub(1).min(BACKOFF_MAX)
     }
 
     /// Records that the connection from a node broke, and returns whether that node was the leader.

@@ -8,6 +8,7 @@ pub(super) mod handover;
 pub(super) mod heartbeat;
 pub(super) mod intake;
 pub(super) mod leading;
+mod link_check;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,7 @@ use commander::Commander;
 use handover::HandingOver;
 use heartbeat::Heartbeats;
 use intake::Intake;
+use link_check::LinkCheck;
 
 /// The role of a replica, in addition to accepting and learning.
 #[derive(Clone, Debug)]
@@ -75,6 +77,8 @@ pub(super) struct Lead {
     pub(super) lagging: BTreeSet<NodeId>,
     /// The hand-over to a peer, if one is under way.
     pub(super) handover: Option<HandingOver>,
+    /// The check of a possible successor's links, if one is under way.
+    pub(super) link_check: Option<LinkCheck>,
     /// The learners that echo heartbeats, each with the time of its last echo and the slots that
     /// it lacked then.
     pub(super) learners: BTreeMap<NodeId, (u64, std::ops::Range<Slot>)>,
@@ -110,12 +114,14 @@ impl Lead {
             resent_at,
             vote_due: _, // follows from echoes
             lagging,
-            handover: _, // no search has one
-            learners: _, // for status
+            handover: _,   // no search has one
+            link_check: _, // for a handover
+            learners: _,   // for status
             closing,
         } = self;
         let resent = (resent_at.keys(), lagging);
-        format!("{first} {adopted:?} {commander:?} {intake:?} {told} {resent:?} {closing:?}")
+        let commander = commander.search_key();
+        format!("{first} {adopted:?} {commander} {intake:?} {told} {resent:?} {closing:?}")
     }
 }
 

@@ -344,6 +344,19 @@ pub struct ForkCheck {
     pub requests: Vec<(Slot, Option<(ClientId, RequestNumber)>)>,
 }
 
+/// Tests the link between a leader's possible successor and a voter. It travels from the leader
+/// over the successor to the voter, and back the same way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LinkProbe {
+    /// The node that wants to hand over.
+    pub leader: NodeId,
+    /// The node that would take over.
+    pub successor: NodeId,
+    /// A member whose votes the successor would need.
+    pub voter: NodeId,
+}
+
 macro_rules! messages {
     ($($name:ident),* $(,)?) => {
         /// Any message from one node to another. New variants are only added at the end.
@@ -373,7 +386,7 @@ macro_rules! messages {
 messages! {
     Prepare, Promise, Preempted, Accept, Accepted, Resend, Decide, Heartbeat, Echo, Canvass,
     CanvassAnswer, CatchUpAsk, CatchUp, Transfer, Pledged, Recall, Recollection, Rejoin,
-    Testimony, Holds, Handover, HoldsAmong, Removed, ForkCheck,
+    Testimony, Holds, Handover, HoldsAmong, Removed, ForkCheck, LinkProbe,
 }
 
 impl Run {

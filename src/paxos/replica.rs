@@ -283,6 +283,7 @@ impl Replica {
             Message::HoldsAmong(among) => self.on_holds_among(from, &among, fx),
             Message::Removed(removed) => self.on_removed(&removed, fx),
             Message::ForkCheck(check) => self.on_fork_check(from, &check, fx),
+            Message::LinkProbe(probe) => self.on_link_probe(from, probe, fx),
         }
     }
 
@@ -294,7 +295,7 @@ impl Replica {
         self.hear_pledges(from, ballot.incarnation, prepare.pledges);
         let decided = self.learner.decided();
         if self.acceptor.on_prepare(&self.config, from, ballot, decided, fx) {
-            self.election.hear(&self.config, ballot, self.now);
+            self.election.on_promised(&self.config, ballot, self.now);
             self.yield_to_promise(fx);
         }
     }
@@ -345,6 +346,7 @@ impl Replica {
             self.step_down(fx);
         }
         self.has_leader = true;
+        self.election.on_elected();
         self.election.hear(&self.config, ballot, self.now);
         self.state_check.hear_all(&self.config, &heartbeat.digests);
         self.on_watermark(ballot, heartbeat.watermark, fx);

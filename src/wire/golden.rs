@@ -125,7 +125,7 @@ fn messages(album: &mut Album) {
     };
     let accepted_in = Some(BALLOT);
     let promise = Promise { ballot, mark, accepted_in, accepted, pledges, seal: seal() };
-    let all: [Message; 24] = [
+    let all: [Message; 25] = [
         Prepare { ballot, pledges }.into(),
         promise.into(),
         Preempted { refused: ballot, promised: ballot }.into(),
@@ -156,6 +156,7 @@ fn messages(album: &mut Album) {
             requests: vec![(Slot(6), None), (Slot(7), Some((request().client, request().number)))],
         }
         .into(),
+        LinkProbe { leader: NodeId(1), successor: NODE, voter: NodeId(7) }.into(),
     ];
     for message in all {
         let name = format!("message {}", name_of_message(&message));
@@ -189,6 +190,7 @@ fn name_of_message(message: &Message) -> &'static str {
         | Message::Handover(_)
         | Message::HoldsAmong(_)
         | Message::Removed(_)
+        | Message::LinkProbe(_)
         | Message::ForkCheck(_) => message.kind(),
     }
 }

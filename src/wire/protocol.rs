@@ -65,8 +65,7 @@ const RAW_ARCHIVE: u16 = 5;
 pub(super) const OF_RELEASE_0_3: u16 = 5;
 
 /// The first protocol in which a node probes its links before a handover.
-#[allow(dead_code, reason = "no message uses it yet")]
-pub(crate) const LINK_PROBES: u16 = 6;
+const LINK_PROBES: u16 = 6;
 
 /// The newest protocol that this release supports. Protocols 3 to 5 are released, and closed.
 pub const NEWEST: u16 = 6;
@@ -118,6 +117,7 @@ impl Since for Message {
             Message::Handover(_) => HANDOVER,
             Message::HoldsAmong(_) | Message::Removed(_) => CHANGING,
             Message::ForkCheck(_) => FORK_CHECK,
+            Message::LinkProbe(_) => LINK_PROBES,
         }
     }
 }

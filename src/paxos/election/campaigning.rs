@@ -50,8 +50,8 @@ impl Replica {
     pub(crate) fn on_canvass(&mut self, from: NodeId, canvass: &Canvass, fx: &mut Effects) {
         self.learner.on_hint(from, canvass.decided);
         let leads = match &self.leadership {
-            Leadership::None => false,
-            Leadership::Campaign(_) => true,
+            // A candidate has promised to itself, and is bound by that like any other node.
+            Leadership::None | Leadership::Campaign(_) => false,
             Leadership::Lead(lead) => {
                 lead.pulse.is_in_touch(self.now, self.config.timing.reach_ticks)
             }
@@ -106,14 +106,14 @@ impl Replica {
         let floor = highest.filter(is_ours).max(self.acceptor.promised());
         let ballot = Ballot::above(floor, self.config.node, self.config.incarnation);
         let scout = Scout::new(ballot, self.config.quorum(), fill_to);
-        let until = self.now + self.config.timing.reach_ticks;
+        self.election.on_promised(&self.config, ballot, self.now);
+        let until = self.now + self.election.campaign_timeout(&self.config);
         let retry_at = self.now + self.config.timing.heartbeat_ticks;
         self.leadership =
             Leadership::Campaign(Campaign { scout, until, retry_at, intake: intake.map(Box::new) });
         let (me, decided) = (self.config.node, self.learner.decided());
         let promised = self.acceptor.on_prepare(&self.config, me, ballot, decided, fx);
         assert!(promised, "A1: a fresh ballot lies above every own promise");
-        self.election.hear(&self.config, ballot, self.now);
         self.prepare_all(fx);
     }
 
@@ -137,8 +137,7 @@ impl Replica {
         let Leadership::Campaign(campaign) = &mut self.leadership else { return };
         if self.now >= campaign.until {
             self.step_down(fx);
-            self.election.hurry(self.now);
-            self.election.wait(&self.config, self.now);
+            self.election.on_campaign_timeout(&self.config, self.now);
         } else if self.now >= campaign.retry_at {
             campaign.retry_at = self.now + self.config.timing.heartbeat_ticks;
             self.prepare_all(fx);

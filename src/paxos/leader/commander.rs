@@ -31,6 +31,8 @@ pub(crate) struct Commander {
     kept: Vec<InFlight>,
     /// Slots left empty on purpose: separate ranges `from..to` in ascending order.
     holes: Vec<(Slot, Slot)>,
+    /// The voters that decided the latest run.
+    deciders: BTreeMap<NodeId, Incarnation>,
 }
 
 /// A proposed run of commands, with the stores that have voted for it.
@@ -53,6 +55,7 @@ impl Commander {
             in_flight_bytes: 0,
             kept: Vec::new(),
             holes: Vec::new(),
+            deciders: BTreeMap::new(),
         }
     }
 
@@ -122,6 +125,7 @@ impl Commander {
             // Above an empty slot, decided commands still take space: a Promise lists them all.
             if self.holes.is_empty() {
                 self.in_flight_bytes -= weight(&sent.run);
+                self.deciders = sent.voters;
             } else {
                 self.kept.push(sent);
             }
@@ -147,6 +151,17 @@ impl Commander {
     pub(crate) fn missing_bytes(&self, node: NodeId) -> usize {
         let sent = self.kept.iter().chain(&self.in_flight);
         sent.filter(|sent| !sent.voters.contains_key(&node)).map(|sent| weight(&sent.run)).sum()
+    }
+
+    /// Whether this node's vote was among those that decided the latest run.
+    pub(crate) fn has_decided_last(&self, node: NodeId) -> bool {
+        self.deciders.contains_key(&node)
+    }
+
+    /// The state that determines future proposals and decisions, as text.
+    #[cfg(feature = "sim")]
+    pub(crate) fn search_key(&self) -> String {
+        format!("{:?}", Commander { deciders: BTreeMap::new(), ..self.clone() })
     }
 
     /// Whether a slot above an intentionally empty slot is decided.

@@ -35,6 +35,7 @@ impl Replica {
         intake.drop_own();
         intake.adopt(adopted.mark, &adopted.commands);
         self.has_leader = true;
+        self.election.on_elected();
         self.leadership = Leadership::Lead(Box::new(Lead {
             ballot,
             first: adopted.mark,
@@ -54,6 +55,7 @@ impl Replica {
             vote_due: BTreeMap::new(),
             lagging: BTreeSet::new(),
             handover: None,
+            link_check: None,
         }));
         self.learner.on_hint(ahead, adopted.mark);
         self.ask(Some(ahead), fx);
@@ -93,6 +95,7 @@ impl Replica {
             }
         }
         self.answer_reads(fx);
+        self.send_link_probes(fx);
         self.send_handover(fx);
     }
 

@@ -34,7 +34,7 @@ impl Replica {
                 Leadership::None => self.keep_following(from, fx),
                 Leadership::Campaign(campaign) if !campaign.scout.has_promise_of(from) => {
                     campaign.retry_at = now + timing.heartbeat_ticks * 2;
-                    campaign.until = now + timing.reach_ticks;
+                    campaign.until = campaign.until.max(now + timing.reach_ticks);
                 }
                 Leadership::Campaign(_) => (),
                 Leadership::Lead(lead) => lead.pulse.hear(from, now),

@@ -261,6 +261,7 @@ impl Replica {
             | Message::Rejoin(_)
             | Message::Testimony(_)
             | Message::Holds(_)
+            | Message::LinkProbe(_)
             | Message::HoldsAmong(_) => false,
         }
     }

@@ -53,6 +53,10 @@ impl Message {
             Message::Handover(m) => of_ballot(m.ballot),
             Message::HoldsAmong(m) => m.holds.below <= SLOT_MAX,
             Message::Removed(m) => m.since <= SLOT_MAX,
+            // A node that stands twice in the route would forward the probe for ever.
+            Message::LinkProbe(m) => {
+                m.leader != m.successor && m.successor != m.voter && m.voter != m.leader
+            }
         }
     }
 }

@@ -153,6 +153,7 @@ pub(crate) fn is_for_voters(message: &Message) -> bool {
         | Message::Canvass(_)
         | Message::CanvassAnswer(_)
         | Message::Rejoin(_)
+        | Message::LinkProbe(_)
         | Message::Handover(_) => true,
         Message::Decide(_)
         | Message::Heartbeat(_)

@@ -28,7 +28,7 @@ use crate::rsm::{Archive, Context, StateMachine};
 const STORE: Incarnation = Incarnation(1);
 
 /// The length of a tick, longer than every timer, so that clocks are not part of a state.
-const LONG_TICKS: u64 = 1 << 10;
+const LONG_TICKS: u64 = 1 << 12;
 
 /// The shortest election timeout. All other timers derive from it and are far shorter than a tick.
 const ELECTION_TICKS: u64 = 16;

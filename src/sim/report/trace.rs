@@ -214,6 +214,7 @@ fn about_message(message: &Message) -> (Option<Ballot>, Option<Slot>) {
         Message::Handover(it) => (Some(it.ballot), None),
         Message::HoldsAmong(it) => (None, Some(it.holds.below)),
         Message::Removed(it) => (None, Some(it.since)),
+        Message::LinkProbe(_) => (None, None),
         Message::ForkCheck(it) => (None, Some(it.since)),
     }
 }
