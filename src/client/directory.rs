@@ -1,4 +1,4 @@
-//! The newest known members of each cluster, shared by all clients of a process.
+//! The newest known members and the leader of each cluster, shared by all clients of a process.
 //!
 //! A [`Cluster`] value lists the members of the time when it was read, and all of them may have
 //! been replaced since. So each client reports the members that it learns here, and each connection
@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use super::router::Hint;
 use crate::cluster::{Cluster, Member};
 use crate::paxos::NodeId;
 
@@ -28,6 +29,8 @@ struct Entry {
     members: Vec<Member>,
     /// The cluster file, which an operator may keep up to date.
     file: Option<PathBuf>,
+    /// The node with which a new connection starts.
+    hint: Option<Hint>,
 }
 
 /// Returns the cluster with the newest members that any client of this process knows.
@@ -89,6 +92,25 @@ impl Directory {
             let nodes = entry.members.iter().map(listed).collect();
             (entry.configuration, Cluster { nodes, ..cluster.clone() })
         })
+    }
+
+    /// Returns the node that has served a client of this process most recently.
+    pub(super) fn hint(&self) -> Option<Hint> {
+        lock(&self.0).hint
+    }
+
+    /// Replaces a client's `old` hint by its `new` one. The hint of another client stays if there
+    /// is no new one, or if that client reaches the same leader directly.
+    pub(super) fn replace_hint(&self, old: Option<Hint>, new: Option<Hint>) {
+        let mut entry = lock(&self.0);
+        let kept = entry.hint.filter(|hint| Some(*hint) != old);
+        let is_direct = |kept: &Hint| new.is_some_and(|new| new.leader == kept.node);
+        entry.hint = kept.filter(is_direct).filter(|it| it.node == it.leader).or(new).or(kept);
+    }
+
+    /// Drops the hint if it names this node, which does not answer.
+    pub(super) fn forget(&self, node: NodeId) {
+        lock(&self.0).hint.take_if(|hint| hint.node == node);
     }
 
     /// Records the members in the cluster file, if there is one and it knows of a later change. A

@@ -1,13 +1,15 @@
-//! The driver: the task that holds the client's connection and follows the leader.
+//! The driver: the task that holds the client's connection. The `session` decides what is sent, and
+//! the `router` to which node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster_identity::ClusterIdentity;
 use super::directory::Directory;
@@ -18,26 +20,18 @@ use super::questions::Asked;
 use super::relay::Relay;
 use super::retry::{WAIT, wait};
 use super::route::Route;
-use super::session::{Advice, Session, Unanswered};
-use super::{Answer, Lease, Notice, Options, Page, Refused, Standing};
+use super::router::{CONNECT_TIMEOUT, Dial, Hint, Router};
+use super::session::{Advice, Awaited, Session, Unanswered};
+use super::{Lease, Notice, Options, Page, Refused, Standing};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{ClientId, NodeId, RequestNumber, Seat, Slot};
-use crate::wire::client::{FromNode, Refusal, ToNode};
+use crate::wire::client::{FromNode, NodeStatus, Refusal, ToNode};
 use crate::wire::drop::Dropper;
 use crate::wire::hello;
 
-/// The time limit for a node to accept a connection, and again to greet.
-const DIAL_PATIENCE: Duration = Duration::from_secs(1);
-
-/// The time without a byte after which a node is given up. Nodes pulse ten times as often.
-const SILENCE: Duration = Duration::from_secs(1);
-
-/// The number of round trips by which [`SILENCE`] grows, so that TCP can resend a lost segment.
-const SILENT_ROUND_TRIPS: u32 = 3;
-
-/// The time after which a waiting client leaves a node that knows no leader, or an election timeout
-/// if that is longer. Such a node may be cut off from the nodes that know a leader.
-pub(super) const LEADERLESS: Duration = Duration::from_secs(1);
+/// The time after which a connection is closed whose node sends pulses, but answers nothing. Such a
+/// link works in one direction only.
+const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time after which the client sends a pulse if it has sent nothing else.
 const PULSE: Duration = Duration::from_secs(1);
@@ -63,13 +57,7 @@ const WISHES_MAX: usize = 64;
 /// A request from the client's handle to the driver.
 #[derive(Debug)]
 pub(super) enum DriverRequest {
-    Submit {
-        number: RequestNumber,
-        body: Bytes,
-        on_queued: oneshot::Sender<()>,
-        on_reply: oneshot::Sender<Answer>,
-        place: OwnedSemaphorePermit,
-    },
+    Submit(RequestNumber, Unanswered),
     Ask(Asked),
     End {
         on_ended: oneshot::Sender<()>,
@@ -107,7 +95,10 @@ pub(super) struct Driver {
     /// Whether messages to or from the leader wait behind other data on the connection.
     pub(super) is_backlogged: Arc<AtomicBool>,
     relay: Relay,
-    route: Route,
+    router: Router,
+    dialer: Dialer,
+    /// The hint that this client has last given to the others of its process.
+    hint: Option<Hint>,
     wishes: mpsc::Receiver<DriverRequest>,
     publish: watch::Sender<Standing>,
     /// For each member that refused the last call: the reason.
@@ -130,8 +121,34 @@ enum End {
     Refused(String),
     /// The client lacks the right to send a request, for the given reason.
     Denied(String),
-    /// Another node leads.
-    Moved,
+    /// The connection to a better node is open.
+    Moved(Box<Link>),
+}
+
+/// The attempt to connect that is running, beside the present connection.
+#[derive(Default)]
+struct Dialer(Option<(Dial, Dialing)>);
+
+type Dialing = Pin<Box<dyn Future<Output = Result<Link, LinkError>> + Send>>;
+
+impl fmt::Debug for Dialer {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.dial().fmt(formatter)
+    }
+}
+
+impl Dialer {
+    fn dial(&self) -> Option<Dial> {
+        self.0.as_ref().map(|(dial, _)| *dial)
+    }
+
+    /// Waits for the outcome of the attempt, or for ever without one. This method is cancel safe.
+    async fn next(&mut self) -> (NodeId, Result<Link, LinkError>) {
+        let Some((dial, dialing)) = &mut self.0 else { return std::future::pending().await };
+        let outcome = (dial.node, dialing.await);
+        self.0 = None;
+        outcome
+    }
 }
 
 impl From<LinkError> for End {
@@ -157,7 +174,8 @@ impl Driver {
         let relay = Relay::new(options.way, id);
         let session = Session::new(id, options.ttl, relay.are_used(), notices);
         let first = fastrand::usize(..usize::from(u16::MAX));
-        let route = Route::new(cluster.nodes.iter().map(|member| member.id), first);
+        let route = Route::new(cluster.nodes.iter().map(|it| it.id), first, fastrand::u64(..));
+        let router = Router::new(route, cluster.election);
         let (found, missed) = (BTreeMap::new(), BTreeSet::new());
         Driver {
             directory: Directory::of(&cluster),
@@ -171,7 +189,9 @@ impl Driver {
             holdback: Holdback::new(Instant::now()),
             is_backlogged: Arc::default(),
             relay,
-            route,
+            router,
+            dialer: Dialer::default(),
+            hint: None,
             wishes,
             publish,
             refusals: BTreeMap::new(),
@@ -190,44 +210,61 @@ impl Driver {
 
     /// Keeps the session connected until the handle is dropped.
     pub(super) async fn run(mut self) {
-        loop {
-            if self.route.is_exhausted() {
-                self.directory.read_file();
-            }
-            self.follow_members();
-            let (node, pause) = self.route.pick(Instant::now());
-            sleep(pause).await;
-            if self.wishes.is_closed() && self.wishes.is_empty() {
-                return;
-            }
-            let end = match self.dial(node).await {
-                Ok(link) => {
-                    self.note_refusal(node, None);
-                    self.visit(link).await
+        let mut next = self.connect().await;
+        while let Some(link) = next {
+            let node = link.node;
+            next = match Visit::new(&mut self, link).run().await {
+                End::Moved(link) => Some(*link),
+                end => {
+                    self.router.on_closed(Instant::now());
+                    self.is_backlogged.store(false, Ordering::Relaxed);
+                    if self.on_failure(node, end) { self.connect().await } else { None }
                 }
-                Err(end) => end,
             };
-            self.show(None, None);
-            self.is_backlogged.store(false, Ordering::Relaxed);
-            match end {
-                End::Dropped => return,
-                End::Denied(cause) => {
-                    // The session cannot go on without that request. All calls fail from now on.
-                    self.publish_refusal.send_replace(Some(Refused { cause, is_final: true }));
-                    return;
-                }
-                End::Moved => {}
-                End::Failed(reason) => {
-                    tracing::debug!(client = %self.id, %node, "{reason}");
-                    self.route.failed(node, Instant::now());
-                }
-                End::Refused(reason) => {
-                    tracing::debug!(client = %self.id, %node, "{reason}");
-                    self.note_refusal(node, Some(reason));
-                    self.route.failed(node, Instant::now());
-                }
+        }
+        self.show();
+    }
+
+    /// Connects to any node. Returns `None` if the handle is dropped: its last requests get one
+    /// attempt, and must not arrive long after their callers have gone.
+    async fn connect(&mut self) -> Option<Link> {
+        while !(self.wishes.is_closed() && self.wishes.is_empty()) {
+            self.show();
+            self.follow_members();
+            if let Some(hint) = self.directory.hint().filter(|_| self.dialer.dial().is_none()) {
+                self.router.follow(hint, Instant::now());
+            }
+            self.steer(Instant::now());
+            let (node, dialed) = self.dialer.next().await;
+            let link = self.on_dialed(node, dialed);
+            if link.is_some() || self.wishes.is_closed() {
+                return link;
             }
         }
+        None
+    }
+
+    /// Records why a connection or an attempt has ended. Returns whether the session goes on.
+    fn on_failure(&mut self, node: NodeId, end: End) -> bool {
+        match end {
+            End::Dropped | End::Moved(_) => return false,
+            End::Denied(cause) => {
+                // The session cannot go on without that request. All calls fail from now on.
+                self.publish_refusal.send_replace(Some(Refused { cause, is_final: true }));
+                return false;
+            }
+            End::Failed(reason) => tracing::debug!(client = %self.id, %node, "{reason}"),
+            End::Refused(reason) => {
+                tracing::debug!(client = %self.id, %node, "{reason}");
+                self.note_refusal(node, Some(reason));
+            }
+        }
+        self.directory.forget(node);
+        if self.router.route.is_exhausted() {
+            self.directory.read_file();
+        }
+        self.follow_members();
+        !self.wishes.is_closed()
     }
 
     /// Records whether the last call to this node was refused, and why.
@@ -244,30 +281,63 @@ impl Driver {
         self.publish_refusal.send_replace(cause.map(|cause| Refused { cause, is_final }));
     }
 
-    async fn dial(&mut self, node: NodeId) -> Result<Link, End> {
-        let member = self.cluster.member(node);
-        let listed = &member.ok_or_else(|| End::Failed("no such node".to_owned()))?.address;
+    /// Starts or stops an attempt to connect, as the router decides.
+    fn steer(&mut self, now: Instant) {
+        let dial = self.router.poll(self.session.awaited(), now);
+        if dial != self.dialer.dial() {
+            self.dialer.0 = dial.map(|dial| (dial, self.dial(dial)));
+        }
+        let hint = self.router.hint();
+        if hint != self.hint {
+            self.directory.replace_hint(std::mem::replace(&mut self.hint, hint), hint);
+        }
+    }
+
+    fn dial(&mut self, Dial { node, at }: Dial) -> Dialing {
+        let listed = self.cluster.member(node).map(|member| &member.address);
         // The found and the listed address take turns until the member answers, because the found
         // address may be old.
         let found = self.found.get(&node).filter(|_| !self.missed.remove(&node));
-        let address = found.unwrap_or(listed).clone();
+        let address = found.or(listed).cloned().unwrap_or_default();
         if found.is_some() {
             self.missed.insert(node);
         }
-        let (protocol, name) = (self.route.protocol(node, Instant::now()), self.cluster.identity());
-        let link = Link::dial_with(protocol, &address, &name, self.id, DIAL_PATIENCE).await?;
-        if let Err(why) = self.known.compare(&name, &link.introduction) {
-            return Err(LinkError::Refused(address, why).into());
+        let (protocol, name, id) =
+            (self.router.route.protocol(node, at), self.cluster.identity(), self.id);
+        Box::pin(async move {
+            if at > Instant::now() {
+                sleep_until(at).await;
+            }
+            Link::dial_with(protocol, &address, &name, id, CONNECT_TIMEOUT).await
+        })
+    }
+
+    /// Returns the new connection, if the attempt has reached this member of the right cluster.
+    fn on_dialed(&mut self, node: NodeId, dialed: Result<Link, LinkError>) -> Option<Link> {
+        match dialed.map_err(End::from).and_then(|link| self.admit(node, link)) {
+            Ok(link) => return Some(link),
+            Err(end) => {
+                self.router.on_dial_failed(Instant::now());
+                self.on_failure(node, end);
+            }
+        }
+        None
+    }
+
+    fn admit(&mut self, node: NodeId, link: Link) -> Result<Link, End> {
+        if let Err(why) = self.known.compare(&self.cluster.identity(), &link.introduction) {
+            return Err(LinkError::Refused(link.address().to_owned(), why).into());
         }
         self.found.extend(link.found.iter().cloned());
         if let Some(configuration) = &link.introduction.configuration {
             self.learn(configuration.number, &introduced(configuration));
         }
         if link.node != node {
-            return Err(End::Failed(format!("{} answers at {address}", link.node)));
+            return Err(End::Failed(format!("{} answers at {}", link.node, link.address())));
         }
         self.missed.remove(&node);
-        Ok(link)
+        self.note_refusal(node, None);
+        if self.router.route.has(node) { Ok(link) } else { Err(End::Failed(HAS_LEFT.to_owned())) }
     }
 
     /// Goes over to these members, unless the client knows later ones.
@@ -284,28 +354,9 @@ impl Driver {
         let Some(newer) = self.directory.newer(&self.cluster, self.configuration) else { return };
         (self.configuration, self.cluster) = newer;
         let nodes = || self.cluster.nodes.iter().map(|member| member.id);
-        self.route.change(nodes());
+        self.router.route.change(nodes());
         self.known.count(self.cluster.members());
         self.refusals.retain(|node, _| nodes().any(|member| member == *node));
-    }
-
-    async fn visit(&mut self, link: Link) -> End {
-        if !self.route.has(link.node) {
-            return End::Failed(HAS_LEFT.to_owned());
-        }
-        let now = Instant::now();
-        self.route.reached(link.node, link.protocol(), now);
-        self.holdback.on_connected(link.round_trip, now);
-        let leader = link.leader;
-        let mut visit = Visit::new(self, link, now);
-        visit.note_leader(leader, now);
-        if visit.moves(now) {
-            return End::Moved;
-        }
-        let introduction = visit.driver.session.introduction(now);
-        visit.driver.holdback.on_resent(&introduction);
-        visit.say(introduction);
-        visit.run().await
     }
 
     /// Passes a message to the session, and drops the retries that it makes needless.
@@ -318,7 +369,8 @@ impl Driver {
         advice
     }
 
-    fn show(&self, connected: Option<NodeId>, leader: Option<NodeId>) {
+    fn show(&self) {
+        let (connected, leader) = (self.router.connected(), self.router.leader());
         let retried = self.session.retried().saturating_sub(self.holdback.spared());
         let (unanswered, lease) = (self.session.unanswered(), self.session.lease());
         let standing = Standing { connected, leader, unanswered, retried, lease };
@@ -335,13 +387,10 @@ impl Driver {
 struct Visit<'d> {
     driver: &'d mut Driver,
     link: Link,
-    /// The leader that the node knows.
-    leader: Option<NodeId>,
-    /// The time since which the node knows no leader.
-    leaderless_since: Option<Instant>,
-    /// The leader, if it is another node. The driver connects to it as soon as the route allows.
-    wanted: Option<NodeId>,
-    heard_at: Instant,
+    /// Whether the session's messages are sent over this connection at present.
+    is_open: bool,
+    /// The last time at which the node gave an expected answer, or the beginning.
+    answered_at: Instant,
     spoke_at: Instant,
     /// The time of the last question for the members, or the beginning.
     members_at: Instant,
@@ -353,14 +402,15 @@ struct Visit<'d> {
 }
 
 impl<'d> Visit<'d> {
-    fn new(driver: &'d mut Driver, link: Link, now: Instant) -> Visit<'d> {
+    fn new(driver: &'d mut Driver, link: Link) -> Visit<'d> {
+        let now = Instant::now();
+        driver.router.on_connected((link.node, link.protocol()), link.leader, link.round_trip, now);
+        driver.holdback.on_connected(link.round_trip, now);
         Visit {
             driver,
             link,
-            leader: None,
-            leaderless_since: None,
-            wanted: None,
-            heard_at: now,
+            is_open: false,
+            answered_at: now,
             spoke_at: now,
             members_at: now,
             again_at: None,
@@ -369,11 +419,28 @@ impl<'d> Visit<'d> {
         }
     }
 
+    /// Serves the session until the connection ends. No request arrives long after that end, when
+    /// a dead link returns.
     async fn run(mut self) -> End {
+        let end = self.serve().await;
+        let session = &self.driver.session;
+        if session.unanswered() > 0 {
+            if matches!(end, End::Dropped) && !session.has_withdrawn() {
+                // A caller that needs no reply may drop the client right after its last request.
+                let _ = timeout(CONNECT_TIMEOUT, self.link.finish()).await;
+            }
+            self.link.abort();
+        }
+        end
+    }
+
+    async fn serve(&mut self) -> End {
         let tick = sleep(GRAIN);
         tokio::pin!(tick);
         let mut is_rare = false;
         let mut wishes = Vec::with_capacity(WISHES_MAX);
+        self.ask_for_unknown_leader(Instant::now());
+        self.steer(Instant::now());
         loop {
             if is_rare && !self.is_calm() {
                 tick.as_mut().reset(Instant::now() + GRAIN);
@@ -382,7 +449,7 @@ impl<'d> Visit<'d> {
             if let Err(error) = self.link.writer.write_now() {
                 return error.into();
             }
-            self.driver.show(Some(self.link.node), self.leader);
+            self.driver.show();
             let is_written = self.link.writer.is_done();
             let end = tokio::select! {
                 message = self.link.reader.next() => self.on_message(message),
@@ -390,8 +457,11 @@ impl<'d> Visit<'d> {
                     self.driver.hear(message, Instant::now());
                     None
                 }
-                count = self.driver.wishes.recv_many(&mut wishes, WISHES_MAX) => {
+                count = self.driver.wishes.recv_many(&mut wishes, WISHES_MAX), if self.is_open => {
                     self.on_wishes(count, &mut wishes)
+                }
+                (node, dialed) = self.driver.dialer.next() => {
+                    self.driver.on_dialed(node, dialed).map(|link| End::Moved(Box::new(link)))
                 }
                 written = self.link.writer.write(), if !is_written => written.err().map(End::from),
                 () = &mut tick => {
@@ -414,6 +484,18 @@ impl<'d> Visit<'d> {
         }
     }
 
+    /// Carries out the router's decisions: whom to dial, and whether to use this connection.
+    fn steer(&mut self, now: Instant) {
+        self.driver.steer(now);
+        let was_open = std::mem::replace(&mut self.is_open, self.driver.router.is_open(now));
+        if self.is_open && !was_open {
+            self.again_at = None;
+            let introduction = self.driver.session.introduction(now);
+            self.driver.holdback.on_resent(&introduction);
+            self.say(introduction);
+        }
+    }
+
     /// Asks the node to forget the session, if that is safe. A late copy of a request would begin
     /// the session anew. So all requests must be answered, and all copies must have been sent over
     /// this connection, which the node reads in order. Messages over another connection may still
@@ -423,7 +505,7 @@ impl<'d> Visit<'d> {
         if session.may_be_forgotten() && !relay.have_sent() && self.is_used && *used == 1 {
             self.say([ToNode::Leave]);
             // If the message does not arrive, the cluster keeps the session.
-            let _ = timeout(DIAL_PATIENCE, self.link.finish()).await;
+            let _ = timeout(CONNECT_TIMEOUT, self.link.finish()).await;
         }
     }
 
@@ -436,65 +518,70 @@ impl<'d> Visit<'d> {
             return Some(End::Denied(format!("{} refuses: {why}", self.link.address())));
         }
         let now = Instant::now();
-        self.heard_at = now;
+        self.driver.router.on_heard(now);
         if let FromNode::Members { result, .. } = &message {
             if let Ok((_, members)) = result {
                 self.driver.learn(members.number, &members.seats);
             }
             // The leader may be a new member.
-            if self.moves(now) {
-                return Some(End::Moved);
-            }
-            let has_left = !self.driver.route.has(self.link.node);
+            self.steer(now);
+            let has_left = !self.driver.router.route.has(self.link.node);
             return has_left.then(|| End::Failed(HAS_LEFT.to_owned()));
         }
         if let FromNode::Status { id, status } = &message {
-            let lost =
-                self.driver.holdback.on_barrier(*id, status.applied, self.link.carried(), now);
-            self.say(lost);
+            self.on_barrier(*id, status, now);
             return None;
         }
         match self.driver.hear(message, now) {
-            Advice::Stay => None,
+            Advice::Stay => (),
             Advice::Onward => {
-                self.again_in_vain = 0;
-                None
+                (self.again_in_vain, self.answered_at) = (0, now);
+                self.driver.router.on_progress(Awaited::Answers, now);
             }
-            Advice::Leader(leader) => self.on_leader(leader, now).then_some(End::Moved),
+            Advice::Advanced => self.driver.router.on_progress(Awaited::Entries, now),
+            Advice::Leader(leader) => self.on_leader(leader, now),
             Advice::Refused(leader) => {
                 // The node may lead by now, and then it has no news of a leader for this client.
                 self.repeat_later(now);
-                self.on_leader(leader, now).then_some(End::Moved)
+                self.on_leader(leader, now);
             }
-            Advice::Again => {
-                self.repeat_later(now);
-                None
-            }
-            Advice::Leave(reason) => Some(End::Failed(reason.to_owned())),
+            Advice::Again => self.repeat_later(now),
+            Advice::Leave(reason) => return Some(End::Failed(reason.to_owned())),
         }
+        None
     }
 
-    /// Handles the node's report of the leader. Returns whether to connect to that leader at once.
-    fn on_leader(&mut self, leader: Option<NodeId>, now: Instant) -> bool {
-        let is_news = self.leader != leader;
-        self.note_leader(leader, now);
-        if leader == Some(self.link.node) && is_news {
-            // The node may have ignored earlier messages because it did not lead yet.
+    /// Sends the retries that waited for this barrier.
+    fn on_barrier(&mut self, id: u64, status: &NodeStatus, now: Instant) {
+        let Driver { session, holdback, router, .. } = &mut *self.driver;
+        router.on_status(status, now);
+        let lost = holdback.on_barrier(id, status.applied, self.link.carried(), now);
+        let lost: Vec<ToNode> = lost.into_iter().filter_map(|it| session.refresh(it)).collect();
+        self.say(lost);
+    }
+
+    /// Handles the node's report of the leader.
+    fn on_leader(&mut self, leader: Option<NodeId>, now: Instant) {
+        if !self.driver.router.on_leader(leader, now) {
+            return;
+        }
+        match leader {
+            // A leader that was removed lives on for a while, without any news of the others.
+            None => self.ask_for_members(now),
+            Some(_) => self.ask_for_unknown_leader(now),
+        }
+        // The node may have ignored earlier messages because it did not lead yet.
+        if self.driver.router.is_at_leader() && self.is_open {
             self.driver.session.on_news();
             self.again_at = Some(now);
             self.repeat(now);
         }
-        self.moves(now)
+        self.steer(now);
     }
 
-    fn note_leader(&mut self, leader: Option<NodeId>, now: Instant) {
-        let since = self.leaderless_since.unwrap_or(now);
-        self.leaderless_since = leader.is_none().then_some(since);
-        // A leader that was removed lives on for a while, without any news of the others.
-        let has_lost_one = self.leader.is_some() && leader.is_none();
-        self.leader = leader;
-        self.wanted = leader.filter(|leader| *leader != self.link.node);
-        if has_lost_one || self.wanted.is_some_and(|leader| !self.driver.route.has(leader)) {
+    fn ask_for_unknown_leader(&mut self, now: Instant) {
+        let router = &self.driver.router;
+        if router.leader().is_some_and(|leader| !router.route.has(leader)) {
             self.ask_for_members(now);
         }
     }
@@ -502,24 +589,6 @@ impl<'d> Visit<'d> {
     fn ask_for_members(&mut self, now: Instant) {
         self.members_at = now;
         self.say([ToNode::Members { id: 0 }]);
-    }
-
-    /// Whether it is time to connect to the leader.
-    fn moves(&mut self, now: Instant) -> bool {
-        let Some(wanted) = self.wanted else { return false };
-        let is_time = self.driver.route.move_at(wanted, now).is_some_and(|at| at <= now);
-        if is_time {
-            self.driver.route.move_to(wanted, now);
-        }
-        is_time
-    }
-
-    /// Whether the client waits for an answer that another node might provide sooner.
-    fn is_stranded(&self, now: Instant) -> bool {
-        let cluster = &self.driver.cluster;
-        let patience = cluster.election.max(LEADERLESS);
-        let is_over = self.leaderless_since.is_some_and(|since| now - since >= patience);
-        is_over && self.driver.session.is_waiting() && cluster.members() > 1
     }
 
     /// Lets everything be sent again soon, because the node did not accept something.
@@ -568,7 +637,7 @@ impl<'d> Visit<'d> {
 
     /// Whether the driver has only timers that are longer than [`GRAIN`].
     fn is_calm(&self) -> bool {
-        let is_settled = self.leader == Some(self.link.node) && self.again_at.is_none();
+        let is_settled = self.driver.router.is_at_leader() && self.again_at.is_none();
         is_settled && self.driver.session.has_only_requests() && self.driver.holdback.is_idle()
     }
 
@@ -583,21 +652,22 @@ impl<'d> Visit<'d> {
     }
 
     fn on_tick(&mut self, now: Instant) -> Option<End> {
-        let heard_at = self.heard_at.max(self.link.reader.part_at());
-        if now.duration_since(heard_at) >= SILENCE + self.link.round_trip * SILENT_ROUND_TRIPS {
+        self.driver.router.on_heard(self.link.reader.part_at());
+        if self.driver.router.is_silent(now) {
             return Some(End::Failed("it has fallen silent".to_owned()));
         }
-        if self.moves(now) {
-            return Some(End::Moved);
+        let due = self.driver.holdback.backlog_ends(self.link.carried());
+        if due.is_some_and(|due| now >= due.max(self.answered_at) + UNANSWERED_TIMEOUT) {
+            return Some(End::Failed("it answers nothing".to_owned()));
         }
-        if self.is_stranded(now) {
-            return Some(End::Failed("it knows no leader".to_owned()));
-        }
+        self.steer(now);
         if now.duration_since(self.members_at) >= MEMBERS_COUNT {
             self.ask_for_members(now);
         }
-        self.repeat(now);
-        self.retry(now);
+        if self.is_open {
+            self.repeat(now);
+            self.retry(now);
+        }
         if now.duration_since(self.spoke_at) >= PULSE {
             self.say([ToNode::Pulse]);
         }
@@ -606,22 +676,27 @@ impl<'d> Visit<'d> {
 
     /// Sends the keep-alive that is due, and holds back the retries of other overdue messages.
     fn retry(&mut self, now: Instant) {
-        let Driver { session, holdback, is_backlogged, .. } = &mut *self.driver;
+        let Driver { session, holdback, router, is_backlogged, .. } = &mut *self.driver;
         let overdue = session.overdue(now).into_iter();
         let mut due: Vec<ToNode> = overdue.filter_map(|retry| holdback.hold(retry)).collect();
-        let leads = self.leader == Some(self.link.node);
-        let waits = leads && holdback.is_backlogged(self.link.carried(), now);
-        is_backlogged.store(waits, Ordering::Relaxed);
+        let waits = holdback.is_backlogged(self.link.carried(), now);
+        if waits {
+            router.on_backlog(now);
+        }
+        is_backlogged.store(waits && router.leader().is_some(), Ordering::Relaxed);
         due.extend(holdback.barrier(now));
         self.say(due);
     }
 
     fn say(&mut self, messages: impl IntoIterator<Item = ToNode>) {
         for message in messages {
+            let message = self.driver.router.address(message);
             if message.request().is_some() && !self.is_used {
                 self.is_used = true;
                 self.driver.used += 1;
             }
+            // A follower passes the request on over a connection of its own.
+            self.driver.used += u64::from(matches!(message, ToNode::Post(_)));
             if !self.driver.dropper.drops() {
                 self.link.writer.say(&message);
             }
@@ -632,10 +707,9 @@ impl<'d> Visit<'d> {
 
 fn grant(session: &mut Session, wish: DriverRequest, now: Instant) -> Option<ToNode> {
     match wish {
-        DriverRequest::Submit { number, body, on_queued, on_reply, place } => {
-            let on_queued = Some(on_queued);
-            session.submit(number, Unanswered { body, on_queued, on_reply, place }, now)
-        }
+        DriverRequest::Submit(number, request) => session.submit(number, request, now),
+        DriverRequest::Ask(asked) if asked.is_closed() => None,
+        DriverRequest::KeepAlive { on_alive, .. } if on_alive.is_closed() => None,
         DriverRequest::Ask(asked) => Some(session.ask(asked, now)),
         DriverRequest::End { on_ended } => session.end(on_ended, now),
         DriverRequest::KeepAlive { after, on_alive } => session.keep_alive(after, on_alive, now),

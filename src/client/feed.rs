@@ -56,6 +56,11 @@ impl Feed {
         !self.is_paused && self.hurry.is_none()
     }
 
+    /// Whether the subscriber would take a page now.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.is_paused && !self.pages.is_closed()
+    }
+
     /// Returns the message that starts the stream on a new connection.
     pub(super) fn begin(&mut self, now: Instant) -> ToNode {
         self.hurry = Some(0);

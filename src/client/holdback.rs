@@ -250,8 +250,13 @@ impl Holdback {
 
     /// Whether a barrier waits behind data, on a connection that has `carried` this many bytes.
     pub(super) fn is_backlogged(&self, carried: u64, now: Instant) -> bool {
+        self.backlog_ends(carried).is_some_and(|end| now < end)
+    }
+
+    /// Returns the time by which any working link has answered the pending barrier.
+    pub(super) fn backlog_ends(&self, carried: u64) -> Option<Instant> {
         let needed = carried.saturating_sub(self.carried) as f64 / RATE_MIN;
-        self.pending.is_some_and(|barrier| (now - barrier.first_sent).as_secs_f64() < needed)
+        Some(self.pending?.first_sent + Duration::from_secs_f64(needed))
     }
 
     /// Returns the number of requests whose retries were all held back.

@@ -104,8 +104,13 @@ impl Keeper {
         self.ask(now)
     }
 
+    /// Whether a keep-alive or the end of the session is unanswered.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.asked.is_empty() || self.is_ending
+    }
+
     /// Whether a caller waits for a renewal.
-    pub(super) fn is_awaited(&self) -> bool {
+    fn is_awaited(&self) -> bool {
         !self.callers.is_empty()
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::broadcast;
 
-use super::{Client, Notice, Options, Refused, Ticket};
+use super::{Client, Notice, Options, Refused, Reply, Ticket};
 use crate::cluster::Cluster;
 use crate::net::tls;
 use crate::paxos::{ClientId, Slot};
@@ -78,14 +78,21 @@ impl Session {
         self.in_time(self.client.submit(ask.encode())).await
     }
 
+    /// Sends a request, and returns its slot and the answer. The request is never sent again after
+    /// this call has failed or was dropped.
+    pub(crate) async fn call<S: ServiceMessage>(
+        &self,
+        ask: &impl ServiceMessage,
+    ) -> Result<(Slot, S), Error> {
+        decode(&self.in_time(self.client.call(ask.encode())).await?)
+    }
+
     /// Waits for the answer to a request, and returns the slot of the request with it.
     pub(crate) async fn reply<S: ServiceMessage>(
         &self,
         ticket: Ticket,
     ) -> Result<(Slot, S), Error> {
-        let reply = self.in_time(ticket.reply()).await?;
-        let said = reply.body.as_deref().and_then(S::decode).ok_or(Error::Foreign)?;
-        Ok((reply.slot, said))
+        decode(&self.in_time(ticket.reply()).await?)
     }
 
     /// Sends a question. The answer reflects every earlier decision.
@@ -115,6 +122,10 @@ impl Session {
             None => Err(refusal().unwrap_or(Error::Silent(self.patience))),
         }
     }
+}
+
+fn decode<S: ServiceMessage>(reply: &Reply) -> Result<(Slot, S), Error> {
+    Ok((reply.slot, reply.body.as_deref().and_then(S::decode).ok_or(Error::Foreign)?))
 }
 
 /// The notices that a service sends to a session. Notices can be lost or arrive twice.

@@ -186,6 +186,11 @@ impl Link {
         &self.writer.address
     }
 
+    /// Closes the connection, and drops all messages that have not reached the node.
+    pub(super) fn abort(self) {
+        self.writer.half.discard_on_close();
+    }
+
     /// Returns the number of bytes sent and received.
     pub(super) fn carried(&self) -> u64 {
         self.writer.sent + self.reader.frames.decoder().received

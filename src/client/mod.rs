@@ -9,14 +9,17 @@
 //!
 //! The parts: `session` keeps the unanswered requests and chooses the messages to send, without a
 //! socket. `feed` does the same for the archive. `retry` decides when to send again, and `lease`
-//! until when the session lives. `route` chooses the node, `driver` holds the connection, and
-//! `relay` sends requests through other nodes. `holdback` keeps needless retries off a slow link.
+//! until when the session lives. `router` decides when to change nodes, and `route` which one is
+//! next. `driver` holds the connection, and `relay` sends requests through further nodes.
+//! `holdback` keeps needless retries off a slow link.
 //! [`Probe`] queries one given node, and [`Present`] finds the members since their last change.
 //! `admin` queries all members for operators.
 //!
+//! A client that cannot connect to the leader works through a follower.
+//!
 //! Clients follow changes of members. All clients of a process share what they learn (`directory`).
-//! So while one of them is open, a new one also works with a [`Cluster`] whose members have all
-//! been replaced.
+//! So while one of them is open, a new one starts at the leader, and also works with a [`Cluster`]
+//! whose members have all been replaced.
 //!
 //! Nothing waits without need. A subscriber that does not read delays no reply: its stream pauses,
 //! and later continues from the same place. A node that does not read cannot hide that it is
@@ -39,6 +42,7 @@ mod questions;
 mod relay;
 mod retry;
 mod route;
+mod router;
 mod session;
 mod tagging;
 #[cfg(test)]
@@ -75,6 +79,7 @@ pub(crate) use session::stepped;
 use cluster_identity::ClusterIdentity;
 use driver::{Driver, DriverRequest};
 use questions::Asked;
+use session::Unanswered;
 use tagging::Tagging;
 
 /// The maximum number of unanswered requests of a client. Further requests wait.
@@ -84,6 +89,7 @@ pub const IN_FLIGHT_MAX: usize = 256;
 const PAGES_MAX: usize = 64;
 
 /// A session with a cluster. Clones share the session, which closes when the last clone is dropped.
+/// A closed session repeats no request, and does not wait for an unreachable cluster.
 #[derive(Clone, Debug)]
 pub struct Client {
     wishes: mpsc::Sender<DriverRequest>,
@@ -304,12 +310,24 @@ impl Client {
     }
 
     /// Sends a request. Returns as soon as the request has its number, and waits first if too many
-    /// requests are unanswered. Requests keep the order of their numbers.
+    /// requests are unanswered. Requests keep the order of their numbers. The client repeats the
+    /// request until it is answered or the session closes, also if the ticket is dropped.
     ///
     /// # Errors
     ///
     /// Fails if the request is too long or the client is closed.
     pub async fn submit(&self, body: Bytes) -> Result<Ticket, Error> {
+        self.send(body, None).await
+    }
+
+    /// Sends a request, and waits for its reply. If the future is dropped, the request is never
+    /// sent again, although an earlier copy may still be applied. The service must ignore an empty
+    /// command, as all built-in services do.
+    pub(crate) async fn call(&self, body: Bytes) -> Result<Reply, Error> {
+        self.send(body, Some(self.tagging.tag(Bytes::new()))).await?.reply().await
+    }
+
+    async fn send(&self, body: Bytes, no_op: Option<Bytes>) -> Result<Ticket, Error> {
         let body = self.tagging.tag(body);
         if body.len() > BODY_BYTES_MAX {
             return Err(Error::TooLong(body.len()));
@@ -322,7 +340,8 @@ impl Client {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         *last += 1;
         let number = RequestNumber(*last);
-        way.send(DriverRequest::Submit { number, body, on_queued, on_reply, place });
+        let request = Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, place };
+        way.send(DriverRequest::Submit(number, request));
         Ok(Ticket { number: number.0, queued, reply })
     }
 
@@ -405,7 +424,8 @@ impl Client {
         self.notices.subscribe()
     }
 
-    /// Subscribes to the archive from a slot on. Each entry arrives once and in order. A new
+    /// Subscribes to the archive from a slot on. Each entry arrives once and in order, also
+    /// when the client leaves a node that is cut off. A new
     /// subscription replaces the previous one. The stream ends only before an entry that does not
     /// fit into a frame of 1 MiB: its slot is the `next` of the last page, or else `from`.
     ///

@@ -15,7 +15,9 @@ use super::{Page, Present, View};
 use crate::cluster::{ALL, Cluster, Member};
 use crate::net::tls;
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
-use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, SnapshotPart, ToNode};
+use crate::wire::client::{
+    FromNode, NoChange, NodeStatus, Order, Refusal, Role, SnapshotPart, ToNode,
+};
 use crate::wire::introduction::{self, Connections};
 use crate::wire::protocol::{BACKUP, CHANGING, HANDOVER};
 
@@ -198,6 +200,12 @@ impl Probe {
     ///
     /// Fails like [`Probe::status`].
     pub async fn frontier(&mut self) -> Result<Option<Slot>, LinkError> {
+        let status = self.status_after_read().await?;
+        Ok(status.filter(|status| status.role == Role::Leader).map(|status| status.applied))
+    }
+
+    /// Returns the node's status after a linearizable read, or `None` if the node refuses the read.
+    pub(crate) async fn status_after_read(&mut self) -> Result<Option<NodeStatus>, LinkError> {
         self.asked += 1;
         let asked = self.asked;
         // Any linearizable read would do. The answer of the service does not matter.
@@ -208,7 +216,7 @@ impl Probe {
             _ => None,
         });
         // The node has applied everything up to the read before it answered.
-        if answer.await? { Ok(Some(self.status().await?.applied)) } else { Ok(None) }
+        if answer.await? { self.status().await.map(Some) } else { Ok(None) }
     }
 
     /// Returns an encoded [`Snapshot`](crate::rsm::Snapshot) of everything that the node has

@@ -27,7 +27,8 @@ pub(super) enum Asked {
 }
 
 impl Asked {
-    fn is_closed(&self) -> bool {
+    /// Whether the caller has gone.
+    pub(super) fn is_closed(&self) -> bool {
         match self {
             Asked::Machine(_, on_answer) => on_answer.is_closed(),
             Asked::Lease(_, on_answer) => on_answer.is_closed(),
@@ -73,6 +74,11 @@ impl Questions {
     /// Removes and returns the query with this id, which is now answered.
     pub(super) fn answered(&mut self, id: u64) -> Option<(Asked, RetryTimer)> {
         self.unanswered.remove(&id)
+    }
+
+    /// Whether a caller still waits for the answer to this query.
+    pub(super) fn is_open(&self, id: u64) -> bool {
+        self.unanswered.get(&id).is_some_and(|(asked, _)| !asked.is_closed())
     }
 
     pub(super) fn are_open(&self) -> bool {

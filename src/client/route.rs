@@ -1,4 +1,4 @@
-//! Chooses the next node for the client's connection.
+//! Chooses the next node to dial, when the `router` wants another connection.
 //!
 //! The leader comes first if a node has named one. Without a known leader, the nodes take turns,
 //! starting with a random one. A node that was unreachable or fell silent is avoided for a while,
@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use fastrand::Rng;
 use tokio::time::Instant;
 
 use crate::paxos::NodeId;
@@ -26,7 +27,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 const EARLIER_COUNTS: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-pub(super) struct Route {
+pub(crate) struct Route {
     /// For each member: the time until which it is avoided.
     shunned_until: BTreeMap<NodeId, Option<Instant>>,
     /// For each node of an earlier release: the protocol that it spoke, and the time.
@@ -36,11 +37,13 @@ pub(super) struct Route {
     named: Option<NodeId>,
     moved: Option<Instant>,
     failures: usize,
+    rng: Rng,
 }
 
 impl Route {
-    /// Creates a route for these members, of which there is at least one.
-    pub(super) fn new(members: impl IntoIterator<Item = NodeId>, first: usize) -> Route {
+    /// Creates a route for these members, of which there is at least one. The member at the
+    /// place `first` has the first turn, and `seed` decides the random waits.
+    pub(crate) fn new(members: impl IntoIterator<Item = NodeId>, first: usize, seed: u64) -> Route {
         Route {
             shunned_until: members.into_iter().map(|member| (member, None)).collect(),
             earlier: BTreeMap::new(),
@@ -48,11 +51,12 @@ impl Route {
             named: None,
             moved: None,
             failures: 0,
+            rng: Rng::with_seed(seed),
         }
     }
 
     /// Goes over to other members.
-    pub(super) fn change(&mut self, members: impl IntoIterator<Item = NodeId>) {
+    pub(crate) fn change(&mut self, members: impl IntoIterator<Item = NodeId>) {
         let known = |member| (member, self.shunned_until.get(&member).copied().flatten());
         self.shunned_until = members.into_iter().map(known).collect();
     }
@@ -62,20 +66,25 @@ impl Route {
         self.shunned_until.contains_key(&node)
     }
 
-    /// Returns the next node to connect to, and the wait before.
-    pub(super) fn pick(&mut self, now: Instant) -> (NodeId, Duration) {
+    /// Returns the next node to connect to, and the wait before. Returns `None` if the client is
+    /// `connected` to the only member.
+    pub(super) fn pick(
+        &mut self,
+        connected: Option<NodeId>,
+        now: Instant,
+    ) -> Option<(NodeId, Duration)> {
         if let Some(named) = self.named.take()
             && self.has(named)
             && !self.is_shunned(named, now)
         {
-            return (named, Duration::ZERO);
+            return Some((named, Duration::ZERO));
         }
         let members: Vec<NodeId> = self.shunned_until.keys().copied().collect();
-        let place = |step| (self.turn + step) % members.len();
-        let is_free = |place: &usize| !self.is_shunned(members[*place], now);
-        let picked = (0..members.len()).map(place).find(is_free).unwrap_or(place(0));
+        let places = (0..members.len()).map(|step| (self.turn + step) % members.len());
+        let others = places.filter(|place| Some(members[*place]) != connected);
+        let picked = others.min_by_key(|place| self.is_shunned(members[*place], now))?;
         self.turn = picked + 1;
-        (members[picked], self.wait())
+        Some((members[picked], self.wait()))
     }
 
     /// Returns the time at which the client may move to a named leader; `None` for unknown nodes.
@@ -96,6 +105,11 @@ impl Route {
         self.failures = self.failures.saturating_add(1);
         // The node may return with a later release.
         self.earlier.remove(&node);
+        self.shun(node, now);
+    }
+
+    /// Avoids a node for a while.
+    pub(super) fn shun(&mut self, node: NodeId, now: Instant) {
         if let Some(until) = self.shunned_until.get_mut(&node) {
             *until = Some(now + SHUN);
         }
@@ -125,20 +139,21 @@ impl Route {
         self.failures >= self.shunned_until.len()
     }
 
-    fn is_shunned(&self, node: NodeId, now: Instant) -> bool {
+    /// Whether a node has failed recently.
+    pub(super) fn is_shunned(&self, node: NodeId, now: Instant) -> bool {
         let until = self.shunned_until.get(&node).copied().flatten();
         until.is_some_and(|until| until > now)
     }
 
     /// Returns the wait before the next connection: none in the first round, then longer in each
     /// round, with a random part so that clients do not act in step.
-    fn wait(&self) -> Duration {
+    fn wait(&mut self) -> Duration {
         let rounds = self.failures / self.shunned_until.len();
         if rounds == 0 {
             return Duration::ZERO;
         }
         let longest = BACKOFF.0 * 2u32.saturating_pow(rounds.min(5) as u32 - 1);
-        longest.min(BACKOFF.1).mul_f64(0.5 + fastrand::f64() / 2.0)
+        longest.min(BACKOFF.1).mul_f64(0.5 + self.rng.f64() / 2.0)
     }
 }
 
@@ -147,7 +162,11 @@ mod tests {
     use super::*;
 
     fn route(members: u16, first: usize) -> Route {
-        Route::new((0..members).map(NodeId), first)
+        Route::new((0..members).map(NodeId), first, 0)
+    }
+
+    fn pick(route: &mut Route, now: Instant) -> (NodeId, Duration) {
+        route.pick(None, now).expect("a member")
     }
 
     /// Fails if a new member is never called, if a former one is, or if ids are taken for places.
@@ -158,7 +177,7 @@ mod tests {
         route.failed(NodeId(2), now);
         route.move_to(NodeId(0), now);
         route.change([2, 5, 9].map(NodeId));
-        let mut picked = || route.pick(now).0.0;
+        let mut picked = || pick(&mut route, now).0.0;
         assert_eq!([picked(), picked(), picked()], [5, 9, 5]);
         assert_eq!(route.move_at(NodeId(0), now), None);
         assert!(route.has(NodeId(9)) && route.move_at(NodeId(9), now).is_some());
@@ -168,11 +187,11 @@ mod tests {
     fn nodes_are_called_in_turn_and_the_named_one_first() {
         let now = Instant::now();
         let mut route = route(3, 1);
-        let mut picked = || route.pick(now).0.0;
+        let mut picked = || pick(&mut route, now).0.0;
         assert_eq!([picked(), picked(), picked(), picked()], [1, 2, 0, 1]);
         route.move_to(NodeId(1), now);
-        assert_eq!(route.pick(now).0, NodeId(1));
-        assert_eq!(route.pick(now).0, NodeId(2), "a name counts once");
+        assert_eq!(pick(&mut route, now).0, NodeId(1));
+        assert_eq!(pick(&mut route, now).0, NodeId(2), "a name counts once");
     }
 
     #[test]
@@ -181,11 +200,11 @@ mod tests {
         let mut route = route(3, 0);
         route.failed(NodeId(0), now);
         route.move_to(NodeId(0), now);
-        assert_eq!(route.pick(now).0, NodeId(1));
+        assert_eq!(pick(&mut route, now).0, NodeId(1));
         assert_eq!(route.move_at(NodeId(0), now), Some(now + SHUN));
         let later = now + SHUN;
         route.move_to(NodeId(0), later);
-        assert_eq!(route.pick(later).0, NodeId(0));
+        assert_eq!(pick(&mut route, later).0, NodeId(0));
     }
 
     #[test]
@@ -221,15 +240,15 @@ mod tests {
         let mut route = route(3, 0);
         route.failed(NodeId(0), now);
         route.failed(NodeId(1), now);
-        assert_eq!(route.pick(now).1, Duration::ZERO);
+        assert_eq!(pick(&mut route, now).1, Duration::ZERO);
         route.failed(NodeId(2), now);
-        let (_, wait) = route.pick(now);
+        let (_, wait) = pick(&mut route, now);
         assert!(wait > Duration::ZERO && wait <= BACKOFF.0);
         for _ in 0..1000 {
             route.failed(NodeId(0), now);
         }
-        assert!(route.pick(now).1 <= BACKOFF.1);
+        assert!(pick(&mut route, now).1 <= BACKOFF.1);
         route.reached(NodeId(1), NEWEST, now);
-        assert_eq!(route.pick(now).1, Duration::ZERO);
+        assert_eq!(pick(&mut route, now).1, Duration::ZERO);
     }
 }

@@ -4,6 +4,10 @@
 //!
 //! Invariants: requests are always sent in the order of their numbers, and a request is forgotten
 //! only when its reply has arrived or can never come.
+//!
+//! A request that its caller has *withdrawn* is never sent again. But the cluster applies no later
+//! request before that number. So if the session goes on, it sends a command without an effect
+//! under the number. The cluster applies whichever of the two arrives first.
 
 #[cfg(feature = "sim")]
 pub(crate) mod stepped;
@@ -21,7 +25,7 @@ use super::feed::{Feed, Taken};
 use super::lease::{Keeper, Lease};
 use super::questions::{Asked, Questions};
 use super::retry::{Pace, RetryTimer};
-use super::{Answer, Error, Notice, Page, Reply};
+use super::{Answer, Error, IN_FLIGHT_MAX, Notice, Page, Reply};
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};
 
@@ -46,11 +50,30 @@ pub(super) struct Session {
 #[derive(Debug)]
 pub(super) struct Unanswered {
     pub(super) body: Bytes,
+    /// The command without an effect that replaces `body` when the caller has gone. Without one,
+    /// the request outlives its caller.
+    pub(super) no_op: Option<Bytes>,
     /// Informs the caller when the request is known to be in a leader's queue.
     pub(super) on_queued: Option<oneshot::Sender<()>>,
     pub(super) on_reply: oneshot::Sender<Answer>,
     /// The request's place in the window of unanswered requests.
     pub(super) place: OwnedSemaphorePermit,
+}
+
+impl Unanswered {
+    fn is_withdrawn(&self) -> bool {
+        self.no_op.is_some() && self.on_reply.is_closed()
+    }
+}
+
+/// What a session waits for. Each variant may include the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Awaited {
+    Nothing,
+    /// The next entries of a subscription.
+    Entries,
+    /// Answers that need a leader.
+    Answers,
 }
 
 /// The driver's next step after a message, besides sending the session's messages.
@@ -60,6 +83,8 @@ pub(crate) enum Advice {
     Stay,
     /// Do nothing. An expected answer has arrived.
     Onward,
+    /// Do nothing. The subscription has advanced.
+    Advanced,
     /// The node reports the leader, or that it knows none.
     Leader(Option<NodeId>),
     /// The node did not accept something, because it does not lead yet or any more. It reports the
@@ -238,10 +263,39 @@ impl Session {
         self.requests.len()
     }
 
-    /// Whether any request or query is unanswered.
-    pub(super) fn is_waiting(&self) -> bool {
-        let has_callers = !self.on_ended.is_empty() || self.keeper.is_awaited();
-        !self.requests.is_empty() || self.questions.are_open() || has_callers
+    /// Whether an unanswered request was withdrawn.
+    pub(super) fn has_withdrawn(&self) -> bool {
+        self.requests.values().any(|(request, _)| request.is_withdrawn())
+    }
+
+    pub(super) fn awaited(&self) -> Awaited {
+        let has_requests = self.needs(RequestNumber(0));
+        if has_requests || self.questions.are_open() || self.keeper.is_waiting() {
+            Awaited::Answers
+        } else if self.feed.as_ref().is_some_and(Feed::is_waiting) {
+            Awaited::Entries
+        } else {
+            Awaited::Nothing
+        }
+    }
+
+    /// Whether anybody waits until the request with this number, or a later one, is applied.
+    fn needs(&self, number: RequestNumber) -> bool {
+        let mut later = self.requests.range(number..).rev();
+        later.any(|(_, (request, _))| !request.is_withdrawn())
+            || self.requests.len() >= IN_FLIGHT_MAX
+            || !self.on_ended.is_empty()
+    }
+
+    /// Returns the present form of a retry that has waited, during which its caller may have gone.
+    pub(super) fn refresh(&self, retry: ToNode) -> Option<ToNode> {
+        match retry {
+            ToNode::Request(request) => self.request(request.number),
+            ToNode::Query { id, .. } | ToNode::Lease { id, .. } => {
+                self.questions.is_open(id).then_some(retry)
+            }
+            other => Some(other),
+        }
     }
 
     pub(super) fn retried(&self) -> u64 {
@@ -297,13 +351,17 @@ impl Session {
     fn request(&self, number: RequestNumber) -> Option<ToNode> {
         let (lowest, _) = self.requests.first_key_value()?;
         let (unanswered, _) = self.requests.get(&number)?;
+        let body = match unanswered.is_withdrawn() {
+            true => unanswered.no_op.as_ref().filter(|_| self.needs(number))?,
+            false => &unanswered.body,
+        };
         Some(ToNode::Request(Request {
             client: self.id,
             number,
             low_water: *lowest,
             ttl_ms: self.keeper.ttl().as_millis() as u64,
             time_ms: 0,
-            body: unanswered.body.clone(),
+            body: body.clone(),
         }))
     }
 
@@ -394,11 +452,13 @@ impl Session {
     }
 
     fn on_entries(&mut self, first: Slot, next: Slot, entries: Vec<Entry>, now: Instant) -> Advice {
-        let taken = self.feed.as_mut().map(|feed| feed.take(first, next, entries, now));
-        match taken {
-            Some(Taken::Absurd) => return Advice::Leave("its entries are out of order"),
-            Some(Taken::Unwanted) => self.feed = None,
-            Some(Taken::Well) | None => (),
+        let Some(feed) = &mut self.feed else { return Advice::Stay };
+        let cursor = feed.cursor();
+        match feed.take(first, next, entries, now) {
+            Taken::Absurd => return Advice::Leave("its entries are out of order"),
+            Taken::Well if feed.cursor() > cursor => return Advice::Advanced,
+            Taken::Well => (),
+            Taken::Unwanted => self.feed = None,
         }
         Advice::Stay
     }

@@ -8,7 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use super::driver::{AGAIN, LEADERLESS};
+use super::driver::AGAIN;
+use super::router::LEADERLESS;
 use super::*;
 use crate::cluster::{ELECTION_DEFAULT, Member, Service};
 use crate::paxos::{self, Config, Incarnation, Seat, Timing};
@@ -322,26 +323,114 @@ async fn without_a_leader_the_archive_still_comes() {
     within(ticket.queued()).await;
 }
 
-/// Fails if the client stays with a live node that is cut off from all nodes that know a leader, or
-/// if it leaves such a node without need.
+/// Fails if a client that waits for a reply or for entries stays with a live node that is cut off
+/// from all nodes that know a leader, or if an idle client leaves such a node.
 #[tokio::test]
-async fn a_node_that_knows_no_leader_is_left_once_there_is_a_request() {
-    let (cluster, stages) = stages(2).await;
+async fn a_node_that_knows_no_leader_is_left_once_the_client_waits() {
+    let leaves = async |subscribes: bool| {
+        let (cluster, stages) = stages(2).await;
+        let client = Client::open(&cluster, ClientId(1));
+        let (zero, one) = (&stages[0], &stages[1]);
+        let (scene, other) = tokio::select! {
+            scene = zero.open(None) => (scene, one),
+            scene = one.open(None) => (scene, zero),
+        };
+        let _living = tokio::spawn(scene.live_on());
+        timeout(LEADERLESS * 2, other.open(None)).await.err().expect("an idle client stays");
+        if subscribes {
+            let _pages = client.subscribe(Slot(7)).await.expect("taken");
+            let mut scene = other.open(Some(other.id.0)).await;
+            assert_eq!(scene.message().await, Some(ToNode::Subscribe { from: Slot(7) }));
+        } else {
+            let _ticket = client.submit(body("a")).await.expect("taken");
+            assert_eq!(other.open(Some(other.id.0)).await.request().await, 1);
+        }
+    };
+    tokio::join!(leaves(false), leaves(true));
+}
+
+/// Fails if pulses keep a client on a link that carries nothing to the node.
+#[tokio::test]
+async fn a_connection_that_works_in_one_direction_is_replaced() {
+    let (cluster, stages) = stages(1).await;
     let client = Client::open(&cluster, ClientId(1));
     let _pages = client.subscribe(Slot(0)).await.expect("taken");
-    let (zero, one) = (&stages[0], &stages[1]);
-    let (scene, other) = tokio::select! {
-        scene = zero.open(None) => (scene, one),
-        scene = one.open(None) => (scene, zero),
+    let _living = tokio::spawn(stages[0].open(Some(0)).await.live_on());
+    stages[0].open(Some(0)).await;
+}
+
+/// Fails if a new session starts at a random node although its process knows the leader.
+#[tokio::test]
+async fn a_new_session_starts_at_the_known_leader() {
+    let (cluster, stages) = stages(2).await;
+    let first = Client::open(&cluster, ClientId(1));
+    let (scene, leader, other) = tokio::select! {
+        scene = stages[0].open(Some(0)) => (scene, &stages[0], &stages[1]),
+        scene = stages[1].open(Some(1)) => (scene, &stages[1], &stages[0]),
     };
     let _living = tokio::spawn(scene.live_on());
-    let left = timeout(LEADERLESS * 2, other.open(None)).await;
-    assert!(left.is_err(), "who only reads the archive has no reason to leave");
+    within(first.standing().wait_for(|it| it.connected.is_some())).await.expect("lives");
+    for id in 2..20 {
+        let client = Client::open(&cluster, ClientId(id));
+        let _scene = tokio::select! {
+            scene = leader.open(Some(leader.id.0)) => scene,
+            _ = other.listener.accept() => panic!("session {id} dials a follower"),
+        };
+        // A connection that breaks would make the process forget the leader.
+        let mut standing = client.standing();
+        drop(client);
+        while within(standing.changed()).await.is_ok() {}
+    }
+}
+
+/// Fails if a closed session keeps dialing, and sends its request when the cluster returns.
+#[tokio::test]
+async fn a_dropped_client_does_not_wait_for_the_cluster() {
+    let (cluster, stages) = stages(1).await;
+    drop(stages);
+    let client = Client::open(&cluster, ClientId(1));
     let ticket = client.submit(body("a")).await.expect("taken");
-    let mut scene = other.open(Some(other.id.0)).await;
-    assert_eq!(scene.request().await, 1);
-    scene.apply(1, 0).await;
-    within(ticket.reply()).await.expect("applied");
+    drop(client);
+    assert_eq!(within(ticket.reply()).await, Err(Error::Closed));
+}
+
+/// Fails if a request is lost because its caller drops the ticket and the client at once.
+#[tokio::test]
+async fn the_last_request_of_a_dropped_client_reaches_a_healthy_node() {
+    let (cluster, stages) = stages(1).await;
+    Client::open(&cluster, ClientId(1)).submit(body("a")).await.expect("taken");
+    assert_eq!(stages[0].open(Some(0)).await.request().await, 1);
+}
+
+/// Fails if a retry that has waited for its barriers is sent after its caller has gone.
+#[tokio::test]
+async fn a_held_retry_is_withdrawn_with_its_call() {
+    let (cluster, stages) = stages(1).await;
+    let client = Client::open(&cluster, ClientId(1));
+    let mut scene = stages[0].open(Some(0)).await;
+    let barrier = async { while !matches!(scene.next().await, Some(ToNode::Status { .. })) {} };
+    tokio::select! {
+        _ = client.call(body("abandoned")) => panic!("nobody answers"),
+        () = barrier => {}
+    }
+    let _later = client.submit(body("later")).await.expect("taken");
+    loop {
+        let message = scene.message().await.expect("a message");
+        if let Some(request) = message.request().filter(|it| it.number == RequestNumber(1)) {
+            return assert_eq!(request.body, "");
+        }
+    }
+}
+
+/// Fails if the kernel keeps sending the requests of a connection that the client has given up.
+#[tokio::test]
+async fn a_silent_connection_is_reset_with_its_unsent_requests() {
+    let (cluster, stages) = stages(1).await;
+    let client = Client::open(&cluster, ClientId(1));
+    let silent = stages[0].open(Some(0)).await;
+    let _ticket = client.submit(body("a")).await.expect("taken");
+    let _next = stages[0].open(Some(0)).await;
+    assert!(silent.0.get_ref().take_error().expect("a socket").is_some(), "no reset has arrived");
 }
 
 /// Fails if the client waits for a write to a node that does not read.

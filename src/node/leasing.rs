@@ -16,7 +16,9 @@
 //! of the highest ballot on, acceptances of lower ballots do not count. The simulator attacks both
 //! rules (etcd#15247 shows the failure without them).
 
+use super::forwarding::Question;
 use super::leases::Leases;
+use super::node_message::NodeMessage;
 use super::{Node, Output, PendingRead};
 use crate::paxos::{Ballot, ClientId, Command, Input, RequestNumber, Wal};
 use crate::rsm::StateMachine;
@@ -102,8 +104,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             outputs.push(Output::Ended(client));
             return None;
         }
+        if let (Some(leader), Some(_)) = (self.forwards_to(), sessions.last(client)) {
+            return Some(Input::Transfer(leader, NodeMessage::End(client).encode()));
+        }
         if sessions.last(client).is_none() || self.replica.tenure().is_none() {
-            return Some(self.ask(PendingRead::Alive(client, 0)));
+            return Some(
+                self.ask_leader(PendingRead::Alive(client, 0), Question::KeepAlive(client)),
+            );
         }
         if !self.counts_leases() {
             outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));

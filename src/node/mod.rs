@@ -15,6 +15,7 @@
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
 //! | `peer_versions`, `last_contact` | facts about the other members |
+//! | `forwarding` | reads and leases at a follower |
 //! | `witness` | a member without a state machine |
 //!
 //! **Architecture invariant:** synchronous, without clocks or sockets. The simulator runs this
@@ -24,6 +25,7 @@ mod commits;
 mod deadlines;
 mod disk_watch;
 mod event;
+mod forwarding;
 mod handover;
 mod last_contact;
 mod leases;
@@ -47,13 +49,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::paxos::{
-    ClientId, Command, Config, Input, Listener, Notice, Observed, Observer, Persister, ReadId,
-    Rejection, Replica, Request, RequestNumber, Slot, Wal,
+    ClientId, Command, Config, Input, Listener, NodeId, Notice, Observed, Observer, Persister,
+    ReadId, Rejection, Replica, Request, RequestNumber, Slot, Wal,
 };
 use crate::rsm::{ArchiveError, Executor, Outcome, SlotEffect, StateMachine};
 use crate::wire::client::{self, Refusal};
 use deadlines::Deadlines;
 use disk_watch::DiskWatch;
+use forwarding::{Forwarded, Question, QuestionId, Verdict};
 use last_contact::LastContact;
 use leasing::Leasing;
 use node_message::NodeMessage;
@@ -93,6 +96,7 @@ pub struct Node<W, M> {
     executor: Executor<M>,
     pending_reads: BTreeMap<ReadId, PendingRead>,
     reads: u64,
+    forwarded: Forwarded,
     schedule: SnapshotSchedule,
     leasing: Leasing,
     deadlines: Deadlines,
@@ -115,6 +119,8 @@ enum PendingRead {
     Alive(ClientId, u64),
     /// A question for the remaining time of a session, with its id.
     Lease(u64, ClientId),
+    /// A question that this follower has forwarded.
+    Follower(NodeId, QuestionId, Question),
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
@@ -162,6 +168,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             executor,
             pending_reads: BTreeMap::new(),
             reads: 0,
+            forwarded: Forwarded::default(),
             schedule,
             leasing: Leasing::default(),
             deadlines: Deadlines::default(),
@@ -209,16 +216,22 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Event::Post(request) => {
                 inputs.extend(self.pass_on(self.executor.admit(request), outputs));
             }
-            Event::Query { id, body } => inputs.push(self.ask(PendingRead::Query(id, body))),
-            Event::KeepAlive { client, id } => {
-                inputs.push(self.ask(PendingRead::Alive(client, id)))
+            Event::Query { id, body } => {
+                inputs.push(self.ask_leader(PendingRead::Query(id, body), Question::ReadIndex))
             }
-            Event::Lease { id, session } => inputs.push(self.ask(PendingRead::Lease(id, session))),
+            Event::KeepAlive { client, id } => {
+                inputs.push(
+                    self.ask_leader(PendingRead::Alive(client, id), Question::KeepAlive(client)),
+                );
+            }
+            Event::Lease { id, session } => inputs
+                .push(self.ask_leader(PendingRead::Lease(id, session), Question::Lease(session))),
             Event::End(client) => inputs.extend(self.admit_end(client, outputs)),
             Event::Reset(node) => inputs.push(Input::Reset(node)),
             Event::Tick { elapsed } => {
                 inputs.push(Input::Tick { elapsed });
                 self.leasing.pass(elapsed);
+                self.forwarded.pass(elapsed);
                 self.last_contact.pass(elapsed);
                 self.last_contact.note_leader(self.replica.leader());
                 inputs.extend(self.tick_snapshots(elapsed)?);
@@ -284,7 +297,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs: &mut Vec<Output>,
     ) -> Result<Vec<Input>, Error<W::Error>> {
         let node = self.replica.config().node;
-        let (mut inputs, mut posted) = (Vec::new(), Vec::new());
+        let (mut inputs, mut posted, mut ends) = (Vec::new(), Vec::new(), Vec::new());
         for notice in notices {
             match notice {
                 Notice::Decided(slot, command) => {
@@ -299,9 +312,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                     // Decided commands wait while another node's snapshot is written to disk.
                     let is_late = self.executor.applied() < index;
                     assert!(!is_late || self.holds_back(), "a read sees all up to its index");
-                    self.answer(read, is_late.then_some(Rejection::Busy), outputs);
+                    inputs.extend(self.answer(read, is_late.then_some(Rejection::Busy), outputs));
                 }
-                Notice::ReadRejected(read, why) => self.answer(read, Some(why), outputs),
+                Notice::ReadRejected(read, why) => {
+                    inputs.extend(self.answer(read, Some(why), outputs))
+                }
                 Notice::Stranded(peer) if self.is_witness() => self.on_witness_stranded(peer),
                 Notice::Stranded(peer) => self.on_stranded(peer),
                 Notice::Transfer(from, body) => match NodeMessage::decode(&body) {
@@ -309,6 +324,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                         inputs.extend(self.on_parcel(from, parcel, outputs)?);
                     }
                     Some(NodeMessage::Post(request)) => posted.push(request),
+                    Some(NodeMessage::Question(id, question)) => {
+                        inputs.push(self.ask(PendingRead::Follower(from, id, question)));
+                    }
+                    Some(NodeMessage::Verdict(id, verdict)) => self.on_verdict(id, verdict),
+                    Some(NodeMessage::End(client)) => ends.push(client),
                     None => (),
                 },
                 Notice::Moved(peer, address) => outputs.push(Output::Moved(peer, address)),
@@ -335,6 +355,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         for request in posted {
             inputs.extend(self.admit_request(request, outputs));
         }
+        for client in ends {
+            if self.replica.is_leading() {
+                inputs.extend(self.admit_end(client, outputs));
+            }
+        }
+        self.answer_forwarded(outputs);
         Ok(inputs)
     }
 
@@ -364,8 +390,23 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
     }
 
-    fn answer(&mut self, read: ReadId, rejected: Option<Rejection>, outputs: &mut Vec<Output>) {
-        let Some(asked) = self.pending_reads.remove(&read) else { return };
+    fn answer(
+        &mut self,
+        read: ReadId,
+        rejected: Option<Rejection>,
+        outputs: &mut Vec<Output>,
+    ) -> Option<Input> {
+        let asked = self.pending_reads.remove(&read)?;
+        self.answer_read(asked, rejected, outputs)
+    }
+
+    /// Answers a client, or returns the message that answers a follower.
+    fn answer_read(
+        &mut self,
+        asked: PendingRead,
+        rejected: Option<Rejection>,
+        outputs: &mut Vec<Output>,
+    ) -> Option<Input> {
         let why = rejected.map(refusal);
         outputs.push(match (asked, why) {
             (PendingRead::Query(id, _), Some(why)) => Output::Answer { id, result: Err(why) },
@@ -385,13 +426,18 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
             (PendingRead::Alive(client, id), None) => {
                 outputs.extend(self.answer_keep_alive(client, id));
-                return;
+                return None;
             }
             (PendingRead::Lease(id, _), Some(why)) => Output::Left { id, result: Err(why) },
             (PendingRead::Lease(id, session), None) => {
                 Output::Left { id, result: self.lease_left(session) }
             }
+            (PendingRead::Follower(follower, id, question), why) => {
+                let verdict = if why.is_some() { Verdict::Refused } else { self.judge(question) };
+                return Some(Input::Transfer(follower, NodeMessage::Verdict(id, verdict).encode()));
+            }
         });
+        None
     }
 }
 

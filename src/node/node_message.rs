@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::forwarding::{Question, QuestionId, Verdict};
 use super::transfer::Parcel;
 use super::{Node, Output};
-use crate::paxos::{Input, Request, Wal};
+use crate::paxos::{ClientId, Input, Request, Wal};
 use crate::rsm::{Outcome, StateMachine};
 use crate::wire::codec;
 
@@ -16,6 +17,13 @@ pub(super) enum NodeMessage {
     Parcel(Parcel),
     /// A client's request, forwarded to the leader.
     Post(Request),
+    /// A follower's question to the leader. This variant and the next two are sent only to nodes
+    /// that speak [`FORWARDING`](crate::wire::protocol::FORWARDING).
+    Question(QuestionId, Question),
+    /// The leader's answer to that question.
+    Verdict(QuestionId, Verdict),
+    /// A client's order to end its session, forwarded to the leader.
+    End(ClientId),
 }
 
 impl NodeMessage {
@@ -33,7 +41,10 @@ impl NodeMessage {
 pub(crate) fn parcel_in(body: &[u8]) -> Option<Parcel> {
     match NodeMessage::decode(body)? {
         NodeMessage::Parcel(parcel) => Some(parcel),
-        NodeMessage::Post(_) => None,
+        NodeMessage::Post(_)
+        | NodeMessage::Question(..)
+        | NodeMessage::Verdict(..)
+        | NodeMessage::End(_) => None,
     }
 }
 
@@ -45,7 +56,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return self.admit_request(request, outputs);
         }
         let sessions = self.executor.sessions();
-        let is_known = sessions.outcome(request.client, request.number) != Outcome::Unknown;
+        let is_known = sessions.outcome(request.client, request.number) != Outcome::Unknown
+            || sessions.has_ended(request.client);
         let me = self.replica.config().node;
         match self.replica.leader() {
             Some(leader) if leader != me && !is_known => {

@@ -54,11 +54,16 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Returns a page of the archive that starts at a slot, and the slot where the next page
     /// starts. The page has at most `bytes_max` bytes, but at least one entry if there are any.
+    /// If the archive cannot be read, the page is empty and the next one starts at the same slot.
     #[must_use]
     pub fn entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
         let archive = self.executor.archive();
         let end = self.applied();
         let mut page = archive.page(from, bytes_max);
+        // The read has failed, which stops the node. The reader must not skip these entries.
+        if page.is_empty() && from < archive.extent().end {
+            return (from, Vec::new());
+        }
         // Excludes entries of a transfer that is not complete yet.
         page.retain(|(slot, _)| *slot < end);
         let next = page.last().map_or(end, |(slot, _)| slot.next());

@@ -67,6 +67,9 @@ pub(super) const OF_RELEASE_0_3: u16 = 5;
 /// The first protocol in which a node probes its links before a handover.
 const LINK_PROBES: u16 = 6;
 
+/// The first protocol in which a follower forwards reads and lease messages to the leader.
+pub(crate) const FORWARDING: u16 = 6;
+
 /// The newest protocol that this release supports. Protocols 3 to 5 are released, and closed.
 pub const NEWEST: u16 = 6;
 

@@ -6,6 +6,7 @@ mod gateway;
 mod locks;
 mod outages;
 mod page;
+mod partitions;
 mod released;
 
 use std::fs;
@@ -35,6 +36,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::pages_that_are_read_together_all_arrive", outages::burst),
         test("api::a_long_wait_for_a_turn_is_no_outage", outages::long_queue),
         test("api::the_page_and_the_api_share_names_polls_and_hidden_lines", page::run),
+        test("api::subscribers_leave_an_isolated_leader", partitions::isolated_leader),
+        test("api::a_gateway_works_without_a_link_to_the_leader", partitions::unreachable_leader),
+        test("api::abandoned_calls_are_never_sent", partitions::abandoned_calls),
         test("api::holds_on_a_lock_cluster", locks::plain),
         test("api::holds_with_certificates", locks::encrypted),
         test("api::leaders_and_gateways_are_killed", chaos::run),

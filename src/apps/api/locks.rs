@@ -214,7 +214,7 @@ pub(super) async fn list(
     Params(ListParams { prefix, after }): Params<ListParams>,
 ) -> Result<Json<Locks>, Error> {
     let (prefix, after) = (prefix.unwrap_or_default().into(), after.map(Bytes::from));
-    let answer = gateway.locks()?.query(Question::List { after, prefix }.encode()).await?;
+    let answer = gateway.locks()?.query_page(Question::List { after, prefix }.encode()).await?;
     let Answer::List { locks, next } = answer else { return Err(Error::unexpected()) };
     let locks = locks.into_iter().map(|(name, hold, waiting)| Lock {
         name: lossy(&name),
@@ -240,7 +240,8 @@ pub(super) async fn show(
     let Ok([name]) = <[Bytes; 1]>::try_from(lock_names(&name)?) else {
         return Err(Code::BadRequest.with("ask for one lock at a time"));
     };
-    let answer = gateway.locks()?.query(Question::Show { name: name.clone() }.encode()).await?;
+    let answer =
+        gateway.locks()?.query_page(Question::Show { name: name.clone() }.encode()).await?;
     let Answer::Show { holder, waiting, left_out } = answer else {
         return Err(Error::unexpected());
     };
@@ -296,7 +297,7 @@ impl<'a> Hold<'a> {
     /// Sends the only request of the session. A repeat gets the stored reply.
     async fn request(&self, caller: &Caller, mode: Mode) -> Result<(), Error> {
         let ask = Ask::Lock { names: self.names.clone(), label: caller.name.clone().into(), mode };
-        let reply = self.call(async { self.client.submit(ask.encode()).await?.reply().await });
+        let reply = self.call(self.client.call(ask.encode()));
         let (name, by) = match decode(&reply.await?.body.unwrap_or_default())? {
             Said::Granted { .. } | Said::Queued { .. } => return Ok(()),
             Said::Busy { name, by } => (lossy(&name), by),

@@ -1,7 +1,7 @@
 //! The gateway's clients of one service. All calls share them, so their requests are pipelined.
 //!
-//! A client that fails a call is replaced. So the gateway stops to resend a request soon after it
-//! has answered 503, long before the request's idempotency key expires.
+//! A request is never sent again after its call has failed or its caller has hung up. A late copy
+//! could arrive after the request's idempotency key has expired.
 //!
 //! Queries for pages take turns, so that their answers never overflow the node's queue for the
 //! shared connection. A call waits for its turn for as long as the cluster answers those before it.
@@ -81,8 +81,7 @@ impl Service {
     /// Sends a command, and returns its slot and the reply.
     pub(super) async fn submit(&self, command: Bytes) -> Result<(Slot, Bytes), Error> {
         let client = self.client(&self.writer, SESSION_TTL);
-        let reply = async { client.submit(command).await?.reply().await };
-        let reply = call_shared(&self.writer, &client, CALL_TIMEOUT, reply).await?;
+        let reply = call_shared(&self.writer, &client, CALL_TIMEOUT, client.call(command)).await?;
         Ok((reply.slot, reply.body.ok_or_else(Error::unexpected)?))
     }
 
@@ -131,9 +130,9 @@ impl Service {
     pub(super) async fn end_of_log(&self) -> Result<Slot, Error> {
         let client = self.client(&self.reader, Duration::ZERO);
         let ask = async || {
-            let leader = client.standing().borrow().leader?;
-            let mut probe = Probe::find_node(&self.cluster, leader, PROBE_TIMEOUT).await.ok()?;
-            probe.frontier().await.ok()?
+            let node = client.standing().borrow().connected?;
+            let mut probe = Probe::find_node(&self.cluster, node, PROBE_TIMEOUT).await.ok()?;
+            Some(probe.status_after_read().await.ok()??.applied)
         };
         let asking = async {
             loop {

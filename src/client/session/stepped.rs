@@ -1,34 +1,54 @@
 //! A session that the simulator drives step by step, without a task, a socket or a real clock.
 //!
 //! [`Stepped`] takes the place of the client's handle: it holds the callers' ends of the session's
-//! channels, and returns what arrives in them. Times are milliseconds on the caller's clock.
+//! channels, and returns what arrives in them. Times are milliseconds on the caller's clock. The
+//! [`Router`] needs no such wrapper, only an [`Epoch`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, broadcast, oneshot};
+use tokio::sync::{Semaphore, broadcast, mpsc, oneshot};
 use tokio::time::Instant;
 
-pub(crate) use super::Advice;
+pub(crate) use super::{Advice, Awaited};
 use super::{Session, Unanswered};
 use crate::client::questions::Asked;
-use crate::client::{Answer, Error, IN_FLIGHT_MAX, Lease, Notice, Reply};
-use crate::paxos::{ClientId, Request, RequestNumber};
+pub(crate) use crate::client::route::Route;
+pub(crate) use crate::client::router::{CONNECT_TIMEOUT, Router};
+use crate::client::{Answer, Error, IN_FLIGHT_MAX, Lease, Notice, Page, Reply};
+use crate::paxos::{ClientId, Request, RequestNumber, Slot};
 use crate::wire::client::{FromNode, ToNode};
+
+/// The maximum number of unread pages. It is small, so that streams pause.
+const PAGES_MAX: usize = 6;
+
+/// The instant that stands for time 0. Its value has no effect, because the client uses only
+/// differences between instants.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Epoch(Instant);
+
+impl Epoch {
+    pub(crate) fn new() -> Epoch {
+        Epoch(Instant::now())
+    }
+
+    pub(crate) fn at(self, now_ms: u64) -> Instant {
+        self.0 + Duration::from_millis(now_ms)
+    }
+}
 
 /// A session with its callers' channels.
 #[derive(Debug)]
 pub(crate) struct Stepped {
     session: Session,
-    /// The instant that stands for time 0. Its value has no effect, because the session uses only
-    /// differences between instants.
-    origin: Instant,
+    epoch: Epoch,
     last: RequestNumber,
     window: Arc<Semaphore>,
     replies: Vec<(RequestNumber, oneshot::Receiver<Answer>)>,
     answer: Option<oneshot::Receiver<Result<Bytes, Error>>>,
     notices: broadcast::Receiver<Notice>,
+    pages: Option<mpsc::Receiver<Page>>,
 }
 
 /// A result that the session hands to its callers.
@@ -50,17 +70,18 @@ impl Stepped {
         let (notify, notices) = broadcast::channel(1);
         Stepped {
             session: Session::new(id, Duration::from_millis(ttl_ms), overtakes, notify),
-            origin: Instant::now(),
+            epoch: Epoch::new(),
             last: RequestNumber(after),
             window: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             replies: Vec::new(),
             answer: None,
             notices,
+            pages: None,
         }
     }
 
     fn at(&self, now_ms: u64) -> Instant {
-        self.origin + Duration::from_millis(now_ms)
+        self.epoch.at(now_ms)
     }
 
     /// Adds a request. Returns its number, and the message to send now.
@@ -69,7 +90,7 @@ impl Stepped {
         let (on_reply, reply) = oneshot::channel();
         self.last.0 += 1;
         self.replies.push((self.last, reply));
-        let request = Unanswered { body, on_queued: None, on_reply, place };
+        let request = Unanswered { body, no_op: None, on_queued: None, on_reply, place };
         (self.last, self.session.submit(self.last, request, self.at(now_ms)))
     }
 
@@ -83,6 +104,27 @@ impl Stepped {
     /// Stops waiting for the answer to the query.
     pub(crate) fn cancel_query(&mut self) {
         self.answer = None;
+    }
+
+    /// Subscribes to the archive, and returns the message to send now.
+    pub(crate) fn subscribe(&mut self, from: Slot, now_ms: u64) -> ToNode {
+        let (feed, pages) = mpsc::channel(PAGES_MAX);
+        self.pages = Some(pages);
+        self.session.subscribe(from, feed, self.at(now_ms))
+    }
+
+    /// Whether the session has a subscription.
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.pages.is_some()
+    }
+
+    /// Returns the next unread page of the subscription.
+    pub(crate) fn next_page(&mut self) -> Option<Page> {
+        self.pages.as_mut()?.try_recv().ok()
+    }
+
+    pub(crate) fn awaited(&self) -> Awaited {
+        self.session.awaited()
     }
 
     /// Begins to end the session, and returns the message to send now.
@@ -137,7 +179,7 @@ impl Stepped {
     /// Returns the time at which the lease expires, if the session has one.
     pub(crate) fn lease_ms(&self) -> Option<u64> {
         let Lease::Until(until) = self.session.lease() else { return None };
-        Some((until - self.origin).as_millis() as u64)
+        Some((until - self.epoch.0).as_millis() as u64)
     }
 
     /// Whether the session knows that it has ended.

@@ -27,11 +27,15 @@ impl Rig {
     }
 
     fn submit(&mut self, number: u64) -> (oneshot::Receiver<()>, OnReply) {
+        self.send(number, None)
+    }
+
+    fn send(&mut self, number: u64, no_op: Option<Bytes>) -> (oneshot::Receiver<()>, OnReply) {
         let (on_queued, queued) = oneshot::channel();
         let (on_reply, reply) = oneshot::channel();
         let place = Arc::clone(&self.window).try_acquire_owned().expect("room");
         let body = Bytes::from(format!("body {number}"));
-        let unanswered = Unanswered { body, on_queued: Some(on_queued), on_reply, place };
+        let unanswered = Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, place };
         let said = self.session.submit(RequestNumber(number), unanswered, self.now);
         assert!(matches!(said, Some(ToNode::Request(_))));
         (queued, reply)
@@ -158,4 +162,46 @@ fn the_end_waits_for_the_first_reply() {
     assert!(ended.try_recv().is_err());
     rig.hear(FromNode::Ended);
     ended.try_recv().expect("ended");
+}
+
+/// Fails if a withdrawn request is sent again, if it blocks a later request or the end of the
+/// session, or if a request without a no-op is withdrawn with its ticket.
+#[test]
+fn a_withdrawn_request_is_replaced_by_a_no_op_if_the_session_goes_on() {
+    let bodies = |it: &mut Rig| {
+        let sent = it.session.everything(it.now);
+        sent.iter().filter_map(|it| Some(it.request()?.body.clone())).collect::<Vec<_>>()
+    };
+    let mut it = Rig::with_ttl(Duration::from_secs(60));
+    let call = it.send(1, Some("no-op".into()));
+    assert_eq!(bodies(&mut it), ["body 1"]);
+    drop(call);
+    assert_eq!((bodies(&mut it).len(), it.session.awaited()), (0, Awaited::Nothing));
+    it.submit(2);
+    assert_eq!(bodies(&mut it), ["no-op", "body 2"]);
+
+    let mut it = Rig::with_ttl(Duration::from_secs(60));
+    it.send(1, Some("no-op".into()));
+    it.session.end(oneshot::channel().0, it.now);
+    assert_eq!(bodies(&mut it), ["no-op"]);
+}
+
+/// Fails if withdrawn requests can fill the window for ever.
+#[test]
+fn a_full_window_of_withdrawn_requests_drains() {
+    let mut it = Rig::new();
+    it.window.add_permits(IN_FLIGHT_MAX);
+    (1..=IN_FLIGHT_MAX as u64).for_each(|number| drop(it.send(number, Some(Bytes::new()))));
+    assert_eq!(it.again().len(), IN_FLIGHT_MAX);
+}
+
+/// Fails if the holder of a lease has no reason to leave a node that is cut off.
+#[test]
+fn an_unanswered_keep_alive_is_awaited() {
+    let mut it = Rig::with_ttl(Duration::from_secs(8));
+    it.submit(1);
+    it.reply(1, 0);
+    assert_eq!(it.session.awaited(), Awaited::Nothing);
+    assert_eq!(it.session.overdue(it.now + Duration::from_secs(2)), [ToNode::KeepAlive { id: 1 }]);
+    assert_eq!(it.session.awaited(), Awaited::Answers);
 }

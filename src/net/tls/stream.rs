@@ -306,6 +306,14 @@ impl WriteHalf {
         self.socket.shutdown().await
     }
 
+    /// Makes the kernel drop all undelivered bytes when the connection is closed. Otherwise it
+    /// keeps sending them for minutes.
+    pub(crate) fn discard_on_close(&self) {
+        // A socket that refuses the option is broken, and delivers nothing.
+        let _ = socket2::SockRef::from(self.socket.as_ref())
+            .set_linger(Some(std::time::Duration::ZERO));
+    }
+
     fn count(&self, written: io::Result<usize>) -> io::Result<usize> {
         if let (Some(_), Ok(count)) = (&self.session, &written) {
             self.unwritten.fetch_sub(*count, Ordering::Relaxed);

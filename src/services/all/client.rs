@@ -48,9 +48,9 @@ impl RoomClient {
         RoomClient(Client::open_service(super::NAME, cluster, client::new_id(), Options::default()))
     }
 
-    /// Sends any command. A refusal becomes an error.
+    /// Sends any command, until the future is dropped. A refusal becomes an error.
     pub(crate) async fn send(&self, command: &Command) -> Result<Reply, Error> {
-        reply(&self.0.submit(command.encode()).await?.reply().await?)
+        reply(&self.0.call(command.encode()).await?)
     }
 
     /// Claims a name: see [`Command::Claim`].

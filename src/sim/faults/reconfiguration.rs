@@ -220,17 +220,6 @@ impl World {
         self.scenario.joiners == 0 || self.present().seat(node).is_some()
     }
 
-    /// Returns the node that a client asks if its own is gone for good: a client that cannot
-    /// connect tries the other present members.
-    pub(crate) fn in_place_of(&self, node: NodeId) -> NodeId {
-        let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
-        if is_on(&node) {
-            return node;
-        }
-        let voters: Vec<NodeId> = self.present().voters().filter(is_on).collect();
-        voters.get(usize::from(node.0) % voters.len().max(1)).copied().unwrap_or(node)
-    }
-
     /// Ends the machine of a node that has left.
     pub(crate) fn leaves(&mut self, node: NodeId) {
         assert!(self.checks.may_end(node), "{node} ends, and the others have no leader yet");

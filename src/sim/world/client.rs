@@ -1,5 +1,5 @@
-//! A simulated chat client: sends messages and reads through a real session, and records the
-//! results in the history.
+//! A simulated chat client: sends messages, reads and follows the log through a real session, and
+//! records the results in the history.
 //!
 //! After a crash the client resumes its session from its saved notes: its requests, and the number
 //! up to which they were answered. The notes may lack the last few answers.
@@ -11,6 +11,7 @@ use fastrand::Rng;
 
 use super::connection::{Connection, Party, Sent, TurnContext};
 use super::state_machine::{self, ChatInput, ChatSummary};
+use super::subscriber::Subscriber;
 use crate::client::Reply;
 use crate::client::stepped::Delivery;
 use crate::node::Output;
@@ -22,7 +23,8 @@ use crate::wire::client::Outcome;
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) id: ClientId,
-    connection: Connection,
+    pub(super) connection: Connection,
+    pub(super) subscriber: Subscriber,
     /// The client's requests, from number 1 on.
     requests: Vec<OpId>,
     /// The number up to which the session has the requests. A crash lowers it.
@@ -44,6 +46,7 @@ impl Client {
         Client {
             id,
             connection: Connection::new(party, id, 0),
+            subscriber: Subscriber::default(),
             requests: Vec::new(),
             submitted: 0,
             answered: 0,
@@ -62,6 +65,7 @@ impl Client {
         rng: &mut Rng,
     ) -> Sent {
         self.connection.wake(context, rng);
+        self.connection.subscribe(self.subscriber.next, context);
         let busy = scenario.tenancy.busy;
         if context.faults && (busy >= 1.0 || rng.f64() < busy) {
             if (self.requests.len() as u64) < self.answered + scenario.load.in_flight {
@@ -90,18 +94,21 @@ impl Client {
         self.known
     }
 
-    /// Whether all requests and reads are answered.
+    /// Whether all requests and reads are answered, and the subscriber has the whole log.
     pub(crate) fn is_done(&self) -> bool {
-        self.answered == self.requests.len() as u64 && self.reading.is_none()
+        let is_answered = self.answered == self.requests.len() as u64 && self.reading.is_none();
+        is_answered && self.subscriber.next >= self.subscriber.log_end
     }
 
     pub(crate) fn unanswered(&self) -> impl Iterator<Item = Request> {
         self.connection.unanswered()
     }
 
-    /// Returns the node that this client takes for the leader.
-    pub(crate) fn target(&self) -> NodeId {
-        self.connection.target()
+    /// Describes the client's node and the position of its subscriber, for a panic message.
+    pub(crate) fn target(&self) -> String {
+        let node = self.connection.target().map_or("no node".to_owned(), |node| node.to_string());
+        let Subscriber { next, log_end } = self.subscriber;
+        format!("{node} (subscription at {next} of {log_end})")
     }
 
     pub(crate) fn turn_to(&mut self, node: NodeId) {

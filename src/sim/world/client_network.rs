@@ -1,13 +1,23 @@
 //! Messages between the nodes and their clients, lock holders and voters (together: *parties*).
+//!
+//! While links between nodes are cut, the parties sometimes lose their own link to the leader.
 
 use super::World;
-use super::connection::{self, TurnContext};
+use super::connection::{self, NodeView, TurnContext};
 use super::queue::SimEvent;
 use super::state_machine;
 use crate::node::Output;
 use crate::paxos::{ClientId, NodeId};
 use crate::sim::checks::divergence;
+use crate::sim::faults::scenario::Scenario;
 use crate::sim::lock::workload::DRIFT_MAX;
+use crate::wire::client::FromNode;
+
+/// The mean number of cuts between nodes for each cut between the parties and a node.
+const CUTS_PER_CLIENT_CUT: u64 = 2;
+
+/// The number of election timeouts without a pulse after which a node greets no connection.
+const UNRESPONSIVE_ELECTIONS: u64 = 2;
 
 impl World {
     /// Returns the number of clients, lock holders and voters together.
@@ -24,9 +34,42 @@ impl World {
         TurnContext {
             now: self.now,
             clock: self.now * drift.max(self.scenario.tenancy.fastest) + self.leapt,
-            members: self.count(),
+            nodes: self.members().map(|node| self.view(node)).collect(),
             faults: self.faults,
             is_hushed: self.is_hushed(),
+        }
+    }
+
+    /// Returns what the parties can learn about a node now.
+    pub(super) fn view(&self, node: NodeId) -> NodeView {
+        let machine = &self.machines[usize::from(node.0)];
+        let (is_cut, is_running) = (self.is_cut_from_parties(node), machine.node.is_some());
+        let last_turn = self.last_turns[usize::from(node.0)];
+        let pulsed_at = if machine.is_busy(self.now) { last_turn } else { self.now };
+        let is_recent =
+            self.now <= pulsed_at + self.scenario.election_ticks * UNRESPONSIVE_ELECTIONS;
+        NodeView {
+            is_cut,
+            is_down: !is_cut && !is_running,
+            is_responsive: !is_cut && is_running && is_recent,
+            is_witness: self.scenario.is_witness(node),
+            pulsed_at,
+            leader: machine.node.as_ref().and_then(|running| running.leader()),
+        }
+    }
+
+    fn is_cut_from_parties(&self, node: NodeId) -> bool {
+        self.client_cut.is_some_and(|(cut, until)| cut == node && self.now < until)
+    }
+
+    /// Sometimes cuts the parties off from the leader. Such a cut ends with the other faults.
+    fn cut_parties(&mut self) {
+        let Scenario { network, load, storm_ticks, .. } = &self.scenario;
+        let (cut_ticks, heal_ticks, end) = (network.cut_ticks, network.heal_ticks, *storm_ticks);
+        let turns = CUTS_PER_CLIENT_CUT * cut_ticks * u64::from(load.clients) / load.request_ticks;
+        if self.faults && cut_ticks > 0 && self.rng.u64(0..=turns) == 0 {
+            let until = end.min(self.now + self.rng.u64(0..=heal_ticks));
+            self.client_cut = self.leader().map(|leader| (leader, until));
         }
     }
 
@@ -42,8 +85,11 @@ impl World {
         self.clients.len() + self.holders.len() + voter
     }
 
-    /// Checks all new decisions against the invariants of locks and polls.
+    /// Checks all new decisions against the invariants of locks and polls, and lets the
+    /// subscribers wait for them.
     pub(crate) fn judge_news(&mut self) {
+        let log_end = self.divergence.truth().applied();
+        self.clients.iter_mut().for_each(|client| client.subscriber.log_end = log_end);
         if self.holders.is_empty() && self.voters.is_empty() {
             return;
         }
@@ -89,6 +135,7 @@ impl World {
             }
             if let Some(delay) = self.net.client_delay(&mut self.rng)
                 && party < self.parties()
+                && !self.is_cut_from_parties(node)
             {
                 let answer = if is_told { SimEvent::Answer } else { SimEvent::Misled };
                 self.plan(busy + delay, answer(party, Box::new(output)));
@@ -117,6 +164,11 @@ impl World {
         }
     }
 
+    pub(crate) fn deliver_page(&mut self, client: usize, page: FromNode) {
+        let context = self.context();
+        self.clients[client].connection.receive(page, &context);
+    }
+
     pub(crate) fn turn(&mut self, party: usize) {
         match (party.checked_sub(self.clients.len()), party.checked_sub(self.place_of_voter(0))) {
             (_, Some(voter)) => self.turn_voter(voter),
@@ -130,6 +182,8 @@ impl World {
         if self.is_hushed() {
             return self.plan(wait, SimEvent::Turn(index));
         }
+        self.cut_parties();
+        self.read_pages(index);
         let (context, client) = (self.context(), &mut self.clients[index]);
         let events = client.turn(&context, &self.scenario, &mut self.history, &mut self.rng);
         // The messages travel together, as over one connection, or separately and out of order.
@@ -143,6 +197,70 @@ impl World {
                 self.plan(delay, SimEvent::Ask(to, Box::new(event)));
             }
         }
+        self.send_pages(index);
         self.plan(wait, SimEvent::Turn(index));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::faults::scenario::{LockWorkload, PollWorkload};
+    use crate::sim::report::trace::Sinks;
+    use crate::test_counts::count;
+
+    /// Runs a world without faults until it has a leader, and returns both.
+    fn led(seed: u64, scenario: Scenario) -> (World, NodeId) {
+        let mut world = World::new(seed, scenario, Sinks::default());
+        loop {
+            world.next();
+            if let Some(leader) = world.leader() {
+                return (world, leader);
+            }
+        }
+    }
+
+    /// Fails if a write, a read, a keep-alive or a subscription needs a link to the leader.
+    #[test]
+    fn parties_that_never_reach_the_leader_work_through_followers() {
+        for seed in 0..count(1, 10) {
+            let mut scenario = Scenario::calm(3, 64);
+            scenario.polling = PollWorkload::calm(3, 64);
+            let (ttl_ticks_min, ttl_ticks_max) = (1000, 1001);
+            scenario.tenancy = LockWorkload {
+                holders: 2,
+                ttl_ticks_min,
+                ttl_ticks_max,
+                ends: 0.1,
+                busy: 1.0,
+                ..LockWorkload::NONE
+            };
+            let (mut world, leader) = led(seed, scenario);
+            world.client_cut = Some((leader, u64::MAX));
+            world.storm();
+            world.calm();
+            assert_eq!(world.leader(), Some(leader));
+            let it = world.judge();
+            assert!(it.answered > 10 && it.reads > 2, "seed {seed}: {it:?}");
+            assert!(it.grants > 0 && it.results > 0, "seed {seed}: {it:?}");
+        }
+    }
+
+    /// Fails if a client that only subscribes stays with a leader that is cut off.
+    #[test]
+    fn a_subscriber_leaves_an_isolated_leader() {
+        let mut scenario = Scenario::calm(3, 64);
+        scenario.load.clients = 2;
+        let (mut world, leader) = led(1, scenario);
+        world.storm();
+        world.calm();
+        world.clients[1].turn_to(leader);
+        world.net.isolate(leader, u64::MAX);
+        world.clients[0].issue(world.now, &mut world.history);
+        let end = world.now + 64 * 100;
+        while !world.clients.iter().all(|client| client.is_done()) {
+            world.next();
+            assert!(world.now < end, "{}", world.standing());
+        }
     }
 }

@@ -1,20 +1,27 @@
 //! Connects the real session of the client library to the simulated nodes.
 //!
-//! The session decides what is sent and when it is sent again, and computes the lease. A
-//! [`Connection`] replaces the sockets and the driver: it chooses the node, and translates between
-//! the session's messages and the nodes' events. Unlike TCP, the simulation may lose, duplicate and
-//! reorder these messages.
+//! The session decides what is sent and when it is sent again, and computes the lease. The real
+//! router chooses the node. A [`Connection`] replaces the sockets and the driver: it translates
+//! between the session's messages and the nodes' events. Unlike TCP, the simulation may lose,
+//! duplicate and reorder these messages. Greetings, pulses and reports of the leader are no events:
+//! in each turn, a party looks at the [`NodeView`] of the nodes that it talks to or dials.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
 
 use super::state_machine;
-use crate::client::stepped::{Advice, Delivery, Stepped};
+use crate::client::Page;
+use crate::client::stepped::{
+    Advice, Awaited, CONNECT_TIMEOUT, Delivery, Epoch, Route, Router, Stepped,
+};
+use crate::cluster::ELECTION_DEFAULT;
 use crate::node::{Event, Output};
-use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
+use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{FromNode, ToNode};
+use crate::wire::protocol::NEWEST;
 
 /// The length of an election timeout for a session. The session's retry timeouts are fixed, so its
 /// time is scaled: then it retries equally often within an election timeout of any length.
@@ -27,17 +34,33 @@ const PARTY_BITS: u32 = 32;
 pub(crate) type Sent = Vec<(NodeId, Event)>;
 
 /// The circumstances in which a party acts.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct TurnContext {
     /// The simulated time.
     pub(crate) now: u64,
     /// The time on the parties' clock, in ticks.
     pub(crate) clock: u64,
-    pub(crate) members: u16,
+    /// The view of each machine.
+    pub(crate) nodes: Vec<NodeView>,
     /// Whether faults still happen. Without faults, the parties finish their work.
     pub(crate) faults: bool,
     /// Whether only keep-alives of lock holders may be sent.
     pub(crate) is_hushed: bool,
+}
+
+/// What the parties can learn about a node over a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NodeView {
+    /// Whether all messages between the parties and the node are lost.
+    pub(crate) is_cut: bool,
+    /// Whether the node's machine refuses connections and has closed the open ones.
+    pub(crate) is_down: bool,
+    /// Whether the node greets a new connection in time.
+    pub(crate) is_responsive: bool,
+    pub(crate) is_witness: bool,
+    /// The time of the node's last pulse.
+    pub(crate) pulsed_at: u64,
+    pub(crate) leader: Option<NodeId>,
 }
 
 /// The settings of a party that outlast its sessions.
@@ -61,10 +84,16 @@ pub(crate) struct Connection {
     highest: RequestNumber,
     /// Whether the party has asked to end the session.
     is_ending: bool,
-    /// The node that the party takes for the leader.
-    target: NodeId,
-    /// Whether the session has yet to introduce itself to `target`.
-    is_new: bool,
+    router: Router,
+    epoch: Epoch,
+    /// The number of machines that the router knows.
+    machines: u16,
+    /// The node to which the party connects in its next turn, whatever the router decides.
+    lure: Option<NodeId>,
+    /// Whether the session has introduced itself, and sends its messages.
+    is_open: bool,
+    /// The node's end of the subscription: the node, and the first slot of its next page.
+    pub(super) stream: Option<(NodeId, Slot)>,
     /// Whether a node has refused a message, so that everything must be sent again.
     is_refused: bool,
     outbox: Vec<ToNode>,
@@ -90,8 +119,15 @@ impl Connection {
             session: Stepped::open(id, 0, ttl_ticks * tick_ms, party.posts > 0.0),
             highest: RequestNumber(0),
             is_ending: false,
-            target: NodeId(0),
-            is_new: false,
+            router: Router::new(
+                Route::new([NodeId(0)], party.index, id.0 as u64),
+                ELECTION_DEFAULT,
+            ),
+            epoch: Epoch::new(),
+            machines: 1,
+            lure: None,
+            is_open: false,
+            stream: None,
             is_refused: false,
             outbox: Vec::new(),
             queries: BTreeMap::new(),
@@ -99,24 +135,27 @@ impl Connection {
         }
     }
 
-    /// Replaces the session with a new one.
+    /// Replaces the session with a new one, which starts at the same node.
     pub(crate) fn reopen(&mut self, id: ClientId, ttl_ticks: u64) {
-        let Connection { party, target, queries_sent, .. } = *self;
-        *self = Connection { target, queries_sent, ..Connection::new(party, id, ttl_ticks) };
+        let old = std::mem::replace(self, Connection::new(self.party, id, ttl_ticks));
+        (self.router, self.epoch, self.machines) = (old.router, old.epoch, old.machines);
+        self.queries_sent = old.queries_sent;
     }
 
     /// Loses the session's state, and resumes the session after the request with this number.
     pub(crate) fn resume(&mut self, after: u64) {
         self.session = Stepped::open(self.id, after, 0, self.party.posts > 0.0);
         self.queries.clear();
+        self.stream = None;
     }
 
     pub(crate) fn id(&self) -> ClientId {
         self.id
     }
 
-    pub(crate) fn target(&self) -> NodeId {
-        self.target
+    /// Returns the node to which the party is connected.
+    pub(crate) fn target(&self) -> Option<NodeId> {
+        self.router.connected()
     }
 
     /// Whether the session has submitted a request.
@@ -152,24 +191,86 @@ impl Connection {
         Request { ttl_ms: request.ttl_ms / self.tick_ms, ..request }
     }
 
-    /// Connects to this node.
+    /// Connects to this node in the next turn, as if its greeting had named it as the leader.
     pub(crate) fn turn_to(&mut self, node: NodeId) {
-        (self.target, self.is_new) = (node, true);
+        self.lure = Some(node);
     }
 
-    /// Runs the session's timers. Sometimes first connects to a random node, as after a timeout.
+    /// Returns a time in the router's milliseconds. Its timeouts are as long, in election timeouts,
+    /// as with the default settings.
+    fn router_ms(&self, ticks: u64) -> u64 {
+        ticks * ELECTION_DEFAULT.as_millis() as u64 / self.party.election_ticks
+    }
+
+    /// Runs the timers of the router and the session. While faults happen, the party sometimes
+    /// connects to a random node instead.
     pub(crate) fn wake(&mut self, context: &TurnContext, rng: &mut Rng) {
-        if rng.u8(0..8) == 0 {
-            self.turn_to(NodeId(rng.u16(0..context.members)));
+        let machines = context.nodes.len() as u16;
+        if std::mem::replace(&mut self.machines, machines) != machines {
+            self.router.route.change((0..machines).map(NodeId));
         }
+        if context.faults && rng.u8(0..8) == 0 {
+            self.turn_to(NodeId(rng.u16(0..machines)));
+        }
+        match self.lure.take() {
+            Some(node) => self.connect(node, Some(node), context),
+            None => {
+                self.watch(context);
+                self.dial(context);
+            }
+        }
+        let is_open = self.router.is_open(self.epoch.at(self.router_ms(context.now)));
         let now_ms = context.clock * self.tick_ms;
-        if self.is_new {
+        if is_open && !self.is_open {
             self.outbox.extend(self.session.introduction(now_ms));
-        } else if self.is_refused {
+        } else if is_open && self.is_refused {
             self.outbox.extend(self.session.everything(now_ms));
         }
-        (self.is_new, self.is_refused) = (false, false);
-        self.outbox.extend(self.session.overdue(now_ms));
+        (self.is_open, self.is_refused) = (is_open, false);
+        if is_open {
+            self.outbox.extend(self.session.overdue(now_ms));
+        }
+    }
+
+    /// Passes the pulses of the present node and its report of the leader to the router.
+    fn watch(&mut self, context: &TurnContext) {
+        let Some(node) = self.router.connected() else { return };
+        let view = context.nodes[usize::from(node.0)];
+        let now = self.epoch.at(self.router_ms(context.now));
+        if !view.is_cut && !view.is_down {
+            self.router.on_heard(self.epoch.at(self.router_ms(view.pulsed_at)));
+            self.is_refused |=
+                self.router.on_leader(view.leader, now) && self.router.is_at_leader();
+        }
+        // A witness closes the connection of a subscriber.
+        let is_refused = view.is_witness && self.stream.is_some();
+        if view.is_down || is_refused || self.router.is_silent(now) {
+            self.router.on_closed(now);
+            self.stream = None;
+        }
+    }
+
+    /// Runs the router's attempts to connect, until one takes time.
+    fn dial(&mut self, context: &TurnContext) {
+        let now = self.epoch.at(self.router_ms(context.now));
+        for _ in 0..=context.nodes.len() {
+            let dial = self.router.poll(self.session.awaited(), now);
+            let Some(dial) = dial.filter(|dial| dial.at <= now) else { return };
+            let view = context.nodes[usize::from(dial.node.0)];
+            if view.is_responsive {
+                self.connect(dial.node, view.leader, context);
+            } else if view.is_down || now >= dial.at + CONNECT_TIMEOUT {
+                self.router.on_dial_failed(now);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn connect(&mut self, node: NodeId, leader: Option<NodeId>, context: &TurnContext) {
+        let now = self.epoch.at(self.router_ms(context.now));
+        self.router.on_connected((node, NEWEST), leader, Duration::ZERO, now);
+        (self.is_open, self.stream) = (false, None);
     }
 
     pub(crate) fn submit(&mut self, body: Bytes, context: &TurnContext) -> RequestNumber {
@@ -185,6 +286,17 @@ impl Connection {
         self.outbox.push(self.session.query(body, context.clock * self.tick_ms));
     }
 
+    /// Subscribes to the archive, unless the session has done so.
+    pub(crate) fn subscribe(&mut self, from: Slot, context: &TurnContext) {
+        if !self.session.is_subscribed() {
+            self.outbox.push(self.session.subscribe(from, context.clock * self.tick_ms));
+        }
+    }
+
+    pub(crate) fn next_page(&mut self) -> Option<Page> {
+        self.session.next_page()
+    }
+
     pub(crate) fn cancel_query(&mut self) {
         self.session.cancel_query();
     }
@@ -194,23 +306,38 @@ impl Connection {
         self.outbox.extend(self.session.end(context.clock * self.tick_ms));
     }
 
-    /// Returns the messages that the session has produced since the last call.
+    /// Returns the messages that the session has produced since the last call. Without an open
+    /// connection they are dropped, because the next introduction has them.
     pub(crate) fn flush(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
-        let posts = self.party.posts;
-        let by_any = !self.outbox.is_empty() && posts > 0.0 && rng.f64() < posts;
-        let (client, target) = (self.id, self.target);
-        let messages = std::mem::take(&mut self.outbox).into_iter();
-        let event = |message| match message {
-            ToNode::Request(request) if by_any => {
-                (NodeId(rng.u16(0..context.members)), Event::Post(self.in_ticks(request)))
-            }
-            ToNode::Request(request) => (target, Event::Request(self.in_ticks(request))),
-            ToNode::KeepAlive { id } => (target, Event::KeepAlive { client, id }),
-            ToNode::End => (target, Event::End(client)),
-            ToNode::Query { id, body } => (target, Event::Query { id: self.number_copy(id), body }),
-            other => panic!("the session of {client} sends {other:?}"),
+        let messages = std::mem::take(&mut self.outbox);
+        let Some(target) = self.router.connected().filter(|_| self.is_open) else {
+            return Vec::new();
         };
-        messages.map(event).collect()
+        let (client, posts) = (self.id, self.party.posts);
+        let by_any = context.faults && !messages.is_empty() && posts > 0.0 && rng.f64() < posts;
+        let mut sent = Vec::new();
+        for message in messages {
+            sent.push(match self.router.address(message) {
+                ToNode::Request(request) if by_any => {
+                    let any = NodeId(rng.u16(0..context.nodes.len() as u16));
+                    (any, Event::Post(self.in_ticks(request)))
+                }
+                ToNode::Request(request) => (target, Event::Request(self.in_ticks(request))),
+                ToNode::Post(request) => (target, Event::Post(self.in_ticks(request))),
+                ToNode::KeepAlive { id } => (target, Event::KeepAlive { client, id }),
+                ToNode::End => (target, Event::End(client)),
+                ToNode::Query { id, body } => {
+                    (target, Event::Query { id: self.number_copy(id), body })
+                }
+                ToNode::Subscribe { from } => {
+                    self.stream = Some((target, from));
+                    continue;
+                }
+                other => panic!("the session of {client} sends {other:?}"),
+            });
+        }
+        sent.retain(|(node, _)| !context.nodes[usize::from(node.0)].is_cut);
+        sent
     }
 
     /// Returns the id for another copy of the session's query.
@@ -223,16 +350,23 @@ impl Connection {
 
     /// Passes a node's output to the session, and returns the session's results for its callers.
     pub(crate) fn hear(&mut self, output: Output, context: &TurnContext) -> Vec<Delivery> {
-        let Some(message) = self.message(output) else { return Vec::new() };
+        self.message(output).map_or_else(Vec::new, |message| self.receive(message, context))
+    }
+
+    /// Like [`hear`](Connection::hear), for a message. It may come from an earlier node, so only
+    /// [`wake`](Connection::wake) tells the router of the leader.
+    pub(super) fn receive(&mut self, message: FromNode, context: &TurnContext) -> Vec<Delivery> {
+        let now = self.epoch.at(self.router_ms(context.now));
         let had_lease = self.has_lease(context.clock);
         let (advice, deliveries) = self.session.hear(message, context.clock * self.tick_ms);
         let invariant = "is over, and was not to end yet";
         assert!(!(had_lease && self.is_over()), "lease: session {} {invariant}", self.id);
         match advice {
-            Advice::Refused(Some(leader)) if leader != self.target => self.turn_to(leader),
+            Advice::Onward => self.router.on_progress(Awaited::Answers, now),
+            Advice::Advanced => self.router.on_progress(Awaited::Entries, now),
             Advice::Refused(_) | Advice::Again => self.is_refused = true,
             Advice::Leave(why) => panic!("the session of {} leaves its node: {why}", self.id),
-            _ => (),
+            Advice::Stay | Advice::Leader(_) => (),
         }
         deliveries
     }

@@ -5,8 +5,8 @@
 //!   its disk, or has `late_commits`.
 //! - The `network` connects the nodes. In every fourth seed, one node has `slow_links`.
 //! - Each chat `client`, lock holder and voter has a `connection`: the real session of
-//!   [`client`](crate::client), with its retries, low-water mark and lease. The `client_network`
-//!   carries its messages.
+//!   [`client`](crate::client), with its retries, low-water mark, lease and choice of a node.
+//!   The `client_network` carries its messages. Each chat client is also a `subscriber`.
 
 pub(super) mod archive;
 pub(super) mod client;
@@ -21,6 +21,7 @@ pub(super) mod queue;
 pub(super) mod releases;
 pub(super) mod slow_links;
 pub(super) mod state_machine;
+mod subscriber;
 
 use fastrand::Rng;
 
@@ -62,6 +63,10 @@ pub(super) struct World {
     pub(super) leapt: u64,
     /// The time until which all clients are silent.
     pub(super) hushed_until: u64,
+    /// The node that no client reaches, and the time until which that lasts.
+    pub(super) client_cut: Option<(NodeId, u64)>,
+    /// For each machine: the time of its node's last turn.
+    last_turns: Vec<u64>,
     queue: Queue,
     pub(super) disks: Vec<Disk>,
     pub(super) machines: Vec<Machine>,
@@ -157,6 +162,8 @@ impl World {
             now: 0,
             leapt: 0,
             hushed_until: 0,
+            client_cut: None,
+            last_turns: vec![0; machines_max.into()],
             queue: Queue::default(),
             history: History::new(),
             checks: Checks::new(&scenario),
@@ -208,9 +215,10 @@ impl World {
         match event {
             SimEvent::Deliver(envelope) => self.deliver(*envelope),
             SimEvent::Receiving { from, to } => self.receiving(from, to),
-            SimEvent::Ask(node, event) => self.asked(self.in_place_of(node), *event),
+            SimEvent::Ask(node, event) => self.asked(node, *event),
             SimEvent::Answer(party, output) => self.answered(party, *output),
             SimEvent::Misled(party, output) => self.misled(party, *output),
+            SimEvent::Page(client, page) => self.deliver_page(client, *page),
             SimEvent::Tick(node) => self.tick(node),
             SimEvent::Wake(node) => self.wake(node),
             SimEvent::Commit(node) => self.advance_commit(node),
@@ -332,6 +340,7 @@ impl World {
         if self.machines[index].node.is_none() {
             return self.show_lost(&events);
         }
+        self.last_turns[index] = self.now;
         let camera = self.trace.camera().filter(|_| !is_ghost).cloned();
         if let Some(camera) = &camera {
             observer::shoot(camera, Shot::Turn(self.now, node, &events));

@@ -7,6 +7,7 @@ use crate::node::{Event, Output};
 use crate::paxos::{Envelope, NodeId};
 use crate::sim::faults::Fault;
 use crate::sim::lock::orphaned_expiry::Stage;
+use crate::wire::client::FromNode;
 
 /// A planned event.
 #[derive(Debug)]
@@ -23,6 +24,8 @@ pub(crate) enum SimEvent {
     Answer(usize, Box<Output>),
     /// The answer of a node whose state has diverged arrives at a client.
     Misled(usize, Box<Output>),
+    /// A page of the archive arrives at a chat client.
+    Page(usize, Box<FromNode>),
     Tick(NodeId),
     /// A machine that was busy may be able to continue.
     Wake(NodeId),

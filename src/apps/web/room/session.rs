@@ -64,5 +64,5 @@ pub(super) async fn once(
     command: Bytes,
 ) -> Result<Reply, client::Error> {
     let client = Client::resume(service, cluster, own_id("action", action), 0);
-    client.submit(command).await?.reply().await
+    client.call(command).await
 }

@@ -54,7 +54,8 @@ const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::fro
 const LOOK: Duration = Duration::from_secs(1);
 
 impl LockClient {
-    /// Acquires all of these locks or none, and returns the result.
+    /// Acquires all of these locks or none, and returns the result. After a failure, or if the
+    /// future is dropped, the request is not sent again. An earlier copy may still be granted.
     ///
     /// # Errors
     ///
@@ -70,7 +71,7 @@ impl LockClient {
     /// Sends a request for these locks. Returns the reply and the slot of the request.
     async fn ask_for(&self, names: &[Bytes], mode: Mode) -> Result<(Slot, Said), Error> {
         let (names, label) = (names.to_vec(), self.terms.label.clone());
-        self.ask(&Ask::Lock { names, label, mode }).await
+        self.session.call(&Ask::Lock { names, label, mode }).await
     }
 
     /// Repeats the request with full jitter: each wait is random, up to a bound that doubles. This

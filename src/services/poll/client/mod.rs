@@ -78,13 +78,14 @@ impl PollClient {
         self.notices.told().await
     }
 
-    /// Sends a request, and returns the reply.
+    /// Sends a request, and returns the reply. After a failure, or if the future is dropped, the
+    /// request is not sent again. An earlier copy may still be applied.
     ///
     /// # Errors
     ///
     /// Fails if no answer arrives in time, or the session has ended.
     pub async fn ask(&self, ask: &Ask) -> Result<Said, Error> {
-        Ok(self.session.reply(self.session.submit(ask).await?).await?.1)
+        Ok(self.session.call(ask).await?.1)
     }
 
     /// Joins under a name, and takes the name over if another session has it. The inner error is

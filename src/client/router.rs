@@ -1,0 +1,347 @@
+//! Decides which node a client talks to. This module uses no socket, and the caller passes the time
+//! to every method. So the simulator runs the same decisions as the driver.
+//!
+//! - The client connects to the leader as soon as a node names one.
+//! - If the leader does not accept the connection, the client sends its messages through the
+//!   follower that has named it, and keeps dialing the leader.
+//! - The client closes a connection that is silent. A client that waits for anything also leaves
+//!   a node that does not lead and makes no progress: that node may be cut off from the majority.
+//!   A leader needs no such rule, because it steps down when it loses its majority.
+//!
+//! The client keeps a working connection until the next one is open. So during an outage it stays
+//! with the last node that runs, which still serves the archive.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::route::Route;
+use super::session::Awaited;
+use crate::paxos::NodeId;
+use crate::wire::client::{NodeStatus, ToNode};
+
+/// The time limit for a node to accept a connection, and again to greet.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The time without a byte after which a connection is closed. Nodes pulse ten times as often.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// The number of round trips by which the timeouts of a connection grow, so that TCP can resend a
+/// lost segment.
+const ROUND_TRIPS: u32 = 3;
+
+/// The time after which a waiting client leaves a node that knows no leader, or an election timeout
+/// if that is longer.
+pub(super) const LEADERLESS: Duration = Duration::from_secs(1);
+
+/// The multiple of that time after which a waiting client leaves a follower without progress.
+const FOLLOWER_TIMES: u32 = 2;
+
+/// The time for which messages wait for the connection to the leader, before they go through the
+/// follower.
+const FORWARD_DELAY: Duration = Duration::from_millis(250);
+
+/// The client's choice of a node.
+#[derive(Debug)]
+pub(crate) struct Router {
+    pub(crate) route: Route,
+    leaderless_timeout: Duration,
+    peer: Option<Peer>,
+    dial: Option<Dial>,
+    awaited: Awaited,
+}
+
+/// An attempt to connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Dial {
+    pub(crate) node: NodeId,
+    /// The time at which the attempt begins.
+    pub(crate) at: Instant,
+}
+
+/// A node that has served a session, for other sessions to start with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Hint {
+    pub(crate) node: NodeId,
+    /// The leader, which is another node if the session cannot connect to it.
+    pub(crate) leader: NodeId,
+}
+
+/// The node to which the client is connected.
+#[derive(Debug)]
+struct Peer {
+    node: NodeId,
+    /// The leader that the node knows.
+    leader: Option<NodeId>,
+    round_trip: Duration,
+    heard_at: Instant,
+    /// The last time at which the node led, or gave the client what it waited for.
+    progress_at: Instant,
+    /// Whether the node has made progress since it named its leader.
+    has_served: bool,
+    /// The time from which messages go through the node, if it names another leader.
+    forward_at: Instant,
+}
+
+impl Peer {
+    fn leads(&self) -> bool {
+        self.leader == Some(self.node)
+    }
+
+    /// Returns the leader, if it is another node.
+    fn follows(&self) -> Option<NodeId> {
+        self.leader.filter(|leader| *leader != self.node)
+    }
+}
+
+impl Router {
+    /// Creates a router for a cluster with this election timeout.
+    pub(crate) fn new(route: Route, election: Duration) -> Router {
+        let leaderless_timeout = election.max(LEADERLESS);
+        Router { route, leaderless_timeout, peer: None, dial: None, awaited: Awaited::Nothing }
+    }
+
+    /// Returns the node to which the client is connected.
+    pub(crate) fn connected(&self) -> Option<NodeId> {
+        self.peer.as_ref().map(|peer| peer.node)
+    }
+
+    /// Returns the leader that this node reports.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.peer.as_ref()?.leader
+    }
+
+    /// Whether the client is connected to the leader.
+    pub(crate) fn is_at_leader(&self) -> bool {
+        self.peer.as_ref().is_some_and(Peer::leads)
+    }
+
+    /// Returns the attempt to connect that should run now. It replaces any other attempt.
+    pub(crate) fn poll(&mut self, awaited: Awaited, now: Instant) -> Option<Dial> {
+        let is_idle = self.awaited == Awaited::Nothing;
+        self.awaited = awaited;
+        if let Some(peer) = &mut self.peer
+            && (peer.leads() || (is_idle && peer.leader.is_some()))
+        {
+            peer.progress_at = now;
+        }
+        let (is_stalled, leader) =
+            (self.is_stalled(now), self.peer.as_ref().and_then(Peer::follows));
+        let is_needed = |node| self.route.has(node) && (is_stalled || Some(node) == leader);
+        self.dial = self.dial.filter(|dial| is_needed(dial.node));
+        if self.dial.is_none() {
+            let is_due = |node: &NodeId| self.route.move_at(*node, now).is_some_and(|at| at <= now);
+            let leader = leader.filter(is_due);
+            if let Some(leader) = leader {
+                self.route.move_to(leader, now);
+            }
+            if leader.is_some() || is_stalled {
+                let picked = self.route.pick(self.connected(), now);
+                self.dial = picked.map(|(node, pause)| Dial { node, at: now + pause });
+            }
+        }
+        self.dial
+    }
+
+    /// Whether any other node may serve the client better.
+    fn is_stalled(&self, now: Instant) -> bool {
+        let Some(peer) = &self.peer else { return true };
+        let times = if peer.leader.is_some() { FOLLOWER_TIMES } else { 1 };
+        let is_late = now >= peer.progress_at + self.leaderless_timeout * times;
+        is_late && self.awaited != Awaited::Nothing
+    }
+
+    /// Makes a client without a connection start with the node of another session.
+    pub(super) fn follow(&mut self, hint: Hint, now: Instant) {
+        self.route.move_to(hint.node, now);
+        if hint.leader != hint.node {
+            self.route.shun(hint.leader, now);
+        }
+    }
+
+    /// Returns what other sessions can learn from this one.
+    pub(super) fn hint(&self) -> Option<Hint> {
+        let peer = self.peer.as_ref().filter(|peer| peer.leads() || peer.has_served)?;
+        Some(Hint { node: peer.node, leader: peer.leader? })
+    }
+
+    /// Records that the attempt to connect has failed.
+    pub(crate) fn on_dial_failed(&mut self, now: Instant) {
+        let Some(Dial { node, .. }) = self.dial.take() else { return };
+        self.route.failed(node, now);
+        if let Some(peer) = self.peer.as_mut().filter(|peer| peer.leader == Some(node)) {
+            peer.forward_at = peer.forward_at.min(now);
+        }
+    }
+
+    /// Records a new connection, which replaces the present one. The node has named this leader.
+    pub(crate) fn on_connected(
+        &mut self,
+        (node, protocol): (NodeId, u16),
+        leader: Option<NodeId>,
+        round_trip: Duration,
+        now: Instant,
+    ) {
+        self.route.reached(node, protocol, now);
+        self.dial = None;
+        self.peer = Some(Peer {
+            node,
+            leader: None,
+            round_trip,
+            heard_at: now,
+            progress_at: now,
+            has_served: false,
+            forward_at: now,
+        });
+        self.on_leader(leader, now);
+    }
+
+    /// Records that the connection has failed, or was closed as silent.
+    pub(crate) fn on_closed(&mut self, now: Instant) {
+        if let Some(peer) = self.peer.take() {
+            self.route.failed(peer.node, now);
+        }
+    }
+
+    /// Records the node's report of the leader. Returns whether the report is new.
+    pub(crate) fn on_leader(&mut self, leader: Option<NodeId>, now: Instant) -> bool {
+        let Some(peer) = self.peer.as_mut().filter(|peer| peer.leader != leader) else {
+            return false;
+        };
+        if peer.leads() {
+            peer.progress_at = now;
+        }
+        (peer.leader, peer.has_served, peer.forward_at) = (leader, false, now);
+        if leader.is_some() {
+            self.dial = None;
+        }
+        if peer.follows().is_some_and(|leader| !self.route.is_shunned(leader, now)) {
+            peer.forward_at += FORWARD_DELAY + peer.round_trip * ROUND_TRIPS;
+        }
+        true
+    }
+
+    /// Records that bytes have arrived from the node at this time.
+    pub(crate) fn on_heard(&mut self, at: Instant) {
+        if let Some(peer) = &mut self.peer {
+            peer.heard_at = peer.heard_at.max(at);
+        }
+    }
+
+    /// Records that the node has served what the client awaits. Entries do not count while the
+    /// client awaits answers: a follower may hear a leader that does not hear it.
+    pub(crate) fn on_progress(&mut self, served: Awaited, now: Instant) {
+        if let Some(peer) = self.peer.as_mut().filter(|_| served >= self.awaited) {
+            peer.progress_at = now;
+            peer.has_served |= served == Awaited::Answers;
+        }
+    }
+
+    /// Records the node's status. A follower that has applied all it knows of owes no entries.
+    pub(super) fn on_status(&mut self, status: &NodeStatus, now: Instant) {
+        if status.leader.is_some() && !status.catching_up && status.applied >= status.end {
+            self.on_progress(Awaited::Entries, now);
+        }
+    }
+
+    /// Records that messages wait behind other data on a slow link, so that progress takes longer.
+    pub(super) fn on_backlog(&mut self, now: Instant) {
+        let may_serve = |peer: &&mut Peer| peer.leader.is_some() || self.awaited < Awaited::Answers;
+        if let Some(peer) = self.peer.as_mut().filter(may_serve) {
+            peer.progress_at = now;
+        }
+    }
+
+    /// Whether the connection must be closed, because the node sends nothing.
+    pub(crate) fn is_silent(&self, now: Instant) -> bool {
+        let limit = |peer: &Peer| peer.heard_at + SILENCE + peer.round_trip * ROUND_TRIPS;
+        self.peer.as_ref().is_some_and(|peer| now >= limit(peer))
+    }
+
+    /// Whether the session's messages are sent now. Otherwise they wait for the next connection.
+    pub(crate) fn is_open(&self, now: Instant) -> bool {
+        self.peer.as_ref().is_some_and(|peer| now >= peer.forward_at)
+    }
+
+    /// Returns a message in the form in which it reaches the leader through the present node.
+    pub(crate) fn address(&self, message: ToNode) -> ToNode {
+        match (message, self.peer.as_ref().and_then(Peer::follows)) {
+            (ToNode::Request(request), Some(_)) => ToNode::Post(request),
+            (message, _) => message,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::protocol::NEWEST;
+
+    /// A router for three nodes, whose times are milliseconds.
+    struct Harness(Router, Instant);
+
+    impl Harness {
+        /// Connects to node 0, which names this leader.
+        fn at_node_0(leader: Option<u16>) -> Harness {
+            let route = Route::new((0..3).map(NodeId), 0, 0);
+            let (mut router, now) = (Router::new(route, Duration::ZERO), Instant::now());
+            router.on_connected((NodeId(0), NEWEST), leader.map(NodeId), Duration::ZERO, now);
+            Harness(router, now)
+        }
+
+        fn at(&self, ms: u64) -> Instant {
+            self.1 + Duration::from_millis(ms)
+        }
+
+        fn dials(&mut self, awaited: Awaited, ms: u64) -> Option<u16> {
+            self.0.poll(awaited, self.at(ms)).map(|dial| dial.node.0)
+        }
+    }
+
+    /// Fails if a subscriber leaves a leader in a quiet cluster, or stays with a deposed one.
+    #[test]
+    fn a_subscriber_stays_with_a_quiet_leader_until_it_steps_down() {
+        let mut it = Harness::at_node_0(Some(0));
+        assert_eq!([0, 60_000].map(|ms| it.dials(Awaited::Entries, ms)), [None, None]);
+        it.0.on_leader(None, it.at(61_000));
+        assert_eq!([61_999, 62_000].map(|ms| it.dials(Awaited::Entries, ms)), [None, Some(1)]);
+        assert_eq!(it.dials(Awaited::Nothing, 62_001), None, "an idle client has no reason");
+    }
+
+    /// Fails if a client gives up the last node that runs, or dials that node a second time.
+    #[test]
+    fn the_connection_stays_while_no_other_node_answers() {
+        let mut it = Harness::at_node_0(None);
+        for node in [1, 2, 1, 2] {
+            assert_eq!(it.dials(Awaited::Answers, 1000), Some(node));
+            it.0.on_dial_failed(it.at(1000));
+        }
+        assert!(it.0.is_open(it.at(1000)));
+    }
+
+    /// Fails if messages never go through a follower, if they do so while the leader may still
+    /// answer, or if the client stops dialing the leader.
+    #[test]
+    fn a_follower_takes_the_messages_for_an_unreachable_leader() {
+        let mut it = Harness::at_node_0(Some(2));
+        assert_eq!(it.dials(Awaited::Answers, 0), Some(2));
+        assert_eq!([249, 250].map(|ms| it.0.is_open(it.at(ms))), [false, true]);
+        assert_eq!(it.0.hint(), None, "the follower has served nothing yet");
+        it.0.on_progress(Awaited::Answers, it.at(260));
+        assert_eq!(it.0.hint(), Some(Hint { node: NodeId(0), leader: NodeId(2) }));
+        it.0.on_dial_failed(it.at(1000));
+        assert_eq!([1000, 1300].map(|ms| it.dials(Awaited::Answers, ms)), [None, Some(2)]);
+    }
+
+    /// Fails if pages keep a client at a follower that does not get its requests to the leader.
+    #[test]
+    fn a_follower_without_progress_is_left() {
+        for (awaited, dialed) in [(Awaited::Entries, None), (Awaited::Answers, Some(1))] {
+            let mut it = Harness::at_node_0(Some(2));
+            assert_eq!(it.dials(awaited, 0), Some(2));
+            it.0.on_progress(Awaited::Entries, it.at(1900));
+            it.0.on_dial_failed(it.at(1900));
+            assert_eq!(it.dials(awaited, 2000), dialed);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The subscriptions of the chat clients: the pages that nodes send, and the check of what arrives.
+//!
+//! A subscriber must get the entries of the log in order, without a gap or a repeat. It is done
+//! when it has all of them.
+
+use super::World;
+use super::queue::SimEvent;
+use crate::client::Page;
+use crate::paxos::Slot;
+use crate::wire::client::{Entry, FromNode};
+
+/// The maximum number of pages that a node sends to a client in one of its turns.
+const BURST_PAGES: usize = 4;
+
+/// The maximum size of a page while faults happen, and its size afterwards.
+const PAGE_BYTES: (usize, usize) = (2048, 256 << 10);
+
+/// The position of a subscriber in the log.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriber {
+    /// The first slot that the subscriber has not read.
+    pub(super) next: Slot,
+    /// The first slot that no node has applied.
+    pub(super) log_end: Slot,
+}
+
+impl World {
+    /// Lets a client's node send the next pages of its subscription.
+    pub(super) fn send_pages(&mut self, index: usize) {
+        let Some((node, mut first)) = self.clients[index].connection.stream else { return };
+        if !self.view(node).is_responsive {
+            return;
+        }
+        let mut delay = 0;
+        for _ in 0..BURST_PAGES {
+            let running = self.machines[usize::from(node.0)].node.as_ref();
+            let Some(running) = running.filter(|it| first < it.applied()) else { break };
+            let bytes = if self.faults { self.rng.usize(0..PAGE_BYTES.0) } else { PAGE_BYTES.1 };
+            let (next, entries) = running.entries(first, bytes);
+            if let Some(own) = self.net.client_delay(&mut self.rng) {
+                delay = delay.max(own);
+                let page = FromNode::Entries { first, next, entries };
+                self.plan(delay, SimEvent::Page(index, Box::new(page)));
+            }
+            first = next;
+        }
+        self.clients[index].connection.stream = Some((node, first));
+    }
+
+    /// Lets a subscriber read the pages that its session has passed on. A subscriber may be too
+    /// slow while faults happen.
+    pub(super) fn read_pages(&mut self, index: usize) {
+        if self.faults && self.rng.bool() {
+            return;
+        }
+        while let Some(page) = self.clients[index].connection.next_page() {
+            let expected = std::mem::replace(&mut self.clients[index].subscriber.next, page.next);
+            assert!(
+                page.first == expected,
+                "subscription: client {index} gets a page from {}, not from {expected}",
+                page.first
+            );
+            self.check_page(index, &page);
+        }
+    }
+
+    /// Compares a page with the correct archive, unless a bit may have flipped in a node's memory.
+    fn check_page(&self, index: usize, page: &Page) {
+        if self.divergence.ever() || self.scenario.disk.flips > 0.0 {
+            return;
+        }
+        let correct = self.divergence.truth().archive().page(page.first, usize::MAX).into_iter();
+        let correct = correct.take_while(|(slot, _)| *slot < page.next);
+        assert!(
+            correct.map(|(slot, body)| Entry { slot, body }).eq(page.entries.iter().cloned()),
+            "subscription: client {index} gets wrong entries in {}..{}",
+            page.first,
+            page.next
+        );
+    }
+}
