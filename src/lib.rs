@@ -41,7 +41,7 @@
 //! # let addresses = [0, 1, 2].map(|id| format!("127.0.0.1:{}", ports.port(id)));
 //! let cluster = Cluster::from_addresses("counter", &addresses)?;
 //! for node in (0..3).map(NodeId) {
-//!     // The first time this makes the store; after a restart it opens it again.
+//!     // The first start makes the store, and needs all nodes. A restart opens the store again.
 //!     let storage = Storage::open_or_format(&folder.join(node.to_string()), &cluster, node)?;
 //!     let cluster = cluster.clone();
 //!     tokio::spawn(async move {

@@ -23,11 +23,12 @@ pub struct Storage<W, S> {
 }
 
 impl Storage<Store, DiskArchive> {
-    /// Opens the store of a member; makes it first if there is none.
+    /// Opens the store of a member; makes it first if there is none, as `indelible node --init`.
     ///
-    /// A member whose store was lost gets an empty one, too. The other members remember the lost
-    /// store, so [`server`](crate::server) ends with [`Error::Unadmitted`] before it votes from the
-    /// empty one. A cluster of one member has nobody who remembers.
+    /// An empty folder may also be a lost or unmounted volume. So a store that this call creates
+    /// votes only after **all** other members have answered, and the node logs for whom it waits.
+    /// If one of them knows an earlier store, [`server`](crate::server) ends with
+    /// [`Error::Unadmitted`]. The loss of all stores of a cluster cannot be detected.
     ///
     /// # Errors
     ///
@@ -46,14 +47,11 @@ impl Storage<Store, DiskArchive> {
                 expected: format!("a member of cluster \"{name}\", which has {members}, from 0 on"),
             }));
         }
-        match Storage::open_as(path, &name, node) {
-            Err(Error::Log(wal::Error::Missing(_) | wal::Error::Unfinished(_))) => {
-                let identity = Identity::of_first_store(&name, node);
-                Store::format(path, &identity, wal::Options::default()).map_err(Error::Log)?;
-                Storage::open_as(path, &name, node)
-            }
-            opened => opened,
+        if Store::is_vacant(path) {
+            let identity = Identity::of_first_store(&name, node);
+            Store::format_founding(path, &identity, wal::Options::default()).map_err(Error::Log)?;
         }
+        Storage::open_as(path, &name, node)
     }
 
     /// Opens a store, whichever node it belongs to.
@@ -137,8 +135,8 @@ mod tests {
         }
     }
 
-    /// Fails if each start creates the store anew, or if one of the calls skips the check of the
-    /// owner.
+    /// Fails if each start creates the store anew, if a new store may vote at once, or if one of
+    /// the calls skips the check of the owner.
     #[test]
     fn a_store_is_made_once_and_opened_again() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -154,6 +152,7 @@ mod tests {
         let made = open(&cluster, 1).expect("made").wal.identity().clone();
         assert_eq!((made.cluster.as_str(), made.node), ("room", NodeId(1)));
         assert_eq!(*open(&cluster, 1).expect("opened again").wal.identity(), made);
+        assert!(open(&cluster, 1).expect("opened once more").wal.is_founding());
         assert!(refusal(&cluster, 0).contains("belongs to node 1 of cluster \"room\", not to"));
         let other = Cluster::from_addresses("hall", &addresses).expect("another cluster");
         assert!(refusal(&other, 1).contains("not to node 1 of cluster \"hall\""));

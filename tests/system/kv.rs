@@ -5,6 +5,7 @@
 //! example does nothing; `apply` does not compare.
 
 use std::error::Error;
+use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -38,6 +39,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("kv::a_lost_store_is_noticed_and_replaced", async || {
             timeout(3 * PATIENCE, lose_a_store()).await?
         }),
+        test("kv::two_empty_folders_begin_no_second_history", async || {
+            timeout(3 * PATIENCE, lose_two_stores()).await?
+        }),
     ]
 }
 
@@ -66,6 +70,7 @@ const PACE: Pace = Pace { snapshot_slots: 100, margin_slots: 20, ..Pace::NEVER }
 async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
     let [id, folder, file, tied] = words else { return Err("words are missing".into()) };
     tied::die_with(tied.trim_start_matches("--tied=").parse()?)?;
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let cluster = Cluster::read(Path::new(file))?;
     let storage = Storage::open_or_format(Path::new(folder), &cluster, NodeId(id.parse()?))?;
     let options = server::Options { pace: PACE, ..server::Options::of(&storage) };
@@ -145,7 +150,6 @@ async fn lose_a_store() -> Result<(), Failed> {
         !spawn(&rig, 1)?.ended().await?.success(),
         "a node refuses to vote from an empty store"
     );
-    rig.wipe(lost)?;
     let options = wal::Options { ballast_bytes: 0 };
     server::format_replacement(&rig.store(lost), rig.cluster(), lost, options).await?;
     nodes[1] = Some(spawn(&rig, 1)?);
@@ -154,6 +158,42 @@ async fn lose_a_store() -> Result<(), Failed> {
     // From here on nothing is decided without the replaced node.
     nodes[0] = None;
     assert_eq!(write(&client, "colour", Some("green"), "red").await?, "ok");
+    Ok(())
+}
+
+/// Two volumes are not mounted, and their nodes start before the third. Fails if a store that
+/// `open_or_format` has created votes after a timeout, or does not log for whom it waits.
+async fn lose_two_stores() -> Result<(), Failed> {
+    let (mut cluster, nodes) = start()?;
+    let client = Client::connect(cluster.cluster());
+    assert_eq!(write(&client, "balance", None, "100").await?, "ok");
+    // A node that votes has recorded all stores.
+    let votes = |status: &Option<NodeStatus>| status.as_ref().is_some_and(|it| it.votes);
+    for node in (0..3).map(NodeId) {
+        until("all nodes vote", async || Ok(votes(&cluster.status(node).await))).await?;
+    }
+    drop((client, nodes));
+    let (emptied, mut waiting) = ([NodeId(1), NodeId(2)], Vec::new());
+    let volume = |cluster: &TestCluster, node: NodeId| cluster.path(&format!("volume-{}", node.0));
+    for node in emptied {
+        fs::rename(cluster.store(node), volume(&cluster, node))?;
+        fs::write(cluster.store(node).with_extension("log"), "")?;
+        waiting.push(spawn(&cluster, node.0.into())?);
+    }
+    for node in emptied {
+        let line = format!("it waits for node 0 at {}.", cluster.address(NodeId(0)));
+        cluster.wait_for_log(node, &line).await?;
+        assert!(!votes(&cluster.status(node).await));
+    }
+    let mut nodes = vec![spawn(&cluster, 0)?];
+    for (node, mut child) in emptied.into_iter().zip(waiting) {
+        assert!(!child.ended().await?.success());
+        cluster.wait_for_log(node, "but this one is empty").await?;
+        cluster.wipe(node)?;
+        fs::rename(volume(&cluster, node), cluster.store(node))?;
+        nodes.push(spawn(&cluster, node.0.into())?);
+    }
+    assert_eq!(read(&Client::connect(cluster.cluster()), "balance").await?, "100");
     Ok(())
 }
 

@@ -1,4 +1,5 @@
-//! Decides whether a store that a node has created by itself (`node --init`) may vote.
+//! Decides whether a store that a node has created by itself (`node --init`, or the library's
+//! `open_or_format`) may vote.
 //!
 //! Such a *founding* store is either the first store of a member of a new cluster, or an empty
 //! volume in place of a store that has voted. Only the other founding members can tell which. So

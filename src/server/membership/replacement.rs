@@ -30,8 +30,8 @@ const DRAW: u64 = 1 << 32;
 ///
 /// # Errors
 ///
-/// If a store exists already, or the disk has no room for one. An empty store that `node --init`
-/// has made for this member is overwritten.
+/// If a store exists already, or the disk has no room for one. An empty store that `node --init` or
+/// [`open_or_format`](crate::Storage::open_or_format) has made for this member is overwritten.
 pub async fn format_replacement(
     path: &Path,
     cluster: &Cluster,

@@ -126,7 +126,6 @@ impl Store {
     }
 
     /// Like [`format`](Store::format), with the mark of a founding store.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) fn format_founding(
         path: &Path,
         identity: &Identity,
