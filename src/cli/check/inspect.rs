@@ -52,7 +52,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let (machine, state) = (service.machine, storage.wal.state());
     // This store knows that everything below its mark is decided.
     let beside = storage.found::<wal::Error>(Pace::NEVER)?;
-    let (executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {
+    let (mut executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {
         Ok(executor) => (executor, true),
         // A witness has no snapshot. Any other node without one reports that when it starts.
         Err(node::Error::NoSnapshot(_)) => (Executor::new(machine()), false),
@@ -69,7 +69,9 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     } else {
         print_text(&mut out, store, &state, (&executor, has_state))
     };
-    printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))
+    printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
+    // A page that cannot be read is empty, and ends the lines early.
+    Ok(executor.archive_mut().check().map_err(node::Error::<wal::Error>::Shelf)?)
 }
 
 /// Returns the slot where the log continues the archive: the beginning of the log, or the end of a

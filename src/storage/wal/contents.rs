@@ -85,7 +85,11 @@ impl Contents {
 /// Copies a log and the files that are needed to open it.
 fn copy_log(store: &Path) -> Result<TempDir, Error> {
     let temporary = std::env::temp_dir();
-    let no_folder = |error| Error::io(&temporary, error);
+    // The temporary folder may be on the store's disk, and read-only like it.
+    let no_folder = |error| {
+        let why = format!("{error}. Reading a store needs a writable folder: name one in TMPDIR");
+        Error::Io { path: temporary.clone(), error: io::Error::other(why) }
+    };
     // Only the owner can access a folder that `tempfile` creates.
     let copy = tempfile::Builder::new().prefix("indelible-").tempdir().map_err(no_folder)?;
     for file in ["identity", "high-water", "tail"] {
