@@ -45,8 +45,9 @@ pub enum Error<E> {
     /// Another node has recorded more promises and votes of this store than the store holds, or
     /// the store is an old copy that has decided other commands than the cluster.
     #[error(
-        "{}, and must not vote again. Bring the node back with `indelible replace {} -f FILE \
-         --store DIR`, in a folder that does not exist yet",
+        "{}, and must not vote again. Keep this folder. If it is an old copy and the current store \
+         still exists, start the node on that one. Otherwise bring the node back with `indelible \
+         replace {} -f FILE --store DIR`, in a folder that does not exist yet",
         rollback(*by, *told, *held), node.0
     )]
     Forgot {
@@ -96,9 +97,11 @@ pub enum Error<E> {
     #[error(
         "this node stops, because a majority has another state ({0}). Its answers since then may \
          be wrong: compare the executed logs with `indelible verify -f FILE`. Start the node \
-         again: it rebuilds its state from its snapshot and its log. If it stops again, the \
-         snapshot is wrong, too: replace the node. The cause is bad memory or a bug: please report \
-         it"
+         again: it rebuilds its state from its snapshot and its log. If it stops again, keep its \
+         folder. If the others lack acknowledged writes, they have begun a second history on empty \
+         stores: stop them, and start them on their earlier ones. If not, the snapshot is wrong, \
+         too: replace the node, in another folder. Then the cause is bad memory or a bug: please \
+         report it"
     )]
     Differs(Box<Difference>),
 }
@@ -122,13 +125,14 @@ fn rollback(NodeId(by): NodeId, told: u64, held: u64) -> String {
 fn way_out(node: NodeId, members: u16) -> String {
     if members > 2 {
         return format!(
-            "If it is lost, remove this folder and run `indelible replace {} -f FILE --store DIR`",
+            "If it is lost, run `indelible replace {} -f FILE --store DIR`. {LOST_MAJORITY}",
             node.0
         );
     }
     format!(
         "If it is lost: a member of a cluster of two cannot be replaced. Keep the other member's \
-         store; `indelible inspect --entries STORE` prints its lines. {LOST_MAJORITY}"
+         store: `indelible backup --from-store DIR --to BACKUP` saves it for a new cluster. \
+         {LOST_MAJORITY}"
     )
 }
 

@@ -35,6 +35,7 @@ fn command(rig: &Rig, advice: &str) -> Command {
     for word in advice.split_whitespace().skip(1) {
         match word {
             "FILE" => drop(command.arg(rig.cluster_file())),
+            "BACKUP" => drop(command.arg(rig.folder().join("last.backup"))),
             "ID" => drop(command.arg(VICTIM.0.to_string())),
             "DIR" | "STORE" => drop(command.arg(rig.store(VICTIM))),
             "STORE.." => drop(command.args((0..3).map(|node| rig.store(NodeId(node))))),

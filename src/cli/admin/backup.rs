@@ -76,7 +76,8 @@ pub(crate) struct BackupArgs {
 /// A cluster of locks also needs --first-slot, because fencing tokens must never repeat. Without
 /// the flag, the command suggests a number. Use one number for all members of the new cluster.
 ///
-/// To recover a single member, use `replace`: its cluster has newer data than any backup.
+/// To recover a single member, use `replace`: its cluster has newer data than any backup. If a
+/// majority is lost, the remaining stores may have newer data, too: see `backup --from-store`.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:

@@ -253,7 +253,10 @@ impl From<Error> for Failure {
             ),
             Error::OnlyKey(_) => Failure::new(
                 Status::Missing,
-                format!("{error}: copy ca.crt from the folder of a member, or remove the key"),
+                format!(
+                    "{error}: copy ca.crt from the folder of a member. For a new authority, give \
+                     another folder with --out"
+                ),
             ),
             Error::OtherCluster { .. } => {
                 Failure::new(Status::Config, format!("{error}: give another folder with --out"))

@@ -24,7 +24,7 @@ use crate::storage::wal::Store;
 /// The time that a member may take to report the others.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Recover a member whose store is lost, damaged or restored from a backup.
+/// Recover a member whose store is lost, damaged or an old copy.
 ///
 /// Run it on the machine that takes the place of the old one. It creates an empty store that does
 /// not vote, and then runs the member like `node`. The member asks the others what they have
@@ -82,8 +82,9 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
     if others < needed {
         let line = format!(
             "node {} cannot be replaced: {needed} other members must report what they know, but \
-             cluster \"{}\" has only {others}. A backup can begin a new cluster: `indelible \
-             restore BACKUP -f FILE --id ID --store DIR`. {LOST_MAJORITY}",
+             cluster \"{}\" has only {others}. Begin a new cluster from the store that is left, \
+             with `indelible backup --from-store DIR --to BACKUP`, and from an older backup only \
+             if none is left. {LOST_MAJORITY}",
             node.0,
             cluster.short_name()
         );

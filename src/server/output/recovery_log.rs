@@ -89,8 +89,9 @@ impl RecoveryLog {
         tracing::warn!(
             target: LOG_TARGET,
             "this store is new, and votes only after all other members have answered: it waits for \
-             {}. Start them. If this member had a store before, or the cluster has run without it, \
-             stop it and run `indelible replace {} -f FILE --store DIR`",
+             {}. Start them. If this member had a store before, stop it and start it on that \
+             store. If that is lost, or the cluster has run without this member, run `indelible \
+             replace {} -f FILE --store DIR`",
             awaited.join(", "),
             own.0
         );

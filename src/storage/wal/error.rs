@@ -10,8 +10,9 @@ use crate::storage::disk::verdict::{self, Verdict};
 pub enum Error {
     /// There is no store in this folder.
     #[error(
-        "{}: there is no store here. `indelible format -f FILE --id ID --store DIR` creates the \
-         store of a new member, `indelible replace ID -f FILE --store DIR` replaces a lost one",
+        "{}: there is no store here. Check the path, and whether its volume is mounted. \
+         `indelible format -f FILE --id ID --store DIR` creates the store of a member of a new \
+         cluster, `indelible replace ID -f FILE --store DIR` replaces a lost one",
         .0.display()
     )]
     Missing(PathBuf),

@@ -43,7 +43,7 @@ pub fn restore(
     options: wal::Options,
     first: Option<Slot>,
 ) -> Result<Slot, Error> {
-    if store.join("identity").exists() {
+    if Store::exists(store) {
         return Err(wal::Error::Exists(store.to_owned()).into());
     }
     let mut reader = Reader::open_twice(backup, store)?;
