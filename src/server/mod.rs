@@ -81,6 +81,8 @@ pub use crate::net::limits::raise_file_limit;
 pub use membership::joining::{ChangeError, JoinError, Newcomer, change_members, join};
 pub use membership::replacement::format_replacement;
 pub use options::{CLIENTS_PER_ADDRESS, Options, Server};
+#[cfg(feature = "cli")]
+pub(crate) use output::log_file::may_be_log;
 pub use output::log_file::{Error as LogFileError, LineOf};
 pub use stats::{Callers, Commits, Counts, Histogram, Meter, Stats};
 
@@ -241,6 +243,7 @@ where
     }
     let _written_at_the_end = open_trace(&options, trace_at_once, &mut node)?;
     let log_file = open_log_file(&options, &node)?;
+    let is_first = node.replica().state().is_fit();
     let recorder = StatsRecorder::start(meter.as_ref(), &mut node);
     tracing::info!(
         node = options.node.0,
@@ -307,7 +310,7 @@ where
     if let Some(meter) = meter {
         meter.watch_callers(&shared.limits, &shared.refusals);
     }
-    let outcome = accept_until_end(listener, &shared, log_writer, end, stop).await;
+    let outcome = accept_until_end(listener, &shared, is_first, log_writer, end, stop).await;
     thread.join().map_err(|payload| panicked("the node's thread", &*payload))??;
     outcome
 }
@@ -322,10 +325,11 @@ fn panicked(who: &str, payload: &(dyn Any + Send)) -> std::io::Error {
 }
 
 /// Accepts connections until the node's thread ends or must end: its log fails, the log file
-/// contradicts the log, a newer store has replaced this one, or `stop` resolves.
+/// contradicts the log, a peer knows another store of this node, or `stop` resolves.
 async fn accept_until_end<E: std::error::Error>(
     listener: TcpListener,
     shared: &Shared,
+    is_first: bool,
     mut log_writer: LogWriter,
     mut end: oneshot::Receiver<Result<(), node::Error<E>>>,
     stop: impl Future<Output = ()>,
@@ -334,9 +338,7 @@ async fn accept_until_end<E: std::error::Error>(
         () = accept_all(listener, shared.clone()) => unreachable!("accepting never ends"),
         outcome = &mut end => return Ok(outcome.unwrap_or(Ok(()))?),
         error = log_writer.refuses() => Some(Error::LogFile(error)),
-        () = shared.book.is_replaced() => {
-            Some(Error::Node(node::Error::Replaced(shared.identity.node)))
-        }
+        error = membership::disowned::error(shared, is_first) => Some(Error::Node(error)),
         () = stop => None,
     };
     if refusal.is_none() {

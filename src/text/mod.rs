@@ -7,6 +7,7 @@
 //! [`Reader`] reads such input from a file or a pipe.
 
 pub mod escape;
+pub(crate) mod holes;
 #[cfg(feature = "cli")]
 pub(crate) mod terminal;
 

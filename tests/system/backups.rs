@@ -18,13 +18,15 @@ use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
 use crate::history::{PACE, Teller};
-use crate::support::exit::{DISK, EXISTS, USAGE};
+use crate::need::Need;
+use crate::support::exit::{CONFIG, DISK, EXISTS, USAGE};
 use crate::support::{PATIENCE, PROGRAM, Run, TestCluster, command, indelible, options};
-use crate::support::{test, until};
+use crate::support::{test, test_if, until};
 use crate::{ending, locks};
 
 mod from_stores;
 mod pipes;
+mod read_only;
 mod unreadable;
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -34,6 +36,13 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("backups::all_that_was_acknowledged_is_in_the_new_cluster", chat),
         test("backups::tokens_of_locks_do_not_return", tokens),
         test("backups::pipes_work_in_place_of_files", pipes::write_check_and_restore),
+        test("backups::an_emptied_volume_of_a_restored_cluster_is_replaced", emptied),
+        test("backups::an_io_error_is_no_damage", read_only::an_io_error_is_no_damage),
+        test_if(
+            "backups::readers_neither_write_nor_sync_a_store",
+            &[Need::Program("strace")],
+            read_only::no_write_and_no_sync,
+        ),
     ];
     tests.extend(from_stores::tests());
     tests
@@ -95,6 +104,51 @@ async fn chat() -> Result<(), Failed> {
     ending::verify(&rig.cluster_file())?;
     rig.kill_all(&[0, 1, 2].map(NodeId));
     proof::prove(Path::new(PROGRAM), &rig, &acknowledged)?;
+    Ok(())
+}
+
+/// Fails if an empty store waits for peers that refuse its handshake, or if the sound members name
+/// no remedy that keeps their writes.
+async fn emptied() -> Result<(), Failed> {
+    let old = TestCluster::running(1, &[]).await?;
+    old.send("before\n")?;
+    old.command("backup --to backup").run()?.success()?;
+    let (mut cluster, lost) = (restored(Service::Chat, 3, &old.path("backup"), "")?, NodeId(2));
+    cluster.set_flags(&["--init", "--ballast=0"]);
+    cluster.up().await?;
+    cluster.send("after\n")?;
+    for creation in ["", "format --id=2 --ballast=0"] {
+        cluster.wipe(lost)?;
+        if !creation.is_empty() {
+            cluster.on_store(lost, creation).run()?.success()?;
+        }
+        cluster.start(lost)?;
+        let (status, line) = cluster.wait_for_exit(lost).await?;
+        assert!(status == CONFIG && line.contains("run `indelible replace 2 "), "{line}");
+    }
+    cluster.wipe(lost)?;
+    cluster
+        .on_store(lost, "restore --id=2 --ballast=0 --first-slot=99")
+        .arg(old.path("backup"))
+        .run()?
+        .success()?;
+    cluster.start(lost)?;
+    for sound in [NodeId(0), NodeId(1)] {
+        cluster.wait_for_log(sound, "at slot 99 with state").await?;
+        let log = cluster.log(sound);
+        let mut refusals = log.lines().filter(|line| line.contains("the same slots twice"));
+        assert!(refusals.all(|line| line.contains("`indelible replace ID ")), "{log}");
+    }
+
+    cluster.wipe(lost)?;
+    cluster.start(lost)?;
+    cluster.wait_for_exit(lost).await?;
+    cluster.set_flags(&[]);
+    cluster.replace(lost)?;
+    cluster.wait_for_vote(lost).await?;
+    cluster.kill(NodeId(0));
+    let chat = cluster.send("last\n")?;
+    assert!(["before", "after", "last"].iter().all(|text| chat.contains(text)), "{chat}");
     Ok(())
 }
 

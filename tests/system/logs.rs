@@ -9,6 +9,7 @@
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -29,6 +30,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("logs::views_pass_on_and_a_late_or_returning_node_tells_the_same", views),
         test("logs::killed_nodes_continue_their_files", killed),
         test("logs::a_file_that_is_not_its_own_ends_a_node", foreign),
+        test("logs::holes_of_a_power_cut_keep_no_node_down", holes),
         test("logs::a_released_filter_selects_the_same_lines", released_filter),
         test_if("logs::a_full_disk_under_the_file_stops_no_node", &[Need::Root], full),
     ]
@@ -206,6 +208,33 @@ async fn foreign() -> Result<(), Failed> {
     assert_eq!(fs::read_to_string(&other)?, "0 bob: I was here\n", "left as it was");
     let _node = start(&rig, 2)?;
     identical(&rig, &["0.log", "1.log", "2.log"], 1).await
+}
+
+/// Fails if the command or the server refuses a log file or a trace with a hole, if the repair is
+/// not logged, or if `audit` refuses the trace or hides its hole.
+async fn holes() -> Result<(), Failed> {
+    let (mut cluster, node) = (TestCluster::formatted(1)?, NodeId(0));
+    let [log, trace] = ["executed", "trace"].map(|name| cluster.path(name));
+    let flags = [format!("--log-file={}", log.display()), format!("--trace={}", trace.display())];
+    cluster.set_flags(&[&flags[0], &flags[1]]);
+    cluster.up().await?;
+    cluster.send(&format!("{}{}\n", "a short line\n".repeat(100), "x".repeat(20_000)))?;
+    for (number, (block, byte)) in [(1, 0), (0, 0xff)].into_iter().enumerate() {
+        cluster.shut_down(node).await?;
+        for (file, bytes) in [(&log, 4096), (&trace, 256)] {
+            File::options()
+                .write(true)
+                .open(file)?
+                .write_all_at(&vec![byte; bytes], block * bytes as u64)?;
+        }
+        cluster.up().await?;
+        let chat = cluster.send("after the power cut\n")?;
+        until("the file is whole", async || Ok(fs::read(&log)? == chat.as_bytes())).await?;
+        cluster.wait_for_log(node, &format!("executed.damaged-{} keeps", number + 1)).await?;
+    }
+    cluster.shut_down(node).await?;
+    cluster.offline("audit --trace trace").run()?.prints(0, "lines after holes not checked")?;
+    Ok(())
 }
 
 async fn full() -> Result<(), Failed> {

@@ -5,8 +5,7 @@
 use super::revive::Own;
 use super::{BallastArgs, check_is_new};
 use crate::cli::common::exit::{Failure, Status};
-use crate::storage::wal::{self, Identity, Store};
-use crate::{node, server};
+use crate::storage::wal::{Identity, Store};
 
 /// Flags for a node that creates its store.
 #[derive(clap::Args, Debug)]
@@ -31,8 +30,9 @@ impl InitArgs {
             let (path, id, last) = (store.display(), node.0, cluster.members() - 1);
             let line = format!(
                 "{path}: there is no store here, and --init creates one only for the founding \
-                 members, 0 to {last}. `indelible join {id} -f FILE --store DIR` adds a member, \
-                 and `indelible replace {id} -f FILE --store DIR` replaces a lost store"
+                 members, 0 to {last}. If this member has a store, check the path and mount its \
+                 volume. `indelible join {id} -f FILE --store DIR` adds a member, and `indelible \
+                 replace {id} -f FILE --store DIR` replaces a lost store"
             );
             return Err(Failure::new(Status::Usage, line));
         }
@@ -41,20 +41,4 @@ impl InitArgs {
         tracing::info!(store = %store.display(), "created the store");
         Ok(())
     }
-}
-
-/// Converts the error that ended a node. The incarnation of a founding store comes from the clock,
-/// and may be below that of the lost store. The peers then refuse it as if it had been replaced.
-pub(super) fn failure(own: &Own<'_>, error: server::Error<wal::Error>) -> Failure {
-    let is_refused = matches!(error, server::Error::Node(node::Error::Replaced(_)));
-    if !is_refused || Store::founding_identity(own.store).is_none() {
-        return error.into();
-    }
-    let id = own.node.0;
-    let line = format!(
-        "another member knows an earlier store of node {id}, but this one is empty: a vote from it \
-         could undo what was acknowledged. If the earlier store still exists, start the node on \
-         that one. If it is lost, run `indelible replace {id} -f FILE --store DIR`"
-    );
-    Failure::new(Status::Config, line)
 }

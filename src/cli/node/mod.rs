@@ -9,8 +9,6 @@ pub(super) mod revive;
 pub(super) mod signals;
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,7 +122,8 @@ pub(super) struct RunArgs {
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "HOST:PORT", value_parser = address)]
     http: Option<String>,
     /// Append each executed line to this file, as `SLOT SENDER: text`. A restarted member continues
-    /// the file, and refuses one that is not its own. To rotate it, move it away and send SIGHUP
+    /// the file, repairs it after a power cut, and refuses one that is not its own. To rotate it,
+    /// move it away and send SIGHUP
     #[arg(long, env = "INDELIBLE_LOG_FILE", value_name = "FILE")]
     log_file: Option<PathBuf>,
     /// Append each step of this member to this file, for `indelible audit --trace` and `indelible
@@ -404,7 +403,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         };
         tokio::select! {
             ended = server.run(storage, machine, stop) => {
-                ended.map_err(|error| init::failure(own, error))?;
+                ended?;
                 own.note_stop();
                 Ok(())
             }
@@ -431,22 +430,8 @@ fn open_http(address: &str) -> Result<TcpListener, Failure> {
 /// Refuses a `--log-file` that is no log: each line of a log begins with its slot. The node
 /// compares the rest when it knows what it has executed.
 fn check_log_file(path: &Path) -> Result<(), Failure> {
-    /// More than the digits of any slot.
-    const BEGINNING_BYTES: u64 = 32;
-    let mut start = Vec::new();
     // A file that cannot be read is reported when the node opens it to write.
-    if path.is_file()
-        && let Ok(file) = File::open(path)
-    {
-        let _ = file.take(BEGINNING_BYTES).read_to_end(&mut start);
-    }
-    let digits = start.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    // A crash may leave zeros.
-    let is_log = match start.get(digits) {
-        Some(next) => *next == 0 || digits > 0 && *next == b' ',
-        None => true,
-    };
-    if is_log {
+    if !path.is_file() || server::may_be_log(path).unwrap_or(true) {
         return Ok(());
     }
     let line = format!(

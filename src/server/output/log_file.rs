@@ -4,12 +4,14 @@
 //! the file is never synced. At each start its lines are compared with the log, and only the
 //! missing lines are appended. So no line is missing or doubled. A file that contradicts the log
 //! belongs to another cluster, or was edited: it is refused and stays unchanged. The file is never
-//! changed before its whole content has been compared, because a mistyped path may name any file of
-//! the user.
+//! changed before it is recognised, because a mistyped path may name any file of the user.
 //!
 //! The file may have changed between two starts. The node handles these cases:
 //!
 //! - A crash tore the last line: the torn part is cut off.
+//! - A power cut left a [hole](holes): the file from that line on is kept aside, and written again.
+//!   The lines before the hole show that the file is this node's. If the hole is in the first line,
+//!   the first whole line after it must show that, and the whole log is written again.
 //! - The file is ahead of a restarted node: the node learns the missing decisions again, and
 //!   compares each of them with the file.
 //! - The file was rotated, by moving it away or by copying and truncating it. If its first line
@@ -18,14 +20,18 @@
 //!   continues with the next line.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, BufReader, ErrorKind, Read, Seek, Write};
+use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use super::damaged_part;
 use crate::paxos::Slot;
 use crate::text::escape::{is_harmful, print};
+use crate::text::holes::{self, LostStart};
 use crate::wire::client::Entry;
+
+const LOG_TARGET: &str = "indelible::server::log_writer";
 
 /// Formats an archive entry as a line without its end. Returns `None` if there is no such line.
 pub type LineOf = fn(&Entry) -> Option<String>;
@@ -71,6 +77,8 @@ pub(crate) struct LogFile {
     held: Option<Held>,
     /// The part of the file behind its last line end, which is neither compared nor cut off yet.
     torn: Option<Range<u64>>,
+    /// What follows a hole in the first line, until the file is written again.
+    lost_start: Option<LostStart>,
     /// The number of lines that were compared or taken.
     lines: u64,
     /// The first slot of the next archive page.
@@ -100,6 +108,9 @@ struct Begun {
 /// The maximum number of bytes that an error quotes from a line.
 const SHOWN_BYTES: usize = 160;
 
+/// More bytes than the number of any slot has.
+const SLOT_BYTES: usize = 24;
+
 /// The size of the pieces in which a file is searched backwards for its last line end.
 const PIECE_BYTES: u64 = 64 << 10;
 
@@ -113,15 +124,21 @@ impl LogFile {
         let failed = |error| Error::Io { path: path.to_owned(), error };
         let file = open_to_append(path)?;
         let Extent { whole, length } = extent(&file).map_err(failed)?;
-        let next = first_slot(&file).map_err(failed)?;
+        let lost_start = holes::lost_start(&file, has_slot).map_err(failed)?;
+        let (at, next) = match lost_start {
+            None => (0, slot_at(&file, 0).map_err(failed)?),
+            Some(LostStart::Line(at)) => (at, slot_at(&file, at).map_err(failed)?),
+            Some(LostStart::Fragment) => (whole, Slot(0)),
+        };
         let mut reader = BufReader::new(file.try_clone().map_err(failed)?);
-        reader.rewind().map_err(failed)?;
+        reader.seek(SeekFrom::Start(at)).map_err(failed)?;
         Ok(LogFile {
             path: path.to_owned(),
             file,
             line_of,
-            held: (whole > 0).then_some(Held { reader, at: 0, end: whole }),
+            held: (at < whole).then_some(Held { reader, at, end: whole }),
             torn: (whole < length).then_some(whole..length),
+            lost_start,
             lines: 0,
             next,
             unwritten: Vec::new(),
@@ -140,7 +157,8 @@ impl LogFile {
     }
 
     /// Takes a page of the archive with all entries below `next`. Compares the entries with the
-    /// lines in the file, and keeps the rest for the next write.
+    /// lines in the file, and keeps the rest for the next write. After a hole in the first line,
+    /// [`next`](LogFile::next) goes back to slot 0.
     ///
     /// # Errors
     ///
@@ -149,7 +167,13 @@ impl LogFile {
         for mut line in entries.iter().filter_map(self.line_of) {
             line.push('\n');
             self.lines += 1;
-            if !self.is_held(&line)? {
+            let is_held = self.is_held(&line)?;
+            if self.lost_start.is_some() {
+                self.cut_damaged_part(0)?;
+                (self.lines, self.next) = (0, Slot(0));
+                return Ok(());
+            }
+            if !is_held {
                 self.cut_torn_end(&line)?;
                 self.unwritten.extend_from_slice(line.as_bytes());
             }
@@ -210,13 +234,12 @@ impl LogFile {
             return Err(failed(io::Error::other("the file that took its place is not empty")));
         }
         self.file = file;
-        self.torn = None;
-        self.begun = None;
+        (self.torn, self.lost_start, self.begun) = (None, None, None);
         Ok(true)
     }
 
     /// Returns whether this line equals the next one that the file held at the start. Returns false
-    /// if no such line is left.
+    /// if no such line is left, also after a hole.
     fn is_held(&mut self, line: &str) -> Result<bool, Error> {
         let Some(held) = &mut self.held else { return Ok(false) };
         let failed = |error| Error::Io { path: self.path.clone(), error };
@@ -227,15 +250,14 @@ impl LogFile {
             Ok(()) => (),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                 // Somebody has just truncated the file. The log continues from here.
-                (self.held, self.torn) = (None, None);
+                (self.held, self.torn, self.lost_start) = (None, None, None);
                 return Ok(false);
             }
             Err(error) => return Err(failed(error)),
         }
         if found != line.as_bytes() {
-            let mut shown = [0; SHOWN_BYTES];
-            let count = held.reader.get_ref().read_at(&mut shown, held.at).map_err(failed)?;
-            return Err(self.differs(&shown[..count], line));
+            let at = held.at;
+            return self.repair(at, line).map(|()| false);
         }
         held.at += bytes;
         if held.at == held.end {
@@ -250,21 +272,71 @@ impl LogFile {
         let Some(torn) = self.torn.take() else { return Ok(()) };
         let failed = |error| Error::Io { path: self.path.clone(), error };
         if !is_beginning(&self.file, &torn, line.as_bytes()).map_err(failed)? {
-            let mut shown = [0; SHOWN_BYTES];
-            let count = self.file.read_at(&mut shown, torn.start).map_err(failed)?;
-            return Err(self.differs(&shown[..count], line));
+            return self.repair(torn.start, line);
         }
         self.file.set_len(torn.start).map_err(failed)
     }
 
-    fn differs(&self, found: &[u8], executed: &str) -> Error {
-        Error::Differs {
+    /// Handles the line at this position, which is not the executed one. Cuts it off with all later
+    /// lines if the difference is a hole in a file of this node, and refuses the file otherwise.
+    fn repair(&mut self, at: u64, executed: &str) -> Result<(), Error> {
+        let failed = |error| Error::Io { path: self.path.clone(), error };
+        let mut found = vec![0; executed.len() + SHOWN_BYTES.max(holes::PROBE_BYTES)];
+        let count = self.file.read_at(&mut found, at).map_err(failed)?;
+        found.truncate(count);
+        let same = found.iter().zip(executed.as_bytes()).take_while(|(one, other)| one == other);
+        let same = same.count();
+        let is_own = self.lost_start.is_none() && (at > 0 || same >= holes::SECTOR_BYTES);
+        if is_own && holes::is_hole(&found[same..]) {
+            return self.cut_damaged_part(at);
+        }
+        Err(Error::Differs {
             path: self.path.clone(),
             line: self.lines,
-            found: first_line(found),
+            found: first_line(&found),
             executed: first_line(executed.as_bytes()),
-        }
+        })
     }
+
+    /// Keeps the file from this position on aside, and cuts that part off. The archive has all of
+    /// its lines, so a copy that fails does not keep the node down.
+    fn cut_damaged_part(&mut self, from: u64) -> Result<(), Error> {
+        let failed = |error| Error::Io { path: self.path.clone(), error };
+        let damaged = length(&self.file).map_err(failed)?.saturating_sub(from);
+        let kept = match damaged_part::keep(&self.file, &self.path, from) {
+            Ok((copy, bytes)) => format!("{} keeps {bytes} of them", copy.display()),
+            // No line has shown that this file is a copy of the archive.
+            Err(error) if self.lost_start == Some(LostStart::Fragment) => {
+                let why = format!("its damaged start cannot be kept ({error}): move the file away");
+                return Err(failed(io::Error::other(why)));
+            }
+            Err(error) => format!("no copy of them is kept: {error}"),
+        };
+        self.file.set_len(from).map_err(failed)?;
+        tracing::warn!(
+            target: LOG_TARGET,
+            "the log file {} has a hole, as after a power cut. This node writes the {damaged} \
+             bytes from position {from} on again from its store; {kept}",
+            self.path.display()
+        );
+        (self.held, self.torn, self.lost_start) = (None, None, None);
+        Ok(())
+    }
+}
+
+/// Whether a file begins like a log, or like one after a power cut.
+#[cfg(feature = "cli")]
+pub(crate) fn may_be_log(path: &Path) -> io::Result<bool> {
+    let (file, mut start) = (File::open(path)?, [0; SLOT_BYTES]);
+    let count = file.read_at(&mut start, 0)?;
+    let is_torn = start[..count].iter().find(|it| !it.is_ascii_digit()).is_none_or(|it| *it == 0);
+    Ok(is_torn || has_slot(&start) || holes::lost_start(&file, has_slot)?.is_some())
+}
+
+/// Whether a line begins with a slot number and a blank.
+fn has_slot(line: &[u8]) -> bool {
+    let digits = line.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    digits > 0 && line.get(digits) == Some(&b' ')
 }
 
 /// Opens a file of lines for appending, or creates it.
@@ -320,10 +392,10 @@ fn last_end(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)
 }
 
-/// Returns the slot number at the beginning of the file, or slot 0 if there is no number.
-fn first_slot(file: &File) -> io::Result<Slot> {
-    let mut start = [0; 24];
-    let count = file.read_at(&mut start, 0)?;
+/// Returns the slot number at this position, or slot 0 if there is no number.
+fn slot_at(file: &File, at: u64) -> io::Result<Slot> {
+    let mut start = [0; SLOT_BYTES];
+    let count = file.read_at(&mut start, at)?;
     let number = start[..count].split(|byte| !byte.is_ascii_digit()).next().unwrap_or_default();
     let number = std::str::from_utf8(number).ok().and_then(|number| number.parse().ok());
     Ok(Slot(number.unwrap_or(0)))
@@ -357,180 +429,4 @@ fn first_line(bytes: &[u8]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-
-    fn line_of(entry: &Entry) -> Option<String> {
-        let text = String::from_utf8_lossy(&entry.body);
-        (!text.is_empty()).then(|| format!("{} {text}", entry.slot))
-    }
-
-    /// Returns entries for the slots 0 to 4. All but slot 2 have a line.
-    fn entries() -> Vec<Entry> {
-        let entry = |(slot, text): (u64, &'static str)| Entry {
-            slot: Slot(slot),
-            body: Bytes::from_static(text.as_bytes()),
-        };
-        [(0, "a"), (1, "b\u{ef}"), (2, ""), (3, "c"), (4, "d")].map(entry).to_vec()
-    }
-
-    const WHOLE: &str = "0 a\n1 b\u{ef}\n3 c\n4 d\n";
-
-    struct Place {
-        folder: tempfile::TempDir,
-    }
-
-    impl Place {
-        fn holding(bytes: &[u8]) -> Place {
-            let place = Place { folder: tempfile::tempdir().expect("a folder") };
-            fs::write(place.path(), bytes).expect("writes");
-            place
-        }
-
-        fn path(&self) -> PathBuf {
-            self.folder.path().join("a.log")
-        }
-
-        /// Runs a node that executes all entries in two pages, and returns the resulting file.
-        fn run(&self) -> Result<Vec<u8>, Error> {
-            let mut log = LogFile::open(&self.path(), line_of)?;
-            for end in [Slot(2), Slot(5)] {
-                let first = log.next();
-                let page = entries().into_iter().filter(|it| (first..end).contains(&it.slot));
-                if first < end {
-                    log.take(end, &page.collect::<Vec<_>>())?;
-                    log.write().expect("writes");
-                }
-            }
-            assert_eq!((log.next(), log.is_ahead()), (Slot(5), false));
-            Ok(fs::read(self.path()).expect("reads"))
-        }
-    }
-
-    /// Fails if lines are not compared, if a torn end stays, or if the last whole line is cut off.
-    #[test]
-    fn whatever_a_crash_left_ends_as_the_whole_log() {
-        let torn = (0..=WHOLE.len()).map(|end| WHOLE.as_bytes()[..end].to_vec());
-        let zeros = [&b"0 a\n"[..], &[0; 100_000]].concat();
-        for left in torn.chain([zeros, vec![0; 200_000]]) {
-            let place = Place::holding(&left);
-            let found = place.run().expect("continues");
-            assert_eq!(found, WHOLE.as_bytes(), "from {}", left.escape_ascii());
-        }
-        let missing = Place::holding(b"");
-        fs::remove_file(missing.path()).expect("removes");
-        assert_eq!(missing.run().expect("begins"), WHOLE.as_bytes());
-    }
-
-    /// Fails if only the beginnings of lines are compared, or if a line is read completely before
-    /// it is compared.
-    #[test]
-    fn a_file_that_contradicts_the_log_is_refused_and_stays() {
-        let long = [&b"0 a\n1 "[..], &vec![b'x'; 1 << 20], b"\n"].concat();
-        let cases: [(&[u8], &str); 6] = [
-            (b"0 b\n", "line 1 is \"0 b\", but this cluster has executed \"0 a\""),
-            (b"0 a\n3 c\n", "line 2 is \"3 c\", but this cluster has executed \"1 b\u{ef}\""),
-            (b"0 a\n0 a\n", "line 2 is \"0 a\""),
-            (b"0 a and more\n", "line 1 is \"0 a and more\""),
-            (b"\n", "line 1 is \"\""),
-            (&long, "line 2 is \"1 xxxxx"),
-        ];
-        for (held, expected) in cases {
-            let place = Place::holding(held);
-            let error = place.run().expect_err("contradicts").to_string();
-            assert!(error.contains(expected) && error.len() < 600, "{error}");
-            assert_eq!(fs::read(place.path()).expect("reads"), held, "it is left as it was");
-        }
-    }
-
-    /// Fails if the part behind the last line end is cut off before it is compared, or if only its
-    /// first bytes are compared.
-    #[test]
-    fn a_file_of_somebody_else_stays_byte_for_byte() {
-        let others: [&[u8]; 6] = [
-            b"{\"budget\": 12000, \"people\": [\"ann\", \"bob\"]}",
-            b"notes",
-            b"0 a\nand a note",
-            b"0 a\n1 b!",
-            b"0\0\0 a",
-            &[&[0; 100_000][..], b"data"].concat(),
-        ];
-        for held in others {
-            let place = Place::holding(held);
-            let error = place.run().expect_err("not its own");
-            assert!(matches!(error, Error::Differs { .. }), "{error}");
-            assert_eq!(fs::read(place.path()).expect("reads"), held);
-        }
-    }
-
-    /// Fails if the comparison always begins at slot 0, or if the first slot comes from the file
-    /// without a comparison.
-    #[test]
-    fn a_file_that_was_rotated_is_continued() {
-        for (held, whole) in [
-            ("1 b\u{ef}\n", "1 b\u{ef}\n3 c\n4 d\n"),
-            ("3 c\n4", "3 c\n4 d\n"),
-            ("4 d\n", "4 d\n"),
-            ("", WHOLE),
-        ] {
-            let place = Place::holding(held.as_bytes());
-            assert_eq!(place.run().expect("continues"), whole.as_bytes(), "from {held:?}");
-        }
-        let other = Place::holding(b"3 x\n");
-        assert!(other.run().expect_err("contradicts").to_string().contains("executed \"3 c\""));
-    }
-
-    /// Fails if new lines go into the moved file, or if the file that took its place is
-    /// overwritten.
-    #[test]
-    fn a_running_node_goes_on_in_a_new_file_when_asked() {
-        let place = Place::holding(b"");
-        let (path, old) = (place.path(), place.folder.path().join("a.log.1"));
-        let mut log = LogFile::open(&path, line_of).expect("opens");
-        log.take(Slot(1), &entries()[..1]).expect("new");
-        log.write().expect("writes");
-        assert!(!log.reopen().expect("the same file"));
-        fs::rename(&path, &old).expect("moves");
-        log.take(Slot(2), &entries()[1..2]).expect("new");
-        log.write().expect("writes");
-        fs::write(&path, "mine").expect("writes");
-        assert!(log.reopen().is_err());
-        fs::remove_file(&path).expect("removes");
-        assert!(log.reopen().expect("a new file"));
-        log.take(Slot(4), &entries()[2..4]).expect("new");
-        log.write().expect("writes");
-        assert_eq!(fs::read(&old).expect("reads"), "0 a\n1 b\u{ef}\n".as_bytes());
-        assert_eq!(fs::read(&path).expect("reads"), b"3 c\n");
-        // The file is rotated by copying and truncating it.
-        File::options().write(true).open(&path).and_then(|file| file.set_len(0)).expect("cuts");
-        log.take(Slot(5), &entries()[4..]).expect("new");
-        log.write().expect("writes");
-        assert_eq!(fs::read(&path).expect("reads"), b"4 d\n");
-        drop(log);
-        assert_eq!(place.run().expect("starts again"), b"4 d\n");
-    }
-
-    #[test]
-    fn a_file_that_is_ahead_is_compared_as_the_node_learns() {
-        let place = Place::holding(WHOLE.as_bytes());
-        let mut log = LogFile::open(&place.path(), line_of).expect("opens");
-        log.take(Slot(2), &entries()[..2]).expect("the same");
-        assert!(log.is_ahead());
-        log.take(Slot(4), &entries()[2..4]).expect("the same");
-        let other = Entry { slot: Slot(4), body: Bytes::from_static(b"x") };
-        assert!(matches!(log.take(Slot(5), &[other]), Err(Error::Differs { line: 4, .. })));
-    }
-
-    #[test]
-    fn two_nodes_do_not_share_a_file_and_a_folder_is_none() {
-        let place = Place::holding(b"");
-        let held = LogFile::open(&place.path(), line_of).expect("opens");
-        assert!(matches!(LogFile::open(&place.path(), line_of), Err(Error::Busy(_))));
-        drop(held);
-        assert!(LogFile::open(&place.path(), line_of).is_ok());
-        let folder = LogFile::open(place.folder.path(), line_of).expect_err("a folder");
-        assert!(folder.to_string().contains("not a plain file"), "{folder}");
-    }
-}
+mod tests;

@@ -2,7 +2,9 @@
 //!
 //! `log_file` is the executed log, which the thread in `log_writer` appends to. `trace_file` is the
 //! trace for an audit. `status_log`, `recovery_log` and `slow_snapshots` write log lines.
+//! `damaged_part` keeps what a power cut has left of the executed log.
 
+mod damaged_part;
 pub(super) mod log_file;
 pub(super) mod log_writer;
 pub(super) mod recovery_log;

@@ -4,7 +4,8 @@
 //! file when it is large, ten times a second, and at a clean stop. So the file's disk delays no
 //! commit. A kill may lose the last tenth of a second of the trace, and a power cut more, because
 //! the file is never synced. The next start cuts off a torn end, and continues the file with a line
-//! that marks the start. A file that does not begin like a trace is refused and stays unchanged.
+//! that marks the start. A [hole](holes) stays in the file, because nothing can write its lines
+//! again. A file that does not begin like a trace is refused and stays unchanged.
 //!
 //! If the trace cannot be written, it ends there: the node logs this once and goes on. The same
 //! happens if the trace's disk is too slow, because a trace with a gap would prove nothing.
@@ -25,6 +26,7 @@ use std::time::Duration;
 use super::log_file::{self, Error, Extent};
 use crate::node::trace::Line;
 use crate::paxos::{Envelope, Observed, Observer};
+use crate::text::holes;
 use formatter::Formatter;
 
 const LOG_TARGET: &str = "indelible::server::trace_file";
@@ -137,20 +139,21 @@ fn open_own(path: &Path) -> Result<File, Error> {
     Ok(file)
 }
 
-/// Returns whether the first line belongs to a trace. Without a whole line, the file must hold a
-/// part of the usual first line. A trace that was rotated may begin with any line.
+/// Returns whether the first line belongs to a trace, or the first one after a hole in it. Without
+/// a whole line, the file must hold a part of the usual first line. A trace that was rotated may
+/// begin with any line.
 fn is_trace(file: &File, whole: u64) -> io::Result<bool> {
     let mut start = BufReader::new(file);
     start.rewind()?;
-    if whole == 0 {
-        let mut found = Vec::new();
-        start.take(BEGINNING.len() as u64).read_to_end(&mut found)?;
-        let written = found.iter().position(|byte| *byte == 0).unwrap_or(found.len());
-        return Ok(BEGINNING.starts_with(&found[..written]));
-    }
     let mut line = Vec::new();
     start.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-    Ok(Line::read(&line).is_ok())
+    let written = line.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let is_torn = whole == 0 && BEGINNING.starts_with(&line[..written]);
+    let is_line = |line: &[u8]| Line::read(line).is_ok();
+    Ok(is_torn
+        || line.starts_with(BEGINNING)
+        || is_line(&line)
+        || holes::lost_start(file, is_line)?.is_some())
 }
 
 /// The node adds no more lines, so the waiting ones are written.
@@ -304,13 +307,14 @@ mod tests {
     /// trace is refused because it lacks the usual first line.
     #[test]
     fn a_trace_is_continued_and_any_other_file_stays_as_it_is() {
-        let others: [&[u8]; 6] = [
+        let others: [&[u8]; 7] = [
             b"{\"budget\": 12000, \"people\": [\"ann\", \"bob\"]}",
             b"{\"budget\": 12000}\nand more",
             b"[{\"synced\": 7}]\n",
             b"\n",
             b"notes",
             b"0 ann: hello\n1 ann",
+            b"\0\0\0\x18ftypmp42",
         ];
         for other in others {
             assert_eq!(opened(other), (false, other.to_vec()), "{}", other.escape_ascii());
@@ -322,6 +326,10 @@ mod tests {
         for end in 0..BEGINNING.len() {
             let zeros = [&BEGINNING[..end], &[0; 9]].concat();
             assert_eq!(opened(&zeros), (true, Vec::new()), "{end} bytes, and a hole");
+        }
+        for hole in [[0; 512], [0xff; 512]] {
+            let held = [&hole[..], b"7}\n", LINE].concat();
+            assert_eq!(opened(&held), (true, held), "a power cut has taken the first block");
         }
     }
 }

@@ -25,6 +25,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
+use super::incoming::Identity;
 use super::tally::Tally;
 use crate::cluster::Member;
 use crate::net::tls::Tls;
@@ -45,6 +46,8 @@ pub struct AddressBook {
     present: Mutex<Option<paxos::Members>>,
     /// The newer store of this very node that another member has reported.
     replaced: watch::Sender<Option<Incarnation>>,
+    /// A member that is not connected to this node, and has another store of it on record.
+    disowned_by: watch::Sender<Option<NodeId>>,
     /// The time after which the kernel ends a connection to a member that acknowledges nothing.
     silence: Option<Duration>,
     service: &'static str,
@@ -107,6 +110,7 @@ impl AddressBook {
             first: Members(first),
             present: Mutex::new(None),
             replaced: watch::Sender::new(None),
+            disowned_by: watch::Sender::new(None),
             silence: None,
             service: "",
             restored: None,
@@ -346,6 +350,33 @@ impl AddressBook {
             |entries: &Entries| entries.get(&node).is_some_and(|entry| entry.protocol > protocol);
         // The sender lives as long as the book.
         let _ = entries.wait_for(is_newer).await;
+    }
+
+    /// Returns the reason why this node and a peer with this introduction must not connect. Records
+    /// whether such a peer knows another store of this node.
+    pub(super) fn conflict(
+        &self,
+        me: &Identity,
+        peer: NodeId,
+        theirs: &Introduction,
+    ) -> Option<String> {
+        let conflict = theirs.conflict(&self.introduction())?;
+        if theirs.stores.0.get(&me.node).is_some_and(|store| *store != me.incarnation) {
+            self.note_other_store(peer);
+        }
+        Some(conflict)
+    }
+
+    /// Records that a peer refuses this node, and knows another store of it.
+    pub(super) fn note_other_store(&self, peer: NodeId) {
+        self.disowned_by.send_replace(Some(peer));
+    }
+
+    /// Waits until a peer that refuses this node knows another store of it. Returns that peer.
+    pub(crate) async fn knows_other_store(&self) -> NodeId {
+        let mut reports = self.disowned_by.subscribe();
+        let peer = reports.wait_for(Option::is_some).await.ok().and_then(|peer| *peer);
+        peer.expect("the sender lives as long as the book")
     }
 
     /// Records that another member knows a newer store of this very node.

@@ -170,7 +170,7 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
     };
     let incoming = match admitted {
         Admitted::Peer(from, store, address) => {
-            if let Some(conflict) = introduction.conflict(&mine) {
+            if let Some(conflict) = book.conflict(me, from, &introduction) {
                 return Err(Refused::Unwelcome(format!("node {} calls, but {conflict}", from.0)));
             }
             if !book.is_listed(from) && !introduction.explains(from, &mine) {

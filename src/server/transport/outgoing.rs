@@ -256,6 +256,7 @@ impl Dialler {
                 Some(Ok(Answer::Replaced(by))) => {
                     self.complain("refused: a newer store of this node is on record".to_owned());
                     if by > self.me.incarnation {
+                        self.book.note_other_store(self.peer.id);
                         self.book.note_replaced(by);
                     }
                 }
@@ -379,7 +380,7 @@ pub(crate) async fn dial(
             Greeting::Welcome { found, .. } => {
                 let mine = book.introduction();
                 let (stream, theirs) = introduce(frames, &mine).await?;
-                return Ok(match theirs.conflict(&mine) {
+                return Ok(match book.conflict(&me, peer.id, &theirs) {
                     Some(conflict) => Answer::Conflict(conflict),
                     None => {
                         book.note_protocol(peer.id, theirs.protocol);

@@ -10,7 +10,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::table::table;
 use crate::node::trace::{LINE_BYTES_MAX, Line};
 use crate::text::terminal::harmless;
-use crate::text::{ReadError, Reader};
+use crate::text::{ReadError, Reader, holes};
 use crate::tools::audit::trace::{Broken, Replay, Replayed, Rule};
 
 /// A trace that was checked, to its end or to the first line that breaks a rule.
@@ -19,6 +19,8 @@ struct CheckedTrace {
     replayed: Replayed,
     /// Length of an unfinished last line in bytes.
     torn: usize,
+    /// Number of lines from a hole to the next start of the node, which cannot be checked.
+    skipped: u64,
     /// Broken rule, and the line that shows it.
     broken: Option<(Broken, String)>,
 }
@@ -43,6 +45,7 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
     let failed = |error| Failure::file(path, &error);
     let mut reader = Reader::new(File::open(path).map_err(failed)?, LINE_BYTES_MAX);
     let mut replay = Replay::default();
+    let (mut skipped, mut is_after_hole) = (0, false);
     loop {
         let mut line = reader.next().unwrap_or(Ok(Vec::new())).map_err(|error| match error {
             ReadError::Input(error) => failed(error),
@@ -50,18 +53,35 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
         })?;
         if line.pop_if(|last| *last == b'\n').is_none() {
             let (replayed, torn) = (replay.replayed(), line.len());
-            return Ok(CheckedTrace { name, replayed, torn, broken: None });
+            if replayed.lines == 0 && skipped > 0 {
+                let line = format!("{name}: no trace: no start of a node follows the hole");
+                return Err(Failure::new(Status::Disk, line));
+            }
+            return Ok(CheckedTrace { name, replayed, torn, skipped, broken: None });
         }
-        let read = Line::read(&line).map_err(|why| {
-            let place = replay.replayed().lines + 1;
-            Failure::new(
-                Status::Disk,
-                format!("{name}: line {place} is not a line of a trace: {why}"),
-            )
-        })?;
+        let read = match Line::read(&line) {
+            Ok(read) if !is_after_hole || matches!(read, Line::Started(_)) => read,
+            Err(why) if !is_after_hole && !holes::has_hole(&line) => {
+                let place = replay.replayed().lines + skipped + 1;
+                let line = format!("{name}: line {place} is not a line of a trace: {why}");
+                return Err(Failure::new(Status::Disk, line));
+            }
+            // A power cut has ended this run of the node, and has taken some of its lines.
+            Ok(_) | Err(_) => {
+                (skipped, is_after_hole) = (skipped + 1, true);
+                continue;
+            }
+        };
+        is_after_hole = false;
         if let Err(broken) = replay.take(read) {
-            let broken = Some((broken, harmless(&line)));
-            return Ok(CheckedTrace { name, replayed: replay.replayed(), torn: 0, broken });
+            let broken = Some((Broken { line: broken.line + skipped, ..broken }, harmless(&line)));
+            return Ok(CheckedTrace {
+                name,
+                replayed: replay.replayed(),
+                torn: 0,
+                skipped,
+                broken,
+            });
         }
     }
 }
@@ -70,13 +90,12 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
 fn text(traces: &[CheckedTrace]) -> String {
     let header =
         ["TRACE", "STARTS", "LINES", "RECORDS", "SENDS", "CLAIMS", "DECIDED", "APPLIED", ""];
-    let rows = traces.iter().map(|CheckedTrace { name, replayed, torn, .. }| {
+    let rows = traces.iter().map(|CheckedTrace { name, replayed, torn, skipped, .. }| {
         let Replayed { lines, starts, records, sends, claims, decided, applied } = replayed;
         let numbers = [starts, lines, records, sends, claims, decided, applied];
-        let note = match torn {
-            0 => String::new(),
-            bytes => format!("torn last line of {bytes} bytes not counted"),
-        };
+        let holes = (*skipped > 0).then(|| format!("{skipped} lines after holes not checked"));
+        let torn = (*torn > 0).then(|| format!("torn last line of {torn} bytes not counted"));
+        let note = holes.into_iter().chain(torn).collect::<Vec<_>>().join("; ");
         let cells = numbers.map(ToString::to_string);
         [harmless(name.as_bytes())].into_iter().chain(cells).chain([note])
     });
@@ -117,7 +136,7 @@ fn json(traces: &[CheckedTrace]) -> String {
         json!({
             "trace": trace.name, "starts": starts, "lines": lines, "records": records,
             "sends": sends, "claims": claims, "decided": decided, "applied": applied,
-            "torn": trace.torn,
+            "torn": trace.torn, "skipped": trace.skipped,
             "refuted": trace.broken.as_ref().map(|(broken, text)| json!({
                 "rule": broken.rule.name(), "line": broken.line, "why": broken.why, "text": text,
             })),

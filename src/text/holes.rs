@@ -1,0 +1,81 @@
+//! Holes that a power cut leaves in a text file that is never synced.
+//!
+//! The length of such a file may reach the disk while some of its blocks do not. These blocks then
+//! read as zeros, or as binary garbage. Garbage that is text cannot be told from an edit, and is no
+//! hole here.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+/// The number of bytes that show whether a hole begins.
+pub(crate) const PROBE_BYTES: usize = 64;
+
+/// The smallest unit that a disk loses, in bytes.
+pub(crate) const SECTOR_BYTES: usize = 512;
+
+/// The size in bytes of the beginning of a file in which a lost start must end.
+const SEARCHED_BYTES: u64 = 32 << 20;
+
+/// What follows a hole in the first line of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LostStart {
+    /// A whole line of the expected form begins at this position.
+    Line(u64),
+    /// The file has no whole line, only the rest of one.
+    Fragment,
+}
+
+/// Whether these bytes begin with a hole. More than half of random bytes are no text.
+pub(crate) fn is_hole(bytes: &[u8]) -> bool {
+    let probe = &bytes[..bytes.len().min(PROBE_BYTES)];
+    probe.first() == Some(&0) || 4 * binary_bytes(probe) > probe.len()
+}
+
+/// Whether a line has a hole anywhere.
+pub(crate) fn has_hole(line: &[u8]) -> bool {
+    line.contains(&0) || line.chunks(PROBE_BYTES).any(is_hole)
+}
+
+/// Counts the bytes that are control characters or not UTF-8.
+fn binary_bytes(bytes: &[u8]) -> usize {
+    let is_binary = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
+    let chunks = bytes.utf8_chunks();
+    chunks.map(|it| it.valid().bytes().filter(is_binary).count() + it.invalid().len()).sum()
+}
+
+/// Examines a file whose lines satisfy `is_line`. Returns `None` if the first line has no hole, or
+/// if nothing after the hole looks like such a file, as in most binary files.
+pub(crate) fn lost_start(
+    file: &File,
+    is_line: impl Fn(&[u8]) -> bool,
+) -> io::Result<Option<LostStart>> {
+    let length = file.metadata()?.len();
+    let mut head = vec![0; length.min(SEARCHED_BYTES) as usize];
+    let probed = head.len().min(SECTOR_BYTES);
+    file.read_exact_at(&mut head[..probed], 0)?;
+    let first = head[..probed].split(|byte| *byte == b'\n').next().unwrap_or_default();
+    // Garbage may have a line end among its first bytes.
+    if !has_hole(first) && (is_line(first) || !is_hole(&head[..probed])) {
+        return Ok(None);
+    }
+    file.read_exact_at(&mut head, 0)?;
+    let mut at = 0;
+    for line in head.split_inclusive(|byte| *byte == b'\n') {
+        if line.strip_suffix(b"\n").is_some_and(|line| binary_bytes(line) == 0 && is_line(line)) {
+            return Ok(Some(LostStart::Line(at)));
+        }
+        at += line.len() as u64;
+    }
+    Ok((at == length && is_fragment(&head)).then_some(LostStart::Fragment))
+}
+
+/// Whether a file has lost sectors, followed by text with at most one line end. After garbage the
+/// text must fill a sector, because a binary file may end with some text.
+fn is_fragment(file: &[u8]) -> bool {
+    let written = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let lost = file[..written].chunks(SECTOR_BYTES).rposition(has_hole).map_or(0, |last| last + 1);
+    let (hole, text) = file[..written].split_at((lost * SECTOR_BYTES).min(written));
+    let least = if hole.iter().all(|byte| *byte == 0) { 1 } else { SECTOR_BYTES };
+    lost > 0 && text.len() >= least && text.iter().filter(|byte| **byte == b'\n').count() <= 1
+}
