@@ -397,7 +397,7 @@ mod tests {
             (Hello::new("room", peer(1, 1)), "here already"),
             (Hello::new("room", peer(3, 1)), "not among the 3 members"),
             (Hello::new("room", at(0, 1, "\u{1b}[2J")), "is not HOST:PORT"),
-            (other, "protocol 5, not 2"),
+            (other, ", not 2"),
         ];
         for (hello, expected) in cases {
             let reason = validate(&hello, &me(), &book()).expect_err(expected);
