@@ -84,7 +84,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Forwards a client's question to the leader, or else asks this node's own core.
-    pub(super) fn ask_leader(&mut self, read: PendingRead, question: Question) -> Input {
+    pub(super) fn ask_leader(&mut self, read: PendingRead) -> Input {
+        let question = match read {
+            PendingRead::Query(..) => Question::ReadIndex,
+            PendingRead::Alive(client, _) => Question::KeepAlive(client),
+            PendingRead::Lease(_, session) => Question::Lease(session),
+            PendingRead::Session(..) | PendingRead::Follower(..) => return self.ask(read),
+        };
         let has_room = self.forwarded.pending.len() < PENDING_MAX;
         let Some(leader) = self.forwards_to().filter(|_| has_room) else { return self.ask(read) };
         let config = self.replica.config();

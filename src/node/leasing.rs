@@ -16,7 +16,6 @@
 //! of the highest ballot on, acceptances of lower ballots do not count. The simulator attacks both
 //! rules (etcd#15247 shows the failure without them).
 
-use super::forwarding::Question;
 use super::leases::Leases;
 use super::node_message::NodeMessage;
 use super::{Node, Output, PendingRead};
@@ -108,9 +107,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return Some(Input::Transfer(leader, NodeMessage::End(client).encode()));
         }
         if sessions.last(client).is_none() || self.replica.tenure().is_none() {
-            return Some(
-                self.ask_leader(PendingRead::Alive(client, 0), Question::KeepAlive(client)),
-            );
+            return Some(self.ask_leader(PendingRead::Alive(client, 0)));
         }
         if !self.counts_leases() {
             outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));

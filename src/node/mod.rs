@@ -216,16 +216,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Event::Post(request) => {
                 inputs.extend(self.pass_on(self.executor.admit(request), outputs));
             }
-            Event::Query { id, body } => {
-                inputs.push(self.ask_leader(PendingRead::Query(id, body), Question::ReadIndex))
-            }
+            Event::Query { id, body } => inputs.push(self.ask_leader(PendingRead::Query(id, body))),
             Event::KeepAlive { client, id } => {
-                inputs.push(
-                    self.ask_leader(PendingRead::Alive(client, id), Question::KeepAlive(client)),
-                );
+                inputs.push(self.ask_leader(PendingRead::Alive(client, id)));
             }
-            Event::Lease { id, session } => inputs
-                .push(self.ask_leader(PendingRead::Lease(id, session), Question::Lease(session))),
+            Event::Lease { id, session } => {
+                inputs.push(self.ask_leader(PendingRead::Lease(id, session)))
+            }
             Event::End(client) => inputs.extend(self.admit_end(client, outputs)),
             Event::Reset(node) => inputs.push(Input::Reset(node)),
             Event::Tick { elapsed } => {

@@ -79,3 +79,25 @@ impl World {
         );
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::faults::scenario::Scenario;
+    use crate::sim::report::trace::Sinks;
+
+    /// Fails if a node passes off a failed read as an empty page, so that subscribers skip entries.
+    #[test]
+    fn a_stream_does_not_pass_a_damaged_entry() {
+        let mut scenario = Scenario::calm(1, 64);
+        scenario.snapshot_slots = 20;
+        let mut world = World::new(1, scenario, Sinks::default());
+        world.storm();
+        let machine = &world.machines[0];
+        let is_hit = |what: &str| what.contains("archive");
+        assert!((0..100).any(|_| machine.archive.rot().is_some_and(is_hit)));
+        let node = machine.node.as_ref().expect("it runs");
+        let reached = (0..node.applied().0).fold(Slot(0), |from, _| node.entries(from, 0).0);
+        assert!(reached < node.applied());
+    }
+}
