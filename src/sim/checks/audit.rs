@@ -1,22 +1,29 @@
 //! Audits the end of a simulated run. The auditor sees only the disks, the archives and snapshots,
 //! and the replies that clients received.
 
+use std::collections::BTreeSet;
+
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{NodeId, Record, Slot};
 use crate::rsm::{ArchiveStore, Executor, SnapshotStore};
 use crate::services::{all, table};
 use crate::sim::world::World;
-use crate::sim::world::state_machine::{ChatInput, SimStateMachine, message};
+use crate::sim::world::archive::without_logging;
+use crate::sim::world::state_machine::{ChatInput, SimStateMachine, admitted};
+use crate::storage::archive::ReadOnlyArchive;
 use crate::tools::audit::{self, Acknowledged, Book, Ledger};
 
 impl World {
     /// Checks every invariant of the audit on all disks, except disks that are gone, rolled back or
-    /// formatted in place of a lost one, and those of nodes whose state has diverged.
+    /// formatted in place of a lost one, and those of nodes whose state has diverged. Also checks
+    /// the room and a backup.
     ///
     /// # Panics
     ///
     /// Panics if the disks break an invariant, and shows the records that break it.
     pub(crate) fn audit(&mut self) {
+        let lines = self.check_room();
+        self.check_backup();
         let members = self.scenario.members;
         let is_there = |node: &NodeId| {
             let is_gone = self.machines[usize::from(node.0)].gone.is_some();
@@ -26,12 +33,18 @@ impl World {
             !is_gone && is_sound && self.is_present(*node)
         };
         let nodes: Vec<NodeId> = self.members().filter(is_there).collect();
-        let records = |node: &NodeId| (*node, self.disk(*node).records());
-        let logs: Vec<(NodeId, Vec<(u64, Record)>)> = nodes.iter().map(records).collect();
-        let books = logs.iter().map(|(node, records)| self.book(*node, records));
+        let read = |node: &NodeId| {
+            let archive =
+                without_logging(|| self.machines[usize::from(node.0)].archive.read_only());
+            let archive =
+                archive.unwrap_or_else(|why| panic!("{node} would not start again: {why}"));
+            (*node, self.disk(*node).records(), archive)
+        };
+        let stores: Vec<_> = nodes.iter().map(read).collect();
+        let books = stores.iter().map(|(node, records, files)| self.book(*node, records, files));
         let books = books.collect::<Result<Vec<Book<'_>>, audit::Failed>>();
         let service = table::named(all::NAME).expect("a service of the table");
-        let acknowledged = self.acknowledged();
+        let acknowledged = self.acknowledged(&lines);
         let proof = books.and_then(|it| audit::compare_as(service, members, &it, acknowledged));
         if let Err(failed) = proof {
             let exhibits = match &failed {
@@ -48,10 +61,10 @@ impl World {
         &'a self,
         node: NodeId,
         records: &'a [(u64, Record)],
+        archive: &'a ReadOnlyArchive,
     ) -> Result<Book<'a>, audit::Failed> {
         let ledger = Ledger::read("disk", self.disk(node).store(), records)?;
-        let archive = &self.machines[usize::from(node.0)].archive;
-        let snapshots = archive.kept()?;
+        let snapshots = without_logging(|| archive.kept())?;
         let beside = RecoveredFiles {
             shelf: archive.clone_box(),
             snapshots: snapshots.clone(),
@@ -76,18 +89,19 @@ impl World {
         Ok(Book { ledger, archive, is_whole: false, applied: digest.slot, digest, snapshots })
     }
 
-    /// Returns the chat messages whose replies reached their clients.
-    fn acknowledged(&self) -> Vec<Acknowledged> {
+    /// Returns the lines whose replies reached their clients. Only the slots in `lines` hold one:
+    /// the room refuses other commands, or takes them for repeats.
+    fn acknowledged(&self, lines: &BTreeSet<Slot>) -> Vec<Acknowledged> {
         let told = self.history.operations().iter().filter_map(|operation| {
             let (ChatInput::Say(client, number), Some(answer)) =
                 (operation.input, &operation.answer)
             else {
                 return None;
             };
-            Some((answer.at, all::message_of_command(&message(client, number))?))
+            Some((answer.at, all::message_of_command(&admitted(client, number))?))
         });
-        let lines = (1..).zip(told);
-        lines
+        (1..)
+            .zip(told.filter(|(slot, _)| lines.contains(slot)))
             .map(|(place, (slot, said))| Acknowledged { slot, line: said.logged(slot), place })
             .collect()
     }

@@ -7,17 +7,20 @@
 //!   due;
 //! - `divergence`: a node stops if its state differs from that of the others.
 //!
-//! After the faults stop, `liveness` requires that the cluster recovers, and `audit` checks its
-//! disks. The clients' [`history`] is checked twice: in the order of the slots ([`slot_order`]),
-//! and by a search without them ([`linearizability`]).
+//! After the faults stop, `liveness` requires that the cluster recovers, `audit` checks its
+//! disks, and `room` the names, keys and polls of the room. `backup` makes backups from the stores,
+//! also while faults happen. The clients' [`history`] is checked twice: in the order of the slots
+//! ([`slot_order`]), and by a search without them ([`linearizability`]).
 
 pub(super) mod audit;
+pub(super) mod backup;
 pub(super) mod claims;
 pub(super) mod divergence;
 pub mod history;
 pub mod linearizability;
 pub(super) mod liveness;
 pub(super) mod membership;
+pub(super) mod room;
 pub mod slot_order;
 pub(super) mod snapshot_coverage;
 pub(super) mod snapshot_schedule;

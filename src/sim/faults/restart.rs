@@ -1,10 +1,12 @@
 //! Restarts a node on its disk and snapshots, which may be damaged. Checks that the node refuses
 //! damaged data and accepts all other data.
 
+use std::sync::Arc;
+
 use super::scenario::Scenario;
-use crate::node::{Node, Pace, RecoveredFiles};
+use crate::node::{self, Node, Pace, RecoveredFiles};
 use crate::paxos::{Config, NodeId, Slot, Timing};
-use crate::rsm::{ArchiveStore, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, SnapshotStore};
 use crate::sim::world::World;
 use crate::sim::world::queue::SimEvent;
 
@@ -14,6 +16,11 @@ impl World {
         let index = usize::from(node.0);
         if self.machines[index].node.is_some() || self.machines[index].gone.is_some() {
             return;
+        }
+        self.sometimes_check_backup();
+        let may_crash = self.faults && self.scenario.disk.power > 0.0 && self.rng.u8(0..4) == 0;
+        if may_crash {
+            self.machines[index].archive.plan_crash();
         }
         let timing = Timing::from_election(self.scenario.election_ticks);
         let (_, incarnation) = self.disks[index].store();
@@ -27,7 +34,18 @@ impl World {
         let beside = self.beside(node);
         let machine = self.divergence.machine(node, self.checks.decided());
         let disk = &self.disks[index];
-        let opened = Node::open(config, disk.clone(), beside, machine);
+        let opened = beside
+            .map_err(|error| Arc::new(error).into())
+            .and_then(|beside| Node::open(config, disk.clone(), beside, machine));
+        if let Err(node::Error::Shelf(error)) = &opened
+            && may_crash
+            && matches!(**error, ArchiveError::Io { .. })
+        {
+            self.machines[index].archive.crash(None);
+            self.note(node, "ends", || "while it starts".to_owned());
+            let away = 1 + self.rng.u64(0..self.scenario.process.restart_ticks.max(1));
+            return self.plan(away, SimEvent::Restart(node));
+        }
         let verdict = match &opened {
             Ok(opened) => {
                 let found = opened.replica().state();
@@ -67,13 +85,14 @@ impl World {
                 assert!(noticed, "{node} votes from a disk that has lost something: {why}");
                 self.note(node, "stays away", || why.clone());
                 self.report.refused += 1;
+                self.machines[index].archive.cancel_crash();
                 self.machines[index].gone = Some(why);
             }
         }
     }
 
     /// Returns the archive and snapshots of a node, and its settings for snapshots.
-    fn beside(&mut self, node: NodeId) -> RecoveredFiles {
+    fn beside(&mut self, node: NodeId) -> Result<RecoveredFiles, ArchiveError> {
         let pace = match self.scenario.snapshot_slots {
             0 => Pace::NEVER,
             snapshot_slots => Pace {
@@ -86,7 +105,7 @@ impl World {
         let Scenario { checkpoint_slots, witness_log_slots, .. } = self.scenario;
         let pace = Pace { checkpoint_slots, witness_log_slots, ..pace };
         let archive = &self.machine(node).archive;
-        let snapshots = archive.kept().expect("a simulated archive can be read");
-        RecoveredFiles { shelf: archive.clone_box(), snapshots, pace }
+        archive.open()?;
+        Ok(RecoveredFiles { shelf: archive.clone_box(), snapshots: archive.kept()?, pace })
     }
 }

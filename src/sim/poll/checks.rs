@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
 use crate::rsm::{Notice, Outcome, SlotEffect};
+use crate::services::all;
 use crate::services::poll::messages::UNSETTLED_MAX;
 use crate::services::poll::{
     Ask, Closed, Member, Poll, PollId, Refusal, Row, Said, ServiceMessage, Tally, Told, Why,
@@ -37,7 +38,7 @@ pub(crate) struct PollChecker {
     joined: BTreeMap<Bytes, Member>,
     polls: Vec<PollRecord>,
     replies: BTreeMap<(ClientId, RequestNumber), (Slot, Bytes)>,
-    /// The earliest deadline that any poll ever had.
+    /// The earliest deadline that any poll ever had, also a poll of the room.
     earliest: Option<u64>,
     /// The notices that the current slot must send.
     told: Vec<(ClientId, Told)>,
@@ -70,6 +71,10 @@ impl PollChecker {
         match (command, &applied.fate) {
             (Command::Request(request) | Command::RequestAfter(_, request), fate) => {
                 self.time_ms = self.time_ms.max(request.time_ms);
+                if let Some(all::Command::Open { poll, .. }) = all::Command::decode(&request.body) {
+                    let closes_ms = poll.for_ms.map(|for_ms| self.time_ms + for_ms);
+                    self.earliest = self.earliest.into_iter().chain(closes_ms).min();
+                }
                 if state_machine::voter(request.client).is_some()
                     && let SlotEffect::Request { outcome: Outcome::Applied(at, reply), .. } = fate
                     && at == slot

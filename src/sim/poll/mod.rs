@@ -151,8 +151,13 @@ impl World {
     /// Whether all polls with deadlines are closed and all living voters are finished. Also true
     /// under a leader whose state has diverged, since its clients never receive an answer.
     pub(super) fn polls_are_well(&self) -> bool {
-        if self.voters.is_empty() || self.is_led_astray() {
+        if self.is_led_astray() {
             return true;
+        }
+        // The polls of the room have deadlines too.
+        let are_closed = self.divergence.truth().machine().deadline().is_none();
+        if self.voters.is_empty() || !are_closed {
+            return are_closed;
         }
         let is_left_open = !self.scenario.polling.tidies || self.living_voters().next().is_none();
         (is_left_open || self.poll_checker.are_complete())

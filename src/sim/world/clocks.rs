@@ -7,7 +7,6 @@
 use fastrand::Rng;
 
 use super::World;
-use super::state_machine;
 use crate::node::Event;
 use crate::paxos::NodeId;
 use crate::sim::poll::workload::PollWorkload;
@@ -92,11 +91,9 @@ impl World {
         events
     }
 
-    /// Delivers a client's request to a node, which puts a timestamp on requests for the polls.
+    /// Delivers a client's request to a node, which puts a timestamp on it.
     pub(crate) fn asked(&mut self, node: NodeId, mut event: Event) {
-        if let Event::Request(request) | Event::Post(request) = &mut event
-            && state_machine::voter(request.client).is_some()
-        {
+        if let Event::Request(request) | Event::Post(request) = &mut event {
             request.time_ms = self.clocks.show(node, self.now);
         }
         self.arrive(node, event);

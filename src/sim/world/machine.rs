@@ -75,22 +75,18 @@ impl Machine {
         if self.node.take().is_none() {
             return false;
         }
-        // The oldest unfinished snapshot may have become durable just before the crash, without
-        // notice to the node.
-        if let Some(draft) = self.drafts.pop_front().filter(|_| rng.bool()) {
-            let kept = self.archive.store(draft.slot, draft.archive, &draft.bytes);
-            kept.expect("a simulated archive never fails");
-        }
+        // The oldest unfinished snapshot may be under way, or durable without notice to the node.
+        self.archive.crash(self.drafts.front().filter(|_| rng.bool()));
         self.drafts.clear();
-        self.archive.crash();
         true
     }
 
     /// Makes the oldest unfinished snapshot durable, and returns the event for the node.
     pub(crate) fn keep_draft(&mut self) -> Option<Event> {
         let draft = self.drafts.pop_front()?;
+        self.archive.cancel_crash();
         let older = self.archive.keep(draft.slot, draft.archive, &draft.bytes);
-        Some(Event::Kept(draft.slot, older.expect("a simulated archive never fails")))
+        Some(Event::Kept(draft.slot, older.expect("no crash is planned")))
     }
 
     pub(crate) fn is_busy(&self, now: u64) -> bool {

@@ -11,12 +11,13 @@ use crate::node::Output;
 use crate::paxos::{ClientId, RequestNumber, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
 use crate::services::all::messages::{IdempotencyKey, NewPoll, PollId};
-use crate::services::all::{Actor, All, Command, Proof};
+use crate::services::all::{Actor, All, Command, Proof, SecretHash};
+use crate::services::chat::Message;
 use crate::services::lock::{self, Ask, ServiceMessage};
 use crate::services::poll;
 use crate::sim::checks::history::Model;
 use crate::wire::codec;
-use crate::wire::service_tag::{LOCK, POLL, tagged};
+use crate::wire::service_tag::{CHAT, LOCK, POLL, tagged};
 
 #[derive(Debug, Default)]
 pub(crate) struct SimStateMachine {
@@ -56,24 +57,62 @@ pub(crate) struct ChatSummary {
     pub(crate) hash: u64,
 }
 
-/// Returns the command to the room for a client's request. Most are lines. A few early ones use the
-/// other parts of the room's state, so that snapshots and transfers carry them.
-pub(crate) fn message(client: ClientId, number: RequestNumber) -> Vec<u8> {
-    let by = Actor { is_moderator: true, ..Actor::new(client.0.to_string(), Proof::Token) };
-    let command = match number.0 {
-        3 if client.0 < 2 => {
-            let poll = NewPoll { question: "?".to_owned(), choices: Vec::new(), for_ms: None };
-            Command::Open { by, key: None, poll }
-        }
-        5 => Command::Vote { by, poll: PollId(1), choice: client.0 as u8 % 2 },
-        7 => Command::Hide { by, line: Slot(client.0 as u64), claim: None },
-        20 => Command::Close { by, poll: PollId(1) },
-        number => {
-            let key = (number == 2).then_some(IdempotencyKey(2));
-            Command::Say { by, key, text: number.to_string().into() }
-        }
+/// The spellings of the name that all clients compete for.
+const GUEST: [&str; 3] = ["Guest", "GUEST", "guest"];
+
+/// The only client that opens polls with a deadline. Their wake-ups take slots, so runs with fewer
+/// clients keep a log of nothing but requests.
+const TIMED_POLLS_CLIENT: u128 = 3;
+
+/// Returns the command to the room for a client's request. Most are lines. The others claim and
+/// free one name, repeat the keys of all clients, hide lines, and hold polls.
+fn command(ClientId(client): ClientId, RequestNumber(number): RequestNumber) -> Command {
+    let own = || Actor { is_moderator: true, ..Actor::new(client.to_string(), Proof::Token) };
+    let guest = |proof| Actor::new(GUEST[client as usize % GUEST.len()], proof);
+    let secret = Proof::Secret(SecretHash([client as u8; 32]));
+    let say = |by, key, text: u64| Command::Say { by, key, text: text.to_string().into() };
+    let open = |for_ms| {
+        let poll = NewPoll { question: "?".to_owned(), choices: Vec::new(), for_ms };
+        Command::Open { by: own(), key: None, poll }
     };
-    command.encode().into()
+    let (round, choice) = (number / 24, client as u8 % 2);
+    let keyed =
+        |text| say(Actor::new("bot", Proof::Token), Some(IdempotencyKey(round.into())), text);
+    match (round, number % 24) {
+        (0, 3) if client < 2 => open(None),
+        (_, 3) if client == TIMED_POLLS_CLIENT => open(Some(160 >> (round % 5))),
+        (_, 5) => Command::Vote { by: own(), poll: PollId(1 + round + client as u64 % 3), choice },
+        (_, 7) => Command::Hide { by: own(), line: Slot(round * 24 + client as u64), claim: None },
+        (0, 20) => Command::Close { by: own(), poll: PollId(1) },
+        (_, 2 | 9) => keyed(round),
+        (_, 17) => keyed(number),
+        (_, 6) => Command::Claim { by: guest(secret) },
+        (_, 8 | 15) => say(guest(secret), None, number),
+        (_, 10 | 16) => say(guest(Proof::None), None, number),
+        (_, 14) => Command::Free { by: guest(secret), name: guest(secret).name },
+        _ => say(own(), None, number),
+    }
+}
+
+/// Returns the bytes that a client sends for a request. A node must admit some in another form:
+/// messages of the chat service, and claims of a name that is not folded.
+pub(crate) fn message(client: ClientId, number: RequestNumber) -> Vec<u8> {
+    let sent = match command(client, number) {
+        Command::Say { by, text, .. } if by.proof == Proof::None => {
+            tagged(CHAT, &Message { sender: by.name.shown, text }.encode())
+        }
+        Command::Claim { mut by } => {
+            by.name.folded = by.name.shown.clone();
+            Command::Claim { by }.encode()
+        }
+        command => command.encode(),
+    };
+    sent.into()
+}
+
+/// Returns the command that a node must propose for a client's [`message`].
+pub(crate) fn admitted(client: ClientId, number: RequestNumber) -> Bytes {
+    command(client, number).encode()
 }
 
 /// Returns the command that sends this request to the lock service.
@@ -158,6 +197,10 @@ impl ChatSummary {
 }
 
 impl StateMachine for SimStateMachine {
+    fn admit(&self, command: &Bytes) -> Bytes {
+        self.all.admit(command)
+    }
+
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
         match command.first() {
             Some(&LOCK) => self.all.apply(context, command),
@@ -186,6 +229,10 @@ impl StateMachine for SimStateMachine {
 
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
         if query.is_empty() { codec::encode(&self.seen) } else { self.all.query(query, archive) }
+    }
+
+    fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
+        self.all.shown(slot, entry)
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -222,7 +269,7 @@ impl Model for ChatSummary {
 
     fn apply(&mut self, at: Option<Slot>, asked: &ChatInput) -> ChatSummary {
         if let ChatInput::Say(client, number) = asked {
-            *self = self.then(at, &message(*client, *number));
+            *self = self.then(at, &admitted(*client, *number));
         }
         *self
     }

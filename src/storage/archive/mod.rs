@@ -41,6 +41,8 @@ mod file_system;
 mod read_only;
 mod segment;
 mod segments;
+#[cfg(feature = "sim")]
+pub(crate) mod sim;
 mod snapshots;
 #[cfg(test)]
 mod tests;

@@ -17,6 +17,8 @@ use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
 mod damage;
 mod leftovers;
+#[cfg(feature = "sim")]
+mod power_cuts;
 mod random;
 
 const FINGERPRINT: u32 = 0x1234_5678;

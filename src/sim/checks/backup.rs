@@ -1,0 +1,104 @@
+//! Makes backups with the code of `backup --from-store`, from the stores that a power cut of all
+//! machines would leave. The run itself goes on undisturbed.
+//!
+//! A backup that reports no missing writes must hold every slot that any node has applied, and so
+//! every acknowledged write. The stores of a majority must give such a backup, unless the members
+//! have changed or a store was lost or damaged.
+
+use fastrand::Rng;
+
+use crate::paxos::{AcceptorState, Incarnation, NodeId, Slot};
+use crate::rsm::Executor;
+use crate::sim::world::World;
+use crate::sim::world::archive::without_logging;
+use crate::sim::world::state_machine::SimStateMachine;
+use crate::storage::wal::Identity;
+use crate::tools::backup::{Log, Stores, StoresError};
+
+impl World {
+    /// Checks a backup now and then while faults happen: the more crashes, the smaller the share.
+    pub(crate) fn sometimes_check_backup(&self) {
+        let crashes = self.report.crashes;
+        if self.faults && crashes > 0 && self.backup_rng().u64(0..=crashes / 2) == 0 {
+            self.check_backup();
+        }
+    }
+
+    /// Checks a backup from the stores of a majority, or sometimes from any stores.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the backup lacks a write without a warning, or is refused without a reason.
+    pub(crate) fn check_backup(&self) {
+        let rng = &mut self.backup_rng();
+        let is_any = rng.u8(0..4) == 0;
+        let mut nodes = if is_any { self.members().collect() } else { self.able_voters() };
+        // No backup can detect these faults.
+        nodes.retain(|node| {
+            let disk = self.disk(*node);
+            let has_forgotten = disk.is_rotten() || disk.is_rolled_back() || disk.is_reformatted();
+            !has_forgotten && !self.divergence.may_go_astray(*node)
+        });
+        rng.shuffle(&mut nodes);
+        nodes.truncate(if is_any { rng.usize(1..=self.machines.len()) } else { self.quorum() });
+        if nodes.is_empty() {
+            return;
+        }
+        let made = without_logging(|| {
+            let stores = nodes.iter().map(|node| {
+                let (disk, machine) = (self.disk(*node), &self.machines[usize::from(node.0)]);
+                let identity = Identity::new("sim", *node, disk.store().1);
+                let state = disk.inspect(AcceptorState::clone);
+                let log = Log { name: node.to_string(), identity, state };
+                (log, machine.archive.after_power_cut(rng))
+            });
+            let first_voters = (0..self.scenario.members).map(NodeId).collect();
+            Stores::new(stores.collect(), Some(first_voters))?.recover(SimStateMachine::default)
+        });
+        let shortfall = match made {
+            Ok((backup, recovered)) => {
+                if recovered.incomplete.is_none() {
+                    self.compare_backup(&nodes, &backup);
+                }
+                recovered.incomplete
+            }
+            Err(gap @ StoresError::Gap { .. }) => Some(gap.to_string()),
+            Err(error) => panic!("the backup from {nodes:?} is refused: {error}"),
+        };
+        if let Some(why) = shortfall {
+            assert!(!self.must_suffice(&nodes), "the backup from {nodes:?} falls short: {why}");
+        }
+    }
+
+    /// Returns a generator whose draws leave those of the run unchanged.
+    fn backup_rng(&self) -> Rng {
+        Rng::with_seed(self.rng.get_seed() ^ 0x0BAC_C0B5)
+    }
+
+    /// Compares a complete backup with the correct state.
+    fn compare_backup(&self, nodes: &[NodeId], backup: &Executor<SimStateMachine>) {
+        let truth = self.divergence.truth();
+        let (reached, applied) = (backup.applied(), truth.applied());
+        assert!(reached >= applied, "the backup from {nodes:?} lacks slots {reached}..{applied}");
+        let mut entries = backup.archive().page(Slot(0), usize::MAX);
+        entries.retain(|(slot, _)| *slot < applied);
+        let is_same = entries == truth.archive().page(Slot(0), usize::MAX)
+            && (reached > applied || backup.digest() == truth.digest());
+        assert!(is_same, "the backup from {nodes:?} has another history than the cluster");
+    }
+
+    /// Whether these stores are a majority that has voted, in a cluster that still has its first
+    /// members and has lost no data.
+    fn must_suffice(&self, nodes: &[NodeId]) -> bool {
+        let is_intact = |node: NodeId| {
+            let disk = self.disk(node);
+            let is_first = disk.store().1 == Incarnation(1) && !disk.is_rolled_back();
+            is_first && !disk.is_rotten() && !self.machines[usize::from(node.0)].archive.is_rotten()
+        };
+        let has_voted = |node: &NodeId| self.disk(*node).inspect(|it| it.pledges() > 0);
+        self.scenario.joiners == 0
+            && nodes.len() >= self.quorum()
+            && nodes.iter().all(has_voted)
+            && self.members().all(is_intact)
+    }
+}

@@ -1,0 +1,260 @@
+//! A file system in memory, on which the simulator runs the real archive.
+//!
+//! A power cut keeps only what POSIX promises. Each unsynced change of a folder survives or not,
+//! independently of the others; a rename is one change. The unsynced part of a file may be missing,
+//! shortened, or have a hole. A crash can also stop the file system between any two operations.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use fastrand::Rng;
+
+use super::file_system::{FileSystem, OpenFile};
+use super::{DiskArchive, ReadOnlyArchive};
+use crate::rsm::ArchiveError;
+
+/// The files of one store. All clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SimFiles(Arc<Mutex<State>>);
+
+/// The files, by their paths.
+type Names = BTreeMap<String, Arc<Mutex<Inode>>>;
+
+#[derive(Debug, Default)]
+struct State {
+    names: Names,
+    synced_names: Names,
+    /// The unsynced changes of names, oldest first.
+    changes: Vec<Change>,
+    /// The number of writes and syncs that still succeed; `None` if there is no limit.
+    operations_left: Option<u32>,
+    /// The number of temporary files so far.
+    temporaries: u64,
+}
+
+/// An atomic change of one folder: paths with their new files, or with `None` for a removal.
+type Change = Vec<(String, Option<Arc<Mutex<Inode>>>)>;
+
+#[derive(Debug, Default)]
+struct Inode {
+    bytes: Vec<u8>,
+    /// The content at the last sync, if the file has changed since.
+    synced: Option<Vec<u8>>,
+    is_rotten: bool,
+}
+
+#[derive(Debug)]
+struct Descriptor {
+    files: SimFiles,
+    inode: Arc<Mutex<Inode>>,
+}
+
+const FINGERPRINT: u32 = 0x51AD_15C5;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn key(path: &Path) -> &str {
+    path.to_str().unwrap_or_default()
+}
+
+fn apply(change: &Change, names: &mut Names) {
+    for (path, inode) in change {
+        match inode {
+            Some(inode) => names.insert(path.clone(), Arc::clone(inode)),
+            None => names.remove(path),
+        };
+    }
+}
+
+impl SimFiles {
+    /// Opens the archive as a node does.
+    pub(crate) fn open_archive(&self, segment_bytes: u64) -> Result<DiskArchive, ArchiveError> {
+        DiskArchive::open_in(Arc::new(self.clone()), Path::new(""), FINGERPRINT, segment_bytes)
+    }
+
+    /// Opens the archive as a tool does, on a copy that refuses all writes and syncs.
+    pub(crate) fn read_archive(&self) -> Result<ReadOnlyArchive, ArchiveError> {
+        let copy = SimFiles::copy(&lock(&self.0).names, |inode| inode.bytes.clone());
+        copy.fail_after(Some(0));
+        ReadOnlyArchive::open_in(Arc::new(copy), Path::new(""), FINGERPRINT)
+    }
+
+    /// Lets only this number of further writes and syncs succeed, or all for `None`.
+    pub(crate) fn fail_after(&self, operations: Option<u32>) {
+        lock(&self.0).operations_left = operations;
+    }
+
+    /// Returns the files that a power cut would leave now.
+    pub(crate) fn after_power_cut(&self, rng: &mut Rng) -> SimFiles {
+        let state = lock(&self.0);
+        let mut names = state.synced_names.clone();
+        for change in state.changes.iter().filter(|_| rng.bool()) {
+            apply(change, &mut names);
+        }
+        let copy = SimFiles::copy(&names, |inode| inode.after_power_cut(rng));
+        lock(&copy.0).temporaries = state.temporaries;
+        copy
+    }
+
+    /// Creates a file system with these files, all of them synced.
+    fn copy(names: &Names, mut content: impl FnMut(&Inode) -> Vec<u8>) -> SimFiles {
+        let copy = |(path, inode): (&String, &Arc<Mutex<Inode>>)| {
+            let inode = lock(inode);
+            let copy = Inode { bytes: content(&inode), synced: None, is_rotten: inode.is_rotten };
+            (path.clone(), Arc::new(Mutex::new(copy)))
+        };
+        let names: Names = names.iter().map(copy).collect();
+        let state = State { synced_names: names.clone(), names, ..State::default() };
+        SimFiles(Arc::new(Mutex::new(state)))
+    }
+
+    /// The paths of all files that end with this suffix, ascending.
+    pub(crate) fn paths(&self, suffix: &str) -> Vec<String> {
+        lock(&self.0).names.keys().filter(|path| path.ends_with(suffix)).cloned().collect()
+    }
+
+    /// Flips a random bit of a file. Returns `None` if the file is missing or empty.
+    pub(crate) fn flip_bit(&self, path: &str, rng: &mut Rng) -> Option<()> {
+        let inode = self.inode(Path::new(path)).ok()?;
+        let mut inode = lock(&inode);
+        let at = rng.choice(0..inode.bytes.len())?;
+        inode.bytes[at] ^= 1 << rng.u8(0..8);
+        inode.is_rotten = true;
+        Some(())
+    }
+
+    /// Whether any file has a flipped bit.
+    pub(crate) fn is_rotten(&self) -> bool {
+        lock(&self.0).names.values().any(|inode| lock(inode).is_rotten)
+    }
+
+    fn inode(&self, path: &Path) -> io::Result<Arc<Mutex<Inode>>> {
+        lock(&self.0).names.get(key(path)).cloned().ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    /// Counts a write or a sync, or refuses it.
+    fn count_operation(&self) -> io::Result<()> {
+        if let Some(left) = &mut lock(&self.0).operations_left {
+            *left = left.checked_sub(1).ok_or(ErrorKind::ReadOnlyFilesystem)?;
+        }
+        Ok(())
+    }
+
+    fn change(&self, change: Change) -> io::Result<()> {
+        self.count_operation()?;
+        let mut state = lock(&self.0);
+        apply(&change, &mut state.names);
+        state.changes.push(change);
+        Ok(())
+    }
+}
+
+impl Inode {
+    /// Returns the content for a change, and remembers the synced content.
+    fn modify(&mut self) -> &mut Vec<u8> {
+        self.synced.get_or_insert_with(|| self.bytes.clone());
+        &mut self.bytes
+    }
+
+    fn after_power_cut(&self, rng: &mut Rng) -> Vec<u8> {
+        let Some(synced) = &self.synced else { return self.bytes.clone() };
+        let mut bytes = self.bytes.clone();
+        let safe = synced.len().min(bytes.len());
+        let from = rng.usize(safe..=bytes.len());
+        let to = rng.usize(from..=bytes.len());
+        match rng.u8(0..4) {
+            0 => bytes.clone_from(synced),
+            1 => bytes.truncate(to),
+            2 => bytes[from..to].fill(0),
+            _ => (),
+        }
+        bytes
+    }
+}
+
+impl FileSystem for SimFiles {
+    fn is_folder(&self, _path: &Path) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn names(&self, folder: &Path) -> io::Result<Vec<OsString>> {
+        let folder = key(folder);
+        let name = |path: &String| Some(path.strip_prefix(folder)?.strip_prefix('/')?.into());
+        Ok(lock(&self.0).names.keys().filter_map(name).collect())
+    }
+
+    fn length(&self, path: &Path) -> io::Result<u64> {
+        self.inode(path).map(|inode| lock(&inode).bytes.len() as u64)
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.inode(path).map(|inode| lock(&inode).bytes.clone())
+    }
+
+    fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn OpenFile>> {
+        if is_new {
+            assert!(self.inode(path).is_err(), "{} is created, but exists", path.display());
+            self.change(vec![(key(path).to_owned(), Some(Arc::default()))])?;
+        }
+        Ok(Arc::new(Descriptor { files: self.clone(), inode: self.inode(path)? }))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.inode(path)?;
+        self.change(vec![(key(path).to_owned(), None)])
+    }
+
+    fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        lock(&self.0).temporaries += 1;
+        let temporary = path.with_file_name(format!(".tmp{}", lock(&self.0).temporaries));
+        let file = self.open(&temporary, true)?;
+        file.write(content, 0)?;
+        file.sync()?;
+        let renamed = (key(path).to_owned(), Some(self.inode(&temporary)?));
+        self.change(vec![(key(&temporary).to_owned(), None), renamed])?;
+        self.sync_folder(path.parent().unwrap_or(path))
+    }
+
+    fn sync_and_drop_cache(&self, path: &Path) -> io::Result<()> {
+        self.open(path, false)?.sync()
+    }
+
+    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
+        self.count_operation()?;
+        let State { changes, synced_names, .. } = &mut *lock(&self.0);
+        for change in changes.extract_if(.., |change| change[0].0.starts_with(key(folder))) {
+            apply(&change, synced_names);
+        }
+        Ok(())
+    }
+}
+
+impl OpenFile for Descriptor {
+    fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        self.files.count_operation()?;
+        let mut inode = lock(&self.inode);
+        assert_eq!(offset, inode.bytes.len() as u64, "the archive only appends to a file");
+        inode.modify().extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.files.count_operation()?;
+        lock(&self.inode).modify().resize(length as usize, 0);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.files.count_operation()?;
+        lock(&self.inode).synced = None;
+        Ok(())
+    }
+}
