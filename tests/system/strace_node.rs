@@ -10,7 +10,7 @@
 //! sync.
 //!
 //! A second test uses the store of a killed node, whose archive has entries that were never synced.
-//! A process that opens this store may use these entries only after a sync, and must read them from
+//! A node that starts on this store may use these entries only after a sync, and must read them from
 //! the disk instead of the page cache. The test fails if an archive uses unsynced entries without
 //! both steps.
 
@@ -33,7 +33,7 @@ use crate::need::Need;
 use crate::processes::Process;
 use crate::strace::{self, Call};
 use crate::support::{Child, PATIENCE, PROGRAM, Run};
-use crate::support::{TestCluster, command, indelible, test_if, until};
+use crate::support::{TestCluster, command, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Program("strace")];
@@ -62,7 +62,8 @@ async fn traced_node() -> Result<(), Failed> {
     rig.set_election(ELECTION)?;
     rig.start(NodeId(0))?;
     rig.answers(NodeId(0), PATIENCE).await?;
-    let mut traced = Traced::start(&rig, &trace).await?;
+    let calls = "trace=fdatasync,fsync,sync_file_range,pwrite64,sendto,sendmsg,write,writev";
+    let mut traced = Traced::start(&rig, TRACED, &format!("-s 1000000 -e {calls}"), &trace).await?;
     decide(&mut rig).await?;
     traced.stop().await?;
     let calls = strace::parse(&fs::read_to_string(&trace)?);
@@ -80,8 +81,10 @@ async fn taken_back() -> Result<(), Failed> {
     teller.say_long(40).await?;
     rig.kill(NodeId(0));
     let trace = rig.path("trace");
-    let mut traced = command("strace", "-f -yy -xx -s 1 -e trace=fsync,fadvise64,read -o");
-    traced.arg(&trace).wrap(indelible("inspect").arg(store)).run()?.success()?;
+    let options = "-s 1 -e trace=fsync,fadvise64,read";
+    let mut traced = Traced::start(&rig, NodeId(0), options, &trace).await?;
+    until("the node answers", async || Ok(rig.status(NodeId(0)).await)).await?;
+    traced.stop().await?;
     let calls = strace::parse(&fs::read_to_string(&trace)?);
     let is_taken_back = |file: &str| {
         let of = |name| {
@@ -163,10 +166,14 @@ struct Traced {
 }
 
 impl Traced {
-    async fn start(rig: &TestCluster, trace: &Path) -> Result<Traced, Failed> {
-        let calls = "trace=fdatasync,fsync,sync_file_range,pwrite64,sendto,sendmsg,write,writev";
-        let mut strace = command("strace", &format!("-f -yy -xx -s 1000000 -e {calls} -o"));
-        strace.arg(trace).wrap(&rig.node(TRACED, ""));
+    async fn start(
+        cluster: &TestCluster,
+        node: NodeId,
+        options: &str,
+        trace: &Path,
+    ) -> Result<Traced, Failed> {
+        let mut strace = command("strace", &format!("-f -yy -xx {options} -o"));
+        strace.arg(trace).wrap(&cluster.node(node, ""));
         let strace = strace.stdout(Stdio::null()).stderr(Stdio::null()).start()?;
         let parent = Process::of(strace.id()).ok_or("strace has ended")?;
         // At its start, strace forks another child to test the features of the kernel.
