@@ -36,6 +36,7 @@ struct Machine {
 
 pub(super) struct Cluster {
     founders: u16,
+    witnesses: BTreeSet<NodeId>,
     machines: Vec<Machine>,
     in_flight: VecDeque<Envelope>,
     /// Every message that was ever sent, for late deliveries.
@@ -57,8 +58,13 @@ pub(super) fn request(client: u128, number: u64) -> Request {
 impl Cluster {
     /// Starts a cluster, elects this leader, and decides one write on all nodes.
     pub(super) fn new(founders: u16, leader: usize) -> Cluster {
+        Cluster::with_witnesses(founders, &[], leader)
+    }
+
+    pub(super) fn with_witnesses(founders: u16, witnesses: &[NodeId], leader: usize) -> Cluster {
         let mut cluster = Cluster {
             founders,
+            witnesses: witnesses.iter().copied().collect(),
             machines: Vec::new(),
             in_flight: VecDeque::new(),
             sent: Vec::new(),
@@ -76,7 +82,8 @@ impl Cluster {
     }
 
     fn add_machine(&mut self, id: NodeId, store: Incarnation, records: Vec<Record>) -> usize {
-        let config = Config::new(id, store, self.founders, Timing::from_election(ELECTION));
+        let mut config = Config::new(id, store, self.founders, Timing::from_election(ELECTION));
+        config.witnesses = self.witnesses.clone();
         let wal = SharedWal::default();
         self.machines.push(Machine { config, wal, node: None, outputs: Vec::new() });
         self.restart_from(self.machines.len() - 1, records);
