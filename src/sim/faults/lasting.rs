@@ -166,8 +166,10 @@ impl World {
 
     /// Lets each client write and read once. Returns whether all clients are served in time.
     fn serve_round(&mut self, timeout: u64) -> bool {
+        let context = self.context();
         for client in &mut self.clients {
             client.issue(self.now, &mut self.history);
+            client.read(&context, &mut self.history);
         }
         self.run_until(timeout, |world| world.clients.iter().all(Client::is_done))
     }

@@ -72,8 +72,7 @@ impl Client {
                 self.issue(context.now, history);
             }
             if self.reading.is_none() && rng.f64() < scenario.load.reads {
-                self.reading = Some(history.invoke(self.id, context.now, ChatInput::Read));
-                self.connection.query(Bytes::new(), context);
+                self.read(context, history);
             }
         }
         while self.submitted < self.requests.len() as u64 {
@@ -88,6 +87,14 @@ impl Client {
     pub(crate) fn issue(&mut self, now: u64, history: &mut History<ChatSummary>) {
         let asked = ChatInput::Say(self.id, RequestNumber(self.requests.len() as u64 + 1));
         self.requests.push(history.invoke(self.id, now, asked));
+    }
+
+    /// Begins a read, unless one is waiting. The next turn sends it.
+    pub(crate) fn read(&mut self, context: &TurnContext, history: &mut History<ChatSummary>) {
+        if self.reading.is_none() {
+            self.reading = Some(history.invoke(self.id, context.now, ChatInput::Read));
+            self.connection.query(Bytes::new(), context);
+        }
     }
 
     pub(crate) fn heard(&self) -> u64 {
