@@ -20,6 +20,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test_if("slow_disks::followers_decide_without_the_leaders_disk", gcc, hanging_leader),
         test_if("slow_disks::a_leader_with_a_slow_disk_hands_over", gcc, slow_leader),
+        test_if("slow_disks::slow_disks_elect_a_leader", gcc, election),
     ]
 }
 
@@ -105,4 +106,15 @@ async fn slow_leader() -> Result<(), Failed> {
     })
     .await?;
     faulty.rig.wait_for_log(LEADER, "hands over: its disk is much slower").await
+}
+
+/// Fails if a campaign ends before the four syncs of its two promises, which take 600 ms here.
+async fn election() -> Result<(), Failed> {
+    let mut faulty = Faulty::start(Duration::from_millis(400)).await?;
+    for node in (0..3).map(NodeId) {
+        faulty.inject(node, "slow")?;
+    }
+    let leader = faulty.rig.leader().await.unwrap_or(LEADER);
+    faulty.rig.kill(leader);
+    faulty.write(PATIENCE).await
 }
