@@ -17,7 +17,8 @@
 //! from the disk itself. Entries below the newest snapshot are synced. A missing or changed entry
 //! below the newest snapshot is damage: the error names the file and the position, and nothing is
 //! removed. Entries after a snapshot begin a new segment, so no append puts synced entries at risk.
-//! A killed process may leave changes that are visible but not durable, so opening syncs them.
+//! A removal or a truncation is synced before a new segment begins. A killed process may leave
+//! changes that are visible but not durable, so opening syncs them.
 //! **Any error of a write or a sync is final.**
 //!
 //! Plain files suit an archive better than a database. The table compares segments with sled and

@@ -137,7 +137,9 @@ impl Segments {
         let file = self.open_last(false)?;
         // Even a truncation to the same length may write the last block again.
         if self.last_goes_on()? {
-            file.truncate(self.offset).map_err(|error| self.error(error))?;
+            // Without the sync, a power cut could leave the old entries and the next segment too.
+            let truncated = file.truncate(self.offset).and_then(|()| file.sync());
+            truncated.map_err(|error| self.error(error))?;
         }
         Ok(())
     }
