@@ -17,7 +17,7 @@ use crate::sim::world::client::Client;
 const MAJORITY_SYNC_ELECTIONS: u64 = 4;
 const MINORITY_SYNC_ELECTIONS: u64 = 100;
 
-/// The number of times that each client writes and reads. The later rounds find a cluster that
+/// The number of rounds in which clients write and read. The later rounds find a cluster that
 /// loses its leader again.
 const ROUNDS: usize = 3;
 
@@ -54,7 +54,12 @@ impl World {
         self.disturb_leader();
         let configuration = self.present().number;
         let timeout = self.recovery_timeout() + sync_ticks * ROUND_SYNCS;
-        let is_served = (0..ROUNDS).all(|_| self.serve_round(timeout));
+        if let Some(outsider) = self.members().find(|node| !majority.contains(node)) {
+            self.lure(outsider);
+        }
+        // At first one client is active, so that only their subscriptions make the others move.
+        let is_served = self.serve_round(1, timeout)
+            && (1..ROUNDS).all(|_| self.serve_round(usize::MAX, timeout));
         // A reconfiguration that was still undecided may have taken the majority away.
         assert!(
             is_served || self.present().number != configuration,
@@ -164,10 +169,10 @@ impl World {
         }
     }
 
-    /// Lets each client write and read once. Returns whether all clients are served in time.
-    fn serve_round(&mut self, timeout: u64) -> bool {
+    /// Lets up to `active` clients write and read once. Returns whether all are served in time.
+    fn serve_round(&mut self, active: usize, timeout: u64) -> bool {
         let context = self.context();
-        for client in &mut self.clients {
+        for client in self.clients.iter_mut().take(active) {
             client.issue(self.now, &mut self.history);
             client.read(&context, &mut self.history);
         }
