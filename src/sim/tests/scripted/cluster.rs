@@ -4,7 +4,7 @@
 //! clocks stand still, and messages to them are lost. So a leader outside the group still believes
 //! that it leads. Every turn of a node checks R1, and that no request is decided twice.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -38,12 +38,16 @@ pub(super) struct Cluster {
     founders: u16,
     witnesses: BTreeSet<NodeId>,
     machines: Vec<Machine>,
-    in_flight: VecDeque<Envelope>,
+    now: u64,
+    /// The messages on their way, each with the time of its arrival.
+    in_flight: Vec<(u64, Envelope)>,
     /// Every message that was ever sent, for late deliveries.
     sent: Vec<Envelope>,
     decided: BTreeMap<Slot, Command>,
-    /// The only node whose pre-votes arrive.
-    candidate: Option<NodeId>,
+    /// The only nodes whose pre-votes arrive.
+    pub(super) candidates: Vec<NodeId>,
+    /// Returns the delay of a message.
+    pub(super) delay: fn(&Envelope) -> u64,
     /// Selects the messages that the network loses.
     pub(super) loses: fn(&Message) -> bool,
     writes: u128,
@@ -66,10 +70,12 @@ impl Cluster {
             founders,
             witnesses: witnesses.iter().copied().collect(),
             machines: Vec::new(),
-            in_flight: VecDeque::new(),
+            now: 0,
+            in_flight: Vec::new(),
             sent: Vec::new(),
             decided: BTreeMap::new(),
-            candidate: None,
+            candidates: Vec::new(),
+            delay: |_| 0,
             loses: |_| false,
             writes: 0,
         };
@@ -157,14 +163,15 @@ impl Cluster {
             assert!(requests.insert((client, number)), "a request is decided twice: {client:?}");
         }
         self.sent.extend(sent.clone());
-        self.in_flight.extend(sent);
+        self.in_flight.extend(sent.into_iter().map(|it| (self.now + (self.delay)(&it), it)));
     }
 
-    /// Delivers the messages within a group until none is left. No time passes.
+    /// Delivers the messages within a group until none is due. No time passes.
     pub(super) fn exchange(&mut self, group: &[usize]) {
-        while let Some(envelope) = self.in_flight.pop_front() {
+        while let Some(next) = self.in_flight.iter().position(|(at, _)| *at <= self.now) {
+            let (_, envelope) = self.in_flight.remove(next);
             let is_rival = matches!(envelope.message, Message::Canvass(_))
-                && self.candidate != Some(envelope.from);
+                && !self.candidates.contains(&envelope.from);
             let receiver = group.iter().find(|it| self.machines[**it].config.node == envelope.to);
             if let Some(&receiver) = receiver
                 && !is_rival
@@ -178,6 +185,7 @@ impl Cluster {
     /// Runs a group for this time.
     pub(super) fn run(&mut self, group: &[usize], ticks: u64) {
         for _ in 0..ticks / STEP {
+            self.now += STEP;
             for machine in group {
                 self.handle(*machine, [Event::Tick { elapsed: STEP }]);
             }
@@ -199,10 +207,10 @@ impl Cluster {
 
     /// Runs a group until this machine leads it. No other machine of the group may lead.
     pub(super) fn elect(&mut self, leader: usize, group: &[usize]) {
-        self.candidate = Some(self.machines[leader].config.node);
+        self.candidates = vec![self.machines[leader].config.node];
         let leads = |replica: &Replica| replica.is_leading() && replica.is_ready();
         self.run_until(group, "a leader", |cluster| leads(cluster.replica(leader)));
-        self.candidate = None;
+        self.candidates.clear();
     }
 
     /// Sends a request to the leader, and runs the group until the reply.

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod decisions;
+mod elections;
 mod leases;
 mod membership;
 mod reads;

@@ -1,0 +1,36 @@
+//! Tests that elections and handovers end with a leader that answers requests.
+
+use super::cluster::{Cluster, ELECTION};
+use crate::node::Event;
+use crate::paxos::{Message, NodeId};
+
+/// Runs a group for this time, and then decides a write at its leader.
+fn assert_serves_after(cluster: &mut Cluster, group: &[usize], ticks: u64) {
+    cluster.run(group, ticks);
+    let leader = group.iter().find(|machine| cluster.replica(**machine).is_leading());
+    cluster.write(*leader.expect("a connected majority has a leader"), group);
+}
+
+/// Fails if a witness takes over when it is asked to: it has no state, and answers no request.
+#[test]
+fn a_handover_to_a_witness_leaves_a_leader_that_replies() {
+    let mut cluster = Cluster::with_witnesses(3, &[NodeId(2)], 0);
+    cluster.candidates = vec![NodeId(0), NodeId(1)];
+    cluster.handle(0, [Event::Handover(NodeId(2))]);
+    assert_serves_after(&mut cluster, &[0, 1, 2], 10 * ELECTION);
+}
+
+/// Five nodes are linked in a row, and the promises of the outer two are slow. So nodes 1 and 3
+/// each have a slow quorum with node 2. Fails if node 2 lets them outbid each other for ever.
+#[test]
+fn two_candidates_with_slow_quorums_stop_outbidding_each_other() {
+    let mut cluster = Cluster::new(5, 2);
+    cluster.restart(2);
+    cluster.candidates = vec![NodeId(1), NodeId(3)];
+    cluster.delay = |envelope| match (envelope.from.0, &envelope.message) {
+        (from, _) if from.abs_diff(envelope.to.0) > 1 => u64::MAX / 2,
+        (0 | 4, Message::Promise(_)) => 3 * ELECTION,
+        _ => 0,
+    };
+    assert_serves_after(&mut cluster, &[0, 1, 2, 3, 4], 40 * ELECTION);
+}
