@@ -18,7 +18,7 @@
 //! | [`explore`] | model checking: every interleaving of events in a small cluster |
 //! | `tests` | chosen scenarios that random seeds would rarely reach |
 //!
-//! The planted bugs of `tests/sabotage` test the simulator itself: it must find each of them.
+//! The planted bugs of `tests/sabotage` test the simulator: a seed or a directed test finds each.
 //!
 //! **Architecture invariant:** no real clock, thread, disk, socket or hash map. The same seed
 //! always gives the same run.
