@@ -58,7 +58,7 @@ seeds: build
 	nice -n 19 $(BINARY) sim --count $(if $(filter full,$(COUNTS)),20000,1000)
 	nice -n 19 $(BINARY) sim --wal --count $(if $(filter full,$(COUNTS)),5000,500)
 
-# Runs every scenario in DIR like the grader.
+# Runs every scenario in DIR like the grader. DIR may also hold the folders tests and solutions.
 cases: build
 	$(BINARY) grade $(DIR)
 

@@ -15,12 +15,12 @@ use rustix::process::Signal;
 use crate::processes::{Process, ephemeral_ports, survivors};
 use crate::run::{self, Master};
 use crate::scale;
-use crate::support::{PATIENCE, PROGRAM, block_on, data, entries, indelible, until};
+use crate::support::{PATIENCE, PROGRAM, Run, block_on, data, entries, indelible, until};
 
 type Body = fn() -> Result<(), Failed>;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let all: [(&str, Body); 17] = [
+    let all: [(&str, Body); 18] = [
         ("a_stopped_server_does_not_stop_the_room", stopped_servers),
         ("a_server_killed_from_outside_comes_back", killed_from_outside),
         ("a_killed_master_leaves_no_process_and_its_folder_goes", killed_master),
@@ -36,6 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ("a_large_room_starts", large_room),
         ("a_script_is_obeyed_however_it_was_saved", saved),
         ("a_message_that_is_too_long_is_reported", too_long),
+        ("ignored_lines_are_named_on_request", ignored_lines),
         ("what_is_no_script_is_refused", no_script),
         ("runs_through_a_shell", shell),
     ];
@@ -335,6 +336,30 @@ fn too_long() -> Result<(), Failed> {
     assert!(lines.len() == 2 && lines[0].contains(&bytes), "{errors}");
     assert!(lines[1].contains("line 4: longer than"), "{errors}");
     assert!(finished.status.success(), "{}", finished.status);
+    Ok(())
+}
+
+/// Fails if the master reports ignored lines by default, if it hides them with `--log info`, or if
+/// `grade` does not warn of them.
+fn ignored_lines() -> Result<(), Failed> {
+    let data = data()?;
+    let script = "start 1 1\ncrashserver 0\ncrashServer 7\nrestartServer 0\nsendMessage 0 hello\n\
+                  allClear\nprintChatLog 0\n";
+    let quiet = Master::start(data.path())?.finish(script.as_bytes(), PATIENCE)?.cleanly()?;
+    let verbose = Master::start_with(data.path(), &["--log", "info"])?;
+    let verbose = verbose.finish(script.as_bytes(), PATIENCE)?;
+    assert_eq!([&*quiet.output, &*verbose.output], [b"0 0: hello\n"; 2]);
+    let errors = String::from_utf8_lossy(&verbose.errors);
+    let reasons = ["line 2: \"crashserver 0\" is ignored", "no server 7", "the server is running"];
+    assert_eq!(errors.lines().count(), reasons.len(), "{errors}");
+    assert!(errors.lines().zip(reasons).all(|(line, reason)| line.contains(reason)), "{errors}");
+    for (folder, file) in [("tests", "a.test"), ("solutions", "a.sol")] {
+        std::fs::create_dir(data.path().join(folder))?;
+        std::fs::write(data.path().join(folder).join(file), script)?;
+    }
+    std::fs::write(data.path().join("COMMAND"), "cat; echo")?;
+    let graded = indelible("grade tests --limit 60s").current_dir(data.path()).run()?;
+    graded.prints(0, "1 passed")?.fails(0, "tests/a.test: line 3: \"crashServer 7\" is ignored")?;
     Ok(())
 }
 

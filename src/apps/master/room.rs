@@ -37,6 +37,9 @@ const REMIND: Duration = Duration::from_millis(50);
 /// The time within which a node must die of a bomb without a fuse.
 const DEATH: Duration = Duration::from_secs(1);
 
+/// The reason why an order to the leader is ignored.
+const NO_LEADER: &str = "no server leads";
+
 /// The nodes and clients of a run.
 #[derive(Debug)]
 pub(super) struct Room {
@@ -95,25 +98,31 @@ impl Room {
         Ok(Some(room))
     }
 
-    /// Executes a command. Commands that make no sense now are ignored.
-    pub(super) async fn obey(&mut self, command: Command) -> Result<(), Error> {
+    /// Executes a command. Commands that make no sense now are ignored. Returns the reason for that
+    /// if it lies in the state of the servers, which the script does not show.
+    pub(super) async fn obey(&mut self, command: Command) -> Result<Option<&'static str>, Error> {
         if !matches!(&command, Command::Send { client, .. } if Some(*client) == self.handing_over) {
             self.hand_over().await?;
         }
         match command {
             // Only the first `start` counts.
-            Command::Start { .. } => Ok(()),
-            Command::Send { client, text } => self.send(client, text).await,
+            Command::Start { .. } => (),
+            Command::Send { client, text } => self.send(client, text).await?,
             Command::Crash(node) => {
+                let was_alive = self.rig.is_alive(NodeId(node));
                 self.rig.kill(NodeId(node));
-                Ok(())
+                return Ok((!was_alive).then_some("the server is down already"));
             }
-            Command::Restart(node) => self.restart(NodeId(node)).await,
-            Command::AllClear => self.all_clear().await,
-            Command::Bomb(fuse) => self.bomb(fuse).await,
-            Command::Skip(count) => self.skip(count).await,
-            Command::Print(client) => self.print(client).await,
+            Command::Restart(node) if self.rig.is_alive(NodeId(node)) => {
+                return Ok(Some("the server is running"));
+            }
+            Command::Restart(node) => self.restart(NodeId(node)).await?,
+            Command::AllClear => self.all_clear().await?,
+            Command::Bomb(fuse) => return Ok((!self.bomb(fuse).await).then_some(NO_LEADER)),
+            Command::Skip(count) => return Ok((!self.skip(count).await).then_some(NO_LEADER)),
+            Command::Print(client) => self.print(client).await?,
         }
+        Ok(None)
     }
 
     async fn send(&mut self, client: usize, text: Vec<u8>) -> Result<(), Error> {
@@ -139,7 +148,7 @@ impl Room {
     }
 
     async fn restart(&mut self, node: NodeId) -> Result<(), Error> {
-        if self.rig.cluster().member(node).is_none() || self.rig.is_alive(node) {
+        if self.rig.cluster().member(node).is_none() {
             return Ok(());
         }
         self.rig.start(node)?;
@@ -148,8 +157,9 @@ impl Room {
         Ok(())
     }
 
-    async fn bomb(&mut self, fuse: u64) -> Result<(), Error> {
-        let Some(leader) = self.rig.leader().await else { return Ok(()) };
+    /// Orders the leader to kill itself. Returns whether there is a leader.
+    async fn bomb(&mut self, fuse: u64) -> bool {
+        let Some(leader) = self.rig.leader().await else { return false };
         // An error is expected: the leader dies of the order, or no longer leads.
         let _ = self.rig.order(leader, Order::Bomb(fuse)).await;
         if fuse == 0 {
@@ -159,22 +169,23 @@ impl Room {
                 pause.wait().await;
             }
         }
-        Ok(())
+        true
     }
 
-    /// Orders the leader to leave slots empty. Waits for a leader, as a message would.
-    async fn skip(&mut self, count: u64) -> Result<(), Error> {
+    /// Orders the leader to leave slots empty. Waits for a leader, as a message would. Returns
+    /// whether a leader took the order.
+    async fn skip(&mut self, count: u64) -> bool {
         let until = Instant::now() + self.failover();
         let mut pause = Pause::default();
         while self.rig.has_majority() && Instant::now() < until {
             if let Some(leader) = self.rig.leader().await
                 && self.rig.order(leader, Order::Skip(count)).await.is_ok()
             {
-                return Ok(());
+                return true;
             }
             pause.wait().await;
         }
-        Ok(())
+        false
     }
 
     async fn print(&mut self, client: usize) -> Result<(), Error> {

@@ -16,13 +16,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::apps::master::expected_output::{Judgement, diff, judge};
+use crate::apps::master::ignored::Checker;
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::logging;
 use crate::text;
 
 /// Run test cases for `indelible master`, as a grader does.
 ///
-/// A case is a pair of files: NAME.test has the commands, and NAME.sol the expected output. `grade`
-/// runs the command line in the file COMMAND for each case.
+/// A case is a pair of files: NAME.test has the commands, and NAME.sol the expected output. Both
+/// are in one folder, or they are tests/NAME.test and solutions/NAME.sol. `grade` runs the command
+/// line in the file COMMAND for each case. It warns of lines that the master ignores.
 ///
 /// Prints a line for each case: `pass`, `lines` or `FAIL`, and the time it took. `lines` means that
 /// the output has the right lines in another order, which the grader accepts. Exit status 1 if a
@@ -33,7 +36,7 @@ Examples:
   indelible grade tests/cases
   indelible grade tests/cases --only bomb --times 10 --busy 1 --keep /tmp/answers")]
 pub(crate) struct GradeArgs {
-    /// Folder with the cases
+    /// Folder with the cases, or the one that holds tests/ and solutions/
     dir: PathBuf,
     /// Folder that has the file COMMAND. The command line runs there
     #[arg(long, env = "INDELIBLE_ROOT", default_value = ".", value_name = "DIR")]
@@ -101,20 +104,36 @@ pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
 
 /// Returns all cases of a folder whose names contain `only`, sorted by name.
 fn cases(dir: &Path, only: &str) -> Result<Vec<Case>, Failure> {
-    let missing = |error| Failure::new(Status::Missing, format!("{}: {error}", dir.display()));
-    let paths = fs::read_dir(dir).and_then(|all| all.map(|it| Ok(it?.path())).collect());
-    let mut paths: Vec<PathBuf> = paths.map_err(missing)?;
-    paths.sort();
+    let mut paths = entries(dir)?;
+    let mut tests = dir.to_owned();
+    if !paths.iter().any(|path| is(path, "test"))
+        && let Some(folder) = subfolder(dir, "tests")
+    {
+        (paths, tests) = (entries(&folder)?, folder);
+    }
+    // The parent as written and the real parent differ if `tests` is a symbolic link.
+    let written = std::path::absolute(&tests).ok().and_then(|it| Some(it.parent()?.to_owned()));
+    let parents = [Some(tests.clone()), written, Some(tests.join(".."))].into_iter().flatten();
+    let folders = parents.filter_map(|parent| subfolder(&parent, "solutions"));
+    let apart: Vec<PathBuf> = folders.flat_map(|it| entries(&it).unwrap_or_default()).collect();
     let mut cases = Vec::new();
     for path in paths.iter().filter(|path| is(path, "test")) {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         if !name.contains(only) {
             continue;
         }
-        let solution = path.with_extension("sol");
         let is_solution = |it: &&PathBuf| is(it, "sol") && it.file_stem() == path.file_stem();
-        let solution = paths.iter().find(is_solution).unwrap_or(&solution);
-        cases.push(Case { name, input: as_sent(&saved(path)?), expected: saved(solution)? });
+        let Some(solution) = paths.iter().chain(&apart).find(is_solution) else {
+            let (beside, apart) = (path.with_extension("sol"), tests.join("../solutions"));
+            let (beside, apart) = (beside.display(), apart.display());
+            let line = format!("{beside}: no such file, and no {apart}/{name}.sol either");
+            return Err(Failure::new(Status::Missing, line));
+        };
+        let input = as_sent(&saved(path)?);
+        for warning in warnings(&input) {
+            logging::print(&format!("indelible: warning: {}: {warning}", path.display()));
+        }
+        cases.push(Case { name, input, expected: saved(solution)? });
     }
     cases.sort_by(|a, b| a.name.cmp(&b.name));
     if cases.is_empty() {
@@ -122,6 +141,29 @@ fn cases(dir: &Path, only: &str) -> Result<Vec<Case>, Failure> {
         return Err(Failure::new(Status::Missing, line));
     }
     Ok(cases)
+}
+
+/// Returns the paths in a folder, sorted.
+fn entries(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let missing = |error| Failure::new(Status::Missing, format!("{}: {error}", dir.display()));
+    let paths = fs::read_dir(dir).and_then(|all| all.map(|it| Ok(it?.path())).collect());
+    let mut paths: Vec<PathBuf> = paths.map_err(missing)?;
+    paths.sort();
+    Ok(paths)
+}
+
+/// Returns the folder in `dir` that has this name, in capital or small letters.
+fn subfolder(dir: &Path, name: &str) -> Option<PathBuf> {
+    let has_name =
+        |path: &PathBuf| path.file_name().is_some_and(|it| it.eq_ignore_ascii_case(name));
+    entries(dir).ok()?.into_iter().rfind(|path| has_name(path) && path.is_dir())
+}
+
+/// Returns a warning for each line of a script that the master ignores.
+fn warnings(script: &[u8]) -> Vec<String> {
+    let mut checker = Checker::default();
+    let lines = (1..).zip(script.split(|byte| *byte == b'\n'));
+    lines.filter_map(|(at, line)| Some(format!("line {at}: {}", checker.check(line)?))).collect()
 }
 
 /// Whether a file has this extension, in capital or small letters.
@@ -289,6 +331,31 @@ mod tests {
         save("c.sol", b"").expect("writes");
         let failure = cases(folder.path(), "c").map(|_| ()).expect_err("half a character");
         assert!(failure.to_string().contains("c.test: line 2: half a character"), "{failure}");
+    }
+
+    /// Fails if the folder `solutions` is not found from `tests` or from their parent, or if it
+    /// overrides a solution beside its case.
+    #[test]
+    fn solutions_may_have_a_folder_of_their_own() {
+        let root = tempfile::tempdir().expect("a folder");
+        let save = |name: &str, text: &str| {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+            fs::write(path, text).expect("writes");
+        };
+        save("tests/a.test", "");
+        save("tests/b.test", "");
+        save("tests/b.sol", "beside");
+        save("Solutions/a.sol", "apart");
+        save("Solutions/b.sol", "apart");
+        for dir in ["", "tests", "tests/."] {
+            let found = cases(&root.path().join(dir), "").expect(dir);
+            let expected: Vec<_> = found.iter().map(|it| &*it.expected).collect();
+            assert_eq!(expected, [&b"apart"[..], b"beside"], "{dir}");
+        }
+        save("tests/c.test", "");
+        let failure = cases(root.path(), "").map(|_| ()).expect_err("no solution").to_string();
+        assert!(failure.contains("solutions/c.sol"), "{failure}");
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! `indelible master`: drives a test cluster by commands on standard input.
 
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
+
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 
 use super::program;
 use crate::apps::master;
@@ -10,8 +13,9 @@ use crate::cli::common::exit::{Failure, Status};
 /// Drive a test cluster on this machine by commands on standard input.
 ///
 /// The servers and clients are processes of their own, and end with this one. Standard output has
-/// the lines of printChatLog and nothing else, `SLOT SENDER: text`. Lines that are no command are
-/// ignored. A message that is too long is reported on standard error.
+/// the lines of printChatLog and nothing else, `SLOT SENDER: text`. Lines that are no command or
+/// make no sense are ignored. On a terminal, or with `--log info`, standard error names each with
+/// the reason. A message that is too long is always reported.
 ///
 /// Stores and logs are in a new folder under --data, which is removed at the end.
 #[derive(clap::Args, Clone, Debug)]
@@ -39,8 +43,11 @@ pub struct MasterArgs {
 
 /// Runs the master, which needs the main thread. `log` is the log filter of its child processes.
 pub(crate) fn run(args: MasterArgs, log: String) -> Result<(), Failure> {
+    let level = EnvFilter::try_new(&log).ok().and_then(|filter| filter.max_level_hint());
+    let least = if io::stderr().is_terminal() { LevelFilter::WARN } else { LevelFilter::INFO };
+    let is_verbose = level.is_some_and(|level| level >= least);
     let options = master::Options { data: args.data, keep: args.keep, program: program()?, log };
-    let done = crate::cli::runtime()?.block_on(master::run(&options));
+    let done = crate::cli::runtime()?.block_on(master::run_with(&options, is_verbose));
     done.map_err(|error| match error {
         master::Error::Rig(error) => Failure::from(error),
         master::Error::System(error) if error.kind() == io::ErrorKind::InvalidData => {

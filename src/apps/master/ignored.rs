@@ -1,0 +1,123 @@
+//! Explains why the master ignores a line, as far as the script alone shows it.
+
+use super::parse::{CLIENTS_MAX, Command, SKIP_MAX};
+use crate::cluster::MEMBERS_MAX;
+use crate::text::terminal::harmless;
+
+/// Each command with its arguments.
+const COMMANDS: [(&str, &str); 8] = [
+    ("start", "SERVERS CLIENTS"),
+    ("sendMessage", "CLIENT TEXT"),
+    ("crashServer", "SERVER"),
+    ("restartServer", "SERVER"),
+    ("allClear", ""),
+    ("timeBombLeader", "MESSAGES"),
+    ("skipSlots", "SLOTS"),
+    ("printChatLog", "CLIENT"),
+];
+
+/// The number of bytes of a line that a report quotes.
+const QUOTED_BYTES_MAX: usize = 60;
+
+/// Checks the lines of a script in their order.
+#[derive(Debug, Default)]
+pub(crate) struct Checker {
+    /// The numbers of servers and clients, after the first valid `start`.
+    started: Option<(usize, usize)>,
+}
+
+impl Checker {
+    /// Returns the report for the next line, if the master ignores it. Blank lines and comments
+    /// get no report.
+    pub(crate) fn check(&mut self, line: &[u8]) -> Option<String> {
+        self.reason(line).map(|reason| report(line, &reason))
+    }
+
+    fn reason(&mut self, line: &[u8]) -> Option<String> {
+        let Some(command) = Command::parse(line) else { return syntax_error(line) };
+        let missing = |kind: &str, index: usize, count: usize| {
+            (index >= count).then(|| {
+                format!("there is no {kind} {index}: `start` has created {count}, numbered from 0")
+            })
+        };
+        match (self.started, command) {
+            (None, Command::Start { nodes, .. }) if usize::from(nodes) > MEMBERS_MAX => {
+                syntax_error(line)
+            }
+            (None, Command::Start { nodes, clients }) => {
+                self.started = Some((nodes.into(), clients));
+                None
+            }
+            (None, _) => Some("no valid `start` comes before it".to_owned()),
+            (Some(_), Command::Start { .. }) => Some("only the first `start` counts".to_owned()),
+            (Some((_, clients)), Command::Send { client, .. } | Command::Print(client)) => {
+                missing("client", client, clients)
+            }
+            (Some((nodes, _)), Command::Crash(node) | Command::Restart(node)) => {
+                missing("server", node.into(), nodes)
+            }
+            (Some(_), Command::AllClear | Command::Bomb(_) | Command::Skip(_)) => None,
+        }
+    }
+}
+
+/// Returns the report that a line is ignored for this reason.
+pub(super) fn report(line: &[u8], reason: &str) -> String {
+    let line = line.trim_ascii();
+    let (quoted, rest) = line.split_at(line.len().min(QUOTED_BYTES_MAX));
+    let more = if rest.is_empty() { "" } else { "..." };
+    format!("\"{}{more}\" is ignored: {reason}", harmless(quoted))
+}
+
+/// Explains why a line is no command.
+fn syntax_error(line: &[u8]) -> Option<String> {
+    let word = line.split(u8::is_ascii_whitespace).find(|word| !word.is_empty());
+    let word = word.filter(|word| !word.starts_with(b"#"))?;
+    let known = COMMANDS.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+    Some(match known {
+        None => "no such command; see docs/master.md".to_owned(),
+        Some((name, _)) if word != name.as_bytes() => {
+            format!("no such command; did you mean `{name}`?")
+        }
+        Some((name, arguments)) => {
+            let numbers = match *name {
+                "start" => format!("1 to {MEMBERS_MAX} servers and at most {CLIENTS_MAX} clients"),
+                "skipSlots" => format!("a number from 0 to {SKIP_MAX}"),
+                _ => "a number from 0 on".to_owned(),
+            };
+            format!("expected `{name} {arguments}`, with {numbers}")
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if an ignored line gets no reason or a wrong one, or if a valid line is reported.
+    #[test]
+    fn each_ignored_line_has_its_reason() {
+        let script = [
+            ("allClear", "no valid `start`"),
+            ("start 60000 1", "expected `start SERVERS CLIENTS`, with 1 to"),
+            ("start 3 2\r\n", ""),
+            (" \r\n", ""),
+            ("# a comment", ""),
+            ("start 3 2", "only the first"),
+            ("crashserver 0\n", "\"crashserver 0\" is ignored: no such command; did you mean"),
+            ("kill\x1b 0", "\"kill\\u{1b} 0\" is ignored: no such command; see"),
+            ("crashServer 2", ""),
+            ("restartServer 3", "there is no server 3"),
+            ("sendMessage 1 hello", ""),
+            ("sendMessage hello", "expected `sendMessage CLIENT TEXT`"),
+            ("printChatLog 2", "there is no client 2"),
+            ("skipSlots 4097", "from 0 to 4096"),
+        ];
+        let mut checker = Checker::default();
+        for (line, expected) in script {
+            let report = checker.check(line.as_bytes()).unwrap_or_default();
+            assert_eq!(report.is_empty(), expected.is_empty(), "{line}: {report}");
+            assert!(report.contains(expected), "{line}: {report}");
+        }
+    }
+}
