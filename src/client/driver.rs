@@ -24,7 +24,7 @@ use super::router::{CONNECT_TIMEOUT, Dial, Hint, Router};
 use super::session::{Advice, Awaited, Session, Unanswered};
 use super::{Lease, Notice, Options, Page, Refused, Standing};
 use crate::cluster::{Cluster, Member};
-use crate::paxos::{ClientId, NodeId, RequestNumber, Seat, Slot};
+use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Seat, Slot};
 use crate::wire::client::{FromNode, NodeStatus, Refusal, ToNode};
 use crate::wire::drop::Dropper;
 use crate::wire::hello;
@@ -72,6 +72,8 @@ pub(super) enum DriverRequest {
         feed: mpsc::Sender<Page>,
     },
     CopyTo(BTreeSet<NodeId>),
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "it serves `lock --verbose`"))]
+    ReportTo(mpsc::UnboundedSender<(NodeId, Request)>),
     Leave {
         on_left: oneshot::Sender<()>,
     },
@@ -622,6 +624,8 @@ impl<'d> Visit<'d> {
         for wish in wishes.drain(..) {
             if let DriverRequest::CopyTo(nodes) = wish {
                 relay.copy_to(nodes);
+            } else if let DriverRequest::ReportTo(observer) = wish {
+                relay.report_to(observer);
             } else if let DriverRequest::Leave { on_left } = wish {
                 *leaving = Some(on_left);
             } else if let Some(message) = grant(session, wish, now) {
@@ -714,6 +718,6 @@ fn grant(session: &mut Session, wish: DriverRequest, now: Instant) -> Option<ToN
         DriverRequest::End { on_ended } => session.end(on_ended, now),
         DriverRequest::KeepAlive { after, on_alive } => session.keep_alive(after, on_alive, now),
         DriverRequest::Subscribe { from, feed } => Some(session.subscribe(from, feed, now)),
-        DriverRequest::CopyTo(_) | DriverRequest::Leave { .. } => None,
+        DriverRequest::CopyTo(_) | DriverRequest::ReportTo(_) | DriverRequest::Leave { .. } => None,
     }
 }

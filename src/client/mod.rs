@@ -458,6 +458,16 @@ impl Client {
         self.wishes.send(DriverRequest::CopyTo(nodes)).await.map_err(|_| Error::Closed)
     }
 
+    /// Returns each new request with the node that gets its first copy. To be called before the
+    /// first request.
+    #[cfg(feature = "cli")]
+    pub(crate) fn routes(&self) -> mpsc::UnboundedReceiver<(NodeId, crate::paxos::Request)> {
+        let (observer, routes) = mpsc::unbounded_channel();
+        // The queue is empty before the first request, and a closed client sends nothing.
+        let _ = self.wishes.try_send(DriverRequest::ReportTo(observer));
+        routes
+    }
+
     /// Returns the status of the client, which the receiver can watch for changes.
     #[must_use]
     pub fn standing(&self) -> watch::Receiver<Standing> {

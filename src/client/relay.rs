@@ -44,6 +44,8 @@ pub(super) struct Relay {
     way: Way,
     /// The nodes that get an additional copy of each new request.
     copies: BTreeSet<NodeId>,
+    /// The receiver of each new request, with the node that gets its first copy.
+    observer: Option<mpsc::UnboundedSender<(NodeId, Request)>>,
     client: ClientId,
     open: BTreeMap<NodeId, mpsc::Sender<ToNode>>,
     hand_in: mpsc::Sender<FromNode>,
@@ -67,7 +69,15 @@ impl Way {
 impl Relay {
     pub(super) fn new(way: Way, client: ClientId) -> Relay {
         let (hand_in, heard) = mpsc::channel(HEARD_MAX);
-        Relay { way, copies: BTreeSet::new(), client, open: BTreeMap::new(), hand_in, heard }
+        Relay {
+            way,
+            copies: BTreeSet::new(),
+            observer: None,
+            client,
+            open: BTreeMap::new(),
+            hand_in,
+            heard,
+        }
     }
 
     /// Whether requests travel through other nodes, and so may overtake each other.
@@ -83,6 +93,11 @@ impl Relay {
     /// Sends a copy of each new request to these nodes from now on.
     pub(super) fn copy_to(&mut self, nodes: BTreeSet<NodeId>) {
         self.copies = nodes;
+    }
+
+    /// Reports each new request to this observer from now on.
+    pub(super) fn report_to(&mut self, observer: mpsc::UnboundedSender<(NodeId, Request)>) {
+        self.observer = Some(observer);
     }
 
     /// Sends a new request through another node if the chosen way requires it. Otherwise returns
@@ -102,6 +117,10 @@ impl Relay {
         for node in nodes {
             let posted = self.post_to(node, &request, cluster, found);
             is_sent |= posted && picked == Some(node);
+        }
+        if let Some(observer) = &self.observer {
+            // The observer may have stopped listening.
+            let _ = observer.send((picked.filter(|_| is_sent).unwrap_or(here), request.clone()));
         }
         (!is_sent).then_some(ToNode::Request(request))
     }

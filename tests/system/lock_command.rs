@@ -114,8 +114,12 @@ impl Holder {
         Ok((keeper, *children(keeper).first().ok_or("a command runs")?))
     }
 
-    pub(crate) fn end(mut self) -> Result<process::Output, Failed> {
+    pub(crate) fn close_input(&mut self) {
         drop(self.child.stdin.take());
+    }
+
+    pub(crate) fn end(mut self) -> Result<process::Output, Failed> {
+        self.close_input();
         let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
         self.out.read_to_end(&mut stdout)?;
         self.child.stderr.take().ok_or("a pipe")?.read_to_end(&mut stderr)?;
@@ -384,8 +388,7 @@ async fn deadlock() -> Result<(), Failed> {
             let words = [&["lock", own, "--label", own], how, &["--", "sh", "-c", &inner]].concat();
             Holder::spawn(command(&file, &words), "holds")
         };
-        // These commands have separate sessions. So waiting for each other is no deadlock here, and
-        // must not be reported as a deadlock.
+        // The inner commands do not wait, so there is no deadlock.
         let (one, other) = (nested("x", "y")?, nested("y", "x")?);
         assert_eq!(one.end()?.status.code(), Some(exit::BUSY));
         assert_eq!(other.end()?.status.code(), Some(0), "the first has ended");
@@ -489,5 +492,9 @@ async fn script() -> Result<(), Failed> {
     std::fs::write(&orders, "lock x\nlok y\n")?;
     let words = ["lock", "--script", orders.to_str().ok_or("text")?];
     expect(&file, &words, exit::USAGE, "", "line 2: \"lok y\"")?;
+    // Standard input is answered up to the wrong line, and the session ends.
+    let piped = command(&file, &["lock", "--script", "-"]).run_with("lock x\nlist\nlok y\n")?;
+    piped.prints(exit::USAGE, "x  held by")?.fails(exit::USAGE, "line 3")?;
+    expect(&file, &["show", "x"], 1, "is free", "")?;
     locks::audit(&mut rig)
 }

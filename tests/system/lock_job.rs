@@ -12,6 +12,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 use rexpect::session::{PtySession, spawn_command};
@@ -20,7 +21,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use crate::lock_command::{Holder, LOST, children, command, expect, gone, listed, runs};
 use crate::locks;
 use crate::need::{self, Need};
-use crate::support::{PATIENCE, PROGRAM, Run, exit, test, test_if, until};
+use crate::support::{PATIENCE, PROGRAM, Run, TestCluster, exit, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -31,6 +32,10 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("lock_job::a_terminal_is_the_commands_own", terminal),
         test("lock_job::a_replaced_program_runs_its_command", replaced),
         test("lock_job::a_wait_for_oneself_is_refused", own_wait),
+        test("lock_job::a_cycle_of_nested_commands_is_refused", nested_cycles),
+        test("lock_job::a_cycle_through_the_queue_is_refused", queue_cycle),
+        test("lock_job::nested_commands_without_a_cycle_wait", nested_waits),
+        test("lock_job::a_terminal_gets_a_prompt_and_advice", interactive),
         test_if("lock_job::it_runs_in_a_container", &[Need::Root, Need::Container], contained),
     ]
 }
@@ -215,6 +220,118 @@ async fn own_wait() -> Result<(), Failed> {
     }
     expect(&file, &["lock", "a", "--", "sh", "-c", &nested("b")], 0, "", "")?;
     locks::audit(&mut rig)
+}
+
+/// Starts a job that holds `own`, and runs the shell command `inner` when its input closes. `$L` is
+/// the `lock` command. The job has its lock when this function returns.
+fn nested_job(file: &Path, own: &str, inner: &str) -> Result<Holder, Failed> {
+    let script = format!("echo holds; read line; {inner}");
+    let mut job = command(file, &["lock", own, "--label", own, "--", "sh", "-c", &script]);
+    job.env("L", format!("{PROGRAM} lock -f {}", file.display()));
+    Holder::spawn(job, "holds")
+}
+
+/// Fails if an inner command publishes no marker or only that of its parent, if the search stops at
+/// the first holder, or if another command than the last one gives up.
+async fn nested_cycles() -> Result<(), Failed> {
+    let mut cluster = TestCluster::new(options(1), Cluster::with_all_services)?;
+    cluster.up().await?;
+    let file = cluster.cluster_file();
+    for how in ["", "-w 10m"] {
+        let mut a = nested_job(&file, "a", &format!("$L b {how} --label in-a -- true"))?;
+        let mut b = nested_job(&file, "b", &format!("$L x -- $L c {how} --label in-b -- true"))?;
+        let c = nested_job(&file, "c", &format!("$L y -- $L a {how} --label in-c -- true"))?;
+        a.close_input();
+        listed(&file, "b", "in-a").await?;
+        b.close_input();
+        listed(&file, "c", "in-b").await?;
+        let held = expect(&file, &["ls"], 0, "", "")?;
+        assert_eq!(held.lines().count(), 4, "markers are not listed: {held}");
+        let refused = c.end()?;
+        let cycle = "deadlock: in-c waits for \"a\", held by a, whose command waits for \"b\", held \
+                     by b, whose command waits for \"c\", held by c, under which this command runs";
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(cycle), "{refused:?}");
+        assert_eq!(refused.status.code(), Some(exit::BUSY));
+        assert!(b.end()?.status.success() && a.end()?.status.success());
+    }
+    Ok(())
+}
+
+/// The inner command wants a free lock, which is reserved for a request that waits for the outer
+/// one. Fails if the search follows only held locks.
+async fn queue_cycle() -> Result<(), Failed> {
+    let mut cluster = locks::running(1, &[]).await?;
+    let file = cluster.cluster_file();
+    let job = nested_job(&file, "a", "$L b -w 60s -- true")?;
+    let words = ["lock", "a,b", "-w", "10m", "--label", "eve", "--", "true"];
+    let mut both = command(&file, &words).start()?;
+    listed(&file, "b", "eve").await?;
+    let refused = job.end()?;
+    let cycle = "in the queue behind eve, who waits for \"a\"";
+    assert!(String::from_utf8_lossy(&refused.stderr).contains(cycle), "{refused:?}");
+    assert!(both.wait()?.success());
+    locks::audit(&mut cluster)
+}
+
+/// Fails if a chain of waits, or a wait for a sibling, counts as a cycle, or if a marker outlives
+/// its wait.
+async fn nested_waits() -> Result<(), Failed> {
+    let mut cluster = locks::running(1, &[]).await?;
+    let file = cluster.cluster_file();
+    let last = Holder::start(&file, &["c"])?;
+    let siblings =
+        "$L b --label one -- sleep 0.3 & $L b -w 10m --label two -- sleep 0.3 && wait $!";
+    let mut a = nested_job(&file, "a", siblings)?;
+    let list = format!("{PROGRAM} ls -f {} .indelible/waits/", file.display());
+    let mut b = nested_job(&file, "b", &format!("$L c --label three -- {list}"))?;
+    b.close_input();
+    listed(&file, "c", "three").await?;
+    a.close_input();
+    listed(&file, "b", "one (").await?;
+    listed(&file, "b", "two (").await?;
+    expect(&file, &["ls", ".indelible/waits/"], 0, "held by three", "")?;
+    sleep(Duration::from_millis(500));
+    last.end()?;
+    let (b, a) = (b.end()?, a.end()?);
+    assert!(a.status.success() && b.status.success(), "{a:?} {b:?}");
+    let markers = String::from_utf8_lossy(&b.stdout);
+    assert!(markers.contains("held by one") && !markers.contains("three"), "{markers}");
+    locks::audit(&mut cluster)
+}
+
+/// Fails if `--script -` waits for the end of its input or ends at a typo, if `-v` names the leader
+/// for each request, or if the printed `unlock` command does not work.
+async fn interactive() -> Result<(), Failed> {
+    let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
+    cluster.up().await?;
+    let file = cluster.cluster_file();
+    let lock = format!("{PROGRAM} lock -f {} --ttl 10m --connect-timeout 60s", file.display());
+    let mut shell = shell()?;
+    shell.send_line(&format!("{lock} --script -"))?;
+    for (line, answer) in
+        [("lock x", "x: granted"), ("lok", "expected `lock NAME`"), ("list", "x  held by")]
+    {
+        shell.exp_string("lock> ")?;
+        shell.send_line(line)?;
+        shell.exp_string(answer)?;
+    }
+    shell.send_control('c')?;
+    shell.exp_string("ready> ")?;
+    expect(&file, &["show", "x"], 1, "is free", "")?;
+    shell.send_line(&format!("{lock} \"it's\""))?;
+    shell.exp_string("held for 10m")?;
+    shell.exp_string("indelible unlock")?;
+    let arguments = shell.read_line()?;
+    shell.send_line(&format!("{PROGRAM} unlock {arguments}"))?;
+    shell.exp_string("unlocked")?;
+    shell.send_line("exit")?;
+    for replica in ["0", "1", "2"] {
+        let route = format!("request 1 (lock y) goes to replica {replica}");
+        expect(&file, &["lock", "y", "--route", replica, "-v", "--", "true"], 0, "", &route)?;
+    }
+    let quiet = command(&file, &["lock", "z"]).run()?;
+    assert!(quiet.status == 0 && quiet.err.is_empty(), "{quiet:?}");
+    Ok(())
 }
 
 /// The first process of a container belongs to a session outside, whose id it cannot see.

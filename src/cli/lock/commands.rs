@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::SessionArgs;
+use super::nested::is_marker;
 use super::output::{
     Output, by_object, hold_line, hold_object, refusal_line, text, waiter_line, waiter_object,
 };
@@ -210,7 +211,8 @@ pub(crate) fn run_ls(args: &LsArgs) -> Result<(), Failure> {
     })
 }
 
-async fn list(
+/// Prints the held locks with this prefix. Markers appear only if the prefix asks for them.
+pub(super) async fn list(
     locker: &LockClient,
     output: Output,
     prefix: Bytes,
@@ -221,7 +223,9 @@ async fn list(
         let Answer::List { locks, next } = locker.question(&list).await? else {
             return Err(Error::Foreign);
         };
-        for (name, hold, waiting) in &locks {
+        for (name, hold, waiting) in
+            locks.iter().filter(|(name, ..)| is_marker(&prefix) || !is_marker(name))
+        {
             let line = format!("{}  {}; {waiting} wait", harmless(name), hold_line(hold, None));
             let mut object = json!({ "lock": text(name), "waiting": waiting });
             object["holder"] = hold_object(hold, None);

@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::descendants::{self, Running};
 use super::front::{FRONT_VARIABLE, KEEPER, OWN_PROGRAM};
+use super::nested::{self, HOLDERS_VARIABLE};
 use super::output::Output;
-use super::own_wait::HOLDERS_VARIABLE;
 use super::printer::Printer;
 use super::signals::{Signals, status_of};
 use crate::cli::common::exit::Failure;
@@ -123,7 +123,7 @@ fn start(
         .arg("--")
         .args(command)
         .env(TOKEN_VARIABLE, token.to_string())
-        .env(HOLDERS_VARIABLE, super::own_wait::holders(locker.id()))
+        .env(HOLDERS_VARIABLE, nested::holders(locker.id()))
         .env_remove(FRONT_VARIABLE)
         .spawn()?;
     process::setsid()?;

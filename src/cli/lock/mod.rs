@@ -3,20 +3,23 @@
 //! `lock` takes locks and then runs a command, reads a script (`script`), or prints the tokens.
 //! With a command it runs as two processes: `front`, which the shell knows, and `keeper`, which has
 //! the session. The command starts through `tied`. The module `commands` has `unlock`, `ls`,
-//! `show`, `check` and `break`, and `output` formats all output.
+//! `show`, `check` and `break`, `nested` detects deadlocks among nested commands, and `output`
+//! formats all output.
 
 mod commands;
 mod descendants;
 mod front;
 mod keeper;
+mod nested;
 mod output;
-mod own_wait;
 mod printer;
 mod script;
 pub(super) mod signals;
 mod tied;
+mod waiting;
 
 use std::ffi::OsString;
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
@@ -33,7 +36,8 @@ use crate::client::{Lease, Way};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome, Terms, Want};
-use crate::services::lock::names;
+use crate::services::lock::{Ask, ServiceMessage, names};
+use crate::wire::service_tag;
 
 pub(super) use commands::{
     BreakArgs, CheckArgs, LsArgs, ShowArgs, UnlockArgs, run_break, run_check, run_ls, run_show,
@@ -54,8 +58,9 @@ pub(super) use tied::{TiedArgs, run_tied};
 /// `indelible unlock`, or until the lease (--ttl) expires.
 ///
 /// While another session holds a lock, `lock` retries with random backoff. With --wait it joins a
-/// FIFO queue. With --nowait it exits at once. A request that would cause a deadlock is refused at
-/// once.
+/// FIFO queue. With --nowait it exits at once. A request that would cause a deadlock is refused,
+/// and the cycle is named. A `lock` inside the command of another `lock` counts as a request of
+/// that holder.
 ///
 /// `lock` renews the lease of its session while the command runs, also while the job is stopped
 /// (Ctrl-Z). If no quorum answers, the command gets SIGTERM when 40 % of --ttl are left, and
@@ -86,6 +91,7 @@ Examples:
   indelible lock --nowait -E 0 nightly -- ./report
   indelible lock a,b,c --wait 30s -- ./move
   indelible lock ls
+  indelible lock --script -
   printf 'lock x\\nlock y\\nunlock x\\n' | indelible lock --script -")]
 pub(super) struct LockArgs {
     #[command(subcommand)]
@@ -106,8 +112,9 @@ pub(super) struct LockArgs {
     /// Exit status, in place of 75, if the locks cannot be acquired
     #[arg(long, short = 'E', env = "INDELIBLE_CONFLICT_EXIT_CODE", value_name = "N")]
     conflict_exit_code: Option<u8>,
-    /// Read lines `lock NAME` and `unlock NAME` from this file (`-` for standard input), send them
-    /// all without waiting, print each answer, and end the session
+    /// Run the lines `lock NAME`, `unlock NAME` and `list [PREFIX]` of this file in one session,
+    /// and print each answer. `-` answers each line of standard input as it comes, with a prompt on
+    /// a terminal. The locks are released at the end
     #[arg(long, env = "INDELIBLE_SCRIPT", value_name = "FILE")]
     #[arg(conflicts_with_all = ["names", "command", "wait"])]
     script: Option<PathBuf>,
@@ -153,6 +160,9 @@ pub(super) struct SessionArgs {
     #[arg(long, env = "INDELIBLE_ROUTE", default_value = "leader", value_parser = way)]
     #[arg(help_heading = SESSION)]
     route: Way,
+    /// Print on stderr which replica gets each request first. Retries and reads go to the leader
+    #[arg(long, short = 'v', env = "INDELIBLE_VERBOSE", help_heading = SESSION)]
+    verbose: bool,
     /// Text that shows others who holds a lock. By default `user@host pid N`
     #[arg(long, env = "INDELIBLE_LABEL", help_heading = SESSION)]
     label: Option<String>,
@@ -203,7 +213,38 @@ impl SessionArgs {
         }
         let label = Bytes::from(self.label.clone().unwrap_or_else(own_label));
         let terms = Terms { ttl, patience, way: self.route, loss: self.lossy.loss(), label };
-        Ok(LockClient::open(cluster, terms))
+        let locker = LockClient::open(cluster, terms);
+        if self.verbose {
+            let (mut routes, output, is_tagged) =
+                (locker.routes(), self.output(), cluster.runs_all());
+            tokio::spawn(async move {
+                while let Some((node, request)) = routes.recv().await {
+                    let body = if is_tagged {
+                        service_tag::untagged(service_tag::LOCK, &request.body)
+                    } else {
+                        Some(request.body)
+                    };
+                    if let Some(ask) = body.and_then(|body| Ask::decode(&body)) {
+                        output.routed(request.number.0, &ask, node);
+                    }
+                }
+            });
+        }
+        Ok(locker)
+    }
+
+    /// Returns the flags with which another command reaches the same cluster.
+    fn cluster_flags(&self) -> Result<Vec<OsString>, Failure> {
+        let mut flags = self.cluster.offline().words()?;
+        let mut line = std::env::args_os();
+        while let Some(word) = line.next() {
+            let name = word.as_bytes().split(|byte| *byte == b'=').next().unwrap_or_default();
+            if name == b"--certs" || name == b"--tls" {
+                let value = if name == word.as_bytes() { line.next() } else { None };
+                flags.extend([word].into_iter().chain(value));
+            }
+        }
+        Ok(flags)
     }
 
     fn output(&self) -> Output {
@@ -287,7 +328,14 @@ async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<
                 let granted = keeper::Granted { locker, tokens: &tokens, front, signals, output };
                 return keeper::run(granted, &args.command).await;
             }
-            (Some(tokens), None) => return output.granted(&tokens, locker.id()),
+            (Some(tokens), None) => {
+                output.granted(&tokens, locker.id())?;
+                if !output.json && std::io::stdout().is_terminal() {
+                    let flags = args.session.cluster_flags()?;
+                    output::explain_lease(&tokens, locker.id(), locker.terms().ttl, &flags);
+                }
+                return Ok(());
+            }
         }
         if want == Want::Now {
             return Err(output.failed(&Error::Over, front.is_some()));
@@ -307,7 +355,7 @@ async fn get(
     let above = match want {
         Want::Now => None,
         Want::Again(_) | Want::Queue(_) => {
-            own_wait::held_above(locker, names).await.map_err(failed)?
+            nested::held_above(locker, names).await.map_err(failed)?
         }
     };
     let failure = if let Some((name, hold)) = above {
@@ -315,13 +363,14 @@ async fn get(
     } else {
         let questions = locker.questions();
         let outcome = tokio::select! {
-            outcome = locker.lock(names, want) => outcome,
-            never = own_wait::explain(questions, names) => match never {},
+            outcome = nested::lock(locker, names, want) => outcome,
+            never = waiting::explain(questions, names) => match never {},
         };
         match outcome {
-            Ok(Outcome::Granted(tokens)) => return Ok(Some(tokens)),
+            Ok(Ok(Outcome::Granted(tokens))) => return Ok(Some(tokens)),
             Err(Error::Over) => return Ok(None),
-            Ok(outcome) => output.refused(locker, outcome, has_command).await,
+            Ok(Ok(outcome)) => output.refused(locker, outcome, has_command).await,
+            Ok(Err(cycle)) => output.nested_deadlock(&cycle, has_command),
             Err(error) => return Err(failed(error)),
         }
     };

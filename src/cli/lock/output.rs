@@ -3,17 +3,20 @@
 //! Names and labels may be any bytes. In lines for people, characters that could affect the
 //! terminal are escaped. In JSON, bytes that are not UTF-8 become `\x..`.
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
 use super::descendants::Running;
+use super::nested::Step;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::cli::write_line;
-use crate::paxos::{ClientId, Slot};
+use crate::paxos::{ClientId, NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome};
-use crate::services::lock::{By, Edge, Hold, Line, Refusal, Waiter};
+use crate::services::lock::{Ask, By, Edge, Hold, Line, Refusal, Waiter};
 use crate::text::escape::print;
 use crate::text::terminal::harmless;
 
@@ -166,6 +169,48 @@ impl Output {
         self.failure(Status::Busy, &line, &object, by)
     }
 
+    /// Returns the failure of a request that closes a cycle through a command above this process.
+    pub(super) fn nested_deadlock(self, cycle: &[Step], has_command: bool) -> Failure {
+        let (mut line, mut blocker) = ("deadlock: ".to_owned(), None);
+        for step in cycle {
+            let Edge { session, label, name, holder, holder_label } = step.edge();
+            let who = match blocker.replace(holder) {
+                None => named(&label, session),
+                Some(blocker) if blocker == session => ", who".to_owned(),
+                Some(_) => ", whose command".to_owned(),
+            };
+            let how = match step.by {
+                By::Held(_) => "held by",
+                By::Reserved(_) => "in the queue behind",
+            };
+            let (name, holder) = (harmless(&name), named(&holder_label, holder));
+            line.push_str(&format!("{who} waits for \"{name}\", {how} {holder}"));
+        }
+        line.push_str(", under which this command runs");
+        let edges: Vec<Value> = cycle.iter().map(|step| edge_object(&step.edge())).collect();
+        let object = json!({ "result": "deadlock", "cycle": edges, "left_out": 0 });
+        self.failure(Status::Busy, &line, &object, has_command)
+    }
+
+    /// Reports the replica that gets the first copy of a request.
+    pub(super) fn routed(self, number: u64, ask: &Ask, node: NodeId) {
+        let request = match ask {
+            Ask::Lock { names, .. } => [&b"lock "[..], &names.join(&b","[..])].concat(),
+            Ask::Unlock { name, .. } => [&b"unlock "[..], name].concat(),
+            Ask::Break { name, .. } => [&b"break "[..], name].concat(),
+            Ask::Cancel => b"cancel".to_vec(),
+        };
+        if self.json {
+            let request = text(&request);
+            aside(&json!({
+                "result": "sent", "number": number, "request": request, "replica": node.0,
+            }));
+        } else {
+            let request = harmless(&request);
+            print_aside(&format!("request {number} ({request}) goes to replica {}", node.0));
+        }
+    }
+
     /// Returns the failure after the lock was lost.
     pub(super) fn lost(self, why: &str) -> Failure {
         let line = format!("the lock was lost while the command ran: {why}");
@@ -189,6 +234,42 @@ impl Output {
     pub(super) fn broken(name: &[u8], by: &[u8], reason: &[u8]) -> String {
         format!("\"{}\" was broken by {}: {}", harmless(name), harmless(by), harmless(reason))
     }
+}
+
+/// Prints how long locks without a command last, and the commands that release them.
+pub(super) fn explain_lease(
+    tokens: &[(bytes::Bytes, Slot)],
+    session: ClientId,
+    ttl: Duration,
+    cluster_flags: &[OsString],
+) {
+    let flags: Vec<String> = cluster_flags.iter().map(|it| shell_word(it.as_bytes())).collect();
+    let flags = format!("--session {} {}", whole(session), flags.join(" "));
+    let mut lines = format!(
+        "indelible: held for {} (--ttl), because no command renews the lease. To release earlier:",
+        humantime::format_duration(ttl)
+    );
+    for (name, token) in tokens {
+        let lock = format!("{} {token}", shell_word(name));
+        let words = if name.starts_with(b"-") {
+            format!("{flags} -- {lock}")
+        } else {
+            format!("{lock} {flags}")
+        };
+        lines.push_str(&format!("\n  indelible unlock {words}"));
+    }
+    print_aside(&lines);
+}
+
+/// Quotes a word for a shell, if necessary.
+fn shell_word(word: &[u8]) -> String {
+    if word.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:=,@+".contains(byte)) {
+        return harmless(word);
+    }
+    if harmless(word).as_bytes() == word {
+        return format!("'{}'", harmless(word).replace('\'', r"'\''"));
+    }
+    format!("$'{}'", word.escape_ascii())
 }
 
 /// Prints an object on stderr, beside the output of the command.

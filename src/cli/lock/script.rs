@@ -1,107 +1,198 @@
 //! `indelible lock --script`: sends many requests in one session, and prints a line for each
-//! answer.
+//! answer. A file is checked before its first request. Standard input is answered as it comes.
 
 use std::collections::VecDeque;
+use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
 use bytes::Bytes;
 use serde_json::json;
+use tokio::sync::mpsc;
 
-use super::SessionArgs;
 use super::output::{self, Output, by_line, by_object, cycle_line, edge_object, refusal_line};
+use super::{SessionArgs, commands, interrupted};
 use crate::cli::common::exit::{Failure, Status};
 use crate::client::Ticket;
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::services::lock::client::{Error, LockClient};
 use crate::services::lock::{Ask, Mode, Said, names};
-use crate::text;
 use crate::text::terminal::harmless;
+use crate::text::{self, ReadError};
 
 /// A line of the script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Order {
-    lock: bool,
+    verb: Verb,
+    /// The name of the lock, or the prefix of the names to list.
     name: Bytes,
 }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verb {
+    Lock,
+    Unlock,
+    List,
+    Quit,
+}
+
+/// The result of parsing a line. Blank lines and comments have no order.
+type Parsed = Result<Option<Order>, Failure>;
+
+/// The lines that a script may have.
+const USAGE: &str = "`lock NAME`, `unlock NAME`, `list [PREFIX]` or `quit`";
 
 /// Number of requests to send before waiting for the first answer.
 const IN_FLIGHT: usize = crate::client::IN_FLIGHT_MAX;
 
+/// The maximum size of a file, and of a line of standard input.
+const MIB_MAX: u64 = 32;
+
 pub(super) async fn run(args: &SessionArgs, cluster: &Cluster, path: &Path) -> Result<(), Failure> {
-    let orders = parse(&read(path)?)?;
+    let is_stdin = path == Path::new("-");
+    let lines = if is_stdin { read_stdin()? } else { read_file(path)? };
+    let (interrupted, is_interactive) = (interrupted()?, is_stdin && io::stdin().is_terminal());
     let (locker, output) = (args.open(cluster)?, args.output());
-    let mut under_way: VecDeque<(&Order, Ticket)> = VecDeque::new();
-    for order in &orders {
-        if under_way.len() == IN_FLIGHT {
-            answer(&locker, output, &mut under_way).await?;
-        }
-        let ticket = locker.submit(&ask(order, &locker)).await;
-        under_way.push_back((order, ticket.map_err(|error| output.failed(&error, false))?));
-    }
-    while !under_way.is_empty() {
-        answer(&locker, output, &mut under_way).await?;
-    }
-    locker.end().await.map_err(|error| output.failed(&error, false))
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    const MIB_MAX: u64 = 32;
-    let read = match path.to_str() {
-        Some("-") => text::read_all(std::io::stdin().lock(), MIB_MAX),
-        _ => text::read_file(path, MIB_MAX),
+    let done = tokio::select! {
+        done = execute(&locker, output, lines, is_interactive) => done,
+        failure = interrupted => Err(failure),
     };
-    read.map_err(|error| {
-        Failure::new(Status::Missing, format!("script {}: {error}", path.display()))
-    })
+    if done.as_ref().is_err_and(|failure| failure.is(Status::Unavailable)) {
+        return done;
+    }
+    let ended = locker.end().await;
+    done?;
+    ended.map_err(|error| output.failed(&error, false))
 }
 
-/// Parses one request from each line. Blank lines and lines that begin with `#` have none.
-fn parse(script: &[u8]) -> Result<Vec<Order>, Failure> {
-    let usage = |line: String| Failure::new(Status::Usage, line);
-    let script = text::normalize(script).map_err(|error| usage(error.to_string()))?;
-    let mut orders = Vec::new();
-    for (at, line) in (1..).zip(script.split(|byte| *byte == b'\n')) {
-        let line = names::cut(line);
-        if line.is_empty() || line.starts_with(b"#") {
+/// Sends the requests that have arrived without waiting, and prints all answers before it waits for
+/// more input. A wrong line ends the script, unless a person has typed it.
+async fn execute(
+    locker: &LockClient,
+    output: Output,
+    mut lines: mpsc::Receiver<Parsed>,
+    is_interactive: bool,
+) -> Result<(), Failure> {
+    let failed = |error| output.failed(&error, false);
+    let mut under_way = VecDeque::new();
+    if is_interactive {
+        output::print_aside(&format!("Type {USAGE}. The locks are released at the end."));
+    }
+    loop {
+        while under_way.len() == IN_FLIGHT || lines.is_empty() && !under_way.is_empty() {
+            answer(locker, output, &mut under_way).await?;
+        }
+        if is_interactive && lines.is_empty() {
+            // A closed standard error needs no prompt.
+            let _ = write!(io::stderr(), "lock> ");
+        }
+        let line = lines.recv().await;
+        if let Some(Ok(Some(order))) = &line
+            && let Some(ask) = ask(order, locker)
+        {
+            under_way.push_back((order.clone(), locker.submit(&ask).await.map_err(failed)?));
             continue;
         }
-        let verb = line.iter().position(u8::is_ascii_whitespace).unwrap_or(line.len());
-        let name = Bytes::copy_from_slice(names::cut(&line[verb..]));
-        let lock = match &line[..verb] {
-            b"lock" => Some(true),
-            b"unlock" => Some(false),
-            _ => None,
-        };
-        let lock = lock.filter(|_| !name.is_empty()).ok_or_else(|| {
-            let shown = harmless(line);
-            usage(format!("line {at}: \"{shown}\": expected `lock NAME` or `unlock NAME`"))
-        })?;
-        orders.push(Order { lock, name });
+        while !under_way.is_empty() {
+            answer(locker, output, &mut under_way).await?;
+        }
+        match line {
+            Some(Ok(Some(Order { verb: Verb::List, name }))) => {
+                commands::list(locker, output, name).await.map_err(failed)??;
+            }
+            Some(Ok(None)) => (),
+            Some(Err(failure)) if is_interactive => output::print_aside(&failure.to_string()),
+            Some(Err(failure)) => return Err(failure),
+            Some(Ok(Some(_))) | None => return Ok(()),
+        }
     }
-    Ok(orders)
 }
 
-fn ask(order: &Order, locker: &LockClient) -> Ask {
-    let name = order.name.clone();
-    if order.lock {
-        let label = locker.terms().label.clone();
-        return Ask::Lock { names: vec![name], label, mode: Mode::Now };
+fn read_file(path: &Path) -> Result<mpsc::Receiver<Parsed>, Failure> {
+    let script = text::read_file(path, MIB_MAX).map_err(|error| {
+        Failure::new(Status::Missing, format!("script {}: {error}", path.display()))
+    })?;
+    let orders = parse(&script)?;
+    let (sender, lines) = mpsc::channel(orders.len().max(1));
+    for order in orders {
+        // The channel has room for all orders.
+        let _ = sender.try_send(Ok(Some(order)));
     }
-    // The token is not known yet. The request is for the lock that this session holds by then.
-    Ask::Unlock { name, token: None, session: None }
+    Ok(lines)
+}
+
+/// Reads standard input in a thread, which nobody joins.
+fn read_stdin() -> Result<mpsc::Receiver<Parsed>, Failure> {
+    let (sender, lines) = mpsc::channel(IN_FLIGHT);
+    let read = move || {
+        let mut reader = text::Reader::new(io::stdin(), (MIB_MAX as usize) << 20);
+        while let Some(line) = reader.next() {
+            let parsed = match line {
+                Ok(line) => parse_line(reader.last_line(), &line),
+                Err(ReadError::Line(error)) => Err(Failure::new(Status::Usage, error)),
+                Err(error) => Err(Failure::new(Status::Missing, format!("script -: {error}"))),
+            };
+            if sender.blocking_send(parsed).is_err() {
+                return;
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("stdin".to_owned());
+    thread.spawn(read).map_err(|error| Failure::system(&error))?;
+    Ok(lines)
+}
+
+/// Parses a whole script.
+fn parse(script: &[u8]) -> Result<Vec<Order>, Failure> {
+    let script = text::normalize(script).map_err(|error| Failure::new(Status::Usage, error))?;
+    let lines = (1..).zip(script.split(|byte| *byte == b'\n'));
+    lines.filter_map(|(number, line)| parse_line(number, line).transpose()).collect()
+}
+
+fn parse_line(number: usize, line: &[u8]) -> Parsed {
+    let line = names::cut(line);
+    if line.is_empty() || line.starts_with(b"#") {
+        return Ok(None);
+    }
+    let end = line.iter().position(u8::is_ascii_whitespace).unwrap_or(line.len());
+    let name = Bytes::copy_from_slice(names::cut(&line[end..]));
+    let verb = match (&line[..end], name.is_empty()) {
+        (b"lock", false) => Verb::Lock,
+        (b"unlock", false) => Verb::Unlock,
+        (b"list" | b"ls", _) => Verb::List,
+        (b"quit" | b"exit", true) => Verb::Quit,
+        _ => {
+            let why = format!("line {number}: \"{}\": expected {USAGE}", harmless(line));
+            return Err(Failure::new(Status::Usage, why));
+        }
+    };
+    Ok(Some(Order { verb, name }))
+}
+
+/// Returns the request for an order that changes a lock.
+fn ask(order: &Order, locker: &LockClient) -> Option<Ask> {
+    let name = order.name.clone();
+    match order.verb {
+        Verb::Lock => {
+            let label = locker.terms().label.clone();
+            Some(Ask::Lock { names: vec![name], label, mode: Mode::Now })
+        }
+        // The token is not known yet. The request is for the lock that this session holds by then.
+        Verb::Unlock => Some(Ask::Unlock { name, token: None, session: None }),
+        Verb::List | Verb::Quit => None,
+    }
 }
 
 /// Prints the next answer.
 async fn answer(
     locker: &LockClient,
     output: Output,
-    under_way: &mut VecDeque<(&Order, Ticket)>,
+    under_way: &mut VecDeque<(Order, Ticket)>,
 ) -> Result<(), Failure> {
     let Some((order, ticket)) = under_way.pop_front() else { return Ok(()) };
     let (slot, said) =
         locker.await_reply(ticket).await.map_err(|error| output.failed(&error, false))?;
-    let verb = if order.lock { "lock" } else { "unlock" };
+    let verb = if order.verb == Verb::Lock { "lock" } else { "unlock" };
     let (word, line, more) =
         in_words(&said).ok_or_else(|| output.failed(&Error::Foreign, false))?;
     let mut object = json!({ "order": verb, "lock": output::text(&order.name), "slot": slot.0 });
@@ -152,8 +243,10 @@ mod tests {
     fn a_script_is_an_order_a_line() {
         let script = b"\xef\xbb\xbflock x\n\n # no order\nunlock  a b \r\n lock\t\xff";
         let orders = parse(script).expect("a script");
-        let order = |lock, name: &'static [u8]| Order { lock, name: Bytes::from_static(name) };
-        assert_eq!(orders, [order(true, b"x"), order(false, b"a b"), order(true, b"\xff")]);
+        let order = |verb, name: &'static [u8]| Order { verb, name: Bytes::from_static(name) };
+        let expected =
+            [order(Verb::Lock, b"x"), order(Verb::Unlock, b"a b"), order(Verb::Lock, b"\xff")];
+        assert_eq!(orders, expected);
         for (script, expected) in [("lock x\nlok y\n", "line 2: \"lok y\""), ("lock ", "line 1")] {
             let failure = parse(script.as_bytes()).expect_err(script).to_string();
             assert!(failure.contains(expected), "{failure}");

@@ -154,6 +154,14 @@ impl LockClient {
         self.session.in_time(self.session.client().left(session)).await
     }
 
+    /// Returns each request with the node that gets it first. To be called before any request.
+    #[cfg(feature = "cli")]
+    pub(crate) fn routes(
+        &self,
+    ) -> tokio::sync::mpsc::UnboundedReceiver<(crate::paxos::NodeId, crate::paxos::Request)> {
+        self.session.client().routes()
+    }
+
     /// Returns the notices that the service sends from now on.
     #[must_use]
     pub fn ear(&self) -> Ear {

@@ -1,4 +1,4 @@
-//! The session that a request waits for: a wait for itself is refused, any other is explained.
+//! Explains on a terminal why a request for locks waits.
 
 use std::convert::Infallible;
 use std::io::IsTerminal;
@@ -8,38 +8,12 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::output::{by_line, print_aside};
-use crate::paxos::ClientId;
-use crate::services::lock::client::{Error, LockClient, Questions};
+use crate::services::lock::client::{Error, Questions};
 use crate::services::lock::{Answer, By, Hold, Question};
 use crate::text::terminal::harmless;
 
-/// The variable with the sessions of all `lock` commands above a command.
-pub(super) const HOLDERS_VARIABLE: &str = "INDELIBLE_LOCK_HOLDERS";
-
 /// Time before a wait is explained, and between two looks at the holder.
 const LOOK: Duration = Duration::from_secs(1);
-
-/// Returns the sessions above a command, with this one. The ids are shortened, because the service
-/// takes everybody who knows a full id for the holder.
-pub(super) fn holders(own: ClientId) -> String {
-    std::env::var(HOLDERS_VARIABLE).map_or(own.to_string(), |holders| format!("{holders},{own}"))
-}
-
-/// Returns the first of these locks that is held by a `lock` command above this process.
-pub(super) async fn held_above(
-    locker: &LockClient,
-    names: &[Bytes],
-) -> Result<Option<(Bytes, Hold)>, Error> {
-    let Ok(holders) = std::env::var(HOLDERS_VARIABLE) else { return Ok(None) };
-    for name in names {
-        if let Some(hold) = holder(&locker.questions(), name).await?
-            && holders.split(',').any(|session| session == hold.session.to_string())
-        {
-            return Ok(Some((name.clone(), hold)));
-        }
-    }
-    Ok(None)
-}
 
 /// Prints on a terminal who holds the lock, if the wait takes long, and again when the holder
 /// changes. Also reports that no quorum answers.
@@ -67,7 +41,8 @@ pub(super) async fn explain(questions: Questions, names: &[Bytes]) -> Infallible
     std::future::pending().await
 }
 
-async fn holder(questions: &Questions, name: &Bytes) -> Result<Option<Hold>, Error> {
+/// Returns the holder of a lock.
+pub(super) async fn holder(questions: &Questions, name: &Bytes) -> Result<Option<Hold>, Error> {
     match questions.question(&Question::Show { name: name.clone() }).await? {
         Answer::Show { holder, .. } => Ok(holder),
         _ => Err(Error::Foreign),
