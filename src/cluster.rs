@@ -48,6 +48,10 @@ pub const ELECTION_DEFAULT: Duration = Duration::from_millis(400);
 /// and a node that misses five heartbeats has failed.
 pub const ELECTION_POLLS: Duration = Duration::from_secs(8);
 
+/// The election timeouts that a cluster may have.
+pub(crate) const ELECTION_RANGE: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(50)..=Duration::from_secs(600);
+
 /// The name of the service that runs chat, locks and polls on one log.
 pub(crate) const ALL: &str = "all";
 
@@ -396,7 +400,7 @@ impl Cluster {
                 .map_err(|error| format!("election = \"{text}\": {error}"))?,
             None => service.election(),
         };
-        if election < Duration::from_millis(50) || election > Duration::from_secs(600) {
+        if !ELECTION_RANGE.contains(&election) {
             return Err("the election timeout must be between 50ms and 10m".to_owned());
         }
         let nodes = check_nodes(file.node, file.configuration)?;
@@ -420,6 +424,24 @@ impl FileNode {
     fn of(member: &Member) -> FileNode {
         let Member { id, address, witness } = member.clone();
         FileNode { id: id.0, address, witness, tls_name: None }
+    }
+}
+
+/// Splits the identity of a cluster into its name and the name of its service.
+pub(crate) fn split_identity(identity: &str) -> (&str, &'static str) {
+    if let Some(name) = identity.strip_suffix(ALL_SUFFIX) {
+        return (name, ALL);
+    }
+    let service = Service::of_identity(identity);
+    (identity.strip_suffix(&service.suffix()).unwrap_or(identity), service.name())
+}
+
+/// Describes the identity of a cluster in the words of its file. The name is quoted, because it may
+/// hold any characters and is written to logs.
+pub(crate) fn describe_identity(identity: &str) -> String {
+    match split_identity(identity) {
+        (name, _) if name == identity => format!("{name:?}"),
+        (name, service) => format!("{name:?} with the {service} service"),
     }
 }
 

@@ -48,7 +48,8 @@ use lines::Format;
 ///
 /// With --batch, `chat` reads and prints no messages. Each client runs a closed loop: it sends its
 /// next message after the reply to the previous one. At the end `chat` prints counts, throughput
-/// and latencies.
+/// and latencies. A message reads `NUMBER client C seq S xxx..`: its number in the batch, its
+/// client, and its sequence number at that client, cut or filled up to --size.
 ///
 /// Exit status: 69 if no answer arrives within --wait; 78 if only another cluster answers; 64 if a
 /// line was too long. Such a line is reported and skipped; the others are sent. 77 if the room
@@ -172,7 +173,7 @@ async fn start(args: &ChatArgs, cluster: &Cluster, client: &Client) -> Result<St
     let from = match args.tail {
         None => Slot(args.from),
         Some(lines) => {
-            let mut awaited = Awaited::new(client.clone(), args, Slot(0));
+            let mut awaited = Awaited::new(client.clone(), cluster, args, Slot(0));
             let (asking, of) = (client.clone(), cluster.clone());
             awaited.add_end(async move {
                 history::last(&asking, &of, lines).await.map(|last| last.from)

@@ -4,11 +4,12 @@
 //! |---|---|
 //! | `common` | shared flags, environment variables, logging, tables, exit statuses |
 //! | `node` | commands that create or run members: `format`, `node`, `join`, `replace`, `local` |
-//! | `admin` | `status`, `members`, `remove`, `handover`, `certs`, `backup`, `restore` |
+//! | `admin` | `status`, `members`, `remove`, `handover`, `link`, `certs`, `backup`, `restore` |
 //! | `check` | `audit`, `verify`, `inspect` |
 //! | `chat`, `lock`, `poll` | the clients of the services, with their terminals and signals |
 //! | `apps` | `web`, `demo`, `master`, `grade`, `replay`, `sim`, `bench` |
 //! | `manual` | `completions` and `man`, generated from the help |
+//! | `overview` | the groups of commands in `--help`, and hints for wrong guesses |
 //!
 //! The doc comment of an argument struct is the `--help` of its command. The tests in `advice`
 //! parse every command line that a help text or a message recommends.
@@ -23,6 +24,7 @@ mod common;
 mod lock;
 mod manual;
 mod node;
+mod overview;
 mod poll;
 
 use std::ffi::OsString;
@@ -47,7 +49,8 @@ pub use crate::compat::cli::*;
 ///
 /// Clients need only the cluster file (-f FILE) or the addresses (--replicas).
 ///
-/// To begin, type `indelible local room`: it runs a chat room of three members on this machine.
+/// To begin, type `indelible local team --service all --web`, as `make run` does: it runs three
+/// members and their page on this machine. `indelible help COMMAND` explains a command.
 #[derive(clap::Parser)]
 #[command(name = "indelible", version, max_term_width = 100, after_help = exit::TABLE)]
 struct Cli {
@@ -88,6 +91,8 @@ enum Command {
     Status(admin::status::StatusArgs),
     #[command(about = "Transfer the leadership to another member")]
     Handover(admin::handover::HandoverArgs),
+    #[command(about = "Cut or heal the link between two members that allow faults")]
+    Link(admin::link::LinkArgs),
     #[command(about = "Back up a cluster to a file")]
     Backup(admin::backup::BackupArgs),
     #[command(about = "Create the store of a member from a backup")]
@@ -152,7 +157,10 @@ pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
     let matches = match parse(&line) {
         Ok(matches) => matches,
-        Err((error, variables)) => return exit::usage(&error, &variables),
+        Err((mut error, variables)) => {
+            overview::add_hint(&mut error);
+            return exit::usage(&error, &variables);
+        }
     };
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
@@ -170,7 +178,7 @@ pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {
 /// but locks may have these names, too. Such a word is a name if `--` follows, or if the command
 /// refuses the line.
 fn parse(line: &[OsString]) -> Result<ArgMatches, environment::Unparsed> {
-    let parse = |line: &[OsString]| environment::parse(Cli::command, line);
+    let parse = |line: &[OsString]| environment::parse(|| overview::grouped(Cli::command()), line);
     let Some(with_name) = lock::with_name(line) else { return parse(line) };
     let is_name = line.iter().any(|word| word == "--");
     let (first, second) = if is_name { (&*with_name, line) } else { (line, &*with_name) };
@@ -213,6 +221,7 @@ fn dispatch(
         Command::Tied(args) => lock::run_tied(args),
         Command::Status(args) => admin::status::run(&args),
         Command::Handover(args) => admin::handover::run(&args),
+        Command::Link(args) => admin::link::run(&args),
         Command::Backup(args) => admin::backup::run(&args),
         Command::Restore(args) => admin::backup::restore(&args),
         Command::Bench(args) => apps::bench::run(&args),

@@ -33,6 +33,7 @@ impl ClusterIdentity {
     ///
     /// Returns the reason why the client must not use this node.
     pub(super) fn compare(&mut self, cluster: &str, node: &Introduction) -> Result<(), String> {
+        let cluster = cluster.strip_suffix(crate::cluster::ALL_SUFFIX).unwrap_or(cluster);
         if let Some(wanted) = self.service
             && node.members.is_some()
             && node.service != wanted

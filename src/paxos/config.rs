@@ -35,6 +35,8 @@ pub struct Config {
     pub address: Option<Bytes>,
     /// The slots that the first view's primary leaves empty among its new commands, as a fault.
     pub skip_slots: BTreeSet<Slot>,
+    /// Whether this node leaves [`skip_slots`](Config::skip_slots) empty in later views, too.
+    pub(crate) skips_in_any_view: bool,
     /// The members since their last change, if there was any.
     pub(super) changed: Option<Arc<Changed>>,
 }
@@ -128,6 +130,7 @@ impl Config {
             recalls: true,
             address: None,
             skip_slots: BTreeSet::new(),
+            skips_in_any_view: false,
             changed: None,
         }
     }
@@ -213,11 +216,13 @@ impl Config {
         seats.filter(|it| !it.votes && it.id != self.node).map(|seat| seat.id).collect()
     }
 
-    /// The first slot at or above `from` that the owner of this ballot must leave empty. Only the
-    /// primary of the first view leaves slots empty; later leaders fill them.
+    /// The first slot at or above `from` that the owner of this ballot must leave empty. By default
+    /// only the primary of the first view leaves slots empty. New commands go above all slots that
+    /// phase 1 adopted, so the next view fills the slot, whoever leads it.
     pub(super) fn left_out(&self, ballot: Ballot, from: Slot) -> Option<Slot> {
         let is_first_view = ballot.configuration() == 0 && ballot.view(self.members) == 0;
-        self.skip_slots.range(from..).next().copied().filter(|_| is_first_view)
+        let skips = is_first_view || self.skips_in_any_view;
+        self.skip_slots.range(from..).next().copied().filter(|_| skips)
     }
 
     /// The interval at which a member repeats its messages to all others while there is no leader.

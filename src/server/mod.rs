@@ -423,6 +423,7 @@ fn config(server: &Server<'_>, wal: &impl Wal) -> Config {
     }
     config.seed = fastrand::u64(..);
     config.skip_slots = options.skip_slots.clone();
+    config.skips_in_any_view = true;
     config.address = options.address.clone().map(Bytes::from);
     config
 }

@@ -37,7 +37,7 @@ pub struct Options {
     pub log_file: Option<(PathBuf, LineOf)>,
     /// The path of the trace for an audit.
     pub trace: Option<PathBuf>,
-    /// Slots that this node leaves empty as primary of the first view.
+    /// Slots that this node leaves empty if it leads when the log reaches them.
     pub skip_slots: BTreeSet<Slot>,
     /// The share of outgoing messages that the server drops.
     pub loss: Loss,

@@ -17,7 +17,7 @@ use super::chat::{self, Chat, Message};
 use super::hosted::BoxedMachine;
 use super::lock::{self, Locks};
 use super::poll::{self, Polls};
-use crate::cluster::{ALL, ALL_SUFFIX, Cluster, ELECTION_DEFAULT, Service};
+use crate::cluster::{ALL, Cluster, ELECTION_DEFAULT, Service, split_identity};
 #[cfg(doc)]
 use crate::rsm::StateMachine;
 use crate::wire::client::Entry;
@@ -127,13 +127,7 @@ pub(crate) fn of(cluster: &Cluster) -> &'static ServiceSpec {
 
 /// Splits the identity of a cluster into its name and its service.
 pub(crate) fn split(identity: &str) -> (&str, &'static ServiceSpec) {
-    let (name, service) = match identity.strip_suffix(ALL_SUFFIX) {
-        Some(name) => (name, ALL),
-        None => {
-            let service = Service::of_identity(identity);
-            (identity.strip_suffix(&service.suffix()).unwrap_or(identity), service.name())
-        }
-    };
+    let (name, service) = split_identity(identity);
     (name, named(service).unwrap_or(DEFAULT))
 }
 

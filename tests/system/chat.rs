@@ -257,6 +257,10 @@ async fn batch() -> Result<(), Failed> {
     let numbers: BTreeSet<&str> = texts.filter_map(|text| text.split(' ').next()).collect();
     assert_eq!(log.len() as u64, COUNT, "as many lines as messages");
     assert_eq!(numbers.len() as u64, COUNT, "each once");
+    let of_one = log.iter().filter_map(|line| line.split_once(" client 3 seq "));
+    let sequence: Vec<&str> = of_one.filter_map(|(_, rest)| rest.split(' ').next()).collect();
+    let in_order = sequence.iter().zip(1..).all(|(found, next)| found.parse() == Ok(next));
+    assert!(in_order && !sequence.is_empty(), "{sequence:?}");
     Ok(())
 }
 

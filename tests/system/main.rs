@@ -21,6 +21,7 @@ mod cases;
 mod certificates;
 mod chat;
 mod corrupt;
+mod demonstrations;
 mod disks;
 mod ending;
 mod environment;
@@ -101,6 +102,7 @@ const ROLES: &[(&str, Role)] =
 const LONG: &[&str] = &[
     "api::leaders",
     "chat::the_log_so_far",
+    "demonstrations::the_",
     "disks::",
     "hosts::",
     "ledgers::",
@@ -207,6 +209,7 @@ fn tests() -> Vec<Trial> {
         certificates::tests(),
         chat::tests(),
         corrupt::tests(),
+        demonstrations::tests(),
         disks::tests(),
         environment::tests(),
         gateway::tests(),

@@ -36,6 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("one_cluster::clients_of_the_library_get_their_own_service", library),
         test("one_cluster::certificates_name_the_cluster_and_guard_hidden_lines", certificates),
         test_if("one_cluster::a_chat_backup_of_a_release_is_restored", xz, chat_backup),
+        test("one_cluster::unused_polls_log_no_backups", unused_polls),
         rate::benchmark(),
     ]
 }
@@ -51,6 +52,20 @@ async fn running(nodes: u16) -> Result<TestCluster, Failed> {
     let mut rig = formatted(nodes)?;
     rig.up().await?;
     Ok(rig)
+}
+
+/// Fails if the supervisors log although nobody uses polls, or stay silent once somebody does.
+async fn unused_polls() -> Result<(), Failed> {
+    let mut rig = running(3).await?;
+    let polls = poller(&rig);
+    until("both are backups", async || Ok(polls.office().await?.backups.len() == 2)).await?;
+    let dead = NodeId((rig.wait_for_leader().await?.0 + 1) % 3);
+    rig.kill(dead);
+    until("a backup is gone", async || Ok(polls.office().await?.backups.len() < 2)).await?;
+    let logs = || NODES.map(|node| rig.log(node)).concat();
+    assert!(!logs().contains("backup"), "{}", logs());
+    output(&rig, "poll open question --for 1h")?;
+    until("the warning", async || Ok(logs().contains("has missed 5 heartbeats"))).await
 }
 
 /// Runs a command that must succeed, and returns its output.
@@ -147,7 +162,7 @@ async fn three_services() -> Result<(), Failed> {
     rig.kill_all(&NODES);
     let inspect = rig.offline(&format!("inspect --entries node-{survivor}")).run()?;
     assert_eq!(inspect.success()?, lines);
-    rig.offline("inspect node-3").run()?.prints(0, "/chat/lock/poll\n")?;
+    rig.offline("inspect node-3").run()?.prints(0, " (all services)\n")?;
     let audit = "audit --acks=acks node-0 node-1 node-2 node-3";
     fs::write(rig.path("acks"), &lines)?;
     rig.command(audit).run()?.prints(0, "proved")?;

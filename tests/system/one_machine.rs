@@ -22,6 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("one_machine::a_cluster_in_a_folder", cluster),
         test("one_machine::one_command_serves_the_page_and_the_api", one_command),
+        test("one_machine::mistakes_get_a_remedy", mistakes),
     ]
 }
 
@@ -93,6 +94,37 @@ async fn cluster() -> Result<(), Failed> {
     let (local, _, _lines) = start(folder, ports.port(0), http)?;
     assert_eq!(typed(folder, client)?.run_with("again\n")?.out, "0 ann: hello\n1 ann: again\n");
     local.stop(Signal::INT).await
+}
+
+/// Fails if flags that contradict each other are accepted, if two replicas of a poll service get no
+/// warning, if any node can be cut off, or if a message has the internal name of a cluster.
+async fn mistakes() -> Result<(), Failed> {
+    let (folder, ports) = (data()?, Ports::reserve(2)?);
+    let (folder, port) = (folder.path(), ports.port(0));
+    let run = |line: &str| typed(folder, &format!("indelible {line}"))?.run();
+    for (flags, told) in [
+        ("--f 2 --members 3", "--f 2 needs 5 members"),
+        ("--f 40000", "give 0 to 31"),
+        ("--members 2 --witness", "at least 3 members"),
+        ("--election 1ms", "give 50ms to 10m"),
+        ("--service poll --restart-delay 1s", "--witness"),
+    ] {
+        run(&format!("local hall {flags}"))?.fails(64, told)?;
+    }
+    let line = format!("indelible local hall --service poll --members 2 --port {port} --log warn");
+    let (local, _, _lines) = start_with(folder, &line)?;
+    let log = || fs::read_to_string(folder.join("hall/node-0.log"));
+    until("the warning", async || Ok(log()?.contains("two members cannot fail over"))).await?;
+    let cut = || run("link cut 0 1 -f hall/cluster.toml");
+    until("the refusal", async || Ok(cut()?.err.contains("not started with --allow-faults")))
+        .await?;
+    local.stop(Signal::INT).await?;
+
+    let node = format!("--replicas 127.0.0.1:{port} --id 0 --store store");
+    run(&format!("format {node} --ballast 0"))?.success()?;
+    let told = run(&format!("node {node} --service all"))?.fails(78, "restore the backup")?.err;
+    assert!(told.contains("\"room\" with the all service") && !told.contains("/lock"), "{told}");
+    Ok(())
 }
 
 /// Sends a GET request with a token to the address in a printed line, and returns the response.

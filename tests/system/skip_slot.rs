@@ -4,7 +4,7 @@
 //! applied, and every node reports the holes. The next primary has the same flags, but fills the
 //! slots. Then all slots are applied, and all clients get their answers.
 //!
-//! The tests fail if a hole is filled in the first view, if slots are left empty in a later view,
+//! The tests fail if a hole is filled in the first view, if a later view leaves it empty again,
 //! or if slots stay empty because phase 1 finds no value there.
 
 use std::time::Duration;
@@ -31,6 +31,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("skip_slot::a_slot_that_is_never_reached", || case(&[9], 3, &[], 0.0)),
         test("skip_slot::holes_and_loss", || case(&[1, 6], 12, &[(1, 2), (6, 7)], 0.1)),
         test("skip_slot::the_primary_dies_once_the_next_is_decided", dies_at_once),
+        test("skip_slot::a_later_view", later_view),
         test("skip_slot::a_full_window_behind_a_hole", full_window),
     ]
 }
@@ -80,7 +81,7 @@ async fn case(skip: &[u64], messages: u64, holes: &[(u64, u64)], share: f64) -> 
         }
     };
     all_show(&mut rig, 2, whole(end)).await?;
-    // A later view leaves no slots empty, although its primary has the same flags.
+    // A later view leaves no slot empty again, although its primary has the same flags.
     assert_eq!(reply(say(&client, messages).await?).await?, Slot(end));
     rig.start(NodeId(0))?;
     all_show(&mut rig, 3, whole(end + 1)).await
@@ -96,6 +97,19 @@ async fn dies_at_once() -> Result<(), Failed> {
     rig.kill(NodeId(0));
     assert_eq!((reply(below).await?, reply(above).await?), (Slot(0), Slot(2)));
     Ok(())
+}
+
+/// Fails if the flag works only in the first view, or if a node is silent about a slot.
+async fn later_view() -> Result<(), Failed> {
+    let mut rig = rig(&[1], 0.0).await?;
+    rig.when_available("handover --to 1").await?.success()?;
+    let client = Client::open(rig.cluster(), ClientId(fastrand::u128(..)));
+    let (below, above) = (say(&client, 0).await?, say(&client, 1).await?);
+    rig.wait_for_log(NodeId(1), "this node leaves slot 1 empty").await?;
+    all_show(&mut rig, 3, |status: &NodeStatus| status.holes == [(Slot(1), Slot(2))]).await?;
+    rig.kill(NodeId(1));
+    assert_eq!((reply(below).await?, reply(above).await?), (Slot(0), Slot(2)));
+    rig.wait_for_log(NodeId(2), "has no effect on this node for slot 1").await
 }
 
 /// More requests than fit into the window wait behind a hole. None may be lost or doubled.

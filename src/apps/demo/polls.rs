@@ -79,8 +79,8 @@ impl<W: Write> Play<'_, W> {
         self.until("all three are joined", "ls --names", |said| said.lines().count() == 3).await?;
         self.until("a backup has joined", "status", |said| said.contains(", backup ")).await?;
         let status = self.show("status")?;
-        if !status.contains("view 1") {
-            return Err(refuted("the first primary is in view 1"));
+        if !status.contains("epoch 1") {
+            return Err(refuted("the first primary is in epoch 1"));
         }
         self.show("open \"Adopt the budget?\" --for 1s --wait")?;
         Ok(())
@@ -94,7 +94,7 @@ impl<W: Write> Play<'_, W> {
         writeln!(self.out, "SIGKILL for replica {}, the primary.", primary.0)?;
         let killed = Instant::now();
         self.rig.kill(primary);
-        self.until("the backup takes over", "status", |said| said.contains("view 2")).await?;
+        self.until("the backup takes over", "status", |said| said.contains("epoch 2")).await?;
         let took = killed.elapsed();
         writeln!(self.out, "  {took:.1?} later the other one is. The poll is still open:")?;
         self.show("status")?;

@@ -35,9 +35,12 @@ pub(crate) struct HandoverArgs {
 
 pub(crate) fn run(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    crate::cli::write_line(
-        &crate::cli::runtime()?.block_on(transfer_leadership(&cluster, args.to))?,
-    )
+    crate::cli::runtime()?.block_on(async {
+        match transfer_leadership(&cluster, args.to).await {
+            Ok(line) => crate::cli::write_line(&line),
+            Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),
+        }
+    })
 }
 
 async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<String, Failure> {

@@ -3,6 +3,7 @@
 pub(super) mod backup;
 pub(super) mod certs;
 pub(super) mod handover;
+pub(super) mod link;
 pub(super) mod members;
 pub(super) mod reconfiguration;
 pub(super) mod remove;

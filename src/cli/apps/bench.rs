@@ -130,7 +130,7 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<Tally, Failure> 
     let load = Load::new(args.clients, name, work, amount).with_depth(args.depth);
     let tally = load.run(open, || ()).await?;
     if tally.acknowledged == 0 {
-        return Err(load::timed_out(&tally, "nothing was acknowledged"));
+        return Err(load::timed_out(cluster, &tally, "nothing was acknowledged").await);
     }
     Ok(tally)
 }

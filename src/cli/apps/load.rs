@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::unanswered;
+use crate::cluster::Cluster;
 use crate::tools::load::{Error, Tally};
 
 impl From<Error> for Failure {
@@ -17,8 +18,8 @@ impl From<Error> for Failure {
 }
 
 /// Returns the failure of a load in which some messages got no reply, which `what` describes.
-pub(crate) fn timed_out(tally: &Tally, what: &str) -> Failure {
-    unanswered::by_client(tally.refusal.as_ref(), what)
+pub(crate) async fn timed_out(cluster: &Cluster, tally: &Tally, what: &str) -> Failure {
+    unanswered::by_client(cluster, tally.refusal.as_ref(), what).await
 }
 
 /// Returns the percentiles of the latency as text.

@@ -9,15 +9,18 @@ use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
+use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesOrdered;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::ChatArgs;
 use super::piped::print_notice;
 use super::status_line::clock;
+use crate::cli::common::diagnosis::Diagnosis;
 use crate::cli::common::exit::Failure;
 use crate::cli::common::unanswered;
 use crate::client::{Client, Error, Refused, Reply, Ticket};
+use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::text::terminal::harmless;
 
@@ -29,6 +32,9 @@ const TICK: Duration = Duration::from_millis(100);
 
 pub(super) struct Awaited {
     client: Client,
+    cluster: Cluster,
+    /// The question to the members for the cause of a silence.
+    diagnosis: Option<LocalBoxFuture<'static, Diagnosis>>,
     answers: FuturesOrdered<Answered>,
     /// Whether one more message waits to be accepted by the client library.
     pub(super) is_reading_paused: bool,
@@ -61,16 +67,19 @@ pub(super) enum Answer {
 /// An event of the wait.
 pub(super) enum Event {
     Answered(Result<Answer, Error>),
+    Diagnosed(Diagnosis),
     Tick,
 }
 
 impl Awaited {
     /// Returns a value that waits for nothing yet. The log is printed from this slot on.
-    pub(super) fn new(client: Client, args: &ChatArgs, from: Slot) -> Awaited {
+    pub(super) fn new(client: Client, cluster: &Cluster, args: &ChatArgs, from: Slot) -> Awaited {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Awaited {
             client,
+            cluster: cluster.clone(),
+            diagnosis: None,
             answers: FuturesOrdered::new(),
             is_reading_paused: false,
             sent: 0,
@@ -141,6 +150,7 @@ impl Awaited {
         tokio::select! {
             biased;
             Some(answer) = self.answers.next() => Event::Answered(answer),
+            Some(found) = OptionFuture::from(self.diagnosis.as_mut()) => Event::Diagnosed(found),
             _ = self.tick.tick() => Event::Tick,
         }
     }
@@ -148,6 +158,7 @@ impl Awaited {
     pub(super) fn take(&mut self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Answered(answer) => self.on_answer(answer),
+            Event::Diagnosed(diagnosis) => self.on_diagnosis(&diagnosis),
             Event::Tick if self.client.is_backlogged() => Ok(()),
             Event::Tick => {
                 self.silent += TICK;
@@ -177,31 +188,57 @@ impl Awaited {
 
     fn go_on(&mut self) {
         self.over = None;
+        self.diagnosis = None;
         self.silent = Duration::ZERO;
         self.since = SystemTime::now();
         self.tick.reset();
     }
 
+    fn is_timed_out(&self) -> bool {
+        self.silent >= self.wait && !self.follows
+    }
+
     fn on_silence(&mut self) -> Result<(), Failure> {
-        let refusal = self.client.refusal();
-        let is_final = refusal.as_ref().is_some_and(|refused| refused.is_final);
-        if self.silent >= self.wait && !self.follows || is_final {
-            return Err(unanswered::by_client(refusal.as_ref(), &self.what("messages ")));
-        }
-        if self.silent >= QUIET && self.over.is_none() {
-            let at = clock(self.since);
-            let paused = if self.is_reading_paused { "; reading has paused" } else { "" };
-            let (over, line) = match refusal {
-                Some(Refused { cause, .. }) => {
-                    let cause = harmless(cause.as_bytes());
-                    ("an answer", format!("{cause}; since {at} {}", self.what("")))
-                }
-                None => ("a quorum again", format!("no quorum since {at}: {}", self.what(""))),
-            };
-            self.over = Some(over);
-            print_notice(&format!("{line}{paused}"));
+        let is_news = self.silent >= QUIET && self.over.is_none();
+        match self.client.refusal() {
+            Some(refusal) if refusal.is_final || self.is_timed_out() => {
+                return Err(unanswered::refused(&refusal, &self.what("messages ")));
+            }
+            Some(Refused { cause, .. }) if is_news => {
+                let (cause, at) = (harmless(cause.as_bytes()), clock(self.since));
+                self.report("an answer", &format!("{cause}; since {at} {}", self.what("")));
+            }
+            None if (is_news || self.is_timed_out()) && self.diagnosis.is_none() => {
+                let cluster = self.cluster.clone();
+                self.diagnosis = Some(Box::pin(async move { Diagnosis::of(&cluster).await }));
+            }
+            Some(_) | None => (),
         }
         Ok(())
+    }
+
+    fn on_diagnosis(&mut self, diagnosis: &Diagnosis) -> Result<(), Failure> {
+        self.diagnosis = None;
+        if self.is_timed_out() {
+            return Err(unanswered::by_diagnosis(diagnosis, &self.what("messages ")));
+        }
+        let (at, what) = (clock(self.since), self.what(""));
+        if diagnosis.has_majority() {
+            self.report(
+                "an answer",
+                &format!("waiting since {at}: {what}. {}", diagnosis.advice()),
+            );
+        } else {
+            self.report("a quorum again", &format!("no quorum since {at}: {what}"));
+        }
+        Ok(())
+    }
+
+    /// Reports a silence. `over` is the text for its end.
+    fn report(&mut self, over: &'static str, line: &str) {
+        let paused = if self.is_reading_paused { "; reading has paused" } else { "" };
+        self.over = Some(over);
+        print_notice(&format!("{line}{paused}"));
     }
 
     /// Describes what is missing.

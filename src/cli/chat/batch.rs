@@ -59,7 +59,7 @@ pub(super) async fn run(args: &ChatArgs, count: u64, cluster: &Cluster) -> Resul
     if tally.acknowledged < count {
         let open = count - tally.acknowledged;
         let what = format!("{open} of {count} messages were not acknowledged in time");
-        return Err(load::timed_out(&tally, &what));
+        return Err(load::timed_out(cluster, &tally, &what).await);
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ pub(super) async fn run(
     start: Start,
 ) -> Result<(), Failure> {
     let lines = read_lines().map_err(|error| Failure::system(&error))?;
-    let awaited = Awaited::new(client.clone(), args, start.from);
+    let awaited = Awaited::new(client.clone(), cluster, args, start.from);
     let (out, pages) = (StdoutWriter::open(), start.pages);
     let mut pipe = Pipe { args, cluster, client, pages, lines, out, awaited, refused: 0 };
     let outcome = pipe.run().await;

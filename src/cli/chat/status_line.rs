@@ -2,9 +2,10 @@
 //! clock.
 //!
 //! A status line is printed when the status has changed and then stayed the same for a moment: an
-//! election goes through states faster than anybody can read. "No quorum" means that a request has
-//! had no answer, or that no leader is known, for at least a second. The line has the time when
-//! this began.
+//! election goes through states faster than anybody can read. "No quorum" means that no leader has
+//! been known for at least a second. A leader without a quorum steps down, so a request that a
+//! known leader does not answer for as long is only "waiting". The line has the time when this
+//! began.
 //!
 //! Times are UTC, as in the logs of the nodes.
 
@@ -70,6 +71,9 @@ impl Facts {
         };
         line += &match (&self.refusal, self.no_quorum_since) {
             (Some(cause), Some(_)) => format!("; {cause}"),
+            (None, Some(since)) if self.primary.is_some() => {
+                format!("; waiting since {}", clock(since))
+            }
             (None, Some(since)) => format!("; no quorum since {}", clock(since)),
             (_, None) => String::new(),
         };
@@ -235,7 +239,7 @@ mod tests {
             ),
             (
                 facts(one, zero, Some(3), noon, 1),
-                "-- replica 1, primary 0, view 3; no quorum since 12:03:55Z; 1 line not yet \
+                "-- replica 1, primary 0, view 3; waiting since 12:03:55Z; 1 line not yet \
                  decided",
             ),
             (facts(None, None, None, noon, 0), "-- no replica answers; no quorum since 12:03:55Z"),
@@ -322,7 +326,7 @@ mod tests {
         let asked = rig.now(2000);
         rig.watch.on_unanswered(Some(asked));
         assert_eq!(rig.said(2999, 1), None);
-        let told = "-- replica 1, primary 0, view 0; no quorum since 00:00:02Z; 1 line not yet \
+        let told = "-- replica 1, primary 0, view 0; waiting since 00:00:02Z; 1 line not yet \
                     decided";
         assert_eq!(rig.said(3000, 1), Some(told.to_owned()));
         rig.standing(4000, one, None);

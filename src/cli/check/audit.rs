@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, describe_identity};
 use crate::node::{self, Pace, Storage};
 use crate::paxos::{NodeId, Record};
 use crate::rsm::ArchiveStore;
@@ -202,10 +202,8 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
         let named = cluster.as_ref().map(Cluster::identity);
         let expected = named.as_ref().unwrap_or(&first.cluster);
         if identity.cluster != *expected {
-            let found = &identity.cluster;
-            return config(format!(
-                "{name}: the store belongs to cluster \"{found}\", not \"{expected}\""
-            ));
+            let [found, expected] = [&identity.cluster, expected].map(|it| describe_identity(it));
+            return config(format!("{name}: the store belongs to cluster {found}, not {expected}"));
         }
         let node = identity.node;
         // Members that came or went since the file was written are in the log.

@@ -180,7 +180,8 @@ fn print_text(
     let (identity, recovery) = (store.identity(), store.recovery());
     let decided = decided(executor, state);
     let promised = state.promised().map_or("nothing".to_owned(), |b| format!("ballot {b}"));
-    writeln!(out, "store      node {} of cluster {}", identity.node.0, identity.cluster)?;
+    let cluster = identity.cluster.replace(crate::cluster::ALL_SUFFIX, " (all services)");
+    writeln!(out, "store      node {} of cluster {cluster}", identity.node.0)?;
     writeln!(out, "made       incarnation {}", identity.incarnation.0)?;
     if !state.is_fit() {
         writeln!(out, "votes      not yet: it takes the place of a lost store")?;

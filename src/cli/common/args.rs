@@ -62,7 +62,7 @@ pub(crate) struct ClusterArgs {
     service: Option<&'static ServiceSpec>,
     /// Number of members that may fail at the same time. The command refuses a cluster that does
     /// not have exactly 2N+1 members
-    #[arg(long = "f", env = "INDELIBLE_F", value_name = "N")]
+    #[arg(long = "f", env = "INDELIBLE_F", value_name = "N", value_parser = failures)]
     #[arg(help_heading = HEADING)]
     faults: Option<u16>,
 }
@@ -125,7 +125,8 @@ impl ClusterArgs {
     /// file it does.
     pub(crate) fn cluster_of(&self, service: Service) -> Result<Cluster, Failure> {
         let cluster = self.given(service)?;
-        let (name, found, wanted) = (&cluster.name, table::of(&cluster).name, service.name());
+        let (name, found, wanted) =
+            (cluster.short_name(), table::of(&cluster).name, service.name());
         if found == wanted || cluster.runs_all() {
             return Ok(cluster.with_service(service));
         }
@@ -186,6 +187,14 @@ impl ClusterArgs {
 
     fn named(&self) -> Result<Cluster, Failure> {
         let (file, name) = self.file_and_name();
+        let missing = file.filter(|file| !file.exists()).and_then(Path::to_str);
+        if let Some(number) = missing.and_then(|word| word.parse::<u16>().ok()) {
+            let line = format!(
+                "there is no cluster file {number}: -f names a file. For the number of failures, \
+                 give --f {number}"
+            );
+            return Err(Failure::new(Status::Missing, line));
+        }
         match (self.replicas.is_empty(), self.peer.is_empty(), file) {
             (true, true, Some(file)) => from_file(file, name),
             (true, true, None) => {
@@ -232,6 +241,11 @@ fn file_or_name(text: &str) -> Result<String, String> {
 fn is_file(word: &str) -> bool {
     let is_written_as_one = word.contains('/') || word.ends_with(".toml");
     is_written_as_one || Cluster::read(Path::new(word)).is_ok()
+}
+
+/// Parses the value of `--f`, which is easily confused with `-f`.
+pub(crate) fn failures(text: &str) -> Result<u16, &'static str> {
+    text.parse().map_err(|_| "--f is the number of failures. For a cluster file, give -f FILE")
 }
 
 /// Parses the name of a service.
@@ -300,6 +314,7 @@ mod tests {
             ("--replicas a:1,a:1".to_owned(), "given twice"),
             ("--replicas nowhere".to_owned(), "not HOST:PORT"),
             ("--cluster none.toml".to_owned(), "none.toml: No such file"),
+            ("-f 2 --replicas a:1".to_owned(), "give --f 2"),
             (String::new(), "which cluster?"),
         ];
         for (line, expected) in cases {

@@ -1,23 +1,47 @@
 //! The failure of a command that got no answer: the reason of a member that refuses the client, or
-//! else the lack of a quorum.
+//! else the cause that `diagnosis` finds.
 
+use super::diagnosis::Diagnosis;
 use super::exit::{Failure, Status};
 use crate::client::{Client, Error, LinkError, Refused};
-use crate::cluster::LOST_MAJORITY;
+use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::text::terminal::harmless;
 use crate::wire::reason::{Kind, Reason};
 
 /// Returns the failure of a client with unanswered requests, which `what` describes.
-pub(crate) fn by_client(refusal: Option<&Refused>, what: &str) -> Failure {
+pub(crate) async fn by_client(cluster: &Cluster, refusal: Option<&Refused>, what: &str) -> Failure {
     match refusal {
         Some(refusal) => refused(refusal, what),
-        None => no_quorum(&format!("no quorum answers: {what} (see `indelible status -f FILE`)")),
+        None => by_diagnosis(&Diagnosis::of(cluster).await, what),
     }
 }
 
-/// Returns the failure of a command that found no majority, with the page that helps.
+/// Like [`by_client`], for a client that no member refuses.
+pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
+    let state = if diagnosis.has_majority() { "the request waits" } else { "no quorum answers" };
+    let line = format!("{state}: {what} (see `indelible status -f FILE`). {}", diagnosis.advice());
+    Failure::new(Status::Unavailable, line)
+}
+
+/// Asks the members for the cause of a failure that assumes a lost majority, and corrects the
+/// advice. Other failures stay as they are.
+pub(crate) async fn diagnosed(cluster: &Cluster, failure: Failure) -> Failure {
+    let line = failure.to_string();
+    if !failure.is(Status::Unavailable) || !line.ends_with(LOST_MAJORITY) {
+        return failure;
+    }
+    let diagnosis = Diagnosis::of(cluster).await;
+    if diagnosis.has_majority() {
+        return by_diagnosis(&diagnosis, "no answer in time");
+    }
+    let symptom = line.split(". ").next().unwrap_or_default();
+    Failure::new(Status::Unavailable, format!("{symptom}. {}", diagnosis.advice()))
+}
+
+/// Returns the failure of a command that found no majority, with the remedies.
 pub(crate) fn no_quorum(line: &str) -> Failure {
-    Failure::new(Status::Unavailable, format!("{line}. {LOST_MAJORITY}"))
+    let line = format!("{line}. Start the nodes that are down first. {LOST_MAJORITY}");
+    Failure::new(Status::Unavailable, line)
 }
 
 /// Returns the failure of a command that asked each member and got these errors.
@@ -84,7 +108,8 @@ fn status_of(reason: Option<Reason>, is_final: bool) -> Status {
     }
 }
 
-fn refused(refused: &Refused, what: &str) -> Failure {
+/// Returns the failure of a client that a member refuses.
+pub(crate) fn refused(refused: &Refused, what: &str) -> Failure {
     Failure::new(status(refused), format!("{}: {what}", harmless(refused.cause.as_bytes())))
 }
 
@@ -98,17 +123,14 @@ mod tests {
     #[test]
     fn the_cause_that_a_member_gave_comes_first() {
         let cause = "a:1 refuses: this is cluster \"hall\", not \"room\"".to_owned();
-        let refused =
-            |is_final| by_client(Some(&Refused { cause: cause.clone(), is_final }), "1 of 2");
+        let refused = |is_final| refused(&Refused { cause: cause.clone(), is_final }, "1 of 2");
         assert_eq!(refused(true).to_string(), format!("{cause}: 1 of 2"));
         assert!(refused(true).is(Status::Config) && refused(false).is(Status::Unavailable));
-        let silent = by_client(None, "1 of 2").to_string();
-        assert!(silent.starts_with("no quorum answers: 1 of 2 "), "{silent}");
         let dead = LinkError::Unreachable("b:1".to_owned(), "no".to_owned());
         let full = LinkError::Refused("a:1".to_owned(), "it is full\u{1b}".to_owned());
-        assert!(silent.ends_with(LOST_MAJORITY), "{silent}");
         let nobody = by_members([&dead], "0 of 2").to_string();
-        assert_eq!(nobody, format!("no quorum: 0 of 2. {LOST_MAJORITY}"));
+        let start = "Start the nodes that are down first";
+        assert_eq!(nobody, format!("no quorum: 0 of 2. {start}. {LOST_MAJORITY}"));
         let both = by_members([&dead, &full], "0 of 2");
         assert_eq!(both.to_string(), "a:1 refuses: it is full\\u{1b}: 0 of 2");
     }

@@ -12,6 +12,7 @@ use super::output::{
     Output, by_object, hold_line, hold_object, refusal_line, text, waiter_line, waiter_object,
 };
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::unanswered::diagnosed;
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::{Error, LockClient};
 use crate::services::lock::{Answer, Ask, By, Hold, Question, Said, names};
@@ -291,6 +292,7 @@ fn with_session(
     let cluster = args.cluster()?;
     let runtime = crate::cli::runtime()?;
     let done = runtime.block_on(async { run(args.open(&cluster)?, args.output()).await });
+    let done = done.map_err(|failure| runtime.block_on(diagnosed(&cluster, failure)));
     runtime.shutdown_background();
     done
 }

@@ -281,6 +281,7 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
         }
         hold(&args, &cluster, front).await
     });
+    let done = done.map_err(|failure| runtime.block_on(unanswered::diagnosed(&cluster, failure)));
     runtime.shutdown_background();
     done
 }

@@ -1,7 +1,9 @@
 //! `indelible local`: a whole cluster on this machine, in one folder.
 
 mod gateway;
+mod revival;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,14 +12,16 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::gateway::{Gateway, GatewayArgs};
-use super::address;
+use super::faults::FaultArgs;
 use super::revive::flag;
-use crate::cli::common::args::service;
+use super::{address, no_failover};
+use crate::cli::common::args::{failures, service};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::cli::write_line;
 use crate::client::{self, admin};
-use crate::cluster::{Cluster, MEMBERS_MAX, Member};
+use crate::cluster::{Cluster, ELECTION_RANGE, MEMBERS_MAX, Member};
+use crate::paxos::NodeId;
 use crate::server::transport::listener;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::wal::{Identity, Options, Store};
@@ -32,13 +36,19 @@ use crate::tools::local::process::{Output, Process};
 /// others go on: `local` prints the command that starts it again.
 ///
 /// With --web, `local` also serves the room's page, as `indelible web` does. Give the flags of the
-/// page and of the API at each start: the folder does not keep them.
+/// page and of the API at each start: the folder does not keep them. The same holds for the fault
+/// flags, which go to every member.
+///
+/// With --service poll --witness, the cluster has a primary, a backup and a witness, and the
+/// primary restarts a replica that has failed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible local team --service all --web
   indelible local team --service all --web 0.0.0.0:7080 --join-code-file code.txt
   indelible local room
+  indelible local room --f 2 --allow-faults --drop-messages 0.1
+  indelible local hall --service poll --witness
   indelible local vault --service lock --port 7200")]
 pub(crate) struct LocalArgs {
     /// Folder of the cluster. Its name becomes the name of a new cluster
@@ -47,6 +57,19 @@ pub(crate) struct LocalArgs {
     /// Number of members of a new cluster, 3 by default
     #[arg(long, env = "INDELIBLE_MEMBERS", value_name = "N")]
     members: Option<u16>,
+    /// Number of members that may fail at the same time: a new cluster gets 2N+1 members
+    #[arg(long = "f", env = "INDELIBLE_F", value_name = "N", value_parser = failures)]
+    failures: Option<u16>,
+    /// Make the last member of a new cluster a witness, which votes but never leads
+    #[arg(long, env = "INDELIBLE_WITNESS")]
+    witness: bool,
+    /// Election timeout of a new cluster: by default 400ms, and 8s for polls
+    #[arg(long, env = "INDELIBLE_ELECTION", value_name = "DUR")]
+    election: Option<humantime::Duration>,
+    /// For polls with a witness: time before the primary restarts a failed replica. By default 30s,
+    /// and at least two election timeouts
+    #[arg(long, env = "INDELIBLE_RESTART_DELAY", value_name = "DUR")]
+    restart_delay: Option<humantime::Duration>,
     /// Port of member 0 of a new cluster, 7100 by default. The other members get the next ports
     #[arg(long, env = "INDELIBLE_PORT")]
     port: Option<u16>,
@@ -61,6 +84,8 @@ pub(crate) struct LocalArgs {
     http: Option<String>,
     #[command(flatten)]
     gateway: GatewayArgs,
+    #[command(flatten)]
+    faults: FaultArgs,
 }
 
 /// The ids and the processes of the members that run.
@@ -81,6 +106,10 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         let file = args.dir.join("cluster.toml");
         let is_new = !file.exists();
         let cluster = if is_new { describe(args)? } else { reopen(args, &file)? };
+        if args.restart_delay.is_some() && !revival::is_on(&cluster) {
+            let line = "--restart-delay is for a cluster with --service poll --witness";
+            return Err(Failure::new(Status::Usage, line));
+        }
         // A refusal leaves no folder behind. The members' ports are held until the others are open.
         let ports = reserve_ports(args, &cluster, is_new)?;
         let gateway = args.gateway.open(&cluster)?;
@@ -92,17 +121,19 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         let interrupted = args.gateway.interrupted()?;
         let mut nodes = start_all(args, &cluster, &file)?;
         introduce(args, &cluster, &file, &gateway)?;
-        let (ending, outlives_nodes) = (CancellationToken::new(), gateway.is_on());
+        let ending = CancellationToken::new();
+        let outlives_nodes = gateway.is_on() || revival::is_on(&cluster);
         let watching = async {
             let _ends_the_gateway = ending.drop_guard_ref();
             tokio::select! {
                 biased;
                 _ = interrupted => Ok(()),
-                failed = watch(args, &mut nodes, outlives_nodes.then_some(&cluster)) => failed,
+                failed = watch(args, &cluster, &mut nodes, outlives_nodes) => failed,
             }
         };
         let (outcome, ()) = tokio::join!(watching, gateway.serve(&cluster, &ending));
         stop(nodes).await;
+        let _ = timeout(PATIENCE, revival::stop(&args.dir, &cluster)).await;
         outcome
     })
 }
@@ -110,7 +141,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
 fn start_all(args: &LocalArgs, cluster: &Cluster, file: &Path) -> Result<Nodes, Failure> {
     let mut nodes = Vec::new();
     for member in &cluster.nodes {
-        let (id, process) = (member.id.0, start(args, file, member)?);
+        let (id, process) = (member.id.0, start(args, cluster, file, member)?);
         write_line(&format!("node {id} at {} is process {}", member.address, process.id()))?;
         nodes.push((id, process));
     }
@@ -124,11 +155,15 @@ fn introduce(
     file: &Path,
     gateway: &Gateway,
 ) -> Result<(), Failure> {
+    if let Some(line) = no_failover(cluster) {
+        tracing::warn!("{line}. For a new cluster, give --witness in place of --members 2");
+    }
     let client = table::of(cluster).example.replace("FILE", &file.to_string_lossy());
     write_line(&format!("In another terminal, type: {client}"))?;
     gateway.lines().try_for_each(|line| write_line(&line))?;
-    // The folder keeps no flag of the gateway, such as the join code.
-    let again = match gateway.is_on() {
+    // The folder keeps no flag of the gateway, such as the join code, and no fault.
+    let has_flags = args.restart_delay.is_some() || args.faults.words().next().is_some();
+    let again = match gateway.is_on() || has_flags {
         true => "The same command".to_owned(),
         false => format!("`indelible local {}`", args.dir.display()),
     };
@@ -147,7 +182,12 @@ fn reopen(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     let members = members.map(|count| format!("--members {count}"));
     let service = args.service.filter(|service| *service != table::of(&cluster));
     let service = service.map(|service| format!("--service {}", service.name));
-    if let Some(flag) = port.or(members).or(service) {
+    let failures = args.failures.filter(|count| 2 * usize::from(*count) + 1 != cluster.nodes.len());
+    let failures = failures.map(|count| format!("--f {count}"));
+    let witness = (args.witness && cluster.witnesses().is_empty()).then(|| "--witness".to_owned());
+    let election = args.election.filter(|election| **election != cluster.election);
+    let election = election.map(|election| format!("--election {election}"));
+    if let Some(flag) = port.or(members).or(service).or(failures).or(witness).or(election) {
         let line = format!(
             "{flag} does not fit the cluster that {} has already: leave the flag out, or choose \
              another folder",
@@ -187,6 +227,35 @@ fn reserve_ports(
 }
 
 impl LocalArgs {
+    /// Returns the number of members of a new cluster.
+    fn members(&self) -> Result<u16, String> {
+        let needed = self.failures.map(|failures| (failures, 2 * usize::from(failures) + 1));
+        let members = match (self.members, needed) {
+            (_, Some((failures, needed))) if needed > MEMBERS_MAX => {
+                return Err(format!("--f {failures}: give 0 to {}", MEMBERS_MAX / 2));
+            }
+            (Some(members), Some((failures, needed))) if usize::from(members) != needed => {
+                return Err(format!("--f {failures} needs {needed} members, not {members}"));
+            }
+            (_, Some((failures, _))) => 2 * failures + 1,
+            (members, None) => members.unwrap_or(MEMBERS_DEFAULT),
+        };
+        if !(1..=MEMBERS_MAX).contains(&usize::from(members)) {
+            return Err(format!("--members {members}: give 1 to {MEMBERS_MAX}"));
+        }
+        if self.witness && members < 3 {
+            return Err(format!("--witness needs at least 3 members, not {members}"));
+        }
+        Ok(members)
+    }
+
+    /// Returns the flags of a member, beside its id, its cluster file, its store and its logging.
+    fn flags_of(&self, cluster: &Cluster, id: u16) -> Result<Vec<OsString>, Failure> {
+        let http = self.http_of(id)?.map(|address| ["--http".to_owned(), address]);
+        let words = http.into_iter().flatten().chain(self.faults.words()).map(OsString::from);
+        Ok(words.chain(revival::flags(self, cluster, NodeId(id))).collect())
+    }
+
     /// Returns the address at which a member answers monitors, if there is one.
     fn http_of(&self, id: u16) -> Result<Option<String>, Failure> {
         let Some(first) = &self.http else { return Ok(None) };
@@ -202,18 +271,25 @@ impl LocalArgs {
 /// Returns the new cluster that the flags describe.
 fn describe(args: &LocalArgs) -> Result<Cluster, Failure> {
     let usage = |line: String| Failure::new(Status::Usage, line);
-    let members = args.members.unwrap_or(MEMBERS_DEFAULT);
+    let members = args.members().map_err(usage)?;
     let (port, service) =
         (args.port.unwrap_or(PORT_DEFAULT), args.service.unwrap_or(table::DEFAULT));
-    if !(1..=MEMBERS_MAX).contains(&usize::from(members)) {
-        return Err(usage(format!("--members {members}: give 1 to {MEMBERS_MAX}")));
-    }
     let last = port.checked_add(members - 1);
     let last = last.ok_or_else(|| usage(format!("--port {port}: give a lower one")))?;
     let addresses: Vec<_> = (port..=last).map(|port| format!("127.0.0.1:{port}")).collect();
     let name = std::path::absolute(&args.dir).map_err(|error| Failure::system(&error))?;
     let name = name.file_name().unwrap_or_default().to_string_lossy();
-    Ok(service.configure(Cluster::from_addresses(&name, &addresses)?))
+    let mut cluster = service.configure(Cluster::from_addresses(&name, &addresses)?);
+    if let Some(last) = cluster.nodes.last_mut() {
+        last.witness = args.witness;
+    }
+    if let Some(election) = args.election {
+        if !ELECTION_RANGE.contains(&*election) {
+            return Err(usage(format!("--election {election}: give 50ms to 10m")));
+        }
+        cluster.election = *election;
+    }
+    Ok(cluster)
 }
 
 /// Creates the stores and the cluster file. The file is the last, so it shows that all exist.
@@ -233,9 +309,14 @@ fn log(dir: &Path, id: u16) -> PathBuf {
     dir.join(format!("node-{id}.log"))
 }
 
-fn start(args: &LocalArgs, file: &Path, member: &Member) -> Result<Process, Failure> {
+fn start(
+    args: &LocalArgs,
+    cluster: &Cluster,
+    file: &Path,
+    member: &Member,
+) -> Result<Process, Failure> {
     let (dir, id) = (&args.dir, member.id.0);
-    let http = args.http_of(id)?.map(|address| format!("--http={address}").into());
+    let flags = args.flags_of(cluster, id)?;
     let program = std::env::current_exe().map_err(|error| Failure::system(&error))?;
     let args = [
         "node".into(),
@@ -243,25 +324,26 @@ fn start(args: &LocalArgs, file: &Path, member: &Member) -> Result<Process, Fail
         flag("--cluster-file=", file),
         flag("--store=", &store(dir, id)),
     ];
-    let args = args.into_iter().chain(http).chain(logging::flags().into_iter().map(Into::into));
+    let args = args.into_iter().chain(flags).chain(logging::flags().into_iter().map(Into::into));
     Process::spawn(&program, args, Output::Nowhere, &log(dir, id))
         .map_err(|error| Failure::system(&error))
 }
 
-/// Reports members that end, and fails when none is left. If a gateway serves the cluster, members
-/// that were restarted by hand count, too.
+/// Reports members that end, and fails when none is left. With `outlives_nodes`, members that
+/// others have restarted count, too.
 async fn watch(
     args: &LocalArgs,
+    cluster: &Cluster,
     nodes: &mut Nodes,
-    served: Option<&Cluster>,
+    outlives_nodes: bool,
 ) -> Result<(), Failure> {
     while !nodes.is_empty() {
         sleep(LOOK).await;
         for (id, process) in nodes.extract_if(.., |(_, process)| !process.is_alive()) {
-            report(args, id, process)?;
+            report(args, cluster, id, process)?;
         }
     }
-    if let Some(cluster) = served {
+    if outlives_nodes {
         let ask = async || admin::ask_all(cluster, &cluster.nodes, PATIENCE, admin::status).await;
         while ask().await.iter().any(Result::is_ok) {
             sleep(PATIENCE).await;
@@ -270,15 +352,25 @@ async fn watch(
     Err(Failure::new(Status::Unavailable, "all members have ended"))
 }
 
-fn report(args: &LocalArgs, id: u16, mut process: Process) -> Result<(), Failure> {
-    let http = args.http_of(id)?.map_or_else(String::new, |address| format!(" --http {address}"));
+fn report(
+    args: &LocalArgs,
+    cluster: &Cluster,
+    id: u16,
+    mut process: Process,
+) -> Result<(), Failure> {
+    let flags = args.flags_of(cluster, id)?;
+    let flags = flags.iter().fold(String::new(), |all, flag| all + " " + &flag.to_string_lossy());
+    let start = match revival::replicas(cluster).any(|node| node.0 == id) {
+        true => "If it has failed, the primary restarts it. To start it yourself",
+        false => "To start it again",
+    };
     let dir = &args.dir;
     let ended = process.ended().map_or_else(String::new, |status| format!(" ({status})"));
     let (log, store) = (log(dir, id), store(dir, id));
     let (log, store, file) = (log.display(), store.display(), dir.join("cluster.toml"));
     write_line(&format!(
-        "node {id} has ended{ended}, and its log is {log}. To start it again, type in another \
-         terminal: indelible node -f {} --id {id} --store {store}{http}",
+        "node {id} has ended{ended}, and its log is {log}. {start}, type in another \
+         terminal: indelible node -f {} --id {id} --store {store}{flags}",
         file.display()
     ))
 }

@@ -1,5 +1,6 @@
 //! `indelible format` and `indelible node`: the store of a member, and its process.
 
+mod faults;
 mod init;
 pub(super) mod join;
 pub(super) mod local;
@@ -19,9 +20,8 @@ use tokio_util::sync::CancellationToken;
 use super::common::args::ClusterArgs;
 use super::common::exit::{Failure, Status};
 use super::common::logging;
-use super::common::message_loss::{FAULTS, LossArgs};
 use super::common::remote::RemoteArgs;
-use crate::cluster::{Cluster, is_address};
+use crate::cluster::{Cluster, Service, is_address};
 use crate::net::tls;
 use crate::node::{LOG_BYTES, Pace, Storage};
 use crate::paxos::{NodeId, Slot, Wal};
@@ -34,6 +34,7 @@ use crate::services::table;
 use crate::storage::wal::{CommitMode, Identity, Options, Store};
 use crate::tools::local::tied;
 use crate::wire::reason::Reason;
+use faults::FaultArgs;
 use revive::{Own, ReviveArgs};
 use signals::Hangups;
 
@@ -167,20 +168,12 @@ pub(super) struct RunArgs {
     #[arg(long, env = "INDELIBLE_CLIENTS_PER_ADDRESS", value_name = "CLIENTS")]
     #[arg(default_value_t = server::CLIENTS_PER_ADDRESS)]
     clients_per_address: usize,
-    /// Accept fault injection from a test program, such as `indelible master`
-    #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
-    allow_faults: bool,
-    /// Propose nothing in this slot while this member is the primary of view 0. The next primary
-    /// fills the slot. Give the flag once for each slot
-    #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
-    #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
-    leave_slot_empty: Vec<u64>,
+    #[command(flatten)]
+    faults: FaultArgs,
     /// Flip a bit in the effect of this slot's command, in memory only
     #[arg(long, env = "INDELIBLE_CORRUPT_AT", value_name = "SLOT", hide = true)]
     #[arg(requires = "allow_faults")]
     corrupt_at: Option<u64>,
-    #[command(flatten)]
-    lossy: LossArgs,
     #[command(flatten)]
     revive: ReviveArgs,
     /// End at once when this process, which holds the other end of standard input, ends
@@ -280,7 +273,7 @@ impl RunArgs {
             format!("--log-bytes={}", self.log_bytes).into(),
         ];
         run.extend((self.commit == Commit::Sled).then(|| "--commit=sled".into()));
-        run.extend(self.lossy.words().map(OsString::from));
+        run.extend(self.faults.words().map(OsString::from));
         let revival = self.revive.revival(own, &run)?;
         let is_needed =
             table::of(own.cluster).has_supervisor && !own.cluster.witnesses().contains(&own.node);
@@ -342,6 +335,9 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         supervision.address = String::from_utf8_lossy(&address).into_owned();
     }
     own.note_start();
+    if let Some(line) = no_failover(cluster) {
+        tracing::warn!("{line}");
+    }
     let recovery = storage.wal.recovery();
     tracing::info!(
         node = node.0,
@@ -359,11 +355,11 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
     let log_file = args.log_file.map(|path| (path, service.line_of));
     let options = server::Options {
         address: args.address,
-        allow_faults: args.allow_faults,
-        skip_slots: args.leave_slot_empty.iter().copied().map(Slot).collect(),
+        allow_faults: args.faults.allow_faults,
+        skip_slots: args.faults.leave_slot_empty.iter().copied().map(Slot).collect(),
         log_file,
         trace: args.trace,
-        loss: args.lossy.loss(),
+        loss: args.faults.lossy.loss(),
         pace: Pace {
             snapshot_slots: args.snapshot_every,
             margin_slots: args.margin_slots,
@@ -411,6 +407,16 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
             never = monitor.run(None) => match never {},
         }
     })
+}
+
+/// Returns a warning for a poll service of two members, whose backup can never take over.
+fn no_failover(cluster: &Cluster) -> Option<&'static str> {
+    let is_poll = table::of(cluster).service == Service::Poll;
+    (is_poll && cluster.nodes.len() == 2).then_some(
+        "two members cannot fail over: one alone is no majority, so the service stops if either \
+         fails. Add a witness as the third member: `indelible join ID -f FILE --store DIR \
+         --address HOST:PORT --witness`",
+    )
 }
 
 /// Opens the port for monitors.

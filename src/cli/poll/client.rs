@@ -206,7 +206,10 @@ impl Voter {
 
     fn on_office(&mut self, office: Office) -> Result<(), Failure> {
         if office.announcement > self.office.announcement {
-            self.screen.print(&office.to_string())?;
+            // Scripts know the epoch by the name `view`.
+            let is_terminal = self.screen.is_terminal();
+            let line = if is_terminal { format!("{office:#}") } else { office.to_string() };
+            self.screen.print(&line)?;
             (self.office, self.is_routed, self.is_stale) = (office, false, true);
         }
         Ok(())

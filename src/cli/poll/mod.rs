@@ -105,8 +105,17 @@ impl SessionArgs {
             let done = run(&poller).await;
             match done {
                 Err(failure) if failure.is(Status::Unavailable) => {
-                    let since = status::no_quorum(&cluster).await;
-                    Err(since.map_or(failure, |since| unanswered::no_quorum(&since)))
+                    let (since, failure) = tokio::join!(
+                        status::no_quorum(&cluster),
+                        unanswered::diagnosed(&cluster, failure)
+                    );
+                    // A member without a quorum says when the outage began.
+                    Err(match since {
+                        Some(since) => {
+                            Failure::new(Status::Unavailable, format!("{since}: {failure}"))
+                        }
+                        None => failure,
+                    })
                 }
                 done => done,
             }

@@ -27,6 +27,9 @@ use crate::wire::client::{NodeStatus, Role};
 /// The role of a member is `primary`; `backup`; `joining`, while it catches up; `taking over`;
 /// `witness`; or `suspended`, if it has missed five heartbeats of the primary. Exit status 69 if no
 /// quorum answers: then only the members that answer are shown.
+///
+/// The epoch counts the primaries so far, from 1. It is not the view of `indelible status`, which
+/// also counts failed elections. --json has the epoch under its former name `view`, too.
 #[derive(clap::Args)]
 pub(super) struct StatusArgs {
     #[command(flatten)]
@@ -145,7 +148,7 @@ fn lines(cluster: &Cluster, polls: Option<&PollStatus>, members: &[MemberClients
     });
     let table = table(&["NODE", "ADDRESS", "ROLE", "CLIENTS"], rows);
     let Some(polls) = polls else { return table };
-    let mut lines = format!("{}\n{table}", polls.office);
+    let mut lines = format!("{:#}\n{table}", polls.office);
     for row in &polls.open {
         lines.push_str(&format!("\nopen: {}", row_line(row)));
     }
@@ -174,6 +177,7 @@ fn object(cluster: &Cluster, polls: Option<&PollStatus>, members: &[MemberClient
         .map(|(id, it)| json!({ "node": id, "address": text(&it.address), "joined": it.joined.0 }));
     json!({
         "announcement": office.announcement,
+        "epoch": office.view,
         "view": office.view,
         "primary": office.primary.as_ref()
             .map(|it| json!({ "node": it.id, "address": text(&it.address) })),

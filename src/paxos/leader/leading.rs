@@ -275,8 +275,8 @@ impl Replica {
 mod tests {
     use super::*;
     use crate::paxos::durable::{AcceptorState, Record};
-    use crate::paxos::message::{CanvassAnswer, Envelope, Message, Promise, Seal};
-    use crate::paxos::{Config, Incarnation, Input, Timing};
+    use crate::paxos::message::{CanvassAnswer, Envelope, Message, PValue, Promise, Seal};
+    use crate::paxos::{Ballot, Config, Incarnation, Input, Timing};
 
     /// Fails if a new leader refuses the requests that arrive together with the last promise. Their
     /// clients would not notice that it leads by then.
@@ -303,5 +303,52 @@ mod tests {
             hear(&mut replica, from, promise.into());
         }
         assert!(replica.is_ready());
+    }
+
+    /// Returns the holes of node 1, which is to leave slot 1 empty, after it has won a later view,
+    /// adopted a value in each of these slots, and proposed three commands.
+    fn holes_in_a_later_view(skips_in_any_view: bool, adopted: &[u64]) -> Vec<(Slot, Slot)> {
+        let mut config = Config::new(NodeId(1), Incarnation(1), 3, Timing::from_election(400));
+        config.recalls = false;
+        config.skip_slots = [Slot(1)].into();
+        config.skips_in_any_view = skips_in_any_view;
+        let known = Record::Incarnation { node: NodeId(2), incarnation: Incarnation(1) };
+        let mut replica = Replica::recover(config, AcceptorState::replay([known]));
+        let hear = |replica: &mut Replica, from, message: Message| {
+            let envelope = Envelope { from: NodeId(from), to: NodeId(1), message };
+            drop(replica.step(Input::Message(envelope)));
+        };
+        let seal = || Seal { incarnation: Incarnation(1), known: Vec::new() };
+        drop(replica.step(Input::Tick { elapsed: 1000 }));
+        let (yes, promised, decided) = (true, None, Slot(0));
+        let answer = CanvassAnswer { round: 1, yes, promised, decided, seal: seal() };
+        hear(&mut replica, 2, answer.into());
+        let ballot = replica.view().expect("it campaigns");
+        let first = Ballot { round: 0, node: NodeId(0), incarnation: Incarnation(1) };
+        let value =
+            |slot: &u64| PValue { ballot: first, slot: Slot(*slot), command: Command::Wake(0) };
+        for (from, slots) in [(1, &[][..]), (2, adopted)] {
+            let accepted: Vec<PValue> = slots.iter().map(value).collect();
+            let (mark, accepted_in) = (Slot(0), accepted.first().map(|it| it.ballot));
+            let promise = Promise { ballot, mark, accepted_in, accepted, pledges: 1, seal: seal() };
+            hear(&mut replica, from, promise.into());
+        }
+        assert!(replica.is_ready());
+        for time in 1..=3 {
+            drop(replica.step(Input::Own(Command::Wake(time))));
+            drop(replica.step(Input::Flush));
+        }
+        replica.holes()
+    }
+
+    /// Fails if a later view leaves a slot empty by default, if it ignores the setting, or if it
+    /// leaves a slot empty that phase 1 has adopted or that an earlier view has left empty.
+    #[test]
+    fn a_later_view_leaves_only_a_new_slot_empty() {
+        assert_eq!(holes_in_a_later_view(false, &[]), []);
+        assert_eq!(holes_in_a_later_view(true, &[]), [(Slot(1), Slot(2))]);
+        assert_eq!(holes_in_a_later_view(true, &[0]), [(Slot(1), Slot(2))]);
+        assert_eq!(holes_in_a_later_view(true, &[0, 1]), []);
+        assert_eq!(holes_in_a_later_view(true, &[0, 2]), []);
     }
 }

@@ -10,9 +10,11 @@
 //!
 //! `jobs` is the queue into the loop, and `batching` groups client requests for one commit.
 //! Messages leave through `peer_network`, over the connections in `peers`. `progress` reports to
-//! the tasks of clients, and `snapshot_writer` takes snapshots to the disk.
+//! the tasks of clients, and `snapshot_writer` takes snapshots to the disk. `empty_slots` logs
+//! what becomes of the slots that the node was told to leave empty.
 
 pub(super) mod batching;
+mod empty_slots;
 pub(super) mod jobs;
 pub(super) mod peer_network;
 pub(super) mod peers;
@@ -44,6 +46,7 @@ use crate::server::transport::address_book::AddressBook;
 use crate::wire::client::{FromNode, Order, Role};
 use crate::wire::protocol;
 use batching::Batcher;
+use empty_slots::EmptySlots;
 use jobs::{Job, Reading, Waiting};
 use peer_network::{DECIDE_DELAY, PeerNetwork};
 use peers::Peers;
@@ -119,6 +122,7 @@ pub(super) struct EventLoop<W: Wal, M> {
     beat: Instant,
     is_settled: bool,
     status_log: StatusLog,
+    empty_slots: EmptySlots,
     leadership_transfers: LeadershipTransfers,
     reconfigurations: Reconfigurations,
     recorder: StatsRecorder,
@@ -137,6 +141,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         let stores = node.replica().config().peers().map(|peer| (peer, None)).collect();
         let timer = Builder::new_current_thread().enable_time().build();
         EventLoop {
+            empty_slots: EmptySlots::new(node.replica()),
             node,
             phase: Phase::Peers,
             inbox,
@@ -342,6 +347,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             self.note_stores();
             self.recovery_log.tell(&self.node, &self.book);
             self.status_log.tell(&self.node);
+            self.empty_slots.log(self.node.replica());
         }
     }
 

@@ -18,8 +18,8 @@ use tokio::time::timeout;
 
 use super::address_book::AddressBook;
 use super::{Frames, HELLO_PATIENCE};
+use crate::cluster::describe_identity;
 use crate::cluster::is_address;
-use crate::cluster::{ALL, ALL_SUFFIX};
 use crate::node::Event;
 use crate::paxos::{ClientId, Envelope, Incarnation, NodeId};
 use crate::wire::frame;
@@ -314,16 +314,6 @@ fn is_malformed(error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::InvalidData
 }
 
-/// Describes the identity of a cluster, which is its name, or `NAME/SERVICE`. The name is quoted,
-/// because it may hold any characters and is written to logs.
-fn describe_cluster(identity: &str) -> String {
-    let of_all = identity.strip_suffix(ALL_SUFFIX).map(|name| (name, ALL));
-    match of_all.or_else(|| identity.rsplit_once('/')) {
-        Some((name, service)) => format!("{name:?} with the {service} service"),
-        None => format!("{identity:?}"),
-    }
-}
-
 fn is_no_member(node: NodeId, me: &Identity) -> String {
     format!("node {} is not among the {} members", node.0, me.members)
 }
@@ -333,7 +323,7 @@ fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), Stri
         return Err(Reason::OtherProtocol.format(&[&NEWEST, &hello.protocol]));
     }
     if hello.cluster != me.cluster {
-        let (theirs, ours) = (describe_cluster(&hello.cluster), describe_cluster(&me.cluster));
+        let (theirs, ours) = (describe_identity(&hello.cluster), describe_identity(&me.cluster));
         return Err(Reason::OtherCluster.format(&[&format!("{ours}, not {theirs}")]));
     }
     match &hello.caller {

@@ -121,7 +121,9 @@ fn is_valid(server: &Server) -> bool {
 impl fmt::Display for Office {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        write!(f, "announcement {}, view {}: ", self.announcement, self.view)?;
+        // `{:#}` is for people, who would confuse this view with that of the protocol.
+        let view = if f.alternate() { "epoch" } else { "view" };
+        write!(f, "announcement {}, {view} {}: ", self.announcement, self.view)?;
         match &self.primary {
             Some(primary) => write!(f, "primary {}", text(&primary.address))?,
             None => f.write_str("no primary")?,

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::Error;
 use super::sealed::Kind;
+use crate::cluster::{ALL, Service, describe_identity, split_identity};
 use crate::paxos::{Config, Incarnation, NodeId};
 use crate::wire::codec;
 
@@ -54,11 +55,20 @@ impl Identity {
         if self.cluster == cluster && self.node == node {
             return Ok(());
         }
-        Err(Error::Foreign {
-            path: path.to_owned(),
-            found: self.describe(),
-            expected: Identity::new(cluster, node, self.incarnation).describe(),
-        })
+        let mut expected = Identity::new(cluster, node, self.incarnation).describe();
+        let ((name, own), (given, other)) =
+            (split_identity(&self.cluster), split_identity(cluster));
+        if name == given && own != other {
+            expected += &format!(
+                ". A store keeps its service: to start it, set service = \"{own}\" in the cluster \
+                 file"
+            );
+            if own == Service::Chat.name() && other == ALL {
+                expected += ". To move the room to all services, back it up with that file, and \
+                             restore the backup into new stores: see docs/room.md";
+            }
+        }
+        Err(Error::Foreign { path: path.to_owned(), found: self.describe(), expected })
     }
 
     /// Refuses a node that is to run on this store under another id or incarnation: its votes would
@@ -102,7 +112,7 @@ impl Identity {
     }
 
     pub(super) fn describe(&self) -> String {
-        format!("node {} of cluster \"{}\"", self.node.0, self.cluster)
+        format!("node {} of cluster {}", self.node.0, describe_identity(&self.cluster))
     }
 }
 

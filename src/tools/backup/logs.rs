@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::StoresError;
+use crate::cluster::describe_identity;
 use crate::paxos::{
     AcceptorState, Ballot, Command, Incarnation, Members, NodeId, PValue, Promise, Scout, Seal,
     Slot,
@@ -48,7 +49,8 @@ impl Log {
     fn contradiction(&self, other: &Log) -> Option<String> {
         let (cluster, others) = (&self.identity.cluster, &other.identity.cluster);
         if cluster != others {
-            return Some(format!("their names are \"{cluster}\" and \"{others}\""));
+            let (cluster, others) = (describe_identity(cluster), describe_identity(others));
+            return Some(format!("their names are {cluster} and {others}"));
         }
         let mut shares_a_request = false;
         for (slot, _) in self.state.votes(Slot(0)) {
@@ -311,7 +313,7 @@ mod tests {
         };
         let other_command = Record::Learned { first: Slot(0), commands: vec![command(7)] };
         let cases = [
-            (store("room/lock", 1, vec![]), Some("\"room\" and \"room/lock\"")),
+            (store("room/lock", 1, vec![]), Some("\"room\" and \"room\" with the lock service")),
             (store("room", 1, vec![other_command]), Some("different commands in slot 0")),
             (store("room", 5, vec![met(0, 5), trimmed(9)]), Some("no member's store in common")),
             (store("room", 5, vec![met(0, 1), trimmed(9)]), None),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::file::{Header, Page, Writer};
 use super::logs::{Log, Logs};
 use super::{Error, own_service};
-use crate::cluster::{Cluster, Service};
+use crate::cluster::{Cluster, Service, describe_identity};
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
 use crate::rsm::{Archive, ArchiveError, Executor, Extent, SnapshotStore, StateMachine};
@@ -185,7 +185,8 @@ impl Stores {
     pub fn of_cluster(mut self, cluster: &Cluster) -> Result<Stores, StoresError> {
         let (found, given) = (self.logs.cluster(), cluster.identity());
         if found != given {
-            let line = format!("the stores belong to cluster \"{found}\", not \"{given}\"");
+            let (found, given) = (describe_identity(found), describe_identity(&given));
+            let line = format!("the stores belong to cluster {found}, not {given}");
             return Err(StoresError::Mismatch(line));
         }
         self.first_voters.get_or_insert_with(|| cluster.nodes.iter().map(|it| it.id).collect());

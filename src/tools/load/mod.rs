@@ -139,10 +139,9 @@ impl Load {
         let drawn = Arc::new(AtomicU64::new(0));
         let begun = Instant::now();
         let mut loops = JoinSet::new();
-        for client in 0..self.clients {
-            let name = Bytes::from(client.to_string());
+        for index in 0..self.clients {
             let (load, drawn) = (self.clone(), Arc::clone(&drawn));
-            loops.spawn(Loop { client: open(), name, load, drawn, begun }.run(on_reply.clone()));
+            loops.spawn(Loop { client: open(), index, load, drawn, begun }.run(on_reply.clone()));
         }
         let (mut all, mut clients) = (Tally::new(), Vec::new());
         while let Some(ended) = loops.join_next().await {
@@ -159,8 +158,8 @@ impl Load {
 /// One client.
 struct Loop {
     client: Client,
-    /// Name of its lock.
-    name: Bytes,
+    /// Its number among the clients, which is also the name of its lock.
+    index: usize,
     load: Load,
     /// Number of messages that all clients have begun.
     drawn: Arc<AtomicU64>,
@@ -176,7 +175,8 @@ impl Loop {
                 && let Some((number, limit)) = self.draw()
             {
                 tally.sent += 1;
-                let (asked, answer) = (Instant::now(), timeout(limit, self.ask(number)));
+                let (asked, answer) =
+                    (Instant::now(), timeout(limit, self.ask(number, tally.sent)));
                 in_flight.push(async move { (asked, answer.await.unwrap_or(Ok(None))) });
             }
             let Some((asked, answer)) = in_flight.next().await else { break };
@@ -216,19 +216,20 @@ impl Loop {
     }
 
     /// Sends one request and waits for the answer; `None` if the answer is not the expected one.
-    async fn ask(&self, number: u64) -> Result<Option<()>, Error> {
+    async fn ask(&self, number: u64, sequence: u64) -> Result<Option<()>, Error> {
         let failed = |error| Error::Request(self.client.clone(), error);
         let Work::Chat(size) = self.load.work else {
             return self.lock_and_unlock().await.map_err(failed);
         };
-        let ticket = self.client.submit(self.message(number, size)).await.map_err(failed)?;
+        let ticket =
+            self.client.submit(self.message(number, sequence, size)).await.map_err(failed)?;
         let reply = ticket.reply().await.map_err(failed)?;
         let refusal = reply.body.as_deref().and_then(Refusal::of_reply);
         refusal.map_or(Ok(Some(())), |why| Err(Error::Refused(why.to_string())))
     }
 
     async fn lock_and_unlock(&self) -> Result<Option<()>, client::Error> {
-        let (name, label) = (self.name.clone(), self.load.name.clone());
+        let (name, label) = (Bytes::from(self.index.to_string()), self.load.name.clone());
         let lock = Ask::Lock { names: vec![name.clone()], label, mode: Mode::Now };
         let Some(Said::Granted { tokens }) = self.call(&lock).await? else { return Ok(None) };
         let token = tokens.first().map(|(_, token)| *token);
@@ -242,9 +243,10 @@ impl Loop {
     }
 
     /// Returns a message with its number, so that a message which is decided twice shows in the
-    /// log. A very small size has no room for the number.
-    fn message(&self, number: u64, size: usize) -> Bytes {
-        let mut text = format!("{number} ").into_bytes();
+    /// log. The client and its sequence number follow, which show the order. A small size has no
+    /// room for all of that.
+    fn message(&self, number: u64, sequence: u64, size: usize) -> Bytes {
+        let mut text = format!("{number} client {} seq {sequence} ", self.index).into_bytes();
         text.resize(size, b'x');
         Message { sender: self.load.name.clone(), text: Bytes::from(text) }.encode()
     }

@@ -14,6 +14,9 @@
 //! about which node is alive. Each report counts only in the view that it names. So a late,
 //! repeated or outdated report does no harm, and no client ever sees two primaries at once.
 //!
+//! A cluster of all services may never use its polls. Its supervisors log nothing until a client
+//! has joined or a poll exists.
+//!
 //! A failed backup returns in these steps:
 //!
 //! ```text
@@ -41,7 +44,7 @@ use crate::client::Probe;
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
 use crate::services::poll::client::{Error, PollClient, Terms};
-use crate::services::poll::{Ask, Office, Said, Server};
+use crate::services::poll::{Ask, Office, PollId, Said, Server};
 use crate::wire::client::{NodeStatus, Role};
 
 pub use revival::{Launch, Revival, note_start, note_stop};
@@ -101,6 +104,8 @@ struct Supervisor {
     /// The slot below which the node must have applied everything before it becomes a backup.
     goal: Option<Slot>,
     logged: Logged,
+    /// The time of the last check that found the poll service unused; `None` once it is in use.
+    unused_at: Option<Instant>,
 }
 
 /// The problems that the operator already knows from the log.
@@ -115,7 +120,18 @@ impl Supervisor {
         let polls = PollClient::open(cluster, terms(cluster));
         let (own, leads_since, goal, logged) = (None, None, None, Logged::default());
         let (cluster, configuration) = (cluster.clone(), 0);
-        Supervisor { cluster, configuration, options, polls, own, leads_since, goal, logged }
+        let unused_at = cluster.runs_all().then(Instant::now);
+        Supervisor {
+            cluster,
+            configuration,
+            options,
+            polls,
+            own,
+            leads_since,
+            goal,
+            logged,
+            unused_at,
+        }
     }
 
     /// Returns the time without messages after which a member counts as failed.
@@ -130,18 +146,31 @@ impl Supervisor {
         }
         let Some(status) = self.own_status().await else { return Ok(()) };
         self.learn_members(&status).await;
-        self.log_quorum(&status);
+        if self.unused_at.is_none() {
+            self.log_quorum(&status);
+        }
         let leads = status.role == Role::Leader;
         let since = self.leads_since.unwrap_or_else(Instant::now);
         self.leads_since = leads.then_some(since);
         if leads {
             self.goal = None;
-            self.act_as_primary(&status, since).await
+            self.act_as_primary(&status, since).await?;
         } else if status.role == Role::Follower && status.votes && status.leader.is_some() {
-            self.act_as_backup(&status).await
+            self.act_as_backup(&status).await?;
         } else {
-            Ok(())
+            return Ok(());
         }
+        self.check_use().await
+    }
+
+    /// Checks from time to time whether somebody has begun to use the poll service.
+    async fn check_use(&mut self) -> Result<(), Error> {
+        if self.unused_at.is_some_and(|at| at.elapsed() >= self.limit()) {
+            let is_unused = self.polls.joined().await?.is_empty()
+                && self.polls.list(PollId(0)).await?.0.is_empty();
+            self.unused_at = is_unused.then(Instant::now);
+        }
+        Ok(())
     }
 
     async fn own_status(&mut self) -> Option<NodeStatus> {
@@ -186,7 +215,9 @@ impl Supervisor {
                 roles = self.submit(Ask::Dismiss { id: node.0, view: roles.view }).await?;
             }
         }
-        self.log_failures(status, &suspected);
+        if self.unused_at.is_none() {
+            self.log_failures(status, &suspected);
+        }
         self.options.revival.restart_failed(&self.cluster, self.options.node, &suspected).await;
         Ok(())
     }
@@ -236,7 +267,9 @@ impl Supervisor {
     async fn submit(&self, ask: Ask) -> Result<Office, Error> {
         match self.polls.ask(&ask).await? {
             Said::Office(roles) => {
-                tracing::info!(target: LOG_TARGET, "{roles}");
+                if self.unused_at.is_none() {
+                    tracing::info!(target: LOG_TARGET, "{roles:#}");
+                }
                 Ok(roles)
             }
             _ => Err(Error::Foreign),

@@ -1,0 +1,96 @@
+//! The cause of a request without an answer, which the members are asked for afterwards.
+//!
+//! A client only sees silence. The remedies differ: no node answers, too few answer, or a majority
+//! runs and the request still waits.
+
+use crate::client::admin;
+use crate::cluster::{Cluster, LOST_MAJORITY};
+use crate::paxos::{NodeId, Slot};
+use crate::wire::client::Role;
+
+/// The state of the voting members.
+#[derive(Debug)]
+pub(crate) struct Diagnosis {
+    members: usize,
+    quorum: usize,
+    silent: Vec<NodeId>,
+    /// The member that leads, and the first slot that it has left empty.
+    leader: Option<(NodeId, Option<Slot>)>,
+}
+
+impl Diagnosis {
+    /// Asks all members for their status.
+    pub(crate) async fn of(cluster: &Cluster) -> Diagnosis {
+        let (cluster, mut reports) = admin::reports(cluster, admin::TIMEOUT).await;
+        reports.retain(|report| cluster.member(report.member.id).is_some());
+        let silent = reports.iter().filter(|it| it.status.is_err()).map(|it| it.member.id);
+        let answers = reports.iter().filter_map(|report| report.status.as_ref().ok());
+        let leader = answers.filter(|it| it.role == Role::Leader).max_by_key(|it| it.ballot);
+        Diagnosis {
+            members: reports.len(),
+            quorum: cluster.quorum(),
+            silent: silent.collect(),
+            leader: leader.map(|it| (it.node, it.holes.first().map(|(from, _)| *from))),
+        }
+    }
+
+    pub(crate) fn has_majority(&self) -> bool {
+        self.members - self.silent.len() >= self.quorum
+    }
+
+    /// Returns sentences with the cause and the remedy.
+    pub(crate) fn advice(&self) -> String {
+        let (members, quorum) = (self.members, self.quorum);
+        let answering = members - self.silent.len();
+        if answering == 0 {
+            let start = "No node answers: start the nodes, or check their addresses";
+            return format!("{start}. {LOST_MAJORITY}");
+        }
+        if !self.has_majority() {
+            let silent: Vec<String> = self.silent.iter().map(|node| node.0.to_string()).collect();
+            return format!(
+                "A majority is {quorum} of {members} nodes, and these do not answer: {}. Start \
+                 them first. {LOST_MAJORITY}",
+                silent.join(", ")
+            );
+        }
+        let cause = match self.leader {
+            Some((NodeId(node), Some(slot))) => format!(
+                "node {node} has left slot {slot} empty. Later slots wait until the next view \
+                 fills it"
+            ),
+            Some((NodeId(node), None)) => {
+                format!("their leader, node {node}, is slow or has only just taken over")
+            }
+            None => "nobody leads. An election is under way, or the nodes cannot reach each other"
+                .to_owned(),
+        };
+        format!("{answering} of {members} nodes answer, but {cause}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if disaster recovery is advised where a majority runs, or before a start of the nodes.
+    #[test]
+    fn each_cause_has_its_advice() {
+        let advice = |silent: &[u16], leader| {
+            let silent = silent.iter().copied().map(NodeId).collect();
+            Diagnosis { members: 3, quorum: 2, silent, leader }.advice()
+        };
+        assert!(advice(&[0, 1, 2], None).starts_with("No node answers: start"));
+        let few = advice(&[0, 2], None);
+        assert!(
+            few.ends_with(&format!("answer: 0, 2. Start them first. {LOST_MAJORITY}")),
+            "{few}"
+        );
+        assert!(advice(&[0], None).starts_with("2 of 3 nodes answer, but nobody leads"));
+        let hole = advice(&[], Some((NodeId(1), Some(Slot(4)))));
+        assert!(
+            hole.starts_with("3 of 3 nodes answer, but node 1 has left slot 4 empty"),
+            "{hole}"
+        );
+    }
+}

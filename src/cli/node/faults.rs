@@ -1,0 +1,29 @@
+//! The flags that make a member fail on purpose, for `node` and for `local`.
+
+use crate::cli::common::message_loss::{FAULTS, LossArgs};
+
+/// The faults of a member.
+#[derive(clap::Args, Debug)]
+pub(super) struct FaultArgs {
+    /// Accept fault injection from `indelible link` and from test programs, such as `indelible
+    /// master`
+    #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
+    pub(super) allow_faults: bool,
+    /// Propose nothing in this slot if this member leads when the log reaches it; otherwise its log
+    /// says why not. Later slots wait until the next view fills the slot. Give the flag once for
+    /// each slot
+    #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
+    #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
+    pub(super) leave_slot_empty: Vec<u64>,
+    #[command(flatten)]
+    pub(super) lossy: LossArgs,
+}
+
+impl FaultArgs {
+    /// Returns the same flags for another process, by names that release 0.1.0 has, too.
+    pub(super) fn words(&self) -> impl Iterator<Item = String> {
+        let allow = self.allow_faults.then(|| "--allow-faults".to_owned());
+        let slots = self.leave_slot_empty.iter().map(|slot| format!("--skip-slot={slot}"));
+        allow.into_iter().chain(slots).chain(self.lossy.words())
+    }
+}

@@ -1,0 +1,45 @@
+//! Log lines about the slots of `--leave-slot-empty`: each is left empty, or the log says why not.
+
+use std::collections::BTreeSet;
+
+use super::LOG_TARGET;
+use crate::paxos::{Replica, Slot};
+
+/// The slots about which nothing was logged yet.
+#[derive(Debug)]
+pub(super) struct EmptySlots(BTreeSet<Slot>);
+
+impl EmptySlots {
+    /// Reports the slots that were decided before this start.
+    pub(super) fn new(replica: &Replica) -> EmptySlots {
+        let mut slots = EmptySlots(replica.config().skip_slots.clone());
+        slots.log_passed(replica, "it was decided before this node started");
+        slots
+    }
+
+    /// Reports the slots that the node has left empty, or has passed, since the last call.
+    pub(super) fn log(&mut self, replica: &Replica) {
+        if self.0.is_empty() {
+            return;
+        }
+        let holes = if replica.tenure().is_some() { replica.holes() } else { Vec::new() };
+        for (from, to) in holes {
+            for slot in self.0.extract_if(from..to, |_| true) {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "this node leaves slot {slot} empty: later slots wait for the next view"
+                );
+            }
+        }
+        self.log_passed(replica, "another node led when the log reached it");
+    }
+
+    fn log_passed(&mut self, replica: &Replica, why: &str) {
+        for slot in self.0.extract_if(..replica.decided(), |_| true) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "--leave-slot-empty has no effect on this node for slot {slot}: {why}"
+            );
+        }
+    }
+}
