@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{Error, Pace, RecoveredFiles};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, describe_identity};
 use crate::paxos::NodeId;
 use crate::rsm::{ArchiveStore, SnapshotStore};
 use crate::storage::archive::{DiskArchive, ReadOnlyArchive};
@@ -40,11 +40,11 @@ impl Storage<Store, DiskArchive> {
     ) -> Result<Self, Error<wal::Error>> {
         let name = cluster.identity();
         if cluster.member(node).is_none() {
-            let members = cluster.members();
+            let (name, members) = (describe_identity(&name), cluster.members());
             return Err(Error::Log(wal::Error::Foreign {
                 path: path.to_owned(),
                 found: format!("node {}", node.0),
-                expected: format!("a member of cluster \"{name}\", which has {members}, from 0 on"),
+                expected: format!("a member of cluster {name}, which has {members}, from 0 on"),
             }));
         }
         if Store::is_vacant(path) {
