@@ -112,7 +112,7 @@ sim: build
 	$(BINARY) sim $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
 		$(if $(NODES),--nodes $(NODES))
 
-# Builds a copy of the library with the planted bugs of tests/sabotage: the simulator must find each.
+# Builds a copy of the library with the planted bugs of tests/sabotage: a seed or a test must find each.
 # PATCHES="007 012" selects bugs by the beginning of their names, and SEEDS=new records new seeds.
 sabotage:
 	@INDELIBLE_SABOTAGE_BUGS="$(PATCHES)" INDELIBLE_SABOTAGE_SEEDS="$(SEEDS)" \
