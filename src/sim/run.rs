@@ -208,7 +208,8 @@ mod tests {
 
     /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the
     /// lasting checks are the planted bugs in `tests/sabotage`.
-    const FOUND: [(&str, u64); 15] = [
+    const FOUND: [(&str, u64); 16] = [
+        ("a backup calls the store of a removed member foreign, without a remedy", 48895),
         ("a leader that fills its holes keeps requests that another has decided", 680),
         ("a leader that was deposed says that a session is gone", 252),
         ("an answer to an earlier life of a node counts, which has forgotten since", 15368),

@@ -41,6 +41,10 @@ impl World {
         });
         rng.shuffle(&mut nodes);
         nodes.truncate(if is_any { rng.usize(1..=self.machines.len()) } else { self.quorum() });
+        self.check_backup_from(&nodes, rng);
+    }
+
+    fn check_backup_from(&self, nodes: &[NodeId], rng: &mut Rng) {
         if nodes.is_empty() {
             return;
         }
@@ -55,18 +59,26 @@ impl World {
             let first_voters = (0..self.scenario.members).map(NodeId).collect();
             Stores::new(stores.collect(), Some(first_voters))?.recover(SimStateMachine::default)
         });
+        let is_present = |node: &NodeId| self.is_present(*node);
         let shortfall = match made {
             Ok((backup, recovered)) => {
                 if recovered.incomplete.is_none() {
-                    self.compare_backup(&nodes, &backup);
+                    self.compare_backup(nodes, &backup);
                 }
                 recovered.incomplete
             }
             Err(gap @ StoresError::Gap { .. }) => Some(gap.to_string()),
+            // The advice of this refusal must lead to a backup.
+            Err(StoresError::Mismatch(why))
+                if why.contains("removed member") && !nodes.iter().all(is_present) =>
+            {
+                let present: Vec<NodeId> = nodes.iter().copied().filter(is_present).collect();
+                return self.check_backup_from(&present, rng);
+            }
             Err(error) => panic!("the backup from {nodes:?} is refused: {error}"),
         };
         if let Some(why) = shortfall {
-            assert!(!self.must_suffice(&nodes), "the backup from {nodes:?} falls short: {why}");
+            assert!(!self.must_suffice(nodes), "the backup from {nodes:?} falls short: {why}");
         }
     }
 

@@ -67,7 +67,10 @@ impl Log {
         let is_same = |(node, store)| theirs.get(&node).map(|theirs| *theirs == store);
         let common: Vec<bool> = self.known_stores().into_iter().filter_map(is_same).collect();
         let is_foreign = !common.is_empty() && !common.contains(&true);
-        is_foreign.then(|| "they have no command and no member's store in common".to_owned())
+        // The store of a member that left long ago looks the same, and no backup needs it.
+        let evidence = "they have no command and no member's store in common. If one of them is \
+                        the store of a removed member, leave it out";
+        is_foreign.then(|| evidence.to_owned())
     }
 }
 
