@@ -63,9 +63,17 @@ impl Log {
         if shares_a_request || self.is_empty() || other.is_empty() {
             return None;
         }
-        let theirs = other.known_stores();
+        let (mut own, mut theirs) = (self.known_stores(), other.known_stores());
+        // A store may replace one that another member still remembers, which proves nothing.
+        if self.identity.node != other.identity.node {
+            let is_replaced_by = |log: &Log, node: NodeId, store: Incarnation| {
+                node == log.identity.node && store < log.identity.incarnation
+            };
+            own.retain(|node, store| !is_replaced_by(other, *node, *store));
+            theirs.retain(|node, store| !is_replaced_by(self, *node, *store));
+        }
         let is_same = |(node, store)| theirs.get(&node).map(|theirs| *theirs == store);
-        let common: Vec<bool> = self.known_stores().into_iter().filter_map(is_same).collect();
+        let common: Vec<bool> = own.into_iter().filter_map(is_same).collect();
         let is_foreign = !common.is_empty() && !common.contains(&true);
         // The store of a member that left long ago looks the same, and no backup needs it.
         let evidence = "they have no command and no member's store in common. If one of them is \
@@ -320,6 +328,7 @@ mod tests {
             (store("room", 1, vec![other_command]), Some("different commands in slot 0")),
             (store("room", 5, vec![met(0, 5), trimmed(9)]), Some("no member's store in common")),
             (store("room", 5, vec![met(0, 1), trimmed(9)]), None),
+            (store("room", 5, vec![trimmed(9)]), None),
             (store("room", 5, vec![learned(0..1)]), None),
             (store("room", 5, vec![]), None),
         ];
