@@ -196,6 +196,14 @@ impl StateCheck {
         1 + self.alike(at).count() >= config.majority_of_replicas()
     }
 
+    /// Pauses the wait for a majority while the others' hashes are for later checkpoints. The
+    /// leader sends hashes for an earlier checkpoint only to voters.
+    fn pause_while_behind(&mut self, now: u64) {
+        if !self.ahead.is_empty() {
+            self.judged_at = now;
+        }
+    }
+
     /// Returns the notices that are due: nodes that differ, or that this node must stop.
     fn judge(&mut self, config: &Config, now: u64) -> Vec<Notice> {
         // A long pause counts as one heartbeat: this node received nothing during the pause.
@@ -274,6 +282,9 @@ impl fmt::Display for Difference {
 impl Replica {
     /// Compares the new hashes. Steps down at once if this node must stop.
     pub(super) fn judge(&mut self, fx: &mut Effects) {
+        if !self.may_vote() {
+            self.state_check.pause_while_behind(self.now);
+        }
         for notice in self.state_check.judge(&self.config, self.now) {
             if matches!(notice, Notice::Stop(_)) {
                 self.step_down(fx);
@@ -338,6 +349,18 @@ mod tests {
         ];
         for (what, members, own, told, standing) in cases {
             assert_eq!(checked(own, told).standing(&config(members)), standing, "{what}");
+        }
+    }
+
+    /// Node 1 has diverged at slot 10 and stopped. Fails if a node that catches up stops, too,
+    /// before it can compare its state with the majority's.
+    #[test]
+    fn a_node_that_is_behind_waits_for_the_majority() {
+        let mut behind = checked(&[10], "- -");
+        behind.hear_all(&config(3), &[(NodeId(1), digest((10, 2))), (NodeId(2), digest((90, 1)))]);
+        for now in (0..10_000).step_by(10) {
+            behind.pause_while_behind(now);
+            assert_eq!(behind.judge(&config(3), now), []);
         }
     }
 

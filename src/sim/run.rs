@@ -208,7 +208,9 @@ mod tests {
 
     /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the
     /// lasting checks are the planted bugs in `tests/sabotage`.
-    const FOUND: [(&str, u64); 16] = [
+    const FOUND: [(&str, u64); 18] = [
+        ("a store that catches up stops for the old hash of another node", 85081),
+        ("a backup calls a replacement store foreign that has met nobody yet", 87386),
         ("a backup calls the store of a removed member foreign, without a remedy", 48895),
         ("a leader that fills its holes keeps requests that another has decided", 680),
         ("a leader that was deposed says that a session is gone", 252),
