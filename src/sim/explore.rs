@@ -1,11 +1,11 @@
 //! Exhaustive search of a small world: tries every interleaving of a few events.
 //!
-//! A seed tries one schedule of a large world. This search tries all schedules of a world that is
-//! small enough to count them. The nodes are the real ones, on disks in memory. An **event** is one
-//! of these: a message in flight arrives (in any order), a node campaigns, a client's request
-//! reaches a leader, or a node crashes and restarts. A crash can also interrupt any other event.
-//! After such a crash, only messages that claim nothing have left, a prefix of the commit's records
-//! is on disk, and the rest is lost. Campaigns, requests, crashes and losses have a budget.
+//! A seed tries one schedule of a large world, while this search tries all schedules of a small
+//! one. The nodes are real, with disks in memory. There are four kinds of **event**: a message
+//! arrives (in any order), a node campaigns, a request reaches a leader, or a node crashes and
+//! restarts. A crash can also interrupt another event. Then only a prefix of the commit's records
+//! is on disk, and only messages that need no sync have been sent. Campaigns, requests, crashes and
+//! losses each have a budget.
 //!
 //! A **state** consists of the state of each node, the messages in flight, the remaining budgets,
 //! and everything that any node ever decided, running or crashed. The search is depth first and
@@ -16,40 +16,37 @@
 //!
 //! # How a hundred million states fit
 //!
-//! A node has few distinct states and sends few distinct messages, so a state of the world is a
-//! handful of numbers: see `interner`. Time is not an event: a tick comes only with a campaign, and
-//! is longer than every timer. So clocks and timers are not part of a node's search key
-//! (`Replica::search_key`). Some events need not be tried at all. The invariants concern only nodes
-//! and the messages they send, not messages in flight, and no message ever *has* to arrive:
+//! A node has few distinct states and messages, so a world state is a handful of ids: see
+//! `interner`. Time passes only in a campaign, by more than every timeout. Clocks and timers are
+//! therefore not part of a node's search key (`Replica::search_key`). The invariants ignore
+//! messages in flight, and no message ever *has* to arrive. The search uses these reductions:
 //!
-//! - **Losses.** Everything that can happen after a message is lost can also happen while it stays
-//!   in flight for ever. So a search without losses reaches the same node states as one with any
-//!   number of losses. A crash after a commit, but before its messages leave, counts as a loss of
-//!   these messages.
+//! - **Losses.** A lost message has the same effect as one that stays in flight for ever. A search
+//!   without losses therefore reaches the same node states as one with losses. A crash between a
+//!   commit and the sending of its messages counts as a loss of these messages.
 //! - **Events without effect.** A message that would change nothing on arrival can stay in flight.
-//! - **Spent messages** (`Interner::is_spent`) can change nothing any more, now or later, and are
-//!   dropped at once. A ballot is *over* when its owner neither campaigns nor leads in it, since no
-//!   node uses a ballot twice (one of the invariants above). A node *refuses* a ballot for ever
-//!   once its disk holds a promise of a higher one. Votes, refusals and requests to resend matter
-//!   only to the owner of their ballot; when that ballot is over, nobody reads them. A Prepare or
-//!   an Accept that is refused only causes a refusal, which nobody reads if the ballot is over. A
-//!   watermark decides nothing at a node whose durable mark is as high. A watermark also decides
-//!   nothing at a node that refuses its ballot and accepted no slot above the mark in that ballot.
-//! - **Names.** Clients are numbered in the order of their first requests.
+//! - **Spent messages** (`Interner::is_spent`) can never change anything again, and are dropped. A
+//!   ballot is *over* when its owner neither campaigns nor leads in it, since no node uses a ballot
+//!   twice. A node *refuses* a ballot for ever once it has durably promised a higher one. Votes,
+//!   refusals and resend requests are spent when their ballot is over, since only its owner reads
+//!   them. A refused Prepare or Accept causes only a refusal, so it is spent when its ballot is
+//!   over. A watermark decides nothing at a node whose durable mark is as high. Nor does it at a
+//!   node that refuses its ballot and has no vote of that ballot above the mark.
+//! - **Symmetry.** Clients are numbered in the order of their first requests.
 //!
-//! Where the members change, a refusal also shows the later members to nodes that lack them. So it
-//! is spent only once its receiver knows these members.
+//! A refusal also informs its receiver of a newer configuration. If the membership changes, a
+//! refusal is therefore spent only once its receiver knows that configuration.
 //!
 //! Tests compare a search that uses the first three reductions with a search that does not. The
 //! latter also checks that two nodes with the same search key behave alike.
 //!
 //! # Differences from a real world
 //!
-//! In some ways this world is worse than any real one. Links keep no order, messages survive the
-//! crash of their receiver, and a canvass is answered with yes whenever that helps (the answers
-//! bind nobody, so safety must not depend on them). In other ways this world is simpler: one input
-//! for each commit, no heartbeats, retransmission, reads, deliberate holes, trimming or replaced
-//! stores, and at most one change of members. The seeded simulation covers these features.
+//! In some ways this world is more hostile than a real one. Links reorder messages, messages
+//! survive the crash of their receiver, and pre-votes are granted at will (safety must not depend
+//! on them). In other ways this world is simpler: one input per commit, no heartbeats,
+//! retransmission, reads, deliberate holes, trimming or replaced stores, and at most one membership
+//! change. The seeded simulation covers these features.
 
 mod global_invariants;
 mod interner;
@@ -160,7 +157,7 @@ pub fn run(world: &World) -> Result<Counts, Box<Counterexample>> {
     run_telling(world, |_| ())
 }
 
-/// Like [`run`], and passes the counts to `on_progress` now and then.
+/// Like [`run`], and regularly passes the counts to `on_progress`.
 ///
 /// # Errors
 ///
@@ -186,7 +183,7 @@ pub fn run_telling(
 ///
 /// # Panics
 ///
-/// Panics if the world has not three nodes.
+/// Panics unless the world has three nodes.
 pub fn run_leaving(
     world: &World,
     mut on_progress: impl FnMut(&Counts),
@@ -202,7 +199,7 @@ struct SearchOptions {
     world: World,
     /// The number of changes of members.
     changes: u8,
-    /// Whether to try also the events that the reductions leave out.
+    /// Whether to disable the reductions, and try every event.
     keeps_all: bool,
     /// Whether disks acknowledge records that they do not hold.
     is_lying: bool,
@@ -241,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_world_keeps_every_law() {
+    fn a_small_world_keeps_every_invariant() {
         let counts = searched(count(ONE_CAMPAIGN, World::SMALL));
         assert!(counts.states > count(500, 100_000) && counts.decided == 1, "{counts:?}");
     }
@@ -282,14 +279,14 @@ mod tests {
     /// Fails if the members before and after a change can decide different commands in one slot, or
     /// if a node votes after it has left.
     #[test]
-    fn a_member_leaves_and_every_law_holds() {
+    fn a_member_leaves_and_every_invariant_holds() {
         let counts = run_leaving(&World::LEAVING, |_| ());
         let counts = counts.unwrap_or_else(|found| panic!("{found}"));
         println!("{counts}");
         assert!(counts.decided == 2, "the change and the request: {counts:?}");
     }
 
-    /// The world of `INDELIBLE_LEAVING`: campaigns, commands, crashes.
+    /// Searches the world given in `INDELIBLE_LEAVING`: campaigns, commands, crashes.
     #[test]
     #[ignore = "for long searches"]
     fn a_larger_world_that_a_member_leaves() {

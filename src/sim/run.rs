@@ -25,7 +25,7 @@ pub fn run(seed: u64) -> Report {
 /// Panics like [`run`].
 #[must_use]
 pub fn run_in(seed: u64, scenario: Scenario) -> Report {
-    whole(World::new(seed, scenario, Sinks::default()))
+    run_world(World::new(seed, scenario, Sinks::default()))
 }
 
 /// Like [`run_in`], and reports every event to `sinks`.
@@ -35,26 +35,26 @@ pub fn run_in(seed: u64, scenario: Scenario) -> Report {
 /// Panics like [`run`].
 #[must_use]
 pub fn run_told(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
-    whole(World::new(seed, scenario, sinks))
+    run_world(World::new(seed, scenario, sinks))
 }
 
-/// Like [`run_in`], and shows the run to a camera. Returns the panic message if the run fails. The
-/// caller must keep the message from stderr.
+/// Like [`run_in`], and reports every observation to `sink`. Returns the panic message if the run
+/// fails. Silence the panic hook first, or the message also goes to stderr.
 ///
 /// # Errors
 ///
 /// If an invariant breaks, or if the cluster does not recover after the faults stop.
-pub fn run_filmed(seed: u64, scenario: Scenario, camera: Camera) -> Result<Report, String> {
-    caught(|| whole(World::new(seed, scenario, camera)))
+pub fn run_filmed(seed: u64, scenario: Scenario, sink: Camera) -> Result<Report, String> {
+    catch_panic(|| run_world(World::new(seed, scenario, sink)))
 }
 
-fn whole(mut world: World) -> Report {
-    world.storm();
+fn run_world(mut world: World) -> Report {
+    world.run_with_faults();
     if !world.end_with_bare_majority() {
         world.run_with_lasting_faults();
         world.calm();
     }
-    world.judge()
+    world.final_checks()
 }
 
 /// The results of many runs.
@@ -118,7 +118,7 @@ impl Total {
 }
 
 /// Runs these seeds, each under its own scenario, until a run fails or `go_on` returns false.
-/// Panics of a run are caught, but the caller must keep their messages from stderr.
+/// Catches the panic of a failing run. Silence the panic hook first, or it also goes to stderr.
 pub fn run_many(
     seeds: impl IntoIterator<Item = u64>,
     members: Option<u16>,
@@ -142,14 +142,14 @@ pub fn run_many(
 
 /// Runs one seed, and returns the panic message if the run fails.
 fn attempt(seed: u64, scenario: Scenario) -> Result<Report, String> {
-    caught(|| run_in(seed, scenario))
+    catch_panic(|| run_in(seed, scenario))
 }
 
-fn caught(run: impl FnOnce() -> Report) -> Result<Report, String> {
-    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| said(panic.as_ref()))
+fn catch_panic(run: impl FnOnce() -> Report) -> Result<Report, String> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| panic_message(panic.as_ref()))
 }
 
-fn said(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic").to_owned()
 }
@@ -173,8 +173,8 @@ mod tests {
         assert_eq!(report.decided, report.answered, "dense: nothing but requests takes a slot");
     }
 
-    /// Fails if a hand-over needs a canvass, if it loses a request, or if a leader that nobody
-    /// succeeds takes no more requests.
+    /// Fails if a handover needs a pre-vote or loses a request, or if a leader stops taking
+    /// requests after a failed handover.
     #[test]
     fn a_calm_world_hands_over_without_an_election() {
         let mut scenario = Scenario::calm(3, 64);
@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    /// Checks the checks: if they miss a disk that acknowledges lost records, they miss everything.
+    /// Tests the checks themselves: they must detect a disk that acknowledges lost records.
     #[test]
     fn a_disk_that_lies_is_caught() {
         for seed in 0..count(10, 50) {

@@ -35,7 +35,7 @@ impl Grid {
         grid
     }
 
-    /// Formats the grid as [`plain`] leaves the output of `status` and `disk`.
+    /// Formats the grid like the output of `status` and `disk` after [`plain`].
     pub(crate) fn lines(&self) -> Vec<String> {
         let promised = |node: &Node| node.promised.clone().unwrap_or("-".to_owned());
         let status = self.nodes.iter().enumerate().map(|(id, node)| match node.role {

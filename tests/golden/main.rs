@@ -1,9 +1,9 @@
 //! Transcripts of the protocol: each file in `scripts` is a scene that this test runs.
 //!
-//! The book in `src/apps/replay/book.rs` lists the scenes in their reading order, and `indelible
-//! replay` plays them. Each scene drives a cluster in memory, message by message, through the
-//! public API of the core. After every command the invariants are checked over all nodes. So even a
-//! transcript that was renewed carelessly cannot show two different decisions for a slot.
+//! `src/apps/replay/book.rs` lists the scenes in reading order, and `indelible replay` plays them.
+//! Each scene drives a cluster in memory, message by message, through the public API of the core.
+//! The invariants are checked over all nodes after every command. Even a carelessly updated
+//! transcript therefore cannot show two different decisions for a slot.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --test golden` renews the transcripts. Compare each changed
 //! line with the rules of the protocol.
@@ -48,8 +48,7 @@ fn the_page_shows_what_the_nodes_hold() {
     }
 }
 
-/// Fails if a reader comes to a step without any words, or if a message that is not routine gets
-/// the sentence for unknown kinds.
+/// Fails if a step has no text, or if a non-routine message gets the sentence for unknown kinds.
 #[test]
 fn every_step_has_words() {
     for scene in BOOK.iter().flat_map(|chapter| chapter.scenes) {

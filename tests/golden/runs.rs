@@ -30,10 +30,10 @@ fn compare(seeds: impl Iterator<Item = u64>) {
         let recorder = SimRecorder::of_run(&scenario, seed % 2 * 150);
         let shown = Arc::new(Mutex::new((recorder, BTreeMap::new())));
         let seen = Arc::clone(&shown);
-        let see = move |shot: Shot<'_>| {
+        let see = move |observation: Shot<'_>| {
             let (recorder, disks) = &mut *seen.lock().expect("nobody panicked");
-            recorder.see(&shot);
-            let held = match &shot {
+            recorder.see(&observation);
+            let held = match &observation {
                 Shot::Done(node, Some(_), disk) => Some((*node, disk)),
                 Shot::Note(line, disk) => line.node.map(|node| (node, disk)),
                 _ => None,
@@ -42,8 +42,8 @@ fn compare(seeds: impl Iterator<Item = u64>) {
                 held.filter(|_| !recorder.is_over()).map(|(id, it)| (id, Contents::of(it))),
             );
         };
-        let camera = Arc::new(Mutex::new(see));
-        sim::run_filmed(seed, scenario, camera).expect("the run keeps all rules");
+        let sink = Arc::new(Mutex::new(see));
+        sim::run_filmed(seed, scenario, sink).expect("the run keeps all rules");
         let (recorder, disks) = &mut *shown.lock().expect("nobody panicked");
         let grid = Grid::after(&recorder.finish());
         for (id, node) in grid.nodes.iter().enumerate().filter(|(_, node)| node.role != "down") {

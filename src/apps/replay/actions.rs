@@ -1,7 +1,7 @@
 //! The actions of a node, and messages in one form for all sources.
 //!
-//! Scenes and the simulator have whole messages. A trace has no commands, and only some
-//! of the numbers. So the values that a trace lacks are optional here.
+//! Scenes and the simulator have whole messages, but a trace lacks the commands and some numbers.
+//! Those values are optional here.
 
 use std::borrow::Cow;
 
@@ -12,13 +12,13 @@ use crate::paxos::{Ballot, Command, Envelope, Message, NodeId, PValue, Slot};
 /// An action of a node.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// It sends the same message to these nodes.
+    /// The node sends the same message to these nodes.
     Sends { message: MessageSummary, to: Vec<NodeId> },
-    /// It writes these records.
+    /// The node writes these records.
     Writes(Vec<Written>),
-    /// It knows that the slots from the first to the second one are decided.
+    /// The node learns that the slots in `first..end` are decided.
     Decides { first: Slot, end: Slot, leads: bool },
-    /// Anything else.
+    /// Any other action, as a phrase.
     Does(Phrase),
 }
 
@@ -33,7 +33,7 @@ pub(super) struct MessageSummary {
     pub(super) commands: Option<Vec<Command>>,
     /// The watermark of `Decide`, the start of `CatchUpAsk`, or the trim point in `CatchUp`.
     pub(super) bound: Option<Slot>,
-    /// The answer to a canvass.
+    /// The answer to a pre-vote.
     pub(super) yes: Option<bool>,
     /// The ballot that `Preempted` refuses.
     pub(super) refused: Option<Ballot>,
@@ -65,7 +65,7 @@ impl MessageSummary {
         it
     }
 
-    /// `own` is the ballot that the sender has promised.
+    /// Summarizes a traced message. `own` is the ballot that the sender has promised.
     pub(super) fn from_trace(sent: &Sent, own: Option<Ballot>) -> MessageSummary {
         let claim = sent.claim.as_ref();
         let voted = claim.and_then(|claim| claim.voted).map(|chain| (chain.from, chain.end));
@@ -84,10 +84,10 @@ pub(super) fn is_routine(kind: &str) -> bool {
         || matches!(kind, "Recall" | "Recollection" | "ForkCheck")
 }
 
-/// Adds an action to those of the same node in the same step. Equal messages become one.
+/// Adds an action to a node's actions in one step. Merges equal messages to different nodes.
 pub(super) fn add(actions: &mut Vec<Action>, action: Action) {
     match action {
-        // A decision is the reason for what the node does next.
+        // List a decision before the messages that it causes.
         Action::Decides { end: next, .. } => {
             let known = actions.iter_mut().find_map(|known| match known {
                 Action::Decides { end, .. } => Some(end),

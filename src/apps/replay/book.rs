@@ -143,7 +143,7 @@ pub const BOOK: &[Chapter] = &[
 ///
 /// # Errors
 ///
-/// If a script is wrong, which a test excludes.
+/// Fails if a script is invalid, which a test rules out.
 pub fn lines() -> io::Result<String> {
     let mut lines = String::new();
     for chapter in BOOK {

@@ -1,4 +1,4 @@
-//! A script of one's own as a scene.
+//! Plays a user's script as a scene.
 
 use std::any::Any;
 use std::panic::{self, AssertUnwindSafe};
@@ -9,12 +9,12 @@ use super::Script;
 use super::script::COMMANDS;
 use crate::text;
 
-/// Runs a script, and returns what happens as JSON, one object a line. The caller must keep the
-/// message of a panic from stderr.
+/// Runs a script, and returns its moments as JSON, one object per line. A failing script may panic:
+/// silence the panic hook first.
 ///
 /// # Errors
 ///
-/// If the file is no text, or if a command is wrong. The error names the line.
+/// Fails if the file is not text, or if a command is invalid. The error names the line.
 pub fn lines(title: &str, file: &[u8]) -> Result<String, String> {
     let text = text::decode(file).map_err(|error| error.to_string())?;
     let commands = commands(&text)?;
@@ -70,7 +70,7 @@ fn commands(text: &str) -> Result<String, String> {
     Ok(commands)
 }
 
-/// Returns an error of the language in one line.
+/// Shortens an error of the script parser to one line.
 fn plain(error: &str) -> String {
     let mut lines = error.lines();
     let (first, quoted) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
@@ -91,8 +91,8 @@ pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
 mod tests {
     use super::*;
 
-    /// Fails if an error does not name the line of the user's file, if a script with its output
-    /// plays otherwise than without, or if a file of another editor is refused.
+    /// Fails if an error does not name its line, if recorded output changes how a script plays, or
+    /// if a file with CRLF or in UTF-16 is refused.
     #[test]
     fn a_script_plays_or_names_the_line() {
         let script = "# Three nodes.\ncluster 3\n---\nok\n\ntick n0 20\n(settle)\nstatus";

@@ -1,8 +1,8 @@
 //! Records a run of the simulator on a timeline.
 //!
-//! The simulator has a clock, and most of its events are routine. So the page leaves out heartbeats
-//! and idle time, and what happens at almost the same time at several nodes is one step. An effect
-//! never shares the step of its cause.
+//! Most events of the simulator are routine, so the page omits heartbeats and idle time. Nearly
+//! simultaneous events at several nodes form one step, but an effect never shares the step of its
+//! cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -24,7 +24,7 @@ pub const STEPS: u64 = 300;
 /// The maximum time between the events of a step, in milliseconds.
 pub const STEP_MS: u64 = 20;
 
-/// Records the shots of a run.
+/// Turns the observations of a simulated run into moments.
 #[derive(Debug)]
 pub struct SimRecorder {
     timeline: Timeline,
@@ -34,8 +34,8 @@ pub struct SimRecorder {
     first: Option<u64>,
     end: Option<u64>,
     turn: Option<Turn>,
-    /// The messages that are under way.
-    flying: Vec<Packet>,
+    /// The messages in flight.
+    in_flight: Vec<Packet>,
     /// The nodes that have acted in the present step, its time, and its first message.
     acted: BTreeSet<NodeId>,
     began_ms: u64,
@@ -63,7 +63,7 @@ enum Effect {
 }
 
 impl SimRecorder {
-    /// Begins a recording of a new cluster. It leaves out this number of steps.
+    /// Begins a recording of a new cluster, which omits the first `skips` steps.
     #[must_use]
     pub fn new(members: u16, skips: u64) -> SimRecorder {
         let mut timeline = Timeline::default();
@@ -74,7 +74,7 @@ impl SimRecorder {
             first: (skips == 0).then_some(0),
             end: None,
             turn: None,
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             acted: BTreeSet::new(),
             began_ms: 0,
             first_packet: 0,
@@ -92,10 +92,10 @@ impl SimRecorder {
         recorder
     }
 
-    /// Records a shot.
-    pub fn see(&mut self, shot: &Shot<'_>) {
-        match shot {
-            Shot::Note(line, disk) => self.note(line, disk),
+    /// Records an observation.
+    pub fn see(&mut self, observation: &Shot<'_>) {
+        match observation {
+            Shot::Note(line, disk) => self.record_line(line, disk),
             Shot::Turn(at_ms, node, events) => {
                 let inputs = events.iter().filter_map(input).collect();
                 let (at_ms, node) = (*at_ms, *node);
@@ -145,8 +145,8 @@ impl SimRecorder {
         moments
     }
 
-    /// Begins a turn of a node. It shares the present step if the node has done nothing there, and
-    /// if the step has not sent what the node gets.
+    /// Begins a turn of a node. The turn joins the current step, unless the node has already acted
+    /// in that step, or receives a message that was sent in it.
     fn begin(&mut self, at_ms: u64, node: NodeId, packets: &[Packet]) {
         let is_cause = |(id, _): &Packet| *id >= self.first_packet;
         let is_late = at_ms > self.began_ms + STEP_MS;
@@ -163,13 +163,13 @@ impl SimRecorder {
         self.acted.insert(node);
     }
 
-    /// Begins or ends the recording between two steps, if it is time.
+    /// Starts or stops the recording between two steps, once the step count is reached.
     fn cut(&mut self) {
         let last = self.timeline.last();
         match self.first {
             None if last >= self.skips => {
                 self.timeline.begin_here();
-                self.flying.clear();
+                self.in_flight.clear();
                 self.first = Some(self.timeline.last());
             }
             Some(first) if self.end.is_none() && last >= first + STEPS => self.end = Some(last),
@@ -250,16 +250,17 @@ impl SimRecorder {
     }
 
     fn send(&mut self, node: NodeId, messages: Vec<Envelope>) {
-        self.flying.extend(self.timeline.send(node, messages));
+        self.in_flight.extend(self.timeline.send(node, messages));
     }
 
-    /// Takes a message that arrives or gets lost. A late copy of a message has no arrow.
+    /// Removes a message that arrives or is lost. Returns `None` for a duplicate, which has no
+    /// arrow.
     fn take(&mut self, envelope: &Envelope) -> Option<Packet> {
-        let at = self.flying.iter().position(|(_, flying)| flying == envelope)?;
-        Some(self.flying.remove(at))
+        let at = self.in_flight.iter().position(|(_, in_flight)| in_flight == envelope)?;
+        Some(self.in_flight.remove(at))
     }
 
-    fn note(&mut self, line: &Line, disk: &AcceptorState) {
+    fn record_line(&mut self, line: &Line, disk: &AcceptorState) {
         let Some(node) = line.node else { return };
         let is_down = self.timeline.known(node).0 == "down";
         match line.what {
@@ -291,7 +292,7 @@ impl SimRecorder {
     }
 }
 
-/// Returns what a reader must know about the end of a node.
+/// Returns a sentence that explains why a node stopped, if the reason is unusual.
 fn end(line: &Line) -> Option<&'static str> {
     match (line.what, &*line.note) {
         ("ends for good", _) => {
@@ -320,7 +321,7 @@ fn fault(node: NodeId, Line { what, note, .. }: &Line) -> Option<String> {
     })
 }
 
-/// Returns what the page shows of an event. Time and reads are routine.
+/// Converts an event to an input for the page. Omits routine events, such as ticks and reads.
 fn input(event: &Event) -> Option<Input> {
     Some(match event {
         Event::Message(envelope) => Input::Message(envelope.clone()),
@@ -329,13 +330,13 @@ fn input(event: &Event) -> Option<Input> {
         }
         Event::Skip(count) => Input::Skip(*count),
         Event::Heal => Input::Heal,
-        Event::Handover(heir) => Input::Handover(*heir),
+        Event::Handover(successor) => Input::Handover(*successor),
         Event::Change(members) => Input::Change(members.clone()),
         _ => return None,
     })
 }
 
-/// Returns what the page shows of an effect, except for routine messages.
+/// Converts a node's action to an effect for the page. Omits routine messages.
 fn effect(node: NodeId, observed: Observed<'_>) -> Option<Effect> {
     match observed {
         Observed::Recorded(record) => Some(Effect::Records(record.clone())),

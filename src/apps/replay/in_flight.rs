@@ -1,10 +1,9 @@
-//! The messages between running nodes, and what the traces show of their arrival.
+//! Infers from the traces of real nodes whether each message arrived or was lost.
 //!
-//! A trace shows the sending of a message, and a loss that was ordered. It shows neither an arrival
-//! nor any other loss. Both follow from what the receiver does next:
+//! A trace records sent messages and injected losses, but no arrivals and no other losses. Both are
+//! inferred from the receiver's next actions:
 //!
-//! - A message has arrived if its receiver has done anything since. So a message to a dead node
-//!   never arrives.
+//! - A message has arrived if its receiver has acted since. A message to a dead node never arrives.
 //! - A proposal has arrived if its receiver votes for it, or asks for an earlier one. It is lost if
 //!   the receiver does other things and the leader repeats the proposal, or if the receiver learns
 //!   the decision without a vote.
@@ -18,31 +17,29 @@ const FLIGHT_US: (u64, u64) = (20, 200);
 /// The time after which a proposal is lost if its receiver runs and does not vote.
 const VOTE_TIMEOUT_US: u64 = 1_000_000;
 
-/// The messages on their way.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
-    packets: Vec<Packet>,
+    packets: Vec<TracedPacket>,
     sent: u64,
 }
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Debug)]
-pub(super) struct Packet {
+pub(super) struct TracedPacket {
     pub(super) id: u64,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
-    /// The step and the time of the sending.
+    /// The step (`t`) and the time (`us`) at which the message was sent.
     pub(super) t: u64,
     pub(super) us: u64,
-    /// The first slot of a proposal and the slot after the last one, until the receiver has shown
-    /// that the proposal is there.
+    /// The slot range of a proposal, until the receiver's trace shows that the proposal arrived.
     pub(super) proposed: Option<(Slot, Slot)>,
 }
 
-/// The last sign of life of a node.
+/// The last time at which a node was active.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Seen {
-    /// Its trace has nothing after this time.
+    /// The time of the last line of the node's trace.
     At(u64),
     /// There is no trace, so the arrival of messages is an estimate.
     Never,
@@ -56,13 +53,13 @@ impl InFlight {
     }
 
     /// Adds a message that may arrive.
-    pub(super) fn send(&mut self, packet: Packet) {
+    pub(super) fn send(&mut self, packet: TracedPacket) {
         self.packets.push(packet);
     }
 
-    /// The node has these slots from a proposal.
+    /// Records that the node has received the proposals for these slots.
     pub(super) fn prove(&mut self, node: NodeId, first: Slot, end: Slot) {
-        let is_proved = |packet: &Packet| {
+        let is_proved = |packet: &TracedPacket| {
             packet.to == node && packet.proposed.is_some_and(|it| first <= it.0 && it.1 <= end)
         };
         for packet in self.packets.iter_mut().filter(|packet| is_proved(packet)) {
@@ -70,9 +67,9 @@ impl InFlight {
         }
     }
 
-    /// The node lacks an earlier proposal than the one that it has just got from this leader.
+    /// Records that the node has received this leader's newest proposal, as its `Resend` shows.
     pub(super) fn prove_newest(&mut self, node: NodeId, leader: NodeId, us: u64) {
-        let is_it = |packet: &&mut Packet| {
+        let is_it = |packet: &&mut TracedPacket| {
             (packet.from, packet.to) == (leader, node)
                 && packet.proposed.is_some()
                 && packet.may_be_there(us)
@@ -82,9 +79,8 @@ impl InFlight {
         }
     }
 
-    /// Removes the proposals that this one repeats, if the receiver has not got them. Returns the
-    /// numbers of these messages.
-    pub(super) fn repeat(&mut self, again: &Packet, seen: Seen) -> Vec<u64> {
+    /// Removes the unconfirmed proposals that `again` retransmits. Returns their ids.
+    pub(super) fn repeat(&mut self, again: &TracedPacket, seen: Seen) -> Vec<u64> {
         let Some((first, end)) = again.proposed else { return Vec::new() };
         self.remove(|packet| {
             let is_repeated = packet.proposed.is_some_and(|it| first <= it.0 && it.0 < end);
@@ -94,8 +90,7 @@ impl InFlight {
         })
     }
 
-    /// Removes the proposals for these slots, because the node has learned from a peer what is
-    /// decided there. Returns their numbers.
+    /// Removes the proposals for slots that the node has learned by catch-up. Returns their ids.
     pub(super) fn overtake(&mut self, node: NodeId, first: Slot, end: Slot, us: u64) -> Vec<u64> {
         self.remove(|packet| {
             let is_there = packet.proposed.is_some_and(|it| first <= it.0 && it.1 <= end);
@@ -103,13 +98,12 @@ impl InFlight {
         })
     }
 
-    /// Whether a message from this step has arrived when the node acts.
+    /// Whether a message sent in step `t` has reached the node by the time `us`.
     pub(super) fn has_cause(&self, node: NodeId, t: u64, us: u64) -> bool {
         self.packets.iter().any(|it| it.t == t && it.to == node && it.is_there(us))
     }
 
-    /// Removes the messages from earlier steps that have arrived when the node acts in this step.
-    /// Returns their numbers.
+    /// Removes the messages from before step `t` that have reached the node. Returns their ids.
     pub(super) fn reach(&mut self, node: NodeId, t: u64, us: u64) -> Vec<u64> {
         self.remove(|packet| packet.t < t && packet.to == node && packet.is_there(us))
     }
@@ -141,12 +135,12 @@ impl InFlight {
         self.packets.clear();
     }
 
-    fn remove(&mut self, is_it: impl Fn(&Packet) -> bool) -> Vec<u64> {
+    fn remove(&mut self, is_it: impl Fn(&TracedPacket) -> bool) -> Vec<u64> {
         self.packets.extract_if(.., |packet| is_it(packet)).map(|packet| packet.id).collect()
     }
 }
 
-impl Packet {
+impl TracedPacket {
     /// Whether the message has arrived if its receiver acts at this time.
     fn is_there(&self, us: u64) -> bool {
         self.proposed.is_none() && self.may_be_there(us)

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | scenes | [`book`] | lists the scenes in reading order |
 //! | | [`from_script`] | plays a user's own script |
-//! | | `script`, `rig` | run the commands on a cluster in memory |
+//! | | `script`, `cluster` | run the commands on a cluster in memory |
 //! | | `show` | prints the transcript, in fixed columns |
 //! | simulator | [`run`], [`from_sim`] | run a seed, and record it |
 //! | both | `timeline` | groups the events into steps |
@@ -22,6 +22,7 @@
 
 mod actions;
 pub mod book;
+mod cluster;
 pub mod from_script;
 pub mod from_sim;
 mod in_flight;
@@ -29,7 +30,6 @@ mod moment;
 mod narration;
 pub mod recorder;
 pub mod recording;
-mod rig;
 pub mod run;
 mod script;
 mod show;

@@ -1,5 +1,5 @@
-//! Moments: what happens in a run, one fact each. The page reads them as JSON, one a line, and
-//! `src/apps/web/page/model.js` builds from them what each disk holds.
+//! Moments: the single events of a run. The page reads them as JSON, one per line, and
+//! `src/apps/web/page/model.js` rebuilds the contents of each disk from them.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -11,7 +11,7 @@ use super::{narration, show};
 use crate::paxos::durable::Vote;
 use crate::paxos::{AcceptorState, Ballot, NodeId, Record, Slot};
 
-/// A fact about a run.
+/// One event of a run, with its step and its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Moment {
     /// The number of the step. Everything in a step happens at the same time.
@@ -30,13 +30,13 @@ pub struct Moment {
 pub enum What {
     /// A new cluster of this number of nodes replaces the previous one.
     Cluster(u16),
-    /// The node starts, and finds this on its disk.
+    /// The node starts with these disk contents.
     Started(Contents),
-    /// The node crashes. What it was writing may be lost.
+    /// The node crashes. Its unsynced writes may be lost.
     Killed {},
     /// The node cannot reach these nodes.
     Cut(Vec<NodeId>),
-    /// The node writes these changes to its disk. They are safe only after `Synced`.
+    /// The node writes these changes to its disk. They are durable only after `Synced`.
     Wrote(Contents),
     /// The disk has confirmed everything that the node wrote.
     Synced {},
@@ -52,7 +52,7 @@ pub enum What {
     Decided(Slot),
     /// The step sums up many events.
     Brief {},
-    /// The state of all nodes. It replaces everything before it.
+    /// The full state of all nodes, which makes all earlier moments unnecessary.
     Frame(Vec<State>),
     /// The time of the step, in microseconds since the beginning of the run.
     At(u64),
@@ -83,11 +83,11 @@ pub struct State {
     pub role: &'static str,
     /// The node knows that every slot below this one is decided.
     pub decided: Slot,
-    /// The nodes that it cannot reach.
+    /// The nodes that this node cannot reach.
     pub cut: Vec<NodeId>,
-    /// Its disk. Of a long log, only the end.
+    /// The contents of the node's disk, limited to the end of a long log.
     pub disk: Contents,
-    /// The changes that the disk has not confirmed. A node that is down has perhaps lost them.
+    /// The unsynced changes. A node that is down may have lost them.
     pub writing: Option<Contents>,
 }
 
@@ -96,16 +96,16 @@ pub struct State {
 pub struct Contents {
     /// The highest promised ballot.
     pub promised: Option<String>,
-    /// The disk knows that every slot below this one is decided.
+    /// The durable decided mark: every slot below this one is decided.
     pub mark: Slot,
     /// A snapshot replaces every slot below this one.
     pub trimmed: Slot,
-    /// The slots with their values. Among changes: only those that change.
+    /// The slots with their values. In a set of changes, only the changed slots.
     pub cells: Vec<Cell>,
 }
 
-/// A slot, the ballot in which its value was accepted, and the value. There is no ballot if the
-/// node got the value from a peer as a decided one.
+/// A slot, the ballot in which its value was accepted, and the value. The ballot is `None` for a
+/// value that the node learned by catch-up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Cell(pub Slot, pub Option<String>, pub String);
 
@@ -124,8 +124,7 @@ impl Contents {
         Contents { cells, ..Contents::without_cells(state) }
     }
 
-    /// Applies records to a state, and returns what they change. Returns `None` if they change
-    /// nothing that the page shows.
+    /// Applies records to a state, and returns the changes, or `None` if the page shows none.
     pub(super) fn change(state: &mut AcceptorState, records: Vec<Record>) -> Option<Contents> {
         let slots: BTreeSet<Slot> = records.iter().flat_map(slots).collect();
         let held: Vec<Option<Vote>> = slots.iter().map(|slot| state.vote(*slot).cloned()).collect();

@@ -1,4 +1,4 @@
-//! Sentences for the events of a step: who does what, in plain English.
+//! Describes the events of a step in English sentences.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::paxos::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Phrase(pub(super) &'static str, pub(super) String);
 
-/// Returns a sentence for each phrase. Only the first one names the nodes.
+/// Returns a sentence for each phrase. The first names the nodes, and the others use a pronoun.
 pub(super) fn sentences(who: &[NodeId], phrases: &[Phrase]) -> String {
     let mut subject = capital(&nodes(who));
     let mut out = Vec::new();
@@ -63,7 +63,7 @@ pub(super) fn list(words: &[String]) -> String {
     }
 }
 
-/// Returns `node 0` or `nodes 0 and 2`. Names each node once, also one that gets a message twice.
+/// Returns `node 0` or `nodes 0 and 2`, without duplicates.
 pub(super) fn nodes(nodes: &[NodeId]) -> String {
     let nodes: BTreeSet<NodeId> = nodes.iter().copied().collect();
     let numbers: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
@@ -140,7 +140,7 @@ pub(super) fn votes(votes: Vec<(Cell, Vec<NodeId>)>) -> Vec<String> {
     groups.iter().map(one).collect()
 }
 
-/// Returns phrases for what reaches a node, except for messages.
+/// Returns phrases for a node's inputs, except for messages.
 pub(super) fn inputs(inputs: &[Input]) -> Vec<Phrase> {
     let mut requests = Vec::new();
     let mut phrases = Vec::new();
@@ -160,8 +160,8 @@ pub(super) fn inputs(inputs: &[Input]) -> Vec<Phrase> {
                 Phrase("leave", format!("{count} slots empty, as it was ordered to"))
             }
             Input::Heal => Phrase("begin", "to fill the empty slots".to_owned()),
-            Input::Handover(heir) => {
-                Phrase("get", format!("the order to hand over to {}", nodes(&[*heir])))
+            Input::Handover(successor) => {
+                Phrase("get", format!("the order to hand over to {}", nodes(&[*successor])))
             }
             Input::Change(members) => {
                 Phrase("get", format!("the order to change the members to {members}"))
@@ -219,8 +219,7 @@ pub(super) fn role(before: &str, after: &str, promised: Option<Ballot>) -> Vec<P
     }
 }
 
-/// Returns a phrase for a leader that steps down, with the reason. It is for traces, which do not
-/// show the input that caused this.
+/// Returns a phrase for a leader that steps down, with the reason inferred from its promise.
 pub(super) fn steps_down(node: NodeId, promised: Option<Ballot>) -> Phrase {
     let why = match promised.filter(|ballot| ballot.node != node) {
         Some(other) => format!("node {} has the higher ballot {other}", other.node.0),
@@ -262,7 +261,7 @@ pub(super) fn sent(messages: &[Envelope]) -> Vec<Phrase> {
     groups.iter().flat_map(|(message, to)| sends(message, &nodes(to))).collect()
 }
 
-/// The table of sentences for messages. A sentence leaves out the values that are not known.
+/// Returns the phrases for a sent message, omitting unknown values.
 fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
     let (ballot, commands) = (ballot(message.ballot), message.commands.as_deref());
     let (first, end) = message.slots.unwrap_or_default();
@@ -357,7 +356,7 @@ pub(super) fn label(message: &MessageSummary) -> String {
     }
 }
 
-/// Returns a phrase for the records that a node writes, if one of them matters to a reader.
+/// Returns a phrase for the promises, votes and learned values among these records, if any.
 pub(super) fn writes(records: &[Record]) -> Option<Phrase> {
     let (mut all, mut votes) = (Vec::new(), Vec::new());
     for record in records {
@@ -415,7 +414,7 @@ fn decision(slots: &str, is_plural: bool, is_counted: bool) -> Phrase {
     }
 }
 
-/// Returns phrases for everything else that the core reports to its node.
+/// Returns phrases for the core's notices, except for decisions.
 pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
     let mut phrases = Vec::new();
     for notice in notices {

@@ -1,17 +1,16 @@
-//! The recorder: makes steps for the page of what running nodes do.
+//! Groups the traced events of real nodes into steps for the page.
 //!
-//! A trace lists the events of one node, with their times. The recorder takes the events of all
-//! nodes in the order of their times. What several nodes do within a short time is one step, unless
-//! one of them causes the other. Where a node waits for its disk, its next step begins.
+//! The recorder takes the events of all nodes in time order. Nearly simultaneous actions of several
+//! nodes form one step, unless one action causes another. A wait for the disk ends a node's step.
 //!
-//! A leader reports a decision to the others before its own disk confirms the vote, and its trace
-//! names the decided slots after that. The decision belongs to the step of the report.
+//! A leader sends `Decide` before its own sync ends, and traces the decided slots only after the
+//! sync. The page shows the decision in the step of the `Decide`.
 
 #[cfg(test)]
 mod tests;
 
 use super::actions::{Action, MessageSummary, is_routine};
-use super::in_flight::{InFlight, Packet, Seen};
+use super::in_flight::{InFlight, Seen, TracedPacket};
 use super::moment::{Moment, Sent, State, What};
 use super::narration::{self, Phrase};
 use super::steps::{STEP_US, Steps};
@@ -19,59 +18,59 @@ use super::traced_disk::{TracedDisk, is_narrated};
 use crate::node::trace::{self, Line, Started, Written};
 use crate::paxos::{NodeId, Slot};
 
-/// The longest pause within a turn of a node. The answer to a message takes longer.
-const TURN_US: u64 = 200;
+/// The longest pause within one turn of a node. A network round trip takes longer.
+const TURN_GAP_MAX_US: u64 = 200;
 
-/// The longest wait for the slots that a leader has reported as decided. A commit is faster.
-const COUNT_US: u64 = 100_000;
+/// The maximum wait for a leader to trace the slots of its `Decide`. A commit is faster.
+const DECIDED_TIMEOUT_US: u64 = 100_000;
 
 /// The role of a node whose process has ended.
 pub const DOWN: &str = "down";
 
-/// Makes steps of the events of running nodes.
+/// Groups the traced events of real nodes into steps.
 #[derive(Debug)]
 pub struct Recorder {
-    nodes: Vec<Node>,
+    nodes: Vec<TracedNode>,
     in_flight: InFlight,
     steps: Steps,
 }
 
 #[derive(Debug)]
-struct Node {
+struct TracedNode {
     role: &'static str,
     is_paused: bool,
     decided: Slot,
     disk: TracedDisk,
     cut: Vec<NodeId>,
-    turn: Option<Turn>,
-    /// The last report of a decision, until the next proposal.
-    report: Option<Report>,
+    turn: Option<TracedTurn>,
+    /// The node's last `Decide`, until its next proposal.
+    report: Option<SentDecide>,
     seen: Seen,
 }
 
-/// A part of a node's turn: everything before its disk confirms a commit, or after that.
+/// The part of a node's turn before a sync, or the part after it.
 #[derive(Clone, Copy, Debug)]
-struct Turn {
+struct TracedTurn {
     t: u64,
     last_us: u64,
     is_synced: bool,
 }
 
-/// A leader's report to the others that slots are decided.
+/// A `Decide` that a leader has sent.
 #[derive(Clone, Copy, Debug)]
-struct Report {
+struct SentDecide {
     t: u64,
-    /// Whether the trace has named a slot since.
+    /// Whether the leader has traced a decided slot since.
     is_named: bool,
 }
 
-/// The events that a recorder takes.
+/// Recording of events.
 impl Recorder {
-    /// Returns a recorder for nodes with these roles: [`DOWN`] until the node starts, or the reason
-    /// why nothing is known of it.
+    /// Creates a recorder with each node's initial role: [`DOWN`], or the reason why the node has
+    /// no trace.
     #[must_use]
     pub fn new(roles: &[&'static str]) -> Recorder {
-        let node = |role: &&'static str| Node {
+        let node = |role: &&'static str| TracedNode {
             role,
             is_paused: false,
             decided: Slot(0),
@@ -108,12 +107,12 @@ impl Recorder {
         }
     }
 
-    /// Records that somebody ends these nodes at once. `what` begins the sentence: `You kill`.
+    /// Records that these nodes are killed together. `what` begins the sentence: `You kill`.
     pub fn kill(&mut self, us: u64, nodes: &[NodeId], what: &str) {
         self.end(us, nodes, format!("{what} {}.", narration::nodes(nodes)));
     }
 
-    /// Records that the processes of these nodes have ended. The sentence explains it.
+    /// Records that the processes of these nodes have ended, with a sentence for the page.
     pub fn end(&mut self, us: u64, nodes: &[NodeId], sentence: String) {
         let is_up = |node: &&NodeId| self.nodes[usize::from(node.0)].role != DOWN;
         let nodes: Vec<NodeId> = nodes.iter().filter(is_up).copied().collect();
@@ -134,33 +133,33 @@ impl Recorder {
             let known = self.node(node);
             (known.role, known.is_paused, known.turn, known.report) = (DOWN, false, None, None);
         }
-        self.steps.note(sentence);
+        self.steps.add_sentence(sentence);
     }
 
-    /// Records that a node stands still, or goes on.
+    /// Records that a node is paused or resumed.
     pub fn pause(&mut self, us: u64, node: NodeId, is_paused: bool, sentence: String) {
         let t = self.begin_step(us);
         let known = self.node(node);
         known.is_paused = is_paused;
         let role = known.shown_role();
         self.push(t, node, What::Role(role));
-        self.steps.note(sentence);
+        self.steps.add_sentence(sentence);
     }
 
-    /// Records which nodes a node cannot reach, for each node.
+    /// Records, for each node, the peers that it cannot reach.
     pub fn cut(&mut self, us: u64, unreachable: Vec<Vec<NodeId>>, sentence: String) {
         let t = self.begin_step(us);
         for (node, others) in (0..).map(NodeId).zip(unreachable) {
             self.push(t, node, What::Cut(others.clone()));
             self.node(node).cut = others;
         }
-        self.steps.note(sentence);
+        self.steps.add_sentence(sentence);
     }
 
-    /// Records something that no moment shows.
+    /// Adds a step that consists only of this sentence.
     pub fn note(&mut self, us: u64, sentence: String) {
         self.begin_step(us);
-        self.steps.note(sentence);
+        self.steps.add_sentence(sentence);
     }
 
     fn start(&mut self, us: u64, node: NodeId, started: &Started) {
@@ -203,7 +202,7 @@ impl Recorder {
             return;
         }
         let t = self.join_step(us, node, false);
-        self.node(node).turn = Some(Turn { t, last_us: us, is_synced: true });
+        self.node(node).turn = Some(TracedTurn { t, last_us: us, is_synced: true });
         self.node(node).disk.sync();
         self.push(t, node, What::Synced {});
         self.steps.act(t, node, Action::Does(Phrase("have", "it on disk".to_owned())));
@@ -228,8 +227,9 @@ impl Recorder {
             "Accept" => self.node(node).report = None,
             "Decide" => {
                 let report = &mut self.node(node).report;
-                // The same report goes to all others, perhaps in several steps.
-                *report = report.filter(|it| !it.is_named).or(Some(Report { t, is_named: false }));
+                // The same `Decide` goes to all peers, perhaps in several steps.
+                *report =
+                    report.filter(|it| !it.is_named).or(Some(SentDecide { t, is_named: false }));
             }
             "Resend" => self.in_flight.prove_newest(node, to, us),
             _ => {}
@@ -237,7 +237,7 @@ impl Recorder {
         let Some(receiver) = self.nodes.get(usize::from(to.0)) else { return };
         let (seen, is_down) = (receiver.seen, receiver.role == DOWN);
         let proposed = proposed.filter(|_| matches!(seen, Seen::At(_)));
-        let packet = Packet { id, from: node, to, t, us, proposed };
+        let packet = TracedPacket { id, from: node, to, t, us, proposed };
         for lost in self.in_flight.repeat(&packet, seen) {
             self.push(t, to, What::Lost(lost));
         }
@@ -248,7 +248,7 @@ impl Recorder {
         }
     }
 
-    /// The kinds of its messages show the role of a node.
+    /// Infers a node's role from the kind of message that it sends.
     fn change_role(&mut self, us: u64, node: NodeId, sent: &trace::Sent) {
         let before = self.node(node).role;
         let role = match &*sent.kind {
@@ -290,7 +290,7 @@ impl Recorder {
         self.know(t, node, end);
     }
 
-    /// The node knows that every slot below this one is decided.
+    /// Records that the node knows all slots below `below` to be decided.
     fn know(&mut self, t: u64, node: NodeId, below: Slot) {
         let known = self.node(node);
         if below > known.decided {
@@ -308,9 +308,9 @@ impl Recorder {
         while let Some((t, end_us)) = self.steps.first()
             && end_us.saturating_add(STEP_US) < now_us
         {
-            let is_unnamed = |report: Report| report.t == t && !report.is_named;
+            let is_unnamed = |report: SentDecide| report.t == t && !report.is_named;
             let waits = self.nodes.iter().any(|node| node.report.is_some_and(is_unnamed));
-            if waits && now_us < end_us.saturating_add(COUNT_US) {
+            if waits && now_us < end_us.saturating_add(DECIDED_TIMEOUT_US) {
                 break;
             }
             for node in self.ids() {
@@ -330,7 +330,7 @@ impl Recorder {
         self.in_flight.clear();
         let t = self.begin_step(us);
         self.steps.push(t, None, What::Brief {});
-        self.steps.note(sentence);
+        self.steps.add_sentence(sentence);
         self.take(u64::MAX)
     }
 
@@ -357,7 +357,7 @@ impl Recorder {
         (0..self.nodes.len() as u16).map(NodeId).collect()
     }
 
-    fn node(&mut self, node: NodeId) -> &mut Node {
+    fn node(&mut self, node: NodeId) -> &mut TracedNode {
         &mut self.nodes[usize::from(node.0)]
     }
 
@@ -368,10 +368,10 @@ impl Recorder {
         t
     }
 
-    /// Goes on with the turn of a node, or begins one and delivers its messages. Returns the step.
+    /// Continues a node's turn, or begins one and delivers its messages. Returns the step.
     fn begin_turn(&mut self, us: u64, node: NodeId) -> u64 {
         if let Some(turn) = &mut self.nodes[usize::from(node.0)].turn
-            && us <= turn.last_us + TURN_US
+            && us <= turn.last_us + TURN_GAP_MAX_US
             && self.steps.go_on(turn.t, us)
         {
             turn.last_us = us;
@@ -379,7 +379,7 @@ impl Recorder {
         }
         let is_caused = self.in_flight.has_cause(node, self.steps.last(), us);
         let t = self.join_step(us, node, is_caused);
-        self.node(node).turn = Some(Turn { t, last_us: us, is_synced: false });
+        self.node(node).turn = Some(TracedTurn { t, last_us: us, is_synced: false });
         for packet in self.in_flight.reach(node, t, us) {
             self.push(t, node, What::Got(packet));
         }
@@ -402,7 +402,7 @@ impl Recorder {
                 (known.turn, known.report) = (None, None);
             }
         }
-        let frame = is_frame_due.then(|| self.nodes.iter().map(Node::state).collect());
+        let frame = is_frame_due.then(|| self.nodes.iter().map(TracedNode::state).collect());
         let t = self.steps.begin(us, frame);
         let nodes = &self.nodes;
         for (node, what) in self.in_flight.settle(us, |node| nodes[usize::from(node.0)].seen) {
@@ -411,14 +411,14 @@ impl Recorder {
         t
     }
 
-    /// Shows what a node is writing, in the step in which it began.
+    /// Adds a node's unsynced records to the step in which the write began.
     fn write(&mut self, node: NodeId) {
         let known = &mut self.nodes[usize::from(node.0)];
-        let Some(Turn { t, .. }) = known.turn else { return };
-        if !known.disk.has_news() {
+        let Some(TracedTurn { t, .. }) = known.turn else { return };
+        if !known.disk.has_unshown() {
             return;
         }
-        // After a crash, the page keeps only what the disk has confirmed.
+        // After a crash, the page keeps only synced data, so show the synced marks first.
         let marks = known.disk.show_marks();
         let Some((change, records)) = known.disk.show() else { return };
         let records = records.to_vec();
@@ -435,7 +435,7 @@ impl Recorder {
     }
 }
 
-impl Node {
+impl TracedNode {
     fn shown_role(&self) -> &'static str {
         if self.is_paused { "paused" } else { self.role }
     }

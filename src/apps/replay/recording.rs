@@ -7,7 +7,7 @@ use super::moment::{Moment, What};
 /// A part begins with a frame and has at least this number of steps.
 const PART_STEPS: u64 = 200;
 
-/// The maximum number of parts. The oldest part goes when a new one begins.
+/// The maximum number of parts. A new part evicts the oldest.
 const PARTS_MAX: usize = 5;
 
 /// Keeps the newest moments of a run.
@@ -53,13 +53,13 @@ impl Recording {
         added
     }
 
-    /// Returns the number of the first step that is still here; 0 if there is none.
+    /// Returns the number of the oldest retained step, or 0 if there is none.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.parts.front().map_or(0, |part| part.t)
     }
 
-    /// Returns everything that is still here.
+    /// Returns all retained moments as JSON lines.
     #[must_use]
     pub fn lines(&self) -> String {
         self.parts.iter().map(|part| part.lines.as_str()).collect()
@@ -81,7 +81,7 @@ mod tests {
             recording.add(&[if t % 100 == 0 { frame(t) } else { brief(t) }]);
         }
         assert_eq!(recording.first(), 9_000);
-        // Each of these stands for many others.
+        // Each of these steps summarizes many others.
         for t in (10_000..20_000).step_by(500) {
             recording.add(&[frame(t), brief(t)]);
         }

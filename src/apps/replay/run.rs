@@ -1,4 +1,4 @@
-//! A run of the simulator as a scene of its own.
+//! Plays a run of the simulator as a scene.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ use crate::sim::{self, Scenario, Shot};
 ///
 /// # Errors
 ///
-/// If a moment cannot be written as JSON, which does not happen.
+/// Fails if a moment cannot be serialized, which does not happen.
 pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
     let scenario = Scenario::draw(seed, nodes);
     let title = format!("Seed {seed}, {} nodes", scenario.members);
@@ -25,8 +25,8 @@ pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
     Ok(lines)
 }
 
-/// Returns the first steps of a run. If the run fails, returns its last steps, and the broken rule
-/// as the last note. The caller must keep the message of the panic from stderr.
+/// Returns the first steps of a run. If the run fails, returns its last steps, and a final comment
+/// with the broken invariant. A failing run panics: silence the panic hook first.
 #[must_use]
 pub fn moments(seed: u64, scenario: &Scenario) -> Vec<Moment> {
     let (mut moments, steps, failed) = record(seed, scenario, 0);
@@ -41,29 +41,28 @@ pub fn moments(seed: u64, scenario: &Scenario) -> Vec<Moment> {
         (Some(_), 0) => "The run fails. The page shows all of it.".to_owned(),
         (Some(_), _) => format!("The run fails. The page shows the last {STEPS} of {steps} steps."),
     };
-    let note = format!(
+    let comment = format!(
         "This is a run of the simulator with seed {seed}. {part} It leaves out heartbeats, reads \
          and idle time, and joins events within {STEP_MS} ms that do not depend on each other. A \
          small letter names a client, a capital letter names one that takes locks or votes."
     );
-    moments.insert(0, Moment { t: first, n: None, what: What::Note(note) });
+    moments.insert(0, Moment { t: first, n: None, what: What::Note(comment) });
     if let Some(why) = failed {
-        let note = format!("The run ends here, because it breaks a rule: {why}");
-        moments.push(Moment { t: last + 1, n: None, what: What::Note(note) });
+        let comment = format!("The run ends here, because it breaks a rule: {why}");
+        moments.push(Moment { t: last + 1, n: None, what: What::Note(comment) });
     }
     moments
 }
 
-/// Returns the moments of a run without its first steps, the number of all its steps, and the
-/// reason if it fails.
+/// Returns a run's moments after the first `skips` steps, its total steps, and its error, if any.
 fn record(seed: u64, scenario: &Scenario, skips: u64) -> (Vec<Moment>, u64, Option<String>) {
     let recorder = Arc::new(Mutex::new(SimRecorder::of_run(scenario, skips)));
     let seen = Arc::clone(&recorder);
-    let see = move |shot: Shot<'_>| {
-        seen.lock().unwrap_or_else(PoisonError::into_inner).see(&shot);
+    let see = move |observation: Shot<'_>| {
+        seen.lock().unwrap_or_else(PoisonError::into_inner).see(&observation);
     };
-    let camera = Arc::new(Mutex::new(see));
-    let failed = sim::run_filmed(seed, scenario.clone(), camera).err();
+    let sink = Arc::new(Mutex::new(see));
+    let failed = sim::run_filmed(seed, scenario.clone(), sink).err();
     let mut recorder = recorder.lock().unwrap_or_else(PoisonError::into_inner);
     (recorder.finish(), recorder.steps(), failed)
 }

@@ -6,8 +6,8 @@ use std::io;
 
 use goldenscript::{Command, Context, Runner};
 
+use super::cluster::SceneCluster;
 use super::moment::Moment;
-use super::rig::Rig;
 use super::show;
 use crate::paxos::{
     Change, Digest, Envelope, Incarnation, Input, Message, NodeId, ReadId, Seat, Slot,
@@ -57,20 +57,20 @@ type Outcome = Result<String, Box<dyn Error>>;
 /// Runs the commands of a scene. After each command it checks the invariants of Paxos.
 #[derive(Debug, Default)]
 pub struct Script {
-    rig: Rig,
+    cluster: SceneCluster,
     /// The number of commands up to now.
     commands: usize,
-    /// The number of their words.
+    /// The number of words in these commands.
     words: usize,
-    /// The comments that are still to come, each with the number of commands before it.
-    notes: VecDeque<(usize, String)>,
+    /// The comments not yet shown, each with the number of commands before it.
+    comments: VecDeque<(usize, String)>,
 }
 
 impl Runner for Script {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> Outcome {
-        self.show_notes();
+        self.show_comments();
         self.commands += 1;
         self.words += 1 + command.args.len();
         if self.words > WORDS_MAX {
@@ -79,7 +79,7 @@ impl Runner for Script {
         if context.prefix.is_some() || !context.tags.is_empty() {
             return Err("`NAME:` and `[TAG]` have no meaning in a scene".into());
         }
-        self.rig.timeline.begin_command(context.silent);
+        self.cluster.timeline.begin_command(context.silent);
         let mut args = command.consume_args();
         let mut words: Vec<&str> = Vec::new();
         let mut keys: Vec<(&str, &str)> = Vec::new();
@@ -93,8 +93,8 @@ impl Runner for Script {
             keys.push(pair);
         }
         let out = self.dispatch(&command.name, &words, &keys)?;
-        self.rig.check()?;
-        self.rig.check_size()?;
+        self.cluster.check()?;
+        self.cluster.check_size()?;
         Ok(out)
     }
 }
@@ -104,7 +104,7 @@ impl Script {
     ///
     /// # Errors
     ///
-    /// If the script cannot be read, or if one of its commands fails.
+    /// Fails if the script cannot be parsed, or if one of its commands fails.
     pub fn play(text: &str) -> io::Result<(Script, Vec<Moment>)> {
         let mut script = Script::default();
         let moments = script.run_all(text)?;
@@ -112,17 +112,18 @@ impl Script {
     }
 
     pub(super) fn run_all(&mut self, text: &str) -> io::Result<Vec<Moment>> {
-        self.notes = notes(text);
+        self.comments = comments(text);
         goldenscript::generate(self, text)?;
-        self.show_notes();
-        Ok(self.rig.timeline.finish())
+        self.show_comments();
+        Ok(self.cluster.timeline.finish())
     }
 
     /// Shows the comments that precede the next command, or the end.
-    fn show_notes(&mut self) {
-        while let Some((_, note)) = self.notes.pop_front_if(|(before, _)| *before == self.commands)
+    fn show_comments(&mut self) {
+        while let Some((_, text)) =
+            self.comments.pop_front_if(|(before, _)| *before == self.commands)
         {
-            self.rig.timeline.note(note.trim());
+            self.cluster.timeline.add_comment(text.trim());
         }
     }
 
@@ -131,11 +132,11 @@ impl Script {
         self.commands
     }
 
-    /// Returns a node of the present cluster.
+    /// Parses the name of a node in the current cluster.
     fn node(&self, word: &str) -> Result<NodeId, Box<dyn Error>> {
         let number = word.strip_prefix('n').and_then(|number| number.parse().ok());
         let node = NodeId(number.ok_or_else(|| format!("not a node: {word}"))?);
-        let nodes = self.rig.nodes();
+        let nodes = self.cluster.nodes();
         match nodes.last() {
             Some(last) if node > *last => {
                 Err(format!("there is no node {node}: the nodes are n0 to {last}").into())
@@ -145,7 +146,7 @@ impl Script {
         }
     }
 
-    /// Returns one or more nodes.
+    /// Parses one or more node names.
     fn nodes(&self, words: &[&str]) -> Result<Vec<NodeId>, Box<dyn Error>> {
         match words {
             [] => Err("a node is missing, such as n0".into()),
@@ -153,13 +154,15 @@ impl Script {
         }
     }
 
-    /// Returns a node that runs, or all of them for `all`.
+    /// Parses the name of a running node, or `all` for all running nodes.
     fn running(&self, word: &str) -> Result<Vec<NodeId>, Box<dyn Error>> {
         if word == "all" {
-            return Ok(self.rig.living());
+            return Ok(self.cluster.living());
         }
         let node = self.node(word)?;
-        self.rig.replica(node).ok_or(format!("{node} is down, so this would have no effect"))?;
+        self.cluster
+            .replica(node)
+            .ok_or(format!("{node} is down, so this would have no effect"))?;
         Ok(vec![node])
     }
 
@@ -168,7 +171,9 @@ impl Script {
         let takes_words = !matches!(name, "settle" | "replay" | "flying" | "status");
         match (words, keys) {
             _ if !COMMANDS.contains(&name) => (),
-            _ if name != "cluster" && self.rig.nodes().is_empty() => return Err(NO_CLUSTER.into()),
+            _ if name != "cluster" && self.cluster.nodes().is_empty() => {
+                return Err(NO_CLUSTER.into());
+            }
             ([word, ..], _) if !takes_words => {
                 return Err(format!("`{name}` takes no argument, but `{word}` follows").into());
             }
@@ -188,19 +193,19 @@ impl Script {
             "install" => self.turn(words, |_, word| Ok(Input::Install(slot(word)?))),
             "handover" => self.turn(words, |it, word| Ok(Input::Handover(it.node(word)?))),
             "change" => self.change(words),
-            "heal" => self.each(words, |rig, node| Ok(rig.turn(node, vec![Input::Heal]))),
-            "deliver" => Ok(self.rig.deliver(&self.filter(words, keys)?)),
-            "settle" => Ok(self.rig.settle()),
-            "drop" => Ok(self.rig.lose(&self.filter(words, keys)?)),
-            "hold" => Ok(self.rig.hold(&self.filter(words, keys)?)),
-            "replay" => Ok(self.rig.replay()),
-            "flying" => Ok(self.rig.flying()),
+            "heal" => self.each(words, |cluster, node| Ok(cluster.turn(node, vec![Input::Heal]))),
+            "deliver" => Ok(self.cluster.deliver(&self.filter(words, keys)?)),
+            "settle" => Ok(self.cluster.settle()),
+            "drop" => Ok(self.cluster.lose(&self.filter(words, keys)?)),
+            "hold" => Ok(self.cluster.hold(&self.filter(words, keys)?)),
+            "replay" => Ok(self.cluster.replay()),
+            "flying" => Ok(self.cluster.list_in_flight()),
             "partition" => self.partition(words),
             "crash" => self.crash(words, keys),
-            "restart" => self.each(words, Rig::restart),
+            "restart" => self.each(words, SceneCluster::restart),
             "checkpoint" => self.checkpoint(words),
-            "status" => Ok(self.rig.status()),
-            "disk" => self.each(words, |rig, node| Ok(rig.disk(node))),
+            "status" => Ok(self.cluster.status()),
+            "disk" => self.each(words, |cluster, node| Ok(cluster.disk(node))),
             unknown => Err(format!("no such command: {unknown}").into()),
         }
     }
@@ -214,48 +219,49 @@ impl Script {
         if !(1..=MEMBERS_MAX).contains(&members) {
             return Err(format!("a cluster has 1 to {MEMBERS_MAX} nodes").into());
         }
-        let timeline = std::mem::take(&mut self.rig.timeline);
-        self.rig = Rig::new(members);
-        self.rig.timeline = timeline;
+        let timeline = std::mem::take(&mut self.cluster.timeline);
+        self.cluster = SceneCluster::new(members);
+        self.cluster.timeline = timeline;
         for (key, value) in keys {
             match *key {
-                "window" => self.rig.limits.window_runs = value.parse()?,
-                "slots" => self.rig.limits.window_slots = value.parse()?,
+                "window" => self.cluster.limits.window_runs = value.parse()?,
+                "slots" => self.cluster.limits.window_slots = value.parse()?,
                 "skip" => {
-                    self.rig.skip_slots = value.split(',').map(slot).collect::<Result<_, _>>()?;
+                    self.cluster.skip_slots =
+                        value.split(',').map(slot).collect::<Result<_, _>>()?;
                 }
-                "chunk" => self.rig.limits.chunk_bytes = value.parse()?,
-                "recalls" => self.rig.recalls = value.parse()?,
+                "chunk" => self.cluster.limits.chunk_bytes = value.parse()?,
+                "recalls" => self.cluster.recalls = value.parse()?,
                 "joiners" => {
                     let joiners: usize = value.parse()?;
                     if joiners > MEMBERS_MAX - members {
                         return Err(format!("a scene has at most {MEMBERS_MAX} nodes").into());
                     }
-                    self.rig = std::mem::take(&mut self.rig).with_joiners(joiners);
+                    self.cluster = std::mem::take(&mut self.cluster).with_joiners(joiners);
                 }
                 unknown => return Err(format!("no such setting: {unknown}").into()),
             }
         }
-        self.rig.start()
+        self.cluster.start()
     }
 
     /// `change NODE learn|vote|remove OTHER` orders a leader to change the members.
     fn change(&mut self, words: &[&str]) -> Outcome {
         let [at, what, other] = words else { return Err("a leader, an order and a node".into()) };
         let (at, id) = (self.node(at)?, self.node(other)?);
-        let seat = || {
+        let member = || {
             let (address, store) = (bytes::Bytes::new(), Incarnation(1));
             Seat { id, address, is_witness: false, votes: false, store }
         };
         let change = match *what {
-            "learn" => Change::Learn(seat()),
+            "learn" => Change::Learn(member()),
             "vote" => Change::Vote(id),
             "remove" => Change::Remove(id),
             unknown => return Err(format!("no such change: {unknown}").into()),
         };
-        let leader = self.rig.replica(at).ok_or("the node is down")?;
+        let leader = self.cluster.replica(at).ok_or("the node is down")?;
         let members = leader.members_after(&change)?;
-        Ok(self.rig.turn(at, vec![Input::Change(members)]))
+        Ok(self.cluster.turn(at, vec![Input::Change(members)]))
     }
 
     /// `tick NODE... TICKS` or `tick all TICKS` lets time pass at these nodes.
@@ -263,11 +269,11 @@ impl Script {
         let (ticks, nodes) = words.split_last().ok_or("how many ticks?")?;
         let elapsed = ticks.parse()?;
         let nodes = match nodes {
-            ["all"] => self.rig.living(),
+            ["all"] => self.cluster.living(),
             some => self.nodes(some)?,
         };
         let turns =
-            nodes.into_iter().map(|node| self.rig.turn(node, vec![Input::Tick { elapsed }]));
+            nodes.into_iter().map(|node| self.cluster.turn(node, vec![Input::Tick { elapsed }]));
         Ok(turns.collect())
     }
 
@@ -281,8 +287,9 @@ impl Script {
         let at = self.node(at)?;
         let requests = requests.iter().map(|word| show::request(word));
         let requests = requests.collect::<Option<Vec<_>>>().ok_or("a letter and a number")?;
-        let inputs = requests.into_iter().map(|request| self.rig.proposal(at, request)).collect();
-        Ok(self.rig.turn(at, inputs))
+        let inputs =
+            requests.into_iter().map(|request| self.cluster.proposal(at, request)).collect();
+        Ok(self.cluster.turn(at, inputs))
     }
 
     /// `checkpoint NODE SLOT HASH` sets the state hash of that node, or of `all`, at that slot.
@@ -290,7 +297,7 @@ impl Script {
         let [at, slot, hash] = words else { return Err("a node, a slot and a hash".into()) };
         let (nodes, slot) = (self.running(at)?, Slot(slot.parse()?));
         let digest = Digest { slot, hash: u64::from_str_radix(hash, 16)? };
-        nodes.into_iter().for_each(|node| self.rig.checkpoint(node, digest));
+        nodes.into_iter().for_each(|node| self.cluster.checkpoint(node, digest));
         Ok(String::new())
     }
 
@@ -302,28 +309,32 @@ impl Script {
     ) -> Outcome {
         let [at, word] = words else { return Err("a node and one word more".into()) };
         let (nodes, input) = (self.running(at)?, input(self, word)?);
-        Ok(nodes.into_iter().map(|node| self.rig.turn(node, vec![input.clone()])).collect())
+        Ok(nodes.into_iter().map(|node| self.cluster.turn(node, vec![input.clone()])).collect())
     }
 
     /// Runs a command for each of the named nodes.
-    fn each(&mut self, words: &[&str], run: impl Fn(&mut Rig, NodeId) -> Outcome) -> Outcome {
-        self.nodes(words)?.into_iter().map(|node| run(&mut self.rig, node)).collect()
+    fn each(
+        &mut self,
+        words: &[&str],
+        run: impl Fn(&mut SceneCluster, NodeId) -> Outcome,
+    ) -> Outcome {
+        self.nodes(words)?.into_iter().map(|node| run(&mut self.cluster, node)).collect()
     }
 
     /// `partition n0-n1 n2` drops all messages between groups. Without groups it heals the network.
     fn partition(&mut self, groups: &[&str]) -> Outcome {
         let group = |word: &&str| word.split('-').map(|word| self.node(word)).collect();
-        self.rig.partition(groups.iter().map(group).collect::<Result<_, _>>()?);
+        self.cluster.partition(groups.iter().map(group).collect::<Result<_, _>>()?);
         Ok(String::new())
     }
 
     /// `crash NODE...` crashes the nodes now. With `commit=K`, each crashes during its next commit,
     /// after K records were written.
     fn crash(&mut self, words: &[&str], keys: &[(&str, &str)]) -> Outcome {
-        self.each(words, |rig, node| match keys {
-            [] => Ok(rig.crash(node)),
+        self.each(words, |cluster, node| match keys {
+            [] => Ok(cluster.crash(node)),
             [("commit", written)] => {
-                rig.cut_power(node, written.parse()?);
+                cluster.cut_power(node, written.parse()?);
                 Ok(String::new())
             }
             _ => Err("the only setting of `crash` is `commit=`".into()),
@@ -354,7 +365,7 @@ impl Script {
     }
 }
 
-/// Selects messages under way by kind, sender and receiver. An empty filter selects all.
+/// Selects messages in flight by kind, sender and receiver. An empty filter selects all.
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     kinds: Vec<&'static str>,
@@ -363,11 +374,11 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    pub(super) fn takes(&self, letter: &Envelope) -> bool {
-        let kind = letter.message.kind();
+    pub(super) fn takes(&self, envelope: &Envelope) -> bool {
+        let kind = envelope.message.kind();
         (self.kinds.is_empty() || self.kinds.contains(&kind))
-            && self.from.is_none_or(|node| node == letter.from)
-            && self.to.is_none_or(|node| node == letter.to)
+            && self.from.is_none_or(|node| node == envelope.from)
+            && self.to.is_none_or(|node| node == envelope.to)
     }
 }
 
@@ -378,8 +389,8 @@ fn slot(word: &str) -> Result<Slot, Box<dyn Error>> {
 
 /// Returns the comments of a script, each with the number of commands before it. An empty comment
 /// line separates two comments.
-fn notes(text: &str) -> VecDeque<(usize, String)> {
-    let mut notes: VecDeque<(usize, String)> = VecDeque::new();
+fn comments(text: &str) -> VecDeque<(usize, String)> {
+    let mut comments: VecDeque<(usize, String)> = VecDeque::new();
     let (mut commands, mut is_output) = (0, false);
     for line in text.lines() {
         is_output = (is_output || line == "---") && !line.is_empty();
@@ -389,14 +400,14 @@ fn notes(text: &str) -> VecDeque<(usize, String)> {
         let Some(comment) = line.strip_prefix('#') else {
             // A comment behind a command explains that command.
             let behind = line.split_once('#').or_else(|| line.split_once("//"));
-            notes.extend(behind.map(|(_, comment)| (commands, comment.to_owned())));
+            comments.extend(behind.map(|(_, comment)| (commands, comment.to_owned())));
             commands += 1;
             continue;
         };
-        match notes.back_mut() {
+        match comments.back_mut() {
             Some((before, note)) if *before == commands && !comment.is_empty() => *note += comment,
-            _ => notes.push_back((commands, comment.to_owned())),
+            _ => comments.push_back((commands, comment.to_owned())),
         }
     }
-    notes
+    comments
 }

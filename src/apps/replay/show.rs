@@ -27,8 +27,8 @@ pub(super) fn name(request: &Request) -> String {
     format!("{}{}", letter(request.client), request.number)
 }
 
-/// Returns the letter of a client. Scripts use the letter as the id. The simulator numbers its
-/// clients, and puts the numbers of lock holders and voters above the count of their sessions.
+/// Returns the letter of a client. In scripts, the letter is the id. The simulator's lock holders
+/// and voters have their index in the bits above the lowest 32, and get capital letters.
 pub(super) fn letter(client: ClientId) -> char {
     let nth = |first: u8, at: u128| char::from(first + (at % 26) as u8);
     match client.0 {
@@ -116,7 +116,7 @@ fn message(message: &Message) -> String {
         }
         Message::Transfer(m) => format!("{} bytes", m.body.len()),
         Message::Pledged(m) => {
-            let one = |(node, _, pledges): &(NodeId, _, u64)| format!(" {node} {pledges}");
+            let one = |(node, _, count): &(NodeId, _, u64)| format!(" {node} {count}");
             let others: String = m.others.iter().map(one).collect();
             format!("{}{others}", m.pledges)
         }
@@ -171,7 +171,7 @@ fn state(node: Option<NodeId>, digest: &Digest) -> String {
 
 fn difference(it: &Difference) -> String {
     let alike: String = it.alike.iter().map(|node| format!(" {node}")).collect();
-    let others: String = it.others.iter().map(|(node, told)| state(Some(*node), told)).collect();
+    let others: String = it.others.iter().map(|(node, hash)| state(Some(*node), hash)).collect();
     format!("{}..{} own {:x} alike [{alike} ] others [{others} ]", it.from, it.to, it.own)
 }
 
@@ -231,7 +231,7 @@ pub(super) fn inputs(node: NodeId, inputs: &[Input]) -> String {
             Input::Hold(below) => format!("hold            below {below}"),
             Input::Transfer(to, body) => format!("transfer        {} bytes to {to}", body.len()),
             Input::Left(client) => format!("left            {}", letter(*client)),
-            Input::Handover(heir) => format!("handover        to {heir}"),
+            Input::Handover(successor) => format!("handover        to {successor}"),
             Input::Change(members) => format!("change          to {members}"),
             Input::Members(at, members) => format!("members         from {at}: {members}"),
         };
@@ -274,10 +274,10 @@ pub(super) fn own(messages: &[Envelope]) -> String {
 }
 
 pub(super) fn notices(notices: &[Notice]) -> String {
-    notices.iter().map(|news| format!("    told            {}\n", notice(news))).collect()
+    notices.iter().map(|it| format!("    told            {}\n", notice(it))).collect()
 }
 
-/// Formats messages together with what happened to them.
+/// Formats messages with a label, such as `lost` or `held`.
 pub(super) fn listed(what: &str, packets: &[Packet]) -> String {
     let line = |(_, envelope): &Packet| {
         let (from, to) = (envelope.from, envelope.to);

@@ -1,7 +1,7 @@
-//! The steps of running nodes that may still change.
+//! The open steps of a recording of real nodes: those that later trace lines may still change.
 //!
-//! From time to time a step begins with a *frame*, which is the state of all nodes. So a reader can
-//! forget what is older ([`Recording`](super::recording::Recording)).
+//! Some steps begin with a *frame*: the full state of all nodes. A frame allows a
+//! [`Recording`](super::recording::Recording) to drop all older steps.
 
 use std::collections::VecDeque;
 
@@ -73,7 +73,7 @@ impl Steps {
         Some(step.t)
     }
 
-    /// Returns whether a step may still change. It lasts until this time at least.
+    /// Extends step `t` to the time `us`. Returns `false` if the step is no longer open.
     pub(super) fn go_on(&mut self, t: u64, us: u64) -> bool {
         let step = self.find(t);
         step.map(|step| step.end_us = step.end_us.max(us)).is_some()
@@ -86,7 +86,7 @@ impl Steps {
         }
     }
 
-    /// The node knows in this step that every slot below this one is decided.
+    /// Records in step `t` that the node knows all slots below `below` to be decided.
     pub(super) fn decide(&mut self, t: u64, node: NodeId, below: Slot) {
         let Some(step) = self.find(t) else { return };
         let decided = step.moments.iter_mut().find_map(|moment| match &mut moment.what {
@@ -109,7 +109,7 @@ impl Steps {
     }
 
     /// Adds a sentence to the newest step.
-    pub(super) fn note(&mut self, sentence: String) {
+    pub(super) fn add_sentence(&mut self, sentence: String) {
         if let Some(step) = self.open.back_mut() {
             step.events.push(sentence);
         }
@@ -120,7 +120,7 @@ impl Steps {
         self.open.front().map(|step| (step.t, step.end_us))
     }
 
-    /// Removes the oldest step. It cannot change any more.
+    /// Closes the oldest step, and returns its moments.
     pub(super) fn take_first(&mut self) -> Vec<Moment> {
         self.open.pop_front().map(Step::finish).unwrap_or_default()
     }

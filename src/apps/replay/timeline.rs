@@ -1,8 +1,8 @@
 //! The timeline of a scene: records what the nodes do as moments, and describes each step.
 //!
-//! Nodes that receive messages of the same wave act in the same step. Where a node waits for its
-//! disk, its next step begins. A command in parentheses is brief: everything that it causes is one
-//! step, together with the comment before it.
+//! A *wave* is a set of messages that are delivered together, and its receivers act in the same
+//! step. A wait for the disk ends a node's step. A command in parentheses is *brief*: all its
+//! effects form one step, together with the comment before it.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -48,14 +48,14 @@ struct Node {
     disk: AcceptorState,
 }
 
-/// The state before the present brief commands.
+/// The cluster's state before the current series of brief commands.
 #[derive(Debug)]
 struct Brief {
     before: Summary,
     moments: usize,
 }
 
-/// The facts about a cluster that matter to a reader.
+/// The roles, partitions, decisions and votes of a cluster, for the summary of brief commands.
 #[derive(Debug, Default)]
 struct Summary {
     facts: Vec<String>,
@@ -85,7 +85,7 @@ impl Timeline {
     }
 
     /// Begins a step with a comment of the script.
-    pub(super) fn note(&mut self, text: &str) {
+    pub(super) fn add_comment(&mut self, text: &str) {
         self.end_brief();
         self.begin_wave();
         self.push(None, What::Note(text.to_owned()));
@@ -97,9 +97,9 @@ impl Timeline {
             self.end_brief();
             self.begin_wave();
         } else if self.brief.is_none() {
-            let is_noted =
+            let is_comment =
                 |moment: &Moment| moment.t == self.last && matches!(moment.what, What::Note(_));
-            if !self.moments.last().is_some_and(is_noted) {
+            if !self.moments.last().is_some_and(is_comment) {
                 self.begin_wave();
             }
             self.brief = Some(Brief { before: self.summary(), moments: self.moments.len() });
@@ -119,7 +119,7 @@ impl Timeline {
         self.now = self.wave;
     }
 
-    /// Moves the node that acts to its next step.
+    /// Moves the acting node to its next step.
     fn pass(&mut self) {
         if self.brief.is_none() {
             self.now += 1;
@@ -205,7 +205,7 @@ impl Timeline {
         &mut phrases[at].1
     }
 
-    /// Adds a sentence about something that no node does.
+    /// Adds a sentence about an event outside the nodes, such as a network fault.
     pub(super) fn happens(&mut self, sentence: String) {
         if self.brief.is_none() {
             self.last = self.last.max(self.now);
@@ -242,7 +242,7 @@ impl Timeline {
     }
 }
 
-/// Runs of the simulator, where the steps of a scene have no waves of messages.
+/// Support for runs of the simulator, whose messages do not arrive in waves.
 impl Timeline {
     /// Returns the number of the last step.
     pub(super) fn last(&self) -> u64 {
@@ -254,7 +254,7 @@ impl Timeline {
         self.packets
     }
 
-    /// Goes on in the last step.
+    /// Continues in the last step.
     pub(super) fn stay(&mut self) {
         self.now = self.last;
     }
@@ -264,14 +264,14 @@ impl Timeline {
         self.nodes.get(&node).map_or(("down", Slot(0)), |known| (known.role, known.decided))
     }
 
-    /// A node is down, and its disk holds this.
+    /// Records the disk contents of a node that is down.
     pub(super) fn rest(&mut self, node: NodeId, disk: &AcceptorState) {
         if let Some(known) = self.nodes.get_mut(&node) {
             known.disk = disk.clone();
         }
     }
 
-    /// A node loses its disk.
+    /// Records that a node loses its disk.
     pub(super) fn lose_disk(&mut self, node: NodeId) {
         self.rest(node, &AcceptorState::default());
         if let Some(known) = self.nodes.get_mut(&node) {
@@ -282,7 +282,7 @@ impl Timeline {
         self.does(node, vec![Phrase("lose", "its disk, and gets an empty one".to_owned())]);
     }
 
-    /// Forgets all steps up to now, and begins with a step that shows what the nodes hold.
+    /// Drops all steps so far, and adds a step that shows the state of each node.
     pub(super) fn begin_here(&mut self) {
         self.moments.clear();
         self.phrases.clear();
@@ -304,7 +304,7 @@ impl Timeline {
 
 /// Events.
 impl Timeline {
-    /// A new cluster replaces all nodes.
+    /// Records that a new cluster replaces all nodes.
     pub(super) fn cluster(&mut self, members: u16) {
         self.nodes.clear();
         self.decided.clear();
@@ -319,14 +319,14 @@ impl Timeline {
         ));
     }
 
-    /// A machine is not there yet.
+    /// Records a machine that has not joined yet.
     pub(super) fn absent(&mut self, node: NodeId) {
         let disk = AcceptorState::default();
         self.nodes.insert(node, Node { role: "down", decided: Slot(0), disk });
         self.push(Some(node), What::Killed {});
     }
 
-    /// A node starts with this state on its disk.
+    /// Records that a node starts with this state on its disk.
     pub(super) fn start(&mut self, node: NodeId, disk: &AcceptorState) {
         let started = Node { role: "follows", decided: disk.mark(), disk: disk.clone() };
         if self.nodes.insert(node, started).is_some() {
@@ -335,7 +335,7 @@ impl Timeline {
         }
     }
 
-    /// A node crashes, perhaps while it writes.
+    /// Records that a node crashes, perhaps during a write.
     pub(super) fn crash(&mut self, node: NodeId) {
         if !self.writing.is_empty() {
             self.write(node);
@@ -348,19 +348,19 @@ impl Timeline {
         self.does(node, vec![Phrase("crash", String::new())]);
     }
 
-    /// A message reaches a node, unless the node is down.
+    /// Records that a message arrives, or is lost if its receiver is down.
     pub(super) fn arrive(&mut self, (id, envelope): &Packet) {
         let node = envelope.to;
         let is_up = self.nodes.get(&node).is_some_and(|known| known.role != "down");
         self.push(Some(node), if is_up { What::Got(*id) } else { What::Lost(*id) });
     }
 
-    /// Orders, requests, broken connections and the time reach a node.
+    /// Records a node's inputs other than messages.
     pub(super) fn inputs(&mut self, node: NodeId, inputs: &[Input]) {
         self.does(node, narration::inputs(inputs));
     }
 
-    /// A node has taken a step, and may have a new role.
+    /// Records a node's role, if it has changed.
     pub(super) fn role(&mut self, node: NodeId, replica: &Replica) {
         let role = show::role(replica);
         let Some(known) = self.nodes.get_mut(&node).filter(|known| known.role != role) else {
@@ -371,7 +371,7 @@ impl Timeline {
         self.does(node, narration::role(before, role, replica.state().promised()));
     }
 
-    /// A node sends messages. Returns them with their numbers.
+    /// Records that a node sends messages. Returns them with their ids.
     pub(super) fn send(&mut self, node: NodeId, messages: Vec<Envelope>) -> Vec<Packet> {
         self.does(node, narration::sent(&messages));
         let packets: Vec<Packet> = (self.packets..).zip(messages).collect();
@@ -383,12 +383,12 @@ impl Timeline {
         packets
     }
 
-    /// The network loses a message.
+    /// Records that the network loses a message.
     pub(super) fn lose(&mut self, (id, envelope): &Packet) {
         self.push(Some(envelope.to), What::Lost(*id));
     }
 
-    /// The network is cut or healed: each node cannot reach the nodes beside it.
+    /// Records a partition or its end. `unreachable` lists the peers that each node cannot reach.
     pub(super) fn cut(&mut self, unreachable: Vec<(NodeId, Vec<NodeId>)>) {
         self.cuts.clear();
         for (node, others) in unreachable {
@@ -403,7 +403,7 @@ impl Timeline {
         self.happens(if self.cuts.is_empty() { whole } else { self.cuts.join(" ") });
     }
 
-    /// The node writes the records of its commit. Returns whether they matter to a reader.
+    /// Records that a node writes its commit. Returns whether the page describes the write.
     pub(super) fn write(&mut self, node: NodeId) -> bool {
         let records = mem::take(&mut self.writing);
         let phrase = narration::writes(&records);
@@ -415,7 +415,7 @@ impl Timeline {
         is_shown
     }
 
-    /// The disk confirms a commit. If the commit matters to a reader, the wait is a step.
+    /// Records the sync of a commit. If the page describes the commit, the sync is a new step.
     fn sync(&mut self, node: NodeId) {
         let moments = self.moments.len();
         if self.write(node) {
@@ -427,8 +427,8 @@ impl Timeline {
         }
     }
 
-    /// The core of a node reports decisions, answers and refusals. A decision belongs to the step
-    /// in which the votes or the news arrived.
+    /// Records a replica's decisions, answers and refusals. A decision belongs to the step in which
+    /// the message that caused it arrived.
     pub(super) fn notices(
         &mut self,
         node: NodeId,

@@ -9,26 +9,26 @@ use super::moment::{Cell, Contents};
 use crate::node::trace::{Started, Written};
 use crate::paxos::{Ballot, Incarnation, Slot};
 
-/// The number of slots that the page needs at most. Of a long log, it shows the end.
+/// The maximum number of slots that the page shows, counted from the end of the log.
 const SLOTS_SHOWN: u64 = 40;
 
-/// Returns the end of a range of slots. A damaged trace may name billions of them.
+/// Returns the last `SLOTS_SHOWN` slots of a range. A damaged trace may name billions.
 fn shown(first: Slot, end: Slot) -> impl Iterator<Item = Slot> {
     (first.0.max(end.0.saturating_sub(SLOTS_SHOWN))..end.0).map(Slot)
 }
 
-/// A disk with what is being written to it.
+/// The synced contents of a disk, and its unsynced records.
 #[derive(Debug, Default)]
 pub(super) struct TracedDisk {
     store: Option<Incarnation>,
     marks: Marks,
     cells: BTreeMap<Slot, Option<Ballot>>,
-    /// The records that the disk has not confirmed.
+    /// The unsynced records.
     waiting: Vec<Written>,
     /// The marks after these records, and the slots that they change.
     next: Marks,
     changed: Vec<(Slot, Option<Ballot>)>,
-    /// Whether the page knows of these records, and the marks that it knows.
+    /// Whether the page has been sent the unsynced records, and the marks that it was last sent.
     is_shown: bool,
     shown: Marks,
 }
@@ -40,7 +40,7 @@ struct Marks {
     trimmed: Slot,
 }
 
-/// Whether a record matters to a reader: a promise, a vote, or a decided value.
+/// Whether the page describes this record: a promise, a vote, or a learned value.
 pub(super) fn is_narrated(written: &Written) -> bool {
     matches!(
         written,
@@ -52,27 +52,27 @@ pub(super) fn is_narrated(written: &Written) -> bool {
 }
 
 impl TracedDisk {
-    /// The node writes a record.
+    /// Adds an unsynced record.
     pub(super) fn record(&mut self, written: &Written) {
         self.changed.extend(self.next.apply(&self.cells, written));
         self.waiting.push(written.clone());
     }
 
-    /// Whether the page must know of what is being written.
-    pub(super) fn has_news(&self) -> bool {
+    /// Whether some unsynced record must still be sent to the page.
+    pub(super) fn has_unshown(&self) -> bool {
         !self.is_shown && self.waiting.iter().any(is_narrated)
     }
 
-    /// Returns what is being written, once for each commit, and only if it matters to a reader.
+    /// Returns the unsynced changes and records for the page, at most once per commit.
     pub(super) fn show(&mut self) -> Option<(Contents, &[Written])> {
-        if !self.has_news() {
+        if !self.has_unshown() {
             return None;
         }
         (self.is_shown, self.shown) = (true, self.next);
         Some((self.next.with(self.changed.iter().copied()), &self.waiting))
     }
 
-    /// The disk confirms everything that was written.
+    /// Marks all records as synced.
     pub(super) fn sync(&mut self) {
         self.marks = self.next;
         self.cells.extend(self.changed.drain(..));
@@ -84,7 +84,7 @@ impl TracedDisk {
         self.is_shown = false;
     }
 
-    /// Returns the marks if they have changed without the page.
+    /// Returns the synced marks if they have changed since they were last sent to the page.
     pub(super) fn show_marks(&mut self) -> Option<Contents> {
         let is_new = !self.is_shown && self.marks != self.shown;
         is_new.then(|| {
@@ -93,7 +93,7 @@ impl TracedDisk {
         })
     }
 
-    /// The node starts from this state. It shows which of the unconfirmed records have survived.
+    /// Records a restart. The node's recovered state shows which unsynced records have survived.
     pub(super) fn restart(&mut self, started: &Started) {
         let Started { incarnation, promised, chain, mark, .. } = *started;
         if self.store == Some(incarnation) {
@@ -122,19 +122,19 @@ impl TracedDisk {
         (self.changed, self.is_shown) = (Vec::new(), false);
     }
 
-    /// Returns the end of what the disk holds.
+    /// Returns the disk's marks and its last slots.
     pub(super) fn contents(&self) -> Contents {
         let end = self.cells.last_key_value().map_or(0, |(slot, _)| slot.0 + 1);
         let cells = self.cells.range(Slot(end.saturating_sub(SLOTS_SHOWN))..);
         self.marks.with(cells.map(|(slot, ballot)| (*slot, *ballot)))
     }
 
-    /// Whether the page knows of what is being written.
+    /// Whether the page has been sent the unsynced records.
     pub(super) fn is_shown(&self) -> bool {
         self.is_shown
     }
 
-    /// Returns what is being written, if the page knows of it.
+    /// Returns the unsynced changes, if the page has been sent them.
     pub(super) fn writing(&self) -> Option<Contents> {
         self.is_shown.then(|| self.next.with(self.changed.iter().copied()))
     }

@@ -1,4 +1,4 @@
-//! The traces of real nodes as a scene of its own.
+//! Plays the trace files of real nodes as a scene.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +25,7 @@ pub enum Error {
         /// The cause.
         error: io::Error,
     },
-    /// A file does not hold what the page needs.
+    /// A file is not a usable trace.
     #[error("{}: {why}", path.display())]
     Wrong {
         /// The path of the file.
@@ -42,12 +42,12 @@ const MEMBERS_MAX: u16 = 64;
 /// recorder holds these in memory.
 const PENDING_MAX: u32 = 50_000;
 
-/// A trace that ends this long before another one shows that its node has ended. A node that runs
-/// has a heartbeat to write every 50 ms, and others may take over soon after its end.
-const SILENCE_US: u64 = 300_000;
+/// A node counts as stopped if its trace ends this long before another trace. A running node traces
+/// a heartbeat every 50 ms, and a peer may take over soon after the node stops.
+const SILENCE_TIMEOUT_US: u64 = 300_000;
 
 /// The trace of one node, read line by line.
-struct Trace {
+struct TraceFile {
     path: PathBuf,
     lines: Reader<File>,
     node: NodeId,
@@ -67,9 +67,10 @@ struct Trace {
 ///
 /// # Errors
 ///
-/// If a file cannot be read or is no trace with times, or if two files are of the same node.
+/// Fails if a file is unreadable or not a trace with times, or if two files are from one node.
 pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
-    let mut traces = paths.iter().map(|path| Trace::open(path)).collect::<Result<Vec<_>, _>>()?;
+    let mut traces =
+        paths.iter().map(|path| TraceFile::open(path)).collect::<Result<Vec<_>, _>>()?;
     let members = traces.iter().map(|trace| trace.members).max().unwrap_or_default();
     let mut roles = vec!["no trace"; usize::from(members)];
     for trace in &traces {
@@ -85,7 +86,7 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     }
     let begin_us = traces.iter().map(|trace| trace.us).min().unwrap_or_default();
     let (mut recorder, mut recording) = (Recorder::new(&roles), Recording::default());
-    let is_next = |trace: &&mut Trace| trace.next.is_some();
+    let is_next = |trace: &&mut TraceFile| trace.next.is_some();
     while let Some(trace) = traces.iter_mut().filter(is_next).min_by_key(|trace| trace.us) {
         let (us, node) = (trace.us, trace.node);
         if let Some(line) = trace.next.take() {
@@ -100,7 +101,7 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
             );
         }
         for trace in &mut traces {
-            if trace.next.is_none() && !trace.is_over && us > trace.us + SILENCE_US {
+            if trace.next.is_none() && !trace.is_over && us > trace.us + SILENCE_TIMEOUT_US {
                 trace.is_over = true;
                 let sentence =
                     format!("The trace of {} ends here.", narration::nodes(&[trace.node]));
@@ -119,7 +120,7 @@ fn scene(nodes: &[NodeId], begin_us: u64, recording: &Recording) -> String {
     let begin = text::date(Duration::from_micros(begin_us));
     let first = recording.first();
     let part = if first > 1 { " It shows the end of the run." } else { "" };
-    let note = format!(
+    let comment = format!(
         "This page plays the traces of {names}.{part} The times count from {begin}. A trace does \
          not show when a message arrives, so the ends of the arrows are estimates. The page leaves \
          out heartbeats and idle time."
@@ -128,19 +129,19 @@ fn scene(nodes: &[NodeId], begin_us: u64, recording: &Recording) -> String {
     [
         json!({ "chapter": "Traces" }),
         json!({ "scene": "traces", "title": title }),
-        json!({ "t": first, "note": note }),
+        json!({ "t": first, "note": comment }),
     ]
     .map(|line| format!("{line}\n"))
     .concat()
         + &recording.lines()
 }
 
-impl Trace {
-    fn open(path: &Path) -> Result<Trace, Error> {
+impl TraceFile {
+    fn open(path: &Path) -> Result<TraceFile, Error> {
         let failed = |error| Error::Io { path: path.to_owned(), error };
         let lines = Reader::new(File::open(path).map_err(failed)?, LINE_BYTES_MAX);
         let (path, node) = (path.to_owned(), NodeId(u16::MAX));
-        let mut trace = Trace {
+        let mut trace = TraceFile {
             path,
             lines,
             node,
@@ -161,7 +162,8 @@ impl Trace {
         }
     }
 
-    /// Reads the next event and its time. What precedes the first start belongs to no known node.
+    /// Reads the next event and its time. Skips lines before the first start, whose node is
+    /// unknown.
     fn advance(&mut self) -> Result<(), Error> {
         let mut start = None;
         while let Some(line) = self.read()? {
@@ -198,7 +200,7 @@ impl Trace {
         Ok(())
     }
 
-    /// Counts a line. Returns the reason if no node writes such a trace.
+    /// Counts a line. Returns an error message if the trace exceeds a limit that no real node does.
     fn past_limit(&mut self, line: &Line) -> Option<String> {
         self.simultaneous += 1;
         match line {

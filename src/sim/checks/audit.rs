@@ -14,9 +14,8 @@ use crate::storage::archive::ReadOnlyArchive;
 use crate::tools::audit::{self, Acknowledged, Book, Ledger};
 
 impl World {
-    /// Checks every invariant of the audit on all disks, except disks that are gone, rolled back or
-    /// formatted in place of a lost one, and those of nodes whose state has diverged. Also checks
-    /// the room and a backup.
+    /// Runs the audit, and checks the room and a backup. Skips the disks that are gone, rolled back
+    /// or reformatted, and those of nodes whose state has diverged.
     ///
     /// # Panics
     ///
@@ -27,9 +26,9 @@ impl World {
         let members = self.scenario.members;
         let is_there = |node: &NodeId| {
             let is_gone = self.machines[usize::from(node.0)].gone.is_some();
-            let is_astray = self.divergence.is_wrong(*node);
+            let is_diverged = self.divergence.is_wrong(*node);
             let disk = self.disk(*node);
-            let is_sound = !is_astray && !disk.is_rolled_back() && !disk.is_reformatted();
+            let is_sound = !is_diverged && !disk.is_rolled_back() && !disk.is_reformatted();
             !is_gone && is_sound && self.is_present(*node)
         };
         let nodes: Vec<NodeId> = self.members().filter(is_there).collect();
@@ -41,7 +40,8 @@ impl World {
             (*node, self.disk(*node).records(), archive)
         };
         let stores: Vec<_> = nodes.iter().map(read).collect();
-        let books = stores.iter().map(|(node, records, files)| self.book(*node, records, files));
+        let books =
+            stores.iter().map(|(node, records, files)| self.read_store(*node, records, files));
         let books = books.collect::<Result<Vec<Book<'_>>, audit::Failed>>();
         let service = table::named(all::NAME).expect("a service of the table");
         let acknowledged = self.acknowledged(&lines);
@@ -57,28 +57,28 @@ impl World {
     }
 
     /// Returns the log, archive and snapshots that a node would find after a restart.
-    fn book<'a>(
+    fn read_store<'a>(
         &'a self,
         node: NodeId,
         records: &'a [(u64, Record)],
         archive: &'a ReadOnlyArchive,
     ) -> Result<Book<'a>, audit::Failed> {
-        let ledger = Ledger::read("disk", self.disk(node).store(), records)?;
+        let log = Ledger::read("disk", self.disk(node).store(), records)?;
         let snapshots = without_logging(|| archive.kept())?;
-        let beside = RecoveredFiles {
+        let files = RecoveredFiles {
             shelf: archive.clone_box(),
             snapshots: snapshots.clone(),
             pace: Pace::NEVER,
         };
         let digest = match self.scenario.is_witness(node) {
-            true => node::copied(ledger.state(), beside),
-            false => node::replay(ledger.state(), beside, SimStateMachine::default())
+            true => node::copied(log.state(), files),
+            false => node::replay(log.state(), files, SimStateMachine::default())
                 .map(|executor: Executor<SimStateMachine>| executor.digest()),
         };
         let digest = digest.unwrap_or_else(|error: node::Error<std::fmt::Error>| {
             panic!("{node} would not start again: {error}")
         });
-        // An entry is not the command of its slot, so the audit cannot compare the two.
+        // An archive entry differs from the command of its slot, so the audit cannot compare them.
         let entries = archive.page(Slot(0), usize::MAX)?;
         for (slot, entry) in entries.iter().filter(|(slot, _)| *slot < digest.slot) {
             let line = all::Event::decode(entry).and_then(|event| event.into_line()?.message());
@@ -86,13 +86,13 @@ impl World {
             let asked = decided.and_then(|request| all::message_of_command(&request.body));
             assert_eq!(line, asked, "R1: {node} has another line in slot {slot} than is decided");
         }
-        Ok(Book { ledger, archive, is_whole: false, applied: digest.slot, digest, snapshots })
+        Ok(Book { ledger: log, archive, is_whole: false, applied: digest.slot, digest, snapshots })
     }
 
-    /// Returns the lines whose replies reached their clients. Only the slots in `lines` hold one:
-    /// the room refuses other commands, or takes them for repeats.
+    /// Returns the chat lines whose replies reached their clients. Only the slots in `lines` hold a
+    /// chat line: the room refused the other commands, or dropped them as duplicates.
     fn acknowledged(&self, lines: &BTreeSet<Slot>) -> Vec<Acknowledged> {
-        let told = self.history.operations().iter().filter_map(|operation| {
+        let replies = self.history.operations().iter().filter_map(|operation| {
             let (ChatInput::Say(client, number), Some(answer)) =
                 (operation.input, &operation.answer)
             else {
@@ -101,8 +101,12 @@ impl World {
             Some((answer.at, all::message_of_command(&admitted(client, number))?))
         });
         (1..)
-            .zip(told.filter(|(slot, _)| lines.contains(slot)))
-            .map(|(place, (slot, said))| Acknowledged { slot, line: said.logged(slot), place })
+            .zip(replies.filter(|(slot, _)| lines.contains(slot)))
+            .map(|(place, (slot, message))| Acknowledged {
+                slot,
+                line: message.logged(slot),
+                place,
+            })
             .collect()
     }
 }

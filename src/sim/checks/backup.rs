@@ -16,7 +16,7 @@ use crate::storage::wal::Identity;
 use crate::tools::backup::{Log, Stores, StoresError};
 
 impl World {
-    /// Checks a backup now and then while faults happen: the more crashes, the smaller the share.
+    /// Sometimes checks a backup while faults happen. The probability falls with each crash.
     pub(crate) fn sometimes_check_backup(&self) {
         let crashes = self.report.crashes;
         if self.faults && crashes > 0 && self.backup_rng().u64(0..=crashes / 2) == 0 {
@@ -37,7 +37,7 @@ impl World {
         nodes.retain(|node| {
             let disk = self.disk(*node);
             let has_forgotten = disk.is_rotten() || disk.is_rolled_back() || disk.is_reformatted();
-            !has_forgotten && !self.divergence.may_go_astray(*node)
+            !has_forgotten && !self.divergence.may_diverge(*node)
         });
         rng.shuffle(&mut nodes);
         nodes.truncate(if is_any { rng.usize(1..=self.machines.len()) } else { self.quorum() });
@@ -68,7 +68,7 @@ impl World {
                 recovered.incomplete
             }
             Err(gap @ StoresError::Gap { .. }) => Some(gap.to_string()),
-            // The advice of this refusal must lead to a backup.
+            // This error advises to leave removed members out. Doing so must produce a backup.
             Err(StoresError::Mismatch(why))
                 if why.contains("removed member") && !nodes.iter().all(is_present) =>
             {
@@ -82,25 +82,25 @@ impl World {
         }
     }
 
-    /// Returns a generator whose draws leave those of the run unchanged.
+    /// Returns a separate random generator, so that backups do not change the run.
     fn backup_rng(&self) -> Rng {
         Rng::with_seed(self.rng.get_seed() ^ 0x0BAC_C0B5)
     }
 
     /// Compares a complete backup with the correct state.
     fn compare_backup(&self, nodes: &[NodeId], backup: &Executor<SimStateMachine>) {
-        let truth = self.divergence.truth();
-        let (reached, applied) = (backup.applied(), truth.applied());
+        let reference = self.divergence.reference();
+        let (reached, applied) = (backup.applied(), reference.applied());
         assert!(reached >= applied, "the backup from {nodes:?} lacks slots {reached}..{applied}");
         let mut entries = backup.archive().page(Slot(0), usize::MAX);
         entries.retain(|(slot, _)| *slot < applied);
-        let is_same = entries == truth.archive().page(Slot(0), usize::MAX)
-            && (reached > applied || backup.digest() == truth.digest());
+        let is_same = entries == reference.archive().page(Slot(0), usize::MAX)
+            && (reached > applied || backup.digest() == reference.digest());
         assert!(is_same, "the backup from {nodes:?} has another history than the cluster");
     }
 
-    /// Whether these stores are a majority that has voted, in a cluster that still has its first
-    /// members and has lost no data.
+    /// Whether these stores must give a complete backup: they are a majority, each has voted, the
+    /// membership never changed, and no store lost data.
     fn must_suffice(&self, nodes: &[NodeId]) -> bool {
         let is_intact = |node: NodeId| {
             let disk = self.disk(node);

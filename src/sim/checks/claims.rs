@@ -3,7 +3,7 @@
 use crate::paxos::{AcceptorState, Message};
 use crate::sim::world::disk::Disk;
 
-/// Whether a message counts if this disk sends it. Learners echo heartbeats, and have no vote.
+/// Whether this message from this store counts towards a quorum. A learner's echo does not.
 pub(crate) fn counts(disk: &Disk, message: &Message) -> bool {
     match message {
         Message::CanvassAnswer(answer) => answer.yes,

@@ -1,11 +1,10 @@
 //! Finds nodes whose state has diverged because a bit flipped in their memory.
 //!
-//! An executor that no fault touches applies the log a second time. Each node must be in the same
-//! state as that executor was at the same slot (R3), except the few nodes whose memory suffers bit
-//! flips. Such a node is *wrong* until it restarts from a correct snapshot. Once a majority has
-//! reported a hash that differs from its own, a wrong node must stay silent from that turn on.
-//! Earlier answers of a wrong node are ignored, since nobody could know that they were wrong.
-//! Snapshots from a wrong node are dropped, since they would make the receivers wrong.
+//! A fault-free reference executor applies the log a second time. At each slot, every node must
+//! have the same state as the reference (R3), except the few nodes that suffer bit flips. Such a
+//! node is *wrong* until it restarts from a correct snapshot. A wrong node must stop as soon as a
+//! majority has reported a different hash. The checks ignore its earlier answers, which nobody
+//! could know to be wrong. The simulation drops its snapshots, which would spread the wrong state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,15 +32,15 @@ pub(crate) struct Divergence {
     victims: BTreeSet<NodeId>,
     /// The probability of a bit flip after an affected node starts.
     share: f64,
-    truth: Executor<SimStateMachine>,
-    /// The results of applying the log since the last call of `news`, if a check needs them.
-    news: Option<Vec<AppliedSlot>>,
-    /// The hashes of the correct state: after each number of applied slots, and at the checkpoints
-    /// where nodes compare their states.
+    reference: Executor<SimStateMachine>,
+    /// The slots applied since the last `take_applied`, or `None` if no check needs them.
+    unchecked: Option<Vec<AppliedSlot>>,
+    /// The hashes of the correct state after each slot (`states`), and at the slots where nodes
+    /// compare their states (`checkpoints`).
     states: BTreeMap<Slot, u64>,
     checkpoints: BTreeMap<Slot, u64>,
     /// For each node: the number of slots it had applied at the last check.
-    looked: BTreeMap<NodeId, Slot>,
+    checked: BTreeMap<NodeId, Slot>,
     wrong: BTreeSet<NodeId>,
     /// The nodes that were already wrong when they started, because their snapshot was wrong.
     from_snapshot: BTreeSet<NodeId>,
@@ -64,7 +63,7 @@ pub(crate) struct ReceivedDigests {
 }
 
 /// The number of slots within which a planned bit flip happens.
-const SOON_SLOTS: u64 = 48;
+const FLIP_WINDOW_SLOTS: u64 = 48;
 
 impl Divergence {
     pub(crate) fn new(seed: u64, scenario: &Scenario) -> Divergence {
@@ -73,17 +72,17 @@ impl Divergence {
         let count = if share > 0.0 { (scenario.replicas() - 1) / 2 } else { 0 };
         let replicas = (0..scenario.members).filter(|node| !scenario.witnesses.contains(node));
         let victims = rng.choose_multiple(replicas, count.into());
-        let truth =
+        let reference =
             Executor::new(SimStateMachine::default()).with_checkpoints(scenario.checkpoint_slots);
         Divergence {
             rng,
             victims: victims.into_iter().map(NodeId).collect(),
             share,
-            states: [(Slot(0), hash(&truth))].into(),
-            truth,
-            news: (scenario.tenancy.holders + scenario.polling.voters > 0).then(Vec::new),
+            states: [(Slot(0), hash(&reference))].into(),
+            reference,
+            unchecked: (scenario.tenancy.holders + scenario.polling.voters > 0).then(Vec::new),
             checkpoints: BTreeMap::new(),
-            looked: BTreeMap::new(),
+            checked: BTreeMap::new(),
             wrong: BTreeSet::new(),
             from_snapshot: BTreeSet::new(),
             ever: false,
@@ -93,24 +92,27 @@ impl Divergence {
 
     /// Returns the state machine for a node that starts, perhaps with a planned bit flip.
     pub(crate) fn machine(&mut self, node: NodeId, decided: u64) -> Flipped<SimStateMachine> {
-        let is_struck = self.victims.contains(&node) && self.rng.f64() < self.share;
-        let flip = is_struck.then(|| Flip {
-            at: Slot(decided.saturating_sub(SOON_SLOTS / 2) + self.rng.u64(0..SOON_SLOTS)),
+        let has_flip = self.victims.contains(&node) && self.rng.f64() < self.share;
+        let flip = has_flip.then(|| Flip {
+            at: Slot(
+                decided.saturating_sub(FLIP_WINDOW_SLOTS / 2) + self.rng.u64(0..FLIP_WINDOW_SLOTS),
+            ),
             bit: self.rng.u8(0..8),
         });
         Flipped::new(SimStateMachine::default(), flip)
     }
 
     /// Whether the memory of this node suffers bit flips.
-    pub(crate) fn may_go_astray(&self, node: NodeId) -> bool {
+    pub(crate) fn may_diverge(&self, node: NodeId) -> bool {
         self.victims.contains(&node)
     }
 
-    /// Whether the nodes that suffer bit flips are a minority of these replicas. Otherwise no
-    /// comparison can tell which state is right.
+    /// Whether bit flips affect only a minority of these replicas, so that comparing hashes reveals
+    /// the correct state.
     pub(crate) fn is_outvoted_among(&self, members: &Members) -> bool {
-        let replicas = || members.seats.iter().filter(|seat| seat.votes && !seat.is_witness);
-        replicas().filter(|seat| self.victims.contains(&seat.id)).count() * 2 < replicas().count()
+        let replicas = || members.seats.iter().filter(|member| member.votes && !member.is_witness);
+        replicas().filter(|member| self.victims.contains(&member.id)).count() * 2
+            < replicas().count()
     }
 
     pub(crate) fn is_wrong(&self, node: NodeId) -> bool {
@@ -126,9 +128,8 @@ impl Divergence {
         self.is_wrong(node) && self.from_snapshot.contains(&node)
     }
 
-    /// Whether the node's last checkpoint was wrong. Only then can other nodes detect the
-    /// difference.
-    pub(crate) fn shows(&self, node: &Running) -> bool {
+    /// Whether the node's last checkpoint was wrong, so that other nodes can detect the divergence.
+    pub(crate) fn is_detectable(&self, node: &Running) -> bool {
         let last = node.executor().checkpoint();
         last.is_some_and(|last| self.checkpoints.get(&last.slot) != Some(&last.hash))
     }
@@ -136,10 +137,9 @@ impl Divergence {
     pub(crate) fn on_restart(&mut self, node: &Running, checks: &Checks) {
         let id = node.replica().config().node;
         self.echoes.remove(&id);
-        self.looked.remove(&id);
+        self.checked.remove(&id);
         // If the snapshot reaches beyond a hole in the log, the replica does not yet report the
-        // slots below the snapshot as decided. The state is then checked after the node's first
-        // event.
+        // snapshot's slots as decided. The check then waits for the node's first event.
         if node.executor().applied() <= node.replica().decided() {
             self.after(node, checks);
         }
@@ -152,7 +152,7 @@ impl Divergence {
     /// Compares a node's state with the correct one after each event.
     pub(crate) fn after(&mut self, node: &Running, checks: &Checks) {
         let (id, executor) = (node.replica().config().node, node.executor());
-        if self.looked.insert(id, executor.applied()) == Some(executor.applied()) {
+        if self.checked.insert(id, executor.applied()) == Some(executor.applied()) {
             return;
         }
         self.learn(checks);
@@ -172,32 +172,32 @@ impl Divergence {
     }
 
     fn learn(&mut self, checks: &Checks) {
-        for (slot, command) in checks.log_from(self.truth.applied()) {
-            if slot != self.truth.applied() {
+        for (slot, command) in checks.log_from(self.reference.applied()) {
+            if slot != self.reference.applied() {
                 return;
             }
-            let applied = self.truth.apply(slot, command);
-            if let Some(news) = &mut self.news {
-                news.push(AppliedSlot { slot, command: command.clone(), applied });
+            let applied = self.reference.apply(slot, command);
+            if let Some(unchecked) = &mut self.unchecked {
+                unchecked.push(AppliedSlot { slot, command: command.clone(), applied });
             }
-            self.states.insert(slot.next(), hash(&self.truth));
+            self.states.insert(slot.next(), hash(&self.reference));
         }
-        let passed = self.truth.take_checkpoints();
+        let passed = self.reference.take_checkpoints();
         self.checkpoints.extend(passed.into_iter().map(|digest| (digest.slot, digest.hash)));
     }
 
     /// Returns the results of applying the slots that were decided since the last call.
-    pub(crate) fn news(&mut self, checks: &Checks) -> Vec<AppliedSlot> {
+    pub(crate) fn take_applied(&mut self, checks: &Checks) -> Vec<AppliedSlot> {
         self.learn(checks);
-        self.news.as_mut().map(std::mem::take).unwrap_or_default()
+        self.unchecked.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    pub(crate) fn truth(&self) -> &Executor<SimStateMachine> {
-        &self.truth
+    pub(crate) fn reference(&self) -> &Executor<SimStateMachine> {
+        &self.reference
     }
 
     /// Records the digests that a node is about to receive in this turn.
-    pub(crate) fn overhear(&mut self, node: &Running, events: &[Event]) -> ReceivedDigests {
+    pub(crate) fn record_digests(&mut self, node: &Running, events: &[Event]) -> ReceivedDigests {
         if self.victims.is_empty() {
             return ReceivedDigests::default();
         }
@@ -213,31 +213,32 @@ impl Divergence {
                 && leads == Some(echo.ballot)
                 && replica.state().incarnation(envelope.from) == Some(echo.seal.incarnation)
             {
-                self.hear(id, envelope.from, echo);
+                self.record_echo(id, envelope.from, echo);
             }
         }
         let is_replaced = events.iter().any(|event| matches!(event, Event::Kept(..)));
-        let last = node.executor().checkpoint().filter(|_| self.shows(node) && !is_replaced);
-        // If several heartbeats arrive, only the node decides which counts last, so this check uses
-        // none.
+        let last =
+            node.executor().checkpoint().filter(|_| self.is_detectable(node) && !is_replaced);
+        // With several heartbeats in one turn, the check cannot know which one the node uses.
         let heartbeat = heartbeats.pop().filter(|_| heartbeats.is_empty());
         ReceivedDigests { wrong: last.map(|last| last.slot), heartbeat, leads }
     }
 
-    fn hear(&mut self, leader: NodeId, from: NodeId, echo: &Echo) {
-        let (ballot, told) = self.echoes.entry(leader).or_insert((echo.ballot, BTreeMap::new()));
+    fn record_echo(&mut self, leader: NodeId, from: NodeId, echo: &Echo) {
+        let (ballot, received) =
+            self.echoes.entry(leader).or_insert((echo.ballot, BTreeMap::new()));
         if *ballot != echo.ballot {
-            (*ballot, *told) = (echo.ballot, BTreeMap::new());
+            (*ballot, *received) = (echo.ballot, BTreeMap::new());
         }
         match echo.digest {
-            Some(digest) => told.insert(from, (echo.seal.incarnation, digest)),
-            None => told.remove(&from),
+            Some(digest) => received.insert(from, (echo.seal.incarnation, digest)),
+            None => received.remove(&from),
         };
     }
 
     /// Checks that a node stops once a majority has reported that the node's state is wrong.
-    pub(crate) fn goes_on(&self, node: &Running, told: &ReceivedDigests) {
-        let Some(slot) = told.wrong else { return };
+    pub(crate) fn check_running(&self, node: &Running, received: &ReceivedDigests) {
+        let Some(slot) = received.wrong else { return };
         let config = node.replica().config();
         let (id, majority) = (config.node, config.majority_of_replicas());
         let right = Digest { slot, hash: self.checkpoints[&slot] };
@@ -246,7 +247,7 @@ impl Divergence {
             let others = digests.iter().filter(|(from, digest)| counts(*from) && *digest == right);
             others.map(|(from, _)| *from).collect::<BTreeSet<_>>().len()
         };
-        if let Some((ballot, digests)) = &told.heartbeat
+        if let Some((ballot, digests)) = &received.heartbeat
             && ballot.configuration() == config.configuration()
             && Some(*ballot) >= node.replica().state().promised()
             && node.replica().state().incarnation(ballot.node) <= Some(ballot.incarnation)
@@ -256,43 +257,44 @@ impl Divergence {
         let leads = node.replica().tenure().map(|tenure| tenure.ballot);
         if let Some((ballot, echoes)) = self.echoes.get(&id)
             && leads == Some(*ballot)
-            && told.leads == leads
+            && received.leads == leads
         {
-            // The node may have learnt of a newer store in this turn, before the older store's echo
-            // arrived.
+            // Ignore echoes from replaced stores: the node may have learnt of the replacement
+            // first.
             let is_newest = |from, store| node.replica().state().incarnation(from) == Some(store);
-            let told = echoes.iter().filter(|(from, (store, _))| is_newest(**from, *store));
-            let digests: Vec<_> = told.map(|(from, (_, digest))| (*from, *digest)).collect();
+            let received = echoes.iter().filter(|(from, (store, _))| is_newest(**from, *store));
+            let digests: Vec<_> = received.map(|(from, (_, digest))| (*from, *digest)).collect();
             assert!(of(&digests) < majority, "{id} goes on, though echoes told it: {digests:?}");
         }
     }
 
-    /// Checks that a node that stops because of a differing state has a reason to stop.
-    pub(crate) fn stops(&self, config: &Config, difference: &Difference) {
+    /// Checks that a node that stops because of a state mismatch is right to stop.
+    pub(crate) fn check_stop(&self, config: &Config, difference: &Difference) {
         let (node, majority) = (config.node, config.majority_of_replicas());
         // A bit may flip in the very turn in which the node stops.
-        let may_differ = self.ever || self.may_go_astray(node);
+        let may_differ = self.ever || self.may_diverge(node);
         assert!(may_differ, "{node} stops, and all states are one: {difference}");
         let alike = difference.alike.len() + 1;
         assert!(alike < majority, "{node} stops, and a majority is like it: {difference}");
         let is_wrong = |digest: &Digest| self.checkpoints.get(&digest.slot) != Some(&digest.hash);
         let own = Digest { slot: difference.to, hash: difference.own };
-        let someone = is_wrong(&own) || difference.others.iter().any(|(_, told)| is_wrong(told));
+        let someone =
+            is_wrong(&own) || difference.others.iter().any(|(_, received)| is_wrong(received));
         assert!(someone, "{node} stops, and all that was told is right: {difference}");
     }
 }
 
 impl World {
-    /// Handles a node that ends by itself: a commit failed, or its state differs from the others'.
+    /// Handles a node that stops with an error: a failed commit, or a diverged state.
     pub(crate) fn end(&mut self, node: NodeId, error: &node::Error<DiskError>) {
         let node::Error::Differs(difference) = error else {
             self.crash(node, "a commit fails");
             return;
         };
         let running = self.machines[usize::from(node.0)].node.as_ref().expect("it has just run");
-        self.divergence.stops(running.replica().config(), difference);
+        self.divergence.check_stop(running.replica().config(), difference);
         self.report.stopped += 1;
-        self.note(node, "stops", || difference.to_string());
+        self.log(node, "stops", || difference.to_string());
         let has_wrong_snapshot = self.divergence.has_wrong_snapshot(node);
         self.crash(node, "its state is not that of the others");
         if has_wrong_snapshot {

@@ -1,16 +1,14 @@
 //! The history of a run as its clients saw it: each operation with its invocation and its answer.
 //!
-//! Two independent checkers judge a history against a [`Model`], the sequential object that the
-//! cluster claims to be. [`History::check_witness`] trusts the slots in the answers and replays the
-//! operations in that order. This check takes linear time and is exact about the log.
-//! [`History::check_linear`] ignores the slots and searches for any order that explains the
-//! answers. This search judges only what a user could see.
+//! Two independent checkers compare a history with a [`Model`], the sequential specification of the
+//! service. [`History::check_witness`] trusts the slots in the answers, and replays the operations
+//! in slot order, in linear time. [`History::check_linear`] ignores the slots, and searches for any
+//! order that explains the answers, as a user would see them.
 //!
 //! An operation without an answer (its client crashed, or the run ended) may have taken effect at
 //! any time after its invocation, or never.
 //!
-//! Deliberately absent: judgements. The history records every answer, even a second answer that
-//! differs from the first. The checkers find the contradictions.
+//! Recording checks nothing: the history stores even a second answer that contradicts the first.
 
 use std::fmt;
 use std::fmt::Debug;
@@ -21,8 +19,8 @@ use crate::paxos::{ClientId, RequestNumber, Slot};
 
 /// A sequential model of a service: its behaviour on one machine, with one client at a time.
 ///
-/// The search keeps a copy of the state for each order that it tries, and treats equal states as
-/// the same. So a model should keep a digest instead of all its input if it can.
+/// The search copies the state for each order that it tries, and merges equal states. A model
+/// should therefore store a digest instead of all its input.
 pub trait Model: Clone + Debug {
     /// An operation and its arguments.
     type Input: Clone + Debug;
@@ -31,18 +29,17 @@ pub trait Model: Clone + Debug {
 
     /// Executes one operation. A read must not change the state.
     ///
-    /// `at` is the slot of a write, or the number of slots before a read. The search hides the
-    /// slots and passes `None`. An output that would contain its slot then leaves the slot open.
+    /// `at` is the slot of a write, or the number of slots before a read. The linearizability
+    /// search passes `None`, and the output must then leave its slot unspecified.
     fn apply(&mut self, at: Option<Slot>, input: &Self::Input) -> Self::Output;
 
     /// Whether the operation takes no slot and changes nothing.
     fn is_read(input: &Self::Input) -> bool;
 
-    /// Whether the answer that a client received matches the computed one. Parts that the computed
-    /// answer leaves open match anything.
+    /// Whether the client's answer matches the computed answer, ignoring unspecified parts.
     #[must_use]
-    fn agrees(computed: &Self::Output, told: &Self::Output) -> bool {
-        computed == told
+    fn agrees(computed: &Self::Output, received: &Self::Output) -> bool {
+        computed == received
     }
 
     /// Returns the name of the object that the operation concerns, if the service holds many
@@ -110,8 +107,7 @@ impl<M: Model> History<M> {
         History { operations: Vec::new(), sequence: 0 }
     }
 
-    /// Records that a client invokes an operation at tick `now`. Messages that a client sends again
-    /// are not recorded again.
+    /// Records that a client invokes an operation at tick `now`. Retries are not recorded.
     pub fn invoke(&mut self, client: ClientId, now: u64, input: M::Input) -> OpId {
         let invoked = self.moment(now);
         let decided = Vec::new();
@@ -184,8 +180,8 @@ impl<M: Model> Operation<M> {
     /// Returns the operation's slot, from the answer to its client or else from the log.
     #[must_use]
     pub fn at(&self) -> Option<Slot> {
-        let told = self.answer.as_ref().map(|answer| answer.at);
-        told.or_else(|| self.decided.first().copied())
+        let received = self.answer.as_ref().map(|answer| answer.at);
+        received.or_else(|| self.decided.first().copied())
     }
 }
 

@@ -6,25 +6,23 @@
 //! outstanding. The search goes back when no operation fits, and never tries the same set of
 //! operations twice in the same state.
 //!
-//! - The set is stored as a *cut*: an index above all operations taken, in order of invocation, and
-//!   the missing operations (holes) below this index. All holes were in flight together when the
-//!   last operation taken was invoked. So there are never more holes than concurrent operations,
-//!   however long the history is.
+//! - A set of operations is stored as a *cut*: an upper bound on their indices, in invocation
+//!   order, and the missing indices (holes) below the bound. All holes were in flight when the last
+//!   operation of the set was invoked, so their number is limited by the concurrency.
 //! - If a read fits now, the search takes it and tries no alternative. A read changes nothing, so
 //!   any order that continues from here also works with the read first.
 //! - The slots decide only the order in which the candidates are *tried*, never the verdict. The
 //!   order of the log is the first guess, so a correct history needs only one pass.
 //! - An operation without an answer may be taken or left out. An unanswered read is ignored.
 //!
-//! The search takes too long if too many operations are in flight. So it does not begin above
-//! [`WIDTH_MAX`] concurrent operations, and stops after [`STEPS_MAX`] steps. Each case has a
-//! verdict of its own, so that the caller can count them. No error hides behind [`STEPS_MAX`]: if a
-//! history passes the witness check, the first guess is right.
+//! The search is too slow if many operations are in flight. It therefore refuses more than
+//! [`WIDTH_MAX`] concurrent operations, and stops after [`STEPS_MAX`] steps, each with a verdict of
+//! its own. The step limit hides no bug: if a history passes the witness check, the search succeeds
+//! at its first guess.
 //!
-//! The crate stateright 0.31 has a `LinearizabilityTester`, but that tester does not fit. The
-//! tester has no memo, and allows one operation in flight for each thread, where a session may have
-//! several. The tester also copies the history in each step of a recursion that is as deep as the
-//! history is long. And the crate would add fourteen others to the library, including a web server.
+//! The `LinearizabilityTester` of stateright 0.31 is unsuitable. It has no memo, and allows only
+//! one operation in flight per thread, while a session may have several. It copies the history at
+//! each level of a deep recursion. The crate would also add fourteen dependencies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +40,7 @@ pub const STEPS_MAX: u64 = 100_000;
 pub enum Verdict {
     /// An order exists that explains every answer.
     Linear {
-        /// The number of operations that were tried: the length of the history if each guess was
-        /// right.
+        /// The number of operations tried. Equals the history's length if no guess was wrong.
         steps: u64,
     },
     /// No order explains every answer.
@@ -51,12 +48,12 @@ pub enum Verdict {
         /// A description of the point where the longest attempt ended.
         why: String,
     },
-    /// Not judged: more than [`WIDTH_MAX`] operations were in flight together.
+    /// Inconclusive: more than [`WIDTH_MAX`] operations were in flight together.
     TooWide {
         /// The number of operations in flight.
         width: usize,
     },
-    /// Not judged: the search found no order within [`STEPS_MAX`] steps.
+    /// Inconclusive: the search found no order within [`STEPS_MAX`] steps.
     TooLong,
 }
 
@@ -68,8 +65,8 @@ struct Cut {
     holes: Vec<usize>,
 }
 
-/// A point of the search: the operations taken, the state, and the candidates still to be tried.
-struct Turn<M> {
+/// A stack frame of the search: the operations taken, the resulting state, and untried candidates.
+struct Frame<M> {
     cut: Cut,
     model: M,
     /// The candidates still to be tried, with the best guess last.
@@ -79,7 +76,7 @@ struct Turn<M> {
 struct Search<'a, M: Model> {
     /// The operations on one object, in the order of invocation.
     operations: Vec<&'a Operation<M>>,
-    /// The index above all answered operations.
+    /// One more than the index of the last answered operation.
     answered: usize,
     tried: BTreeSet<(Cut, M)>,
     steps: u64,
@@ -88,21 +85,21 @@ struct Search<'a, M: Model> {
 }
 
 impl<M: Model + Ord> History<M> {
-    /// Searches for an order that explains the answers, starting from the state `model`. The search
-    /// handles each object separately and returns the worst verdict: refused, then not judged, then
-    /// linear.
+    /// Searches for an order that explains the answers, starting from the state `model`. Checks
+    /// each object separately, and returns the worst verdict: refused, inconclusive, or linear.
     pub fn check_linear(&self, model: M) -> Verdict {
         let mut objects: BTreeMap<&[u8], Vec<&Operation<M>>> = BTreeMap::new();
-        let telling = |one: &&Operation<M>| one.answer.is_some() || !one.is_read();
-        for operation in self.operations().iter().filter(telling) {
+        let is_relevant = |one: &&Operation<M>| one.answer.is_some() || !one.is_read();
+        for operation in self.operations().iter().filter(is_relevant) {
             objects.entry(M::object(&operation.input)).or_default().push(operation);
         }
-        let verdicts = objects.into_values().map(|operations| judge(operations, model.clone()));
-        verdicts.fold(Verdict::Linear { steps: 0 }, graver)
+        let verdicts =
+            objects.into_values().map(|operations| check_object(operations, model.clone()));
+        verdicts.fold(Verdict::Linear { steps: 0 }, worse)
     }
 }
 
-fn graver(one: Verdict, other: Verdict) -> Verdict {
+fn worse(one: Verdict, other: Verdict) -> Verdict {
     match (one, other) {
         (Verdict::Linear { steps: a }, Verdict::Linear { steps: b }) => {
             Verdict::Linear { steps: a + b }
@@ -113,7 +110,7 @@ fn graver(one: Verdict, other: Verdict) -> Verdict {
     }
 }
 
-fn judge<M: Model + Ord>(mut operations: Vec<&Operation<M>>, model: M) -> Verdict {
+fn check_object<M: Model + Ord>(mut operations: Vec<&Operation<M>>, model: M) -> Verdict {
     operations.sort_by_key(|operation| operation.invoked);
     let width = width(&operations);
     if width > WIDTH_MAX {
@@ -127,10 +124,10 @@ fn judge<M: Model + Ord>(mut operations: Vec<&Operation<M>>, model: M) -> Verdic
 
 /// Returns the maximum number of operations in flight. Unanswered operations stay in flight.
 fn width<M: Model>(operations: &[&Operation<M>]) -> usize {
-    let mut poll_checker: Vec<Moment> = operations.iter().filter_map(|one| returned(one)).collect();
-    poll_checker.sort_unstable();
+    let mut returns: Vec<Moment> = operations.iter().filter_map(|one| returned(one)).collect();
+    returns.sort_unstable();
     let in_flight = operations.iter().enumerate().map(|(index, operation)| {
-        index + 1 - poll_checker.partition_point(|returned| *returned < operation.invoked)
+        index + 1 - returns.partition_point(|returned| *returned < operation.invoked)
     });
     in_flight.max().unwrap_or(0)
 }
@@ -141,15 +138,14 @@ fn returned<M: Model>(operation: &Operation<M>) -> Option<Moment> {
 
 impl<M: Model + Ord> Search<'_, M> {
     fn run(mut self, model: M) -> Verdict {
-        let first = self.turn(Cut::default(), model);
-        // The search has its own stack instead of a recursion, because a history may be longer than
-        // a thread's stack allows.
+        let first = self.frame(Cut::default(), model);
+        // An explicit stack, because recursion over a long history could overflow the thread's.
         let mut path = vec![first];
-        while let Some(turn) = path.last_mut() {
-            if self.is_done(&turn.cut) {
+        while let Some(frame) = path.last_mut() {
+            if self.is_done(&frame.cut) {
                 return Verdict::Linear { steps: self.steps };
             }
-            let Some(next) = turn.untried.pop() else {
+            let Some(next) = frame.untried.pop() else {
                 path.pop();
                 continue;
             };
@@ -157,33 +153,33 @@ impl<M: Model + Ord> Search<'_, M> {
                 return Verdict::TooLong;
             }
             self.steps += 1;
-            let taken = self.take(turn, next);
+            let taken = self.take(frame, next);
             path.extend(taken);
         }
         Verdict::Refused { why: self.why() }
     }
 
     /// Takes the operation `next` if its answer fits and the result was not reached before.
-    fn take(&mut self, turn: &mut Turn<M>, next: usize) -> Option<Turn<M>> {
+    fn take(&mut self, frame: &mut Frame<M>, next: usize) -> Option<Frame<M>> {
         let operation = self.operations[next];
-        let mut model = turn.model.clone();
+        let mut model = frame.model.clone();
         let computed = model.apply(None, &operation.input);
-        let told = operation.answer.as_ref();
-        if told.is_some_and(|answer| !M::agrees(&computed, &answer.output)) {
+        let received = operation.answer.as_ref();
+        if received.is_some_and(|answer| !M::agrees(&computed, &answer.output)) {
             return None;
         }
         if operation.is_read() {
-            turn.untried.clear();
+            frame.untried.clear();
         }
-        let cut = turn.cut.with(next);
+        let cut = frame.cut.with(next);
         if self.farthest.len() < cut.len() {
             self.farthest.clone_from(&cut);
         }
         let is_new = self.tried.insert((cut.clone(), model.clone()));
-        is_new.then(|| self.turn(cut, model))
+        is_new.then(|| self.frame(cut, model))
     }
 
-    fn turn(&self, cut: Cut, model: M) -> Turn<M> {
+    fn frame(&self, cut: Cut, model: M) -> Frame<M> {
         let mut untried = self.candidates(&cut);
         let guess = |index: &usize| {
             let operation = self.operations[*index];
@@ -191,7 +187,7 @@ impl<M: Model + Ord> Search<'_, M> {
             (at.is_none(), at, !operation.is_read(), operation.invoked)
         };
         untried.sort_by_key(|index| std::cmp::Reverse(guess(index)));
-        Turn { cut, model, untried }
+        Frame { cut, model, untried }
     }
 
     /// Returns all operations that may be next: invoked before the earliest outstanding answer.
@@ -220,11 +216,11 @@ impl<M: Model + Ord> Search<'_, M> {
     fn why(&self) -> String {
         let (fit, all) = (self.farthest.len(), self.operations.len());
         let next = self.candidates(&self.farthest);
-        let next: Vec<String> = next.iter().map(|index| self.told(*index)).collect();
+        let next: Vec<String> = next.iter().map(|index| self.describe(*index)).collect();
         format!("{fit} of {all} operations fit; next can be none of: {}", next.join("; "))
     }
 
-    fn told(&self, index: usize) -> String {
+    fn describe(&self, index: usize) -> String {
         let operation = self.operations[index];
         let answer = operation.answer.as_ref();
         answer.map_or_else(

@@ -12,15 +12,15 @@ use crate::sim::world::state_machine::ChatSummary;
 /// The number of election timeouts within which the cluster must recover after the faults stop.
 const RECOVERY_ELECTIONS: u64 = 40;
 
-/// The number of times to live within which a lock holder must get its locks.
-const LIVES: u64 = 3;
+/// The number of session TTLs within which a lock holder must get its locks.
+const LOCK_WAIT_TTLS: u64 = 3;
 
 /// An upper limit for the number of chunks of a snapshot, however small the chunks are.
-const SNAPSHOT_CHUNKS: u64 = 256;
+const SNAPSHOT_CHUNKS_MAX: u64 = 256;
 
 impl World {
     /// Runs the simulation with faults until their time is over.
-    pub(crate) fn storm(&mut self) {
+    pub(crate) fn run_with_faults(&mut self) {
         while self.now < self.scenario.storm_ticks {
             self.next();
         }
@@ -30,13 +30,13 @@ impl World {
     ///
     /// # Panics
     ///
-    /// Panics if the cluster does not recover in time, and shows which node waits for which.
+    /// Panics if the cluster does not recover in time, and describes the waiting nodes and clients.
     pub(crate) fn calm(&mut self) {
         self.heal_all();
         self.report.lost = !self.recovers(World::is_lost);
     }
 
-    /// Stops the faults, replaces the unsound stores, and starts all nodes.
+    /// Stops the faults, replaces lost and rolled-back stores, and starts all nodes.
     pub(crate) fn heal_all(&mut self) {
         self.stop_faults();
         self.stop_failed_founders();
@@ -56,14 +56,13 @@ impl World {
         self.faults = false;
         self.net.heal(self.scenario.election_ticks);
         self.late_duplicates.stop();
-        self.calm_holders();
-        self.calm_voters();
+        self.stop_holder_faults();
+        self.stop_voter_faults();
         if !self.scenario.load.skip_slots.is_empty() {
-            // The first leader leaves its skipped slots empty while it leads, so it must crash
-            // here.
+            // The first leader never fills its skipped slots, so it must crash now.
             self.crash(NodeId(0), "the first view ends");
         }
-        self.ghosts.clear();
+        self.stale_nodes.clear();
         if self.scenario.joiners > 0 {
             self.members().for_each(|node| self.upgrade(node));
         }
@@ -71,32 +70,31 @@ impl World {
 
     /// Ends the faults of a machine, and starts its node.
     pub(crate) fn heal(&mut self, node: NodeId) {
-        self.disk(node).spare();
+        self.disk(node).stop_faults();
         let machine = self.machine(node);
-        machine.archive.spare();
-        machine.set_right();
+        machine.archive.stop_faults();
+        machine.reset_to_true_time();
         machine.busy_until = 0;
         self.restart(node);
         self.inform(node);
         self.pause(node, 0);
     }
 
-    /// Runs until everything is decided and every node knows it. Returns `false` if the cluster
-    /// turns out to be unable to recover.
+    /// Runs until every node knows all decisions. Returns `false` if recovery becomes impossible.
     ///
     /// # Panics
     ///
     /// Panics if the cluster does not recover in time.
     pub(crate) fn recovers(&mut self, is_lost: impl Fn(&World) -> bool) -> bool {
         let timeout = self.recovery_timeout();
-        // Nodes with wrong snapshots never return, so the cluster can be lost at any time.
-        if self.run_until(timeout, |world| is_lost(world) || world.is_well()) {
+        // A node with a wrong snapshot stops for good, so the quorum can still be lost here.
+        if self.run_until(timeout, |world| is_lost(world) || world.has_recovered()) {
             return !is_lost(self);
         }
         assert!(
-            self.hangs_on_one_astray(),
+            self.is_stuck_on_wrong_snapshot(),
             "not well {timeout} ticks after the last fault:\n{}",
-            self.standing()
+            self.status_report()
         );
         false
     }
@@ -107,8 +105,8 @@ impl World {
         let turns = self.scenario.load.request_ticks * 2 * 64;
         // The session of a dead client ends after its time to live, which frees its locks.
         let tenancy = &self.scenario.tenancy;
-        let lives = tenancy.ttl_ticks_max * LIVES * u64::from(tenancy.holders);
-        self.scenario.election_ticks * RECOVERY_ELECTIONS + turns + lives + self.polls_take()
+        let lives = tenancy.ttl_ticks_max * LOCK_WAIT_TTLS * u64::from(tenancy.holders);
+        self.scenario.election_ticks * RECOVERY_ELECTIONS + turns + lives + self.poll_timeout()
     }
 
     /// Runs until a condition holds, and returns whether that happened in time. A snapshot
@@ -116,7 +114,7 @@ impl World {
     pub(crate) fn run_until(&mut self, timeout: u64, holds: impl Fn(&World) -> bool) -> bool {
         let mut end = self.now + timeout;
         // A transfer takes a round trip and a tick for each chunk, which may hold only one entry.
-        let chunks = self.checks.decided() + SNAPSHOT_CHUNKS;
+        let chunks = self.checks.decided() + SNAPSHOT_CHUNKS_MAX;
         let last = end + chunks * (2 + self.scenario.election_ticks / 2);
         while !holds(self) {
             self.next();
@@ -144,17 +142,16 @@ impl World {
             let disk = self.disk(*node);
             let is_gone = self.machines[usize::from(node.0)].gone.is_some();
             let is_sound = !disk.is_rolled_back() && !disk.is_reformatted();
-            // The first store of a new member votes as soon as it has learnt the slots before.
-            let seat = present.seat(*node).filter(|seat| seat.votes);
+            // A new member's first store may vote once it has caught up with the log.
+            let member = present.seat(*node).filter(|member| member.votes);
             let may_vote = |store| disk.inspect(AcceptorState::is_fit) || disk.store().1 == store;
-            !is_gone && is_sound && seat.is_some_and(|seat| may_vote(seat.store))
+            !is_gone && is_sound && member.is_some_and(|member| may_vote(member.store))
         };
         self.members().filter(votes).collect()
     }
 
-    /// Whether every slot below `to` is still on the disk of a member or a learner that can start.
-    /// A value can be damaged on one disk while the others that held it are lost, or belong to
-    /// members that have left.
+    /// Whether every slot below `to` is still on the disk of a member or learner that can start. A
+    /// value is lost if it is damaged on one disk, and its other copies are lost or removed.
     pub(crate) fn is_held_below(&self, to: Slot) -> bool {
         let present = self.present();
         let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
@@ -165,7 +162,7 @@ impl World {
             let holds = |it: &AcceptorState| {
                 it.trimmed() > slot || (it.mark() > slot && it.vote(slot).is_some())
             };
-            let mut left = present.seats.iter().map(|seat| seat.id).filter(|node| is_on(node));
+            let mut left = present.seats.iter().map(|member| member.id).filter(|node| is_on(node));
             left.any(|node| self.disk(node).inspect(holds))
         })
     }
@@ -177,22 +174,22 @@ impl World {
 
     /// Whether all requests are answered and all available nodes have applied the same log. Nodes
     /// whose state diverged must have stopped, unless others cannot detect the difference yet.
-    fn is_well(&self) -> bool {
+    fn has_recovered(&self) -> bool {
         let replicas = self.machines.iter().filter(|it| !self.scenario.is_witness(it.id));
         let replicas = replicas.filter(|machine| self.is_present(machine.id));
         let mut nodes = replicas.filter(|machine| machine.gone.is_none());
-        let digest = self.right_nodes().next().map(|node| node.executor().digest());
+        let digest = self.correct_nodes().next().map(|node| node.executor().digest());
         let Some(digest) = digest else { return false };
         self.clients.iter().all(crate::sim::world::client::Client::is_done)
-            && self.is_vacant()
-            && self.polls_are_well()
-            && self.members_are_well()
-            && self.witnesses_are_well(digest.slot)
+            && self.locks_are_settled()
+            && self.polls_are_settled()
+            && self.members_are_settled()
+            && self.witnesses_caught_up(digest.slot)
             && nodes.all(|machine| {
                 machine.node.as_ref().is_some_and(|node| {
                     match self.divergence.is_wrong(machine.id) {
-                        true => node.replica().is_behind() || !self.divergence.shows(node),
-                        false if self.waits_for_one_astray(node) => true,
+                        true => node.replica().is_behind() || !self.divergence.is_detectable(node),
+                        false if self.awaits_wrong_snapshot(node) => true,
                         false => {
                             let decided = node.replica().decided();
                             node.executor().digest() == digest && decided == digest.slot
@@ -204,7 +201,7 @@ impl World {
 
     /// Whether every witness has learnt all decided slots and has trimmed its log as far as the
     /// snapshots of a quorum allow.
-    fn witnesses_are_well(&self, decided: Slot) -> bool {
+    fn witnesses_caught_up(&self, decided: Slot) -> bool {
         let held = self.held();
         let witnesses = self.machines.iter().filter(|it| self.scenario.is_witness(it.id));
         let witnesses = witnesses.filter(|machine| self.is_present(machine.id));
@@ -219,7 +216,7 @@ impl World {
         })
     }
 
-    /// Returns the slot up to which the older snapshots of a quorum reach.
+    /// Returns the highest slot that a quorum covers with their second-newest snapshots.
     fn held(&self) -> Slot {
         let running = self.machines.iter().filter(|machine| machine.node.is_some());
         let running = running.filter(|machine| self.is_member(machine.id));
@@ -231,31 +228,31 @@ impl World {
 
     /// Iterates over the running replicas that have the correct state and do not wait for a node
     /// whose state diverged.
-    fn right_nodes(&self) -> impl Iterator<Item = &Running> {
+    fn correct_nodes(&self) -> impl Iterator<Item = &Running> {
         let nodes = self.machines.iter().filter(|machine| !self.divergence.is_wrong(machine.id));
         let nodes = nodes.filter(|machine| !self.scenario.is_witness(machine.id));
         let nodes = nodes.filter(|machine| self.is_present(machine.id));
         let nodes = nodes.filter_map(|machine| machine.node.as_ref());
-        nodes.filter(|node| !self.waits_for_one_astray(node))
+        nodes.filter(|node| !self.awaits_wrong_snapshot(node))
     }
 
     /// Whether this node waits for a snapshot from a node whose wrong state is not detected yet.
     /// The simulation drops such snapshots, so the transfer never ends.
-    fn waits_for_one_astray(&self, node: &Running) -> bool {
+    fn awaits_wrong_snapshot(&self, node: &Running) -> bool {
         node.transfer().is_some_and(|transfer| self.divergence.is_wrong(transfer.from))
     }
 
     /// Whether some nodes wait for a diverged node's snapshot, and fewer than a quorum remain.
-    fn hangs_on_one_astray(&self) -> bool {
+    fn is_stuck_on_wrong_snapshot(&self) -> bool {
         let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
         let (waiting, others): (Vec<_>, Vec<_>) =
-            nodes.partition(|it| self.waits_for_one_astray(it));
+            nodes.partition(|it| self.awaits_wrong_snapshot(it));
         let voters = others.iter().filter(|node| node.replica().may_vote()).count();
         !waiting.is_empty() && voters < self.quorum()
     }
 
-    /// Describes which client or node waits for which, for a panic message.
-    pub(crate) fn standing(&self) -> String {
+    /// Describes the waiting clients and the status of each node, for a panic message.
+    pub(crate) fn status_report(&self) -> String {
         let mut lines = Vec::new();
         for client in self.clients.iter().filter(|client| !client.is_done()) {
             let first = client.unanswered().next().map(|request| request.number);
@@ -273,8 +270,8 @@ impl World {
                 (None, None) => format!("{} is not running", machine.id),
             });
         }
-        lines.extend(self.tenants_standing());
-        lines.extend(self.polls_standing());
+        lines.extend(self.lock_status());
+        lines.extend(self.poll_status());
         lines.join("\n")
     }
 
@@ -283,9 +280,9 @@ impl World {
     /// # Panics
     ///
     /// Panics if the archives differ or the history is not linearizable.
-    pub(crate) fn judge(mut self) -> Report {
+    pub(crate) fn final_checks(mut self) -> Report {
         if !self.report.lost {
-            self.archives_are_equal();
+            self.check_archives();
             self.check_lock_holders();
             self.check_poll_results();
         }
@@ -306,7 +303,7 @@ impl World {
         self.report.rejoined = self.checks.rejoined;
         self.report.changes = self.checks.changes();
         self.report.answered =
-            self.clients.iter().map(crate::sim::world::client::Client::heard).sum();
+            self.clients.iter().map(crate::sim::world::client::Client::answered_count).sum();
         self.report.grants = self.lock_checker.grants;
         self.report.ended = self.lock_checker.ends;
         self.report.deadlocks = self.lock_checker.deadlocks;
@@ -315,8 +312,8 @@ impl World {
         self.report
     }
 
-    fn archives_are_equal(&self) {
-        let mut nodes = self.right_nodes();
+    fn check_archives(&self) {
+        let mut nodes = self.correct_nodes();
         let Some(first) = nodes.next() else { return };
         for node in nodes {
             let (one, other) = (first.executor().archive(), node.executor().archive());

@@ -1,11 +1,10 @@
-//! The members of each configuration, as the nodes record them, and the invariants of their
-//! changes.
+//! Records the members of each configuration, and checks the invariants of reconfiguration.
 //!
-//! Configurations are numbered without a gap, and each differs from the one before in one seat. All
-//! nodes agree on them. An id that has left never returns. When the members of a configuration have
-//! a leader, a majority of them holds every slot before their first. Each disk names the members
-//! that decide its next slot. A replacement store votes only after a majority of the other members
-//! has testified to it in its own configuration.
+//! Configurations are numbered without gaps, and consecutive ones differ in one member. All nodes
+//! agree on each configuration. A removed id never returns. Once a configuration has a leader, a
+//! majority of its members holds all earlier slots. Each disk records the configuration that
+//! decides its next slot. A replacement store votes only after a majority of the other members has
+//! sent it recovery responses in its own configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,17 +18,17 @@ use crate::sim::world::disk::Disk;
 #[derive(Debug)]
 pub(crate) struct Membership {
     /// All configurations by number, each with its first slot and its voters.
-    all: Vec<Entry>,
+    all: Vec<Configuration>,
     /// The highest configuration whose members have had a leader.
     led: usize,
-    /// The latest configuration in which a node has testified to a replacement store.
-    testified: BTreeMap<(Store, NodeId), u32>,
-    /// The replacement stores that vote, each with the configuration in which it began.
+    /// The latest configuration in which each node sent each replacement store a recovery response.
+    responses: BTreeMap<(Store, NodeId), u32>,
+    /// For each replacement store that votes: the configuration in which it began to vote.
     admitted: BTreeMap<Store, u32>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct Configuration {
     since: Slot,
     voters: BTreeSet<NodeId>,
     /// The full list; `None` for the members at the start of the run.
@@ -39,8 +38,8 @@ struct Entry {
 impl Membership {
     pub(crate) fn new(scenario: &Scenario) -> Membership {
         let voters = (0..scenario.members).map(NodeId).collect();
-        let all = vec![Entry { since: Slot(0), voters, members: None }];
-        Membership { all, led: 0, testified: BTreeMap::new(), admitted: BTreeMap::new() }
+        let all = vec![Configuration { since: Slot(0), voters, members: None }];
+        Membership { all, led: 0, responses: BTreeMap::new(), admitted: BTreeMap::new() }
     }
 
     /// Returns the number of changes.
@@ -48,7 +47,7 @@ impl Membership {
         self.all.len() as u64 - 1
     }
 
-    /// Records that a disk names these members. Returns whether they are new.
+    /// Records a configuration that a disk has stored. Returns whether the configuration is new.
     pub(crate) fn learn(&mut self, since: Slot, members: &Members) -> bool {
         let number = members.number as usize;
         if let Some(known) = self.all.get(number) {
@@ -60,23 +59,23 @@ impl Membership {
         assert_eq!(number, self.all.len(), "members: numbers rise by one: {members}");
         assert!(since > before.since, "members: {members} from {since}, after {before:?}");
         if let Some(before) = &before.members {
-            let is_new = |members: &Members, seat: &Seat| !members.seats.contains(seat);
-            let came = members.seats.iter().filter(|seat| is_new(before, seat)).count();
-            let went = before.seats.iter().filter(|seat| is_new(members, seat)).count();
+            let is_new = |members: &Members, member: &Seat| !members.seats.contains(member);
+            let came = members.seats.iter().filter(|member| is_new(before, member)).count();
+            let went = before.seats.iter().filter(|member| is_new(members, member)).count();
             assert!(
                 came <= 1 && went <= 1,
                 "members: more than one seat: {before}, then {members}"
             );
-            let poll_checker = |seat: &&Seat| before.has_removed(seat.id);
-            let returned = members.seats.iter().find(poll_checker);
+            let was_removed = |member: &&Seat| before.has_removed(member.id);
+            let returned = members.seats.iter().find(was_removed);
             assert!(returned.is_none(), "members: {returned:?} returns after {before}");
         }
         let voters = members.voters().collect();
-        self.all.push(Entry { since, voters, members: Some(members.clone()) });
+        self.all.push(Configuration { since, voters, members: Some(members.clone()) });
         true
     }
 
-    /// Whether there has been only one voter in this configuration or since.
+    /// Whether this configuration or a later one has only one voter.
     pub(crate) fn had_one_member_since(&self, configuration: u32) -> bool {
         self.all[configuration as usize..].iter().any(|entry| entry.voters.len() == 1)
     }
@@ -96,15 +95,15 @@ impl Membership {
         self.all.partition_point(|entry| entry.since <= slot) as u32 - 1
     }
 
-    /// Records that the members of a configuration have a leader. Stores that were replaced
-    /// meanwhile count, because their members have testified since.
-    pub(crate) fn lead(&mut self, configuration: u32, stores: &Stores) {
+    /// Records that a configuration has a leader, and checks that a majority holds all earlier
+    /// slots. Replaced stores count, because their successors have recovered from the peers.
+    pub(crate) fn record_leader(&mut self, configuration: u32, stores: &Stores) {
         let number = configuration as usize;
         if number <= self.led {
             return;
         }
         self.led = number;
-        let Entry { since, voters, .. } = &self.all[number];
+        let Configuration { since, voters, .. } = &self.all[number];
         let whole: BTreeSet<NodeId> = stores.inspect(|stores| {
             let whole = stores.iter().filter(|(_, disk)| disk.mark() >= *since);
             whole.map(|(node, _)| *node).filter(|node| voters.contains(node)).collect()
@@ -115,13 +114,13 @@ impl Membership {
         );
     }
 
-    /// Checks that a disk names the members that decide its next slot, and the replacement stores
-    /// of these members that began to vote two configurations before or earlier. Only majorities of
-    /// neighbouring configurations always meet.
-    pub(crate) fn knows(&self, disk: &Disk) {
+    /// Checks that a disk records the configuration that decides its next slot. The disk must also
+    /// know each replacement store that began to vote at least two configurations earlier, because
+    /// only majorities of consecutive configurations always intersect.
+    pub(crate) fn check_disk(&self, disk: &Disk) {
         let (node, mark) = (disk.node(), disk.inspect(AcceptorState::mark));
-        // A witness that joins may begin between two changes. It does not vote before the last one
-        // that it knows (seed 1292).
+        // A joining witness may start between two changes. It does not vote before its log reaches
+        // the latest change that it knows (seed 1292).
         let newest = disk.inspect(|image| image.members().map(|(since, _)| since));
         if newest > Some(mark) || disk.is_rolled_back() {
             return;
@@ -136,17 +135,17 @@ impl Membership {
         }
     }
 
-    /// Records that a node testifies to a replacement store.
-    pub(crate) fn testify(&mut self, to: Store, from: NodeId, configuration: u32) {
-        let latest = self.testified.entry((to, from)).or_default();
+    /// Records that a node sends a recovery response to a replacement store.
+    pub(crate) fn record_response(&mut self, to: Store, from: NodeId, configuration: u32) {
+        let latest = self.responses.entry((to, from)).or_default();
         *latest = configuration.max(*latest);
     }
 
-    /// Checks that a replacement store that begins to vote in this configuration has enough
-    /// testimonies. Those of earlier members, or given among these, do not count.
-    pub(crate) fn admits(&mut self, store: Store, number: u32) {
+    /// Checks that a replacement store has recovery responses from a quorum before it votes.
+    /// Responses from former members, or sent in an earlier configuration, do not count.
+    pub(crate) fn check_admission(&mut self, store: Store, number: u32) {
         let counts = |from: &&NodeId| {
-            let given_in = self.testified.get(&(store, **from));
+            let given_in = self.responses.get(&(store, **from));
             **from != store.0 && given_in.is_some_and(|given_in| *given_in >= number)
         };
         let count = self.voters(number).iter().filter(counts).count();
@@ -155,12 +154,12 @@ impl Membership {
         self.admitted.insert(store, number);
     }
 
-    /// Whether the newest members have had a leader.
+    /// Whether the newest configuration has had a leader.
     pub(crate) fn is_change_complete(&self) -> bool {
         self.led + 1 == self.all.len()
     }
 
-    /// Whether a node may end because it has left: the others have had a leader without it.
+    /// Whether a removed node may shut down: a configuration without the node has had a leader.
     pub(crate) fn may_end(&self, node: NodeId) -> bool {
         self.all[self.led].members.as_ref().is_some_and(|members| members.has_removed(node))
     }

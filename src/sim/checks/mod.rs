@@ -1,10 +1,9 @@
-//! The checks of a run. This file has the invariants that must hold after every event, each named
-//! after its theorem, with the help of these modules:
+//! The checks of a run. This file checks the safety invariants after every event, with the help of
+//! these modules:
 //!
 //! - `votes`, `claims`: every vote that was ever cast, and the messages that count in a quorum;
 //! - `membership`: the configurations and their changes;
-//! - `snapshot_coverage`, `snapshot_schedule`: what witnesses may trim, and where snapshots are
-//!   due;
+//! - `snapshot_coverage`, `snapshot_schedule`: log trimming by witnesses, and snapshot slots;
 //! - `divergence`: a node stops if its state differs from that of the others.
 //!
 //! After the faults stop, `liveness` requires that the cluster recovers, `audit` checks its
@@ -44,9 +43,8 @@ use membership::Membership;
 use snapshot_coverage::SnapshotCoverage;
 use votes::{Store, Votes};
 
-/// The maximum number of slots that a leader may leave empty above the decided mark. The simulation
-/// leaves far fewer.
-const LEFT_EMPTY: u64 = 1 << 12;
+/// The maximum number of slots that a leader may leave empty above the decided mark.
+const EMPTY_SLOTS_MAX: u64 = 1 << 12;
 
 /// Everything that any node, running or crashed, has ever written, sent or decided.
 #[derive(Debug)]
@@ -97,9 +95,9 @@ impl Checks {
         self.compared.remove(&store);
     }
 
-    /// Records that a node that joins is a witness.
-    pub(super) fn note_witness(&mut self, node: NodeId) {
-        self.coverage.note_witness(node);
+    /// Records that a joining node is a witness.
+    pub(super) fn add_witness(&mut self, node: NodeId) {
+        self.coverage.add_witness(node);
     }
 
     /// Returns the number of changes of members.
@@ -107,17 +105,17 @@ impl Checks {
         self.membership.changes()
     }
 
-    /// Whether the cluster has had only one member in this configuration or since.
+    /// Whether this configuration or a later one has only one member.
     pub(super) fn had_one_member_since(&self, configuration: u32) -> bool {
         self.membership.had_one_member_since(configuration)
     }
 
-    /// Whether the newest members have had a leader.
+    /// Whether the newest configuration has had a leader.
     pub(super) fn is_change_complete(&self) -> bool {
         self.membership.is_change_complete()
     }
 
-    /// Whether a node may end because it has left the cluster.
+    /// Whether a removed node may shut down.
     pub(super) fn may_end(&self, node: NodeId) -> bool {
         self.membership.may_end(node)
     }
@@ -152,19 +150,19 @@ impl Checks {
         let promised = disk.inspect(AcceptorState::promised);
         demand(id, invariants::a1(self.promises.get(&store).copied(), promised));
         self.promises.extend(promised.map(|promised| (store, promised)));
-        demand(id, invariants::r5(replica, LEFT_EMPTY));
+        demand(id, invariants::r5(replica, EMPTY_SLOTS_MAX));
         demand(id, invariants::r4(from, replica.decided()));
         let is_new = !self.compared.contains_key(&store);
         if is_new || from < replica.decided() {
             demand(id, invariants::r2(replica, from));
             demand(id, invariants::r1(&mut self.decided, replica, from));
-            self.each_on_a_quorum(id, from, replica.decided());
+            self.check_quorums(id, from, replica.decided());
             self.each_request_once(from, replica.decided());
             self.compared.insert(store, replica.decided());
         }
     }
 
-    fn each_on_a_quorum(&self, node: NodeId, from: Slot, to: Slot) {
+    fn check_quorums(&self, node: NodeId, from: Slot, to: Slot) {
         if from < to {
             for (slot, command) in self.decided.range(from..to) {
                 demand(node, self.votes.rests_on_a_quorum(*slot, command));
@@ -172,8 +170,7 @@ impl Checks {
         }
     }
 
-    /// Checks that no request is decided in two slots; slots in `from..to` are new. This invariant
-    /// is our own, not one from a paper.
+    /// Checks that no request is decided in two slots. The slots in `from..to` are new.
     fn each_request_once(&mut self, from: Slot, to: Slot) {
         if from >= to {
             return;
@@ -203,7 +200,7 @@ impl Checks {
                 demand(store.0, self.votes.enter(&self.membership, *at));
             }
         }
-        self.membership.knows(disk);
+        self.membership.check_disk(disk);
         self.coverage.written(&self.membership, (disk, archive), &written);
         for (at, record) in written.iter().enumerate() {
             match record {
@@ -212,14 +209,14 @@ impl Checks {
                 }
                 Record::Imported { promised, accepted, .. } => {
                     self.rejoined += 1;
-                    // The same commit may have gone on to the next members (seed 14176).
+                    // The same commit may also enter the next configuration (seed 14176).
                     let next = written[at..].iter().find_map(number_of_members);
                     let number = next.map_or_else(|| configuration(disk), |next| next - 1);
-                    self.membership.admits(store, number);
-                    // A replaced store never votes below its promise, so imported pvalues below it
-                    // do not count.
+                    self.membership.check_admission(store, number);
+                    // A replacement store never votes below its promise, so lower pvalues do not
+                    // count.
                     for pvalue in accepted.iter().filter(|p| Some(p.ballot) >= *promised) {
-                        let vote = alone(pvalue);
+                        let vote = to_run(pvalue);
                         demand(store.0, self.votes.accepted(&self.membership, store, &vote));
                     }
                 }
@@ -244,17 +241,19 @@ impl Checks {
         envelope: &Envelope,
     ) {
         demand(envelope.from, disk.inspect(|image| persist_before_send(image, envelope)));
-        of_own_members(disk, envelope);
+        check_configuration(disk, envelope);
         if claims::counts(disk, &envelope.message) {
-            disk.may_be_counted();
+            disk.check_may_count();
         }
         self.coverage.released(disk, archive, envelope);
         match &envelope.message {
-            Message::Heartbeat(it) => self.membership.lead(it.ballot.configuration(), stores),
-            Message::Removed(_) => self.membership.lead(configuration(disk), stores),
+            Message::Heartbeat(it) => {
+                self.membership.record_leader(it.ballot.configuration(), stores)
+            }
+            Message::Removed(_) => self.membership.record_leader(configuration(disk), stores),
             Message::Testimony(it) => {
                 let to = (envelope.to, it.to);
-                self.membership.testify(to, envelope.from, configuration(disk));
+                self.membership.record_response(to, envelope.from, configuration(disk));
             }
             _ => (),
         }
@@ -275,18 +274,18 @@ impl Checks {
             let (claim, proposed) = ((ballot, from, to), &self.proposed);
             let voters = self.membership.voters(ballot.configuration());
             let quorum = self.membership.quorum(ballot.configuration());
-            let lawful = stores.inspect(|stores| {
+            let verdict = stores.inspect(|stores| {
                 let members = stores.iter().filter(|(node, _)| voters.contains(node));
                 let members: Vec<_> = members.copied().collect();
                 invariants::watermark(&members, quorum, proposed, claim)
             });
-            demand(envelope.from, lawful);
+            demand(envelope.from, verdict);
             self.watermarks.insert(ballot, to);
         }
     }
 
     /// Checks that a node's own snapshot at this slot is not ahead of its durable log.
-    pub(super) fn drafts(&self, disk: &Disk, end: Slot) {
+    pub(super) fn check_snapshot(&self, disk: &Disk, end: Slot) {
         disk.inspect(|image| {
             for (slot, command) in self.decided.range(image.mark().min(end)..end) {
                 let is_held = image.vote(*slot).is_some_and(|vote| vote.command == *command);
@@ -295,7 +294,7 @@ impl Checks {
         });
     }
 
-    pub(super) fn asked(&mut self, node: NodeId, id: u64) {
+    pub(super) fn on_read(&mut self, node: NodeId, id: u64) {
         let decided = Slot(self.decided());
         self.asked.entry((node, id)).or_default().push_back(decided);
     }
@@ -303,7 +302,7 @@ impl Checks {
     /// Checks that a node's answer to a read includes every slot that any node knew to be decided
     /// when the read arrived. This check is stronger than linearizability, which covers only
     /// decisions that a client has seen.
-    pub(super) fn answers(&mut self, node: NodeId, id: u64, applied: Slot) {
+    pub(super) fn check_read(&mut self, node: NodeId, id: u64, applied: Slot) {
         let asked = self.asked.get_mut(&(node, id));
         let Some(decided) = asked.and_then(VecDeque::pop_front) else { return };
         assert!(
@@ -320,8 +319,8 @@ impl Checks {
     }
 }
 
-/// Checks that a node promises and votes only in a configuration that its disk leads to.
-fn of_own_members(disk: &Disk, envelope: &Envelope) {
+/// Checks that a node promises and votes only in configurations that its disk has reached.
+fn check_configuration(disk: &Disk, envelope: &Envelope) {
     let ballot = match &envelope.message {
         Message::Prepare(it) => it.ballot,
         Message::Promise(it) => it.ballot,
@@ -347,7 +346,7 @@ fn number_of_members(record: &Record) -> Option<u32> {
 }
 
 /// Converts an imported pvalue to a vote for one slot.
-fn alone(pvalue: &PValue) -> Run {
+fn to_run(pvalue: &PValue) -> Run {
     let PValue { ballot, slot, command } = pvalue.clone();
     Run { ballot, after: slot, first: slot, commands: vec![command] }
 }
@@ -367,11 +366,11 @@ mod tests {
     #[test]
     fn each_copy_of_a_question_has_a_time_of_its_own() {
         let mut checks = Checks::new(&Scenario::calm(3, 64));
-        checks.asked(NodeId(0), 7);
+        checks.on_read(NodeId(0), 7);
         checks.decided.insert(Slot(0), Command::Noop);
-        checks.asked(NodeId(0), 7);
-        checks.answers(NodeId(0), 7, Slot(0));
-        let second = || checks.answers(NodeId(0), 7, Slot(0));
+        checks.on_read(NodeId(0), 7);
+        checks.check_read(NodeId(0), 7, Slot(0));
+        let second = || checks.check_read(NodeId(0), 7, Slot(0));
         assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(second)).is_err());
     }
 }

@@ -19,7 +19,7 @@ use crate::sim::world::World;
 struct RoomModel {
     /// The log time, in milliseconds.
     time_ms: u64,
-    /// The secrets that own names, by the name in lower case. Tokens have names of their own.
+    /// The owner's secret for each claimed name, by lower-case name. Token names are separate.
     owners: BTreeMap<Vec<u8>, Proof>,
     /// The time at which each key of a name expires.
     keys: BTreeMap<(Vec<u8>, IdempotencyKey), u64>,
@@ -67,7 +67,7 @@ impl RoomModel {
         Some(Message { sender: by.name.shown, text })
     }
 
-    /// Checks an archive entry that is no line.
+    /// Checks an archive entry other than a chat line.
     fn check_event(&mut self, slot: Slot, event: &Event) {
         match event {
             Event::Opened(poll) => {
@@ -98,10 +98,11 @@ impl World {
     ///
     /// Panics if the archive differs from the model, or if a node shows a line wrongly.
     pub(super) fn check_room(&self) -> BTreeSet<Slot> {
-        let truth = self.divergence.truth();
-        let entries = BTreeMap::from_iter(truth.archive().page(Slot(0), usize::MAX));
+        let reference = self.divergence.reference();
+        let entries = BTreeMap::from_iter(reference.archive().page(Slot(0), usize::MAX));
         let (mut model, mut lines) = (RoomModel::default(), BTreeSet::new());
-        for (slot, command) in self.checks.log().take_while(|(slot, _)| *slot < truth.applied()) {
+        for (slot, command) in self.checks.log().take_while(|(slot, _)| *slot < reference.applied())
+        {
             let expected = model.apply(command);
             let event = entries.get(&slot).and_then(|entry| Event::decode(entry));
             event.iter().for_each(|event| model.check_event(slot, event));

@@ -1,19 +1,17 @@
-//! The witness check: judges a history in the order of the slots that its answers claim.
+//! The witness check: verifies a history in the order of the slots that its answers report.
 //!
-//! Each answered write names its slot, and each read names the number of slots it had seen. So the
-//! history already contains the order that the cluster claims, and no search is needed. The order
-//! must respect real time, and a replay in that order must produce every answer. The check takes
-//! O(n log n) at any concurrency. This check detects more than the search does: for example a stale
-//! read whose value became correct again later, or two writes in the wrong order whose replies do
-//! not show it.
+//! Each answered write reports its slot, and each read the number of slots that it saw. The history
+//! thus contains the cluster's order, and no search is needed. That order must respect real time,
+//! and a replay in that order must produce every answer. The check takes O(n log n) at any
+//! concurrency. It also detects bugs that the search misses, such as a stale read whose value later
+//! became correct again, or two swapped writes whose replies look right.
 //!
-//! All operations have a place on one line: the write of slot s is at 2s + 1, and a read of n slots
-//! at 2n, between the slots n - 1 and n. So one comparison checks real time for reads and writes
-//! alike: an operation that was answered before another was invoked must come before it on the
-//! line. Several reads may share a place, but writes may not.
+//! Each operation gets a position: 2s + 1 for the write of slot s, and 2n for a read of n slots.
+//! One comparison then checks real time for reads and writes alike: an operation that was answered
+//! before another was invoked must not have the higher position. Only reads may share a position.
 //!
-//! Deliberately absent: uncertain verdicts. A history that passes is linearizable, since the
-//! replayed order is the proof. A history that fails may look correct to users, but shows a bug.
+//! The check is never inconclusive. If a history passes, the replayed order proves that it is
+//! linearizable. A history that fails may look correct to users, but shows a bug.
 
 use std::collections::BTreeMap;
 
@@ -87,7 +85,7 @@ pub enum Contradiction {
     },
 }
 
-/// An operation with its place in the claimed order.
+/// An operation with its position in the reported order.
 struct Placed<'a, M: Model> {
     place: u128,
     operation: &'a Operation<M>,
@@ -116,7 +114,7 @@ impl<M: Model> Clone for Placed<'_, M> {
 
 impl<M: Model> Copy for Placed<'_, M> {}
 
-/// Returns an operation with its place, or `None` if it is not known to have taken effect.
+/// Returns an operation with its position, or `None` if it is not known to have taken effect.
 fn placed<M: Model>(operation: &Operation<M>) -> Option<Placed<'_, M>> {
     let Slot(at) = operation.at()?;
     let place = 2 * u128::from(at) + u128::from(!operation.is_read());
@@ -140,8 +138,7 @@ fn has_consistent_answers<M: Model>(operation: &Operation<M>) -> Result<(), Cont
     })
 }
 
-/// Checks that the places respect real time: goes through all invocations and answers in order of
-/// time, and remembers the furthest place that was answered.
+/// Checks that no operation is ordered before one that was answered before its invocation.
 fn real_time<M: Model>(placed: &[Placed<'_, M>]) -> Result<(), Contradiction> {
     let invoked = placed.iter().map(|one| (one.operation.invoked, one, false));
     let returned = placed.iter().filter_map(|one| {
@@ -157,7 +154,7 @@ fn real_time<M: Model>(placed: &[Placed<'_, M>]) -> Result<(), Contradiction> {
             (true, None) => furthest = Some(one),
             (true, Some(_)) | (false, None) => (),
             (false, Some(furthest)) => {
-                let (first, second) = words(furthest, one);
+                let (first, second) = describe(furthest, one);
                 return Err(Contradiction::RealTime { first, second });
             }
         }
@@ -165,8 +162,7 @@ fn real_time<M: Model>(placed: &[Placed<'_, M>]) -> Result<(), Contradiction> {
     Ok(())
 }
 
-/// Checks that the requests of a session are in the order of their numbers, even if they were in
-/// flight together.
+/// Checks that a session's writes are in the order of their numbers, even if they overlapped.
 fn sessions<M: Model>(placed: &[Placed<'_, M>]) -> Result<(), Contradiction> {
     let mut writes: Vec<_> = placed.iter().filter(|one| !one.operation.is_read()).collect();
     writes.sort_unstable_by_key(|one| one.operation.invoked);
@@ -174,21 +170,21 @@ fn sessions<M: Model>(placed: &[Placed<'_, M>]) -> Result<(), Contradiction> {
     for one in writes {
         let before = last.insert(one.operation.client, one);
         if let Some(before) = before.filter(|before| one.place < before.place) {
-            let (first, second) = words(before, one);
+            let (first, second) = describe(before, one);
             return Err(Contradiction::Session { first, second });
         }
     }
     Ok(())
 }
 
-/// Replays all operations in the order of their places, and checks each answer.
+/// Replays all operations in the order of their positions, and checks each answer.
 fn replay<M: Model>(mut placed: Vec<Placed<'_, M>>, mut model: M) -> Result<(), Contradiction> {
     placed.sort_by_key(|one| one.place);
     let mut last: Option<Placed<'_, M>> = None;
     for one in placed {
         let operation = one.operation;
         if let Some(same) = last.filter(|last| last.place == one.place) {
-            let (first, second) = words(&same, &one);
+            let (first, second) = describe(&same, &one);
             return Err(Contradiction::OneSlot { first, second });
         }
         let computed = model.apply(operation.at(), &operation.input);
@@ -210,6 +206,6 @@ fn replay<M: Model>(mut placed: Vec<Placed<'_, M>>, mut model: M) -> Result<(), 
     Ok(())
 }
 
-fn words<M: Model>(first: &Placed<'_, M>, second: &Placed<'_, M>) -> (String, String) {
+fn describe<M: Model>(first: &Placed<'_, M>, second: &Placed<'_, M>) -> (String, String) {
     (first.operation.to_string(), second.operation.to_string())
 }

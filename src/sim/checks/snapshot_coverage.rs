@@ -1,11 +1,10 @@
-//! Checks what nodes claim about their snapshots, and what witnesses trim from their logs because
-//! of these claims.
+//! Checks the nodes' claims about their snapshots, and the log trimming that witnesses base on
+//! them.
 //!
-//! A claim must be true when it is sent: the sender has a snapshot and an archive that reach that
-//! far and survive a power cut, and also a newer snapshot. A witness may trim only slots that a
-//! quorum has claimed to hold, or that a snapshot on its own disk covers. A claim counts only if
-//! the witness knows no newer store of the claiming node. This check counts every claim that was
-//! ever sent, received or not.
+//! A claim must be true when it is sent: the sender has a durable snapshot and archive up to the
+//! claimed slot, and also a newer snapshot. A witness may trim only slots that a quorum has
+//! claimed, or that its own snapshot covers. A claim counts only if the witness knows no newer
+//! store of the sender. The check counts every claim that was ever sent, received or not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +31,7 @@ impl SnapshotCoverage {
         }
     }
 
-    pub(crate) fn note_witness(&mut self, node: NodeId) {
+    pub(crate) fn add_witness(&mut self, node: NodeId) {
         self.witnesses.insert(node);
     }
 
@@ -43,7 +42,7 @@ impl SnapshotCoverage {
             Message::HoldsAmong(among) => &among.holds,
             _ => return,
         };
-        let older = archive.kept().ok().and_then(|kept| kept.get(1).map(|(slot, _)| *slot));
+        let older = archive.kept().ok().and_then(|all| all.get(1).map(|(slot, _)| *slot));
         let (from, below) = (envelope.from, holds.below);
         assert!(
             older >= Some(below),
@@ -64,20 +63,19 @@ impl SnapshotCoverage {
             return;
         }
         let known = disk.inspect(|image| image.members().map_or(0, |(_, it)| it.number));
-        // A trim may be just before the change of members in the same commit.
+        // A trim may precede a membership change in the same commit.
         let has_entered = written.iter().any(|record| matches!(record, Record::Members { .. }));
         let before = known - u32::from(has_entered && known > 0);
         let quorum = membership.quorum(known).min(membership.quorum(before));
         for (nth, record) in written.iter().enumerate() {
             if let Record::Trimmed { below, .. } = record {
-                self.may_trim((disk, archive), quorum, *below, &written[nth..]);
+                self.check_trim((disk, archive), quorum, *below, &written[nth..]);
             }
         }
     }
 
-    /// Checks one trim of a witness. Stores that the same commit records after the trim do not
-    /// count as known to the witness.
-    fn may_trim(
+    /// Checks one trim of a witness. Stores recorded after the trim do not count as known.
+    fn check_trim(
         &self,
         (witness, archive): (&Disk, &SimArchive),
         quorum: usize,

@@ -1,12 +1,12 @@
 //! Every vote that was ever cast, by nodes that run or have crashed.
 //!
-//! PMMC's A4, A5 and L2 concern *all* acceptances, but a disk holds only the latest one for each
-//! slot. This module forgets no acceptance. A command that a quorum accepted in one ballot is
-//! decided from then on, whether or not any node ever learns of it. All later states of the disks
-//! are checked against this decision.
+//! The invariants A4, A5 and L2 of *Paxos Made Moderately Complex* concern *all* votes, but a disk
+//! holds only the latest vote for each slot. This module therefore records every vote. A command is
+//! decided once a quorum has accepted it in one ballot, even if no node ever learns that. All later
+//! states of the disks are checked against these decisions.
 //!
-//! A member may vote from several stores, one after the other. A vote from its older store never
-//! counts together with a vote whose sender already knew of the newer store: see `paxos::stores`.
+//! A member may vote from several successive stores. An older store's vote never forms a quorum
+//! with a vote whose sender already knew the newer store: see `paxos::stores`.
 
 use std::collections::BTreeMap;
 
@@ -18,23 +18,23 @@ use crate::paxos::{Ballot, Command, Incarnation, NodeId, Run, Slot};
 pub(crate) type Store = (NodeId, Incarnation);
 
 /// The newest store of each other member that a store knows.
-type Table = BTreeMap<NodeId, Incarnation>;
+type KnownStores = BTreeMap<NodeId, Incarnation>;
 
 /// All votes, and the decisions that follow from them.
 #[derive(Debug)]
 pub(crate) struct Votes {
-    tables: BTreeMap<Store, Table>,
-    cast: BTreeMap<(Slot, Ballot), Cast>,
+    tables: BTreeMap<Store, KnownStores>,
+    cast: BTreeMap<(Slot, Ballot), BallotVotes>,
     /// For each decided slot: the lowest ballot that decided it, and the command.
     decided: BTreeMap<Slot, (Ballot, Command)>,
 }
 
 /// The votes of one ballot for one slot.
 #[derive(Debug)]
-struct Cast {
+struct BallotVotes {
     command: Command,
     /// The stores that voted, each with the stores of other members that it knew at the time.
-    votes: Vec<(Store, Table)>,
+    votes: Vec<(Store, KnownStores)>,
 }
 
 impl Votes {
@@ -54,17 +54,18 @@ impl Votes {
     ///
     /// Fails with A4 if the ballot already has another command for one of the slots. Fails with A5
     /// if an earlier ballot decided another command, or if this vote completes a decision and a
-    /// later ballot has another command. Fails if the voter is no member in the ballot's
-    /// configuration, or if the vote decides a slot of other members.
+    /// later ballot has another command. Also fails if the voter is not in the ballot's
+    /// configuration, or if the vote decides a slot of another configuration.
     pub(crate) fn accepted(&mut self, membership: &Membership, store: Store, run: &Run) -> Verdict {
         let ballot = run.ballot;
         let is_voter = membership.voters(ballot.configuration()).contains(&store.0);
         hold(is_voter, "members", || format!("{} votes in {ballot}, and is no member", store.0))?;
         let quorum = membership.quorum(ballot.configuration());
         for (slot, command) in run.iter() {
-            self.not_against("A5", ballot, slot, command)?;
+            self.check_consistent("A5", ballot, slot, command)?;
             let cast = self.cast.entry((slot, ballot));
-            let cast = cast.or_insert_with(|| Cast { command: command.clone(), votes: Vec::new() });
+            let cast =
+                cast.or_insert_with(|| BallotVotes { command: command.clone(), votes: Vec::new() });
             let first = &cast.command;
             let detail = || format!("slot {slot} in {ballot}: {first} and {command}");
             hold(first == command, "A4", detail)?;
@@ -75,7 +76,7 @@ impl Votes {
             cast.votes.push((store, table));
             if is_quorum(&cast.votes, quorum) {
                 self.decide(ballot, slot, command)?;
-                self.belongs(membership, slot)?;
+                self.check_configuration(membership, slot)?;
             }
         }
         Ok(())
@@ -83,7 +84,8 @@ impl Votes {
 
     /// Checks L2: a leader proposes nothing that contradicts a decision of an earlier ballot.
     pub(crate) fn proposed(&self, run: &Run) -> Verdict {
-        run.iter().try_for_each(|(slot, command)| self.not_against("L2", run.ballot, slot, command))
+        run.iter()
+            .try_for_each(|(slot, command)| self.check_consistent("L2", run.ballot, slot, command))
     }
 
     /// Checks R1: a quorum accepted each command in one ballot before any replica decides it.
@@ -93,13 +95,15 @@ impl Votes {
         hold(decided == Some(command), "R1", detail)
     }
 
-    /// Checks that new members decide no slot before their first, and earlier ones none after it.
+    /// Checks that each decided slot from `since` on was decided by its own configuration.
     pub(crate) fn enter(&self, membership: &Membership, since: Slot) -> Verdict {
-        self.decided.range(since..).try_for_each(|(slot, _)| self.belongs(membership, *slot))
+        self.decided
+            .range(since..)
+            .try_for_each(|(slot, _)| self.check_configuration(membership, *slot))
     }
 
-    /// Checks that a slot was decided by its own members.
-    fn belongs(&self, membership: &Membership, slot: Slot) -> Verdict {
+    /// Checks that a slot was decided by the configuration that is responsible for it.
+    fn check_configuration(&self, membership: &Membership, slot: Slot) -> Verdict {
         let Some((ballot, command)) = self.decided.get(&slot) else { return Ok(()) };
         let due = membership.configuration_of(slot);
         let detail = || format!("{ballot} decides {command} in {slot}, a slot of {due}");
@@ -120,7 +124,7 @@ impl Votes {
         Ok(())
     }
 
-    fn not_against(
+    fn check_consistent(
         &self,
         invariant: &'static str,
         ballot: Ballot,
@@ -133,12 +137,12 @@ impl Votes {
     }
 }
 
-/// Whether a quorum of members voted, none of which knew a newer store of another voter.
-fn is_quorum(votes: &[(Store, Table)], quorum: usize) -> bool {
-    let clash = |((node, store), _): &(Store, Table), (_, table): &(Store, Table)| {
+/// Whether a quorum of members voted, and no voter knew a newer store of another voter.
+fn is_quorum(votes: &[(Store, KnownStores)], quorum: usize) -> bool {
+    let clash = |((node, store), _): &(Store, KnownStores), (_, table): &(Store, KnownStores)| {
         table.get(node).is_some_and(|newest| newest > store)
     };
-    let fits = |one: &(Store, Table), other: &(Store, Table)| {
+    let fits = |one: &(Store, KnownStores), other: &(Store, KnownStores)| {
         one.0.0 != other.0.0 && !clash(one, other) && !clash(other, one)
     };
     // Sets of votes that can count together, as indices.

@@ -1,11 +1,10 @@
-//! Invariants that must hold in every state of a small world, in addition to the invariants of
-//! PMMC.
+//! Invariants that model checking verifies in every state, beyond those of `paxos::invariants`.
 
 use crate::paxos::invariants::{Broken, Verdict};
 use crate::paxos::{AcceptorState, Ballot, Command, Envelope, Message, Slot};
 
-/// Checks that each campaign uses a ballot above every promise of its node, and so a new ballot.
-/// The rules for dropping spent messages depend on this invariant.
+/// Checks that each campaign uses a new ballot, higher than every promise of its node. The rules
+/// for dropping spent messages depend on this invariant.
 pub(super) fn fresh_ballot(
     promised: Option<Ballot>,
     before: Option<Ballot>,
@@ -20,8 +19,8 @@ pub(super) fn all_on_disk(state: &AcceptorState, image: &AcceptorState) -> Verdi
     hold(state == image, "record", || format!("works on {state:?}, on disk is {image:?}"))
 }
 
-/// Checks that a decided command is on the disks of a quorum. Later ballots may have repeated the
-/// votes for it (P2c), or nodes may have learned it, but the command never changes.
+/// Checks that a decided command is on the disks of a quorum, whether as a vote of any ballot (P2c)
+/// or as a learned value.
 pub(super) fn rests_on_a_quorum(
     states: &[&AcceptorState],
     quorum: usize,
@@ -35,7 +34,7 @@ pub(super) fn rests_on_a_quorum(
     hold(count >= quorum, "quorum", detail)
 }
 
-/// Checks that the last node votes only in ballots of the first members: no change keeps it.
+/// Checks that the removed node, which is the last one, votes only in the first configuration.
 pub(super) fn no_vote_after_leaving(last: &AcceptorState) -> Verdict {
     let later = last
         .votes(Slot(0))
@@ -52,14 +51,13 @@ pub(super) fn each_request_once(decided: &[Command]) -> Verdict {
     Ok(())
 }
 
-/// Returns the round of a canvass, or `None` for other messages.
-pub(super) fn canvass_round(envelope: &Envelope) -> Option<u64> {
-    if let Message::Canvass(canvass) = &envelope.message { Some(canvass.round) } else { None }
+/// Returns the round of a pre-vote request, or `None` for other messages.
+pub(super) fn pre_vote_round(envelope: &Envelope) -> Option<u64> {
+    if let Message::Canvass(pre_vote) = &envelope.message { Some(pre_vote.round) } else { None }
 }
 
-/// Whether a message only keeps a leader in office or prepares a campaign. Such messages are not
-/// events of a small world.
-pub(super) fn is_sign_of_life(message: &Message) -> bool {
+/// Whether a message is a heartbeat, a pre-vote, or a reply to one. The search omits these.
+pub(super) fn is_liveness_message(message: &Message) -> bool {
     matches!(
         message,
         Message::Heartbeat(_) | Message::Echo(_) | Message::Canvass(_) | Message::CanvassAnswer(_)

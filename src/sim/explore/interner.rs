@@ -1,10 +1,8 @@
-//! All states of single nodes and all messages that the search has met, by number, with the
-//! transitions between node states.
+//! Assigns ids to node states and messages, and caches the transitions between node states.
 //!
-//! A small world has few distinct node states and few distinct messages, but very many combinations
-//! of them. A state of the world is therefore a handful of numbers. The real node runs only once
-//! for each pair of a node state and an input: nodes are deterministic, so the outcome is always
-//! the same. Two node states are equal if their search keys (`Replica::search_key`) are.
+//! A small world has few distinct node states and messages, but very many combinations of them. A
+//! world state is therefore a handful of ids. Nodes are deterministic, so the real node runs only
+//! once for each state and input. Two node states are equal if their `Replica::search_key` is.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,13 +14,11 @@ use crate::paxos::invariants::Broken;
 use crate::paxos::{AcceptorState, Ballot, Command, Envelope, Message, NodeId, Run, Slot};
 use crate::wire::codec;
 
-/// The number of a node state.
 pub(super) type NodeStateId = u32;
 
-/// The number of a message.
 pub(super) type MessageId = u32;
 
-/// A possible result of an input to a node. Numbers stand for the node state and the messages.
+/// A possible result of an input to a node, with ids for the next state and the sent messages.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Outcome {
     pub(super) to: NodeStateId,
@@ -31,38 +27,38 @@ pub(super) struct Outcome {
     pub(super) is_crash: bool,
 }
 
-/// A vote for a canvass: the node that would follow, its promise, and the end of its decided slots.
-pub(super) type Yes = (NodeId, Option<Ballot>, Slot);
+/// A granted pre-vote: the granting node, its promised ballot, and the end of its decided slots.
+pub(super) type PreVote = (NodeId, Option<Ballot>, Slot);
 
-/// An input to a node, in which a number stands for the message.
+/// An input to a node, with an id in place of a message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Call {
     Deliver(MessageId),
-    /// These peers answer a canvass with yes, and the node campaigns.
-    Campaign(Vec<Yes>),
+    /// These peers grant a pre-vote, and the node campaigns.
+    Campaign(Vec<PreVote>),
     Propose(u8),
-    /// The node takes the order to remove the last member.
+    /// The node is asked to remove the last member.
     Change,
     /// The node crashes between two events and restarts.
     Restart,
 }
 
-/// The facts about a node state that the search needs often.
+/// A node state, with cached properties that the search needs often.
 #[derive(Debug)]
-pub(super) struct Facts {
+pub(super) struct CachedState {
     node_state: NodeState,
-    /// The same node state reached in another way, if the search keeps all. Both must behave alike.
+    /// An equal state reached by another path, if the reductions are off. Both must behave alike.
     twin: Option<NodeState>,
     promised: Option<Ballot>,
     /// The number of the configuration that the node knows.
     configuration: u32,
     /// The ballot in which the node campaigns or leads.
-    office: Option<Ballot>,
+    own_ballot: Option<Ballot>,
     /// Whether the node would accept a client's request now.
     pub(super) is_ready: bool,
     /// The commands that the node knows to be decided, from slot 0 on.
     pub(super) decided: Vec<Command>,
-    /// The ballots of the votes above the durable mark, to which a crash would set the node back.
+    /// The ballots of the votes above the durable decided mark.
     votes: Vec<Option<Ballot>>,
     known: BTreeMap<Call, Rc<[Outcome]>>,
 }
@@ -78,7 +74,7 @@ pub(super) struct InternedMessage {
 #[derive(Debug)]
 pub(super) struct Interner {
     options: SearchOptions,
-    node_states: Vec<Facts>,
+    node_states: Vec<CachedState>,
     by_key: BTreeMap<String, NodeStateId>,
     messages: Vec<InternedMessage>,
     by_bytes: BTreeMap<Vec<u8>, MessageId>,
@@ -96,10 +92,10 @@ impl Interner {
     }
 
     pub(super) fn first(&mut self, node: NodeId) -> NodeStateId {
-        self.note_moment(NodeState::first(node, &self.options))
+        self.intern_state(NodeState::first(node, &self.options))
     }
 
-    pub(super) fn facts(&self, id: NodeStateId) -> &Facts {
+    pub(super) fn facts(&self, id: NodeStateId) -> &CachedState {
         &self.node_states[id as usize]
     }
 
@@ -112,8 +108,8 @@ impl Interner {
         self.facts(id).node_state.state()
     }
 
-    /// Returns the answer with which this node would support a canvass in this state.
-    pub(super) fn yes(&self, node: NodeId, id: NodeStateId) -> Yes {
+    /// Returns the pre-vote that this node would grant in this state.
+    pub(super) fn pre_vote(&self, node: NodeId, id: NodeStateId) -> PreVote {
         let facts = self.facts(id);
         (node, facts.promised, Slot(facts.decided.len() as u64))
     }
@@ -155,14 +151,14 @@ impl Interner {
         Ok(outcomes)
     }
 
-    /// Whether a message can change nothing any more, neither now nor later, and so can be dropped.
-    /// The head of `explore` explains the rules.
+    /// Whether a message can never change anything again. The module `explore` explains the rules.
     pub(super) fn is_spent(&self, id: MessageId, nodes: &[NodeStateId]) -> bool {
         let InternedMessage { envelope, to } = self.message(id);
         let to = self.facts(nodes[*to]);
-        let is_over =
-            |ballot: Ballot| self.facts(nodes[usize::from(ballot.node.0)]).office != Some(ballot);
-        // Others learn of later members from a refusal.
+        let is_over = |ballot: Ballot| {
+            self.facts(nodes[usize::from(ballot.node.0)]).own_ballot != Some(ballot)
+        };
+        // A refusal also informs the ballot's owner of a newer configuration.
         let knows_all = |ballot: Ballot| {
             let owner = self.facts(nodes[usize::from(ballot.node.0)]);
             owner.configuration >= u32::from(self.options.changes)
@@ -171,10 +167,10 @@ impl Interner {
         match &envelope.message {
             Message::Preempted(preempted) => {
                 let is_known = preempted.promised.configuration() <= to.configuration;
-                to.office != Some(preempted.refused) && is_known
+                to.own_ballot != Some(preempted.refused) && is_known
             }
-            Message::Accepted(accepted) => to.office != Some(accepted.ballot),
-            Message::Resend(resend) => to.office != Some(resend.ballot),
+            Message::Accepted(accepted) => to.own_ballot != Some(accepted.ballot),
+            Message::Resend(resend) => to.own_ballot != Some(resend.ballot),
             Message::Prepare(it) => to.refuses(it.ballot) && is_over(it.ballot),
             Message::Accept(accept) => {
                 let ballot = accept.run.ballot;
@@ -209,7 +205,8 @@ impl Interner {
             let detail = detail.or(panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
             Err(Broken { invariant: "an assertion", detail: detail.unwrap_or_default() })
         })?;
-        let mut outcomes: Vec<_> = all.into_iter().map(|after| self.note(after)).collect();
+        let mut outcomes: Vec<_> =
+            all.into_iter().map(|after| self.intern_outcome(after)).collect();
         // A result that changes nothing is not an event: the message can always wait instead.
         let keeps_all = self.options.keeps_all;
         outcomes.retain(|it| keeps_all || it.to != id || !it.sends.is_empty());
@@ -218,28 +215,31 @@ impl Interner {
         Ok(outcomes)
     }
 
-    fn note(&mut self, after: After) -> Outcome {
-        let heard =
-            after.sent.into_iter().filter(|it| !global_invariants::is_sign_of_life(&it.message));
-        let mut sends: Vec<MessageId> = heard.map(|envelope| self.note_letter(envelope)).collect();
+    fn intern_outcome(&mut self, after: After) -> Outcome {
+        let relevant = after
+            .sent
+            .into_iter()
+            .filter(|it| !global_invariants::is_liveness_message(&it.message));
+        let mut sends: Vec<MessageId> =
+            relevant.map(|envelope| self.intern_message(envelope)).collect();
         sends.sort_unstable();
-        let to = self.note_moment(after.node_state);
+        let to = self.intern_state(after.node_state);
         Outcome { to, sends, is_crash: after.is_crash }
     }
 
-    fn note_moment(&mut self, node_state: NodeState) -> NodeStateId {
+    fn intern_state(&mut self, node_state: NodeState) -> NodeStateId {
         let search_key = node_state.node().replica().search_key();
         let next = self.node_states.len() as NodeStateId;
         let id = *self.by_key.entry(search_key).or_insert(next);
         if id == next {
-            self.node_states.push(Facts::of(node_state));
+            self.node_states.push(CachedState::of(node_state));
         } else if self.options.keeps_all {
             self.node_states[id as usize].twin = Some(node_state);
         }
         id
     }
 
-    fn note_letter(&mut self, envelope: Envelope) -> MessageId {
+    fn intern_message(&mut self, envelope: Envelope) -> MessageId {
         let bytes = codec::encode(&envelope);
         let next = self.messages.len() as MessageId;
         let id = *self.by_bytes.entry(bytes).or_insert(next);
@@ -250,16 +250,16 @@ impl Interner {
     }
 }
 
-impl Facts {
-    fn of(node_state: NodeState) -> Facts {
+impl CachedState {
+    fn of(node_state: NodeState) -> CachedState {
         let replica = node_state.node().replica();
         let state = replica.state();
         let end = replica.decided();
         let below = state.votes(Slot(0)).take_while(|(slot, _)| *slot < end);
-        Facts {
+        CachedState {
             promised: state.promised(),
             configuration: replica.config().configuration(),
-            office: node_state.office(),
+            own_ballot: node_state.own_ballot(),
             is_ready: replica.is_ready(),
             decided: below.map(|(_, vote)| vote.command.clone()).collect(),
             votes: state.votes(state.mark()).map(|(_, vote)| vote.ballot).collect(),

@@ -1,11 +1,10 @@
 //! The state of a node between two events: the real node on a disk in memory, and all outcomes of
 //! one event.
 //!
-//! An event is everything that a server does between two waits: the node handles one input and its
-//! own messages to itself, in as many commits as that takes. The power can fail in each commit.
-//! After a power cut, early messages have left, any prefix of the commit's records is on disk, and
-//! the node restarts from there. A power cut *after* a commit, but before the messages that depend
-//! on it leave, needs no event of its own: a message may stay in flight for ever.
+//! In one event, a node handles one input and its messages to itself, in as many commits as needed.
+//! The power can fail in each commit. Then the early messages have been sent, any prefix of the
+//! commit's records is on disk, and the node restarts. A power cut between a commit and the sending
+//! of its messages needs no event of its own, since a message may stay in flight for ever.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +13,7 @@ use bytes::Bytes;
 
 use super::SearchOptions;
 use super::global_invariants;
-use super::interner::Yes;
+use super::interner::PreVote;
 use crate::node::{self, Event, Node, RecoveredFiles};
 use crate::paxos::claims::persist_before_send;
 use crate::paxos::invariants::{self, Verdict};
@@ -37,10 +36,10 @@ const ELECTION_TICKS: u64 = 16;
 #[derive(Clone, Debug)]
 pub(super) enum NodeInput {
     Deliver(Envelope),
-    /// The node's timers run out, it canvasses, these peers answer yes, and it campaigns.
-    Campaign(Vec<Yes>),
+    /// The node's election timer expires, these peers grant its pre-vote, and it campaigns.
+    Campaign(Vec<PreVote>),
     Propose(Request),
-    /// The node takes the order to remove the last member.
+    /// The node is asked to remove the last member.
     Change,
     /// The node crashes between two events and restarts.
     Restart,
@@ -89,10 +88,10 @@ impl NodeState {
 
     /// Returns the ballot in which the node campaigns or leads. This ballot equals the node's
     /// promise, since a node that promises a higher ballot steps down.
-    pub(super) fn office(&self) -> Option<Ballot> {
+    pub(super) fn own_ballot(&self) -> Option<Ballot> {
         let replica = self.0.replica();
-        let is_in_office = replica.is_leading() || replica.is_campaigning();
-        self.state().promised().filter(|_| is_in_office)
+        let is_active = replica.is_leading() || replica.is_campaigning();
+        self.state().promised().filter(|_| is_active)
     }
 
     /// Returns all possible outcomes of an input: the normal one, and one for each power cut.
@@ -103,7 +102,7 @@ impl NodeState {
     pub(super) fn follow(&self, input: &NodeInput) -> Result<Vec<After>, invariants::Broken> {
         if matches!(input, NodeInput::Restart) {
             let node_state = self.restarted();
-            self.lawful(&node_state, true)?;
+            self.check(&node_state, true)?;
             return Ok(vec![After { node_state, sent: Vec::new(), is_crash: true }]);
         }
         let (whole, commits) = self.play(input, None)?;
@@ -133,7 +132,7 @@ impl NodeState {
             Ok(()) => NodeState(node, config),
             Err(_) => NodeState(node, config).restarted(),
         };
-        self.lawful(&node_state, is_crash)?;
+        self.check(&node_state, is_crash)?;
         Ok((After { node_state, sent: wire.sent, is_crash }, disk.commits()))
     }
 
@@ -142,7 +141,7 @@ impl NodeState {
     }
 
     /// Checks the invariants that a single node must keep, whatever the other nodes do.
-    fn lawful(&self, after: &NodeState, is_crash: bool) -> Verdict {
+    fn check(&self, after: &NodeState, is_crash: bool) -> Verdict {
         let (before, now) = (self.state(), after.state());
         invariants::a1(before.promised(), now.promised())?;
         invariants::a2(now, Slot(0))?;
@@ -151,7 +150,7 @@ impl NodeState {
         let decided = after.0.replica().decided();
         let floor = if is_crash { before.mark() } else { self.0.replica().decided() };
         invariants::r4(floor, decided)?;
-        global_invariants::fresh_ballot(before.promised(), self.office(), after.office())?;
+        global_invariants::fresh_ballot(before.promised(), self.own_ballot(), after.own_ballot())?;
         global_invariants::all_on_disk(now, &after.0.wal().image())
     }
 }
@@ -190,20 +189,20 @@ fn perform(
     Ok(())
 }
 
-/// Lets time pass until the node canvasses, and then delivers the answers.
+/// Advances time until the node requests pre-votes, and then delivers the answers.
 fn campaign(
     node: &mut Node<Disk, Echo>,
-    answers: &[Yes],
+    answers: &[PreVote],
     wire: &mut Wire,
 ) -> Result<(), node::Error<PowerCut>> {
     let to = node.replica().config().node;
-    // A node that leads or campaigns steps down in the first tick and canvasses in the second.
+    // A leader or candidate steps down in the first tick, and requests pre-votes in the second.
     for _ in 0..2 {
         if !node.replica().is_canvassing() {
             node.handle([Event::Tick { elapsed: LONG_TICKS }], wire)?;
         }
     }
-    let mut asked = wire.sent.iter().filter_map(global_invariants::canvass_round);
+    let mut asked = wire.sent.iter().filter_map(global_invariants::pre_vote_round);
     let Some(round) = asked.next_back() else { return Ok(()) };
     for (from, promised, decided) in answers.iter().copied() {
         let seal = Seal { incarnation: STORE, known: Vec::new() };
@@ -265,8 +264,7 @@ struct DiskState {
     is_lying: bool,
 }
 
-/// A planned power cut: the commit during which the power fails, and the number of records that are
-/// already written.
+/// A planned power cut: the index of the commit, and the number of its records that reach the disk.
 #[derive(Clone, Copy, Debug)]
 struct PlannedPowerCut {
     commit: usize,
@@ -316,8 +314,8 @@ impl Wal for Disk {
         let commit = inner.commits.len();
         inner.commits.push(records.len());
         let power_cut = inner.power_cut.filter(|power_cut| power_cut.commit == commit);
-        let kept = if inner.is_lying { 0 } else { records.len() };
-        let written = power_cut.map_or(kept, |power_cut| power_cut.written);
+        let durable = if inner.is_lying { 0 } else { records.len() };
+        let written = power_cut.map_or(durable, |power_cut| power_cut.written);
         let image = std::mem::take(&mut inner.image);
         inner.image = image.then(records[..written].iter().cloned());
         if power_cut.is_some() { Err(PowerCut) } else { Ok(()) }

@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use super::global_invariants;
 use super::interner::{Call, Interner, MessageId, NodeStateId};
 use super::seen::{VisitedSet, fingerprint};
-use super::state::{Event, Left, State};
+use super::state::{Budget, Event, State};
 use super::{Counts, NODES_MAX, SearchOptions, World};
 use crate::paxos::invariants::{self, Broken, Proposed, Verdict};
 use crate::paxos::{AcceptorState, Command, NodeId, Slot};
 use crate::wire::codec;
 
 /// The number of new states between two progress reports.
-const STATES_BETWEEN: u64 = 1 << 22;
+const PROGRESS_INTERVAL: u64 = 1 << 22;
 
 #[derive(Debug)]
 pub(super) struct Search {
     world: World,
     changes: u8,
-    /// Whether to try also the events that the reductions leave out.
+    /// Whether to disable the reductions, and try every event.
     keeps_all: bool,
     interner: Interner,
     seen: VisitedSet,
@@ -58,11 +58,11 @@ impl Search {
     }
 
     pub(super) fn counts(&self) -> Counts {
-        let (moments, letters) = self.interner.len();
+        let (node_states, messages) = self.interner.len();
         Counts {
             states: self.seen.len() as u64,
-            moments: moments as u64,
-            letters: letters as u64,
+            moments: node_states as u64,
+            letters: messages as u64,
             constellations: self.constellations.len() as u64,
             ..self.counts
         }
@@ -79,7 +79,7 @@ impl Search {
         let todo = vec![];
         self.path.push(Branch { event: None, todo });
         self.expand(&first)?;
-        let mut next_tale = STATES_BETWEEN;
+        let mut next_report = PROGRESS_INTERVAL;
         while let Some(branch) = self.path.last_mut() {
             let Some((event, state)) = branch.todo.pop() else {
                 self.path.pop();
@@ -87,8 +87,8 @@ impl Search {
             };
             self.path.push(Branch { event: Some(event), todo: Vec::new() });
             self.expand(&state)?;
-            if self.seen.len() as u64 >= next_tale {
-                next_tale += STATES_BETWEEN;
+            if self.seen.len() as u64 >= next_report {
+                next_report += PROGRESS_INTERVAL;
                 on_progress(&self.counts());
             }
         }
@@ -107,8 +107,8 @@ impl Search {
         for node in 0..members {
             nodes[usize::from(node)] = self.interner.first(NodeId(node));
         }
-        let left = Left { campaigns, commands, crashes, losses, changes: self.changes };
-        State { nodes, mail: Vec::new(), left, decided: self.decisions.number(Vec::new()) }
+        let left = Budget { campaigns, commands, crashes, losses, changes: self.changes };
+        State { nodes, in_flight: Vec::new(), left, decided: self.decisions.number(Vec::new()) }
     }
 
     /// Adds all new successors of a state to the states that the search must still visit.
@@ -161,8 +161,7 @@ impl Search {
         Ok(())
     }
 
-    /// Checks the invariants that concern a node's step: each slot has one command for ever, and no
-    /// proposal contradicts it.
+    /// Checks a node's step: no slot changes its command, and no proposal contradicts a decision.
     fn check(&mut self, state: &mut State, node: usize, sends: &[MessageId]) -> Verdict {
         state.decided = self.decide(state, node)?;
         for run in sends.iter().filter_map(|message_id| self.interner.proposal(*message_id)) {
@@ -170,7 +169,7 @@ impl Search {
             invariants::l2(&images, self.quorum(), run)?;
             let mut proposed = Proposed::new();
             for other in
-                state.mail.iter().filter_map(|message_id| self.interner.proposal(*message_id))
+                state.in_flight.iter().filter_map(|message_id| self.interner.proposal(*message_id))
             {
                 invariants::l1(&mut proposed, other)?;
             }
@@ -182,27 +181,28 @@ impl Search {
     /// quorum of disks and that no request is decided twice.
     fn decide(&mut self, state: &State, node: usize) -> Result<u32, Broken> {
         let known = &self.decisions.all[state.decided as usize];
-        let told = &self.interner.facts(state.nodes[node]).decided;
-        for (slot, (known, told)) in known.iter().zip(told).enumerate() {
-            let detail = || format!("n{node} has {told} in slot {slot}, where {known} was decided");
-            global_invariants::hold(known == told, "R1", detail)?;
+        let learned = &self.interner.facts(state.nodes[node]).decided;
+        for (slot, (known, learned)) in known.iter().zip(learned).enumerate() {
+            let detail =
+                || format!("n{node} has {learned} in slot {slot}, where {known} was decided");
+            global_invariants::hold(known == learned, "R1", detail)?;
         }
-        if told.len() <= known.len() {
+        if learned.len() <= known.len() {
             return Ok(state.decided);
         }
         let images = images(&self.interner, &self.world, &state.nodes);
-        let closing = told.iter().position(|command| command.members().is_some());
-        for (slot, command) in told.iter().enumerate().skip(known.len()) {
+        let closing = learned.iter().position(|command| command.members().is_some());
+        for (slot, command) in learned.iter().enumerate().skip(known.len()) {
             // The last node leaves with the change, and has no vote in later slots.
             let is_later = closing.is_some_and(|closing| closing < slot);
             let voters = &images[..images.len() - usize::from(is_later)];
             let slot = Slot(slot as u64);
             global_invariants::rests_on_a_quorum(voters, voters.len() / 2 + 1, slot, command)?;
         }
-        global_invariants::each_request_once(told)?;
-        let told = told.clone();
-        self.counts.decided = self.counts.decided.max(told.len() as u64);
-        Ok(self.decisions.number(told))
+        global_invariants::each_request_once(learned)?;
+        let learned = learned.clone();
+        self.counts.decided = self.counts.decided.max(learned.len() as u64);
+        Ok(self.decisions.number(learned))
     }
 
     /// Returns whether a state is new. If the combination of its node states is new, checks the
@@ -233,15 +233,15 @@ impl Search {
 
     fn line(&self, event: &Event) -> String {
         match event {
-            Event::At(node, call) => format!("n{node} {}", self.words(call)),
-            Event::Cut(node, call) => format!("n{node} loses power while {}", self.words(call)),
+            Event::At(node, call) => format!("n{node} {}", self.describe(call)),
+            Event::Cut(node, call) => format!("n{node} loses power while {}", self.describe(call)),
             Event::Lose(message_id) => {
                 format!("lost: {:?}", self.interner.message(*message_id).envelope)
             }
         }
     }
 
-    fn words(&self, call: &Call) -> String {
+    fn describe(&self, call: &Call) -> String {
         match call {
             Call::Deliver(message_id) => {
                 let envelope = &self.interner.message(*message_id).envelope;

@@ -6,20 +6,20 @@
 //! dense numbers that no attacker chooses, so two multiply-and-fold lanes (as in wyhash) are
 //! enough.
 //!
-//! Deliberately absent: iteration, because the order would have no meaning.
+//! The set offers no iteration, because its order has no meaning.
 
 #[derive(Debug)]
 pub(super) struct VisitedSet {
-    /// The places of the table. The table's length is a power of two, and 0 marks an empty place.
+    /// The buckets. Their number is a power of two, and 0 marks an empty bucket.
     table: Vec<u128>,
     len: usize,
 }
 
-const PLACES_FIRST: usize = 1 << 10;
+const INITIAL_BUCKETS: usize = 1 << 10;
 
 impl VisitedSet {
     pub(super) fn new() -> VisitedSet {
-        VisitedSet { table: vec![0; PLACES_FIRST], len: 0 }
+        VisitedSet { table: vec![0; INITIAL_BUCKETS], len: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -32,29 +32,29 @@ impl VisitedSet {
         if (self.len + 1) * 8 > self.table.len() * 7 {
             self.grow();
         }
-        let place = self.place(fingerprint);
-        let is_new = self.table[place] == 0;
-        self.table[place] = fingerprint;
+        let bucket = self.bucket(fingerprint);
+        let is_new = self.table[bucket] == 0;
+        self.table[bucket] = fingerprint;
         self.len += usize::from(is_new);
         is_new
     }
 
-    /// Returns the place of a fingerprint, or the empty place where it belongs.
-    fn place(&self, fingerprint: u128) -> usize {
+    /// Returns the bucket that holds a fingerprint, or the empty bucket where it belongs.
+    fn bucket(&self, fingerprint: u128) -> usize {
         let mask = self.table.len() - 1;
-        let mut place = fingerprint as usize & mask;
-        while self.table[place] != 0 && self.table[place] != fingerprint {
-            place = (place + 1) & mask;
+        let mut bucket = fingerprint as usize & mask;
+        while self.table[bucket] != 0 && self.table[bucket] != fingerprint {
+            bucket = (bucket + 1) & mask;
         }
-        place
+        bucket
     }
 
     fn grow(&mut self) {
         let larger = vec![0; self.table.len() * 2];
         for fingerprint in std::mem::replace(&mut self.table, larger) {
             if fingerprint != 0 {
-                let place = self.place(fingerprint);
-                self.table[place] = fingerprint;
+                let bucket = self.bucket(fingerprint);
+                self.table[bucket] = fingerprint;
             }
         }
     }

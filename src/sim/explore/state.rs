@@ -1,6 +1,6 @@
 //! A state of a small world, and the events that can follow it.
 
-use super::interner::{Call, Interner, MessageId, NodeStateId, Outcome, Yes};
+use super::interner::{Call, Interner, MessageId, NodeStateId, Outcome, PreVote};
 use super::seen::fingerprint;
 use super::{NODES_MAX, World};
 use crate::paxos::{NodeId, Slot};
@@ -9,16 +9,16 @@ use crate::paxos::{NodeId, Slot};
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub(super) nodes: [NodeStateId; NODES_MAX],
-    /// The numbers of the messages in flight, in ascending order. Any of them may arrive next.
-    pub(super) mail: Vec<MessageId>,
-    pub(super) left: Left,
-    /// The number that stands for the list of all decided commands.
+    /// The ids of the messages in flight, in ascending order. Any of them may arrive next.
+    pub(super) in_flight: Vec<MessageId>,
+    pub(super) left: Budget,
+    /// The id of the list of all decided commands.
     pub(super) decided: u32,
 }
 
 /// The remaining budget of events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Left {
+pub(super) struct Budget {
     pub(super) campaigns: u8,
     pub(super) commands: u8,
     pub(super) crashes: u8,
@@ -36,22 +36,21 @@ pub(super) enum Event {
 }
 
 impl State {
-    /// Returns a fingerprint of the state. Different states have different fingerprints, except
-    /// with negligible probability.
+    /// Returns a 128-bit hash of the state. The probability of a collision is negligible.
     pub(super) fn fingerprint(&self, members: usize) -> u128 {
-        let Left { campaigns, commands, crashes, losses, changes } = self.left;
+        let Budget { campaigns, commands, crashes, losses, changes } = self.left;
         let left = u64::from_le_bytes([campaigns, commands, crashes, losses, changes, 0, 0, 0]);
         let head = [left, u64::from(self.decided)];
         let nodes = self.nodes[..members].iter().copied().map(u64::from);
-        let mail = self.mail.iter().copied().map(u64::from);
-        fingerprint(head.into_iter().chain(nodes).chain(mail))
+        let in_flight = self.in_flight.iter().copied().map(u64::from);
+        fingerprint(head.into_iter().chain(nodes).chain(in_flight))
     }
 
     /// Returns all events that can happen next, without those that would change nothing.
     pub(super) fn events(&self, world: &World, interner: &Interner) -> Vec<Event> {
-        let mut events = Vec::with_capacity(self.mail.len() + 8);
+        let mut events = Vec::with_capacity(self.in_flight.len() + 8);
         let mut last = None;
-        for message_id in self.mail.iter().copied() {
+        for message_id in self.in_flight.iter().copied() {
             if last.replace(message_id) == Some(message_id) {
                 continue;
             }
@@ -101,9 +100,9 @@ impl State {
             Call::Change => next.left.changes = next.left.changes.checked_sub(1)?,
         }
         for message_id in outcome.sends.iter().copied() {
-            let at = next.mail.partition_point(|other| *other < message_id);
-            if !world.duplicates || next.mail.get(at) != Some(&message_id) {
-                next.mail.insert(at, message_id);
+            let at = next.in_flight.partition_point(|other| *other < message_id);
+            if !world.duplicates || next.in_flight.get(at) != Some(&message_id) {
+                next.in_flight.insert(at, message_id);
             }
         }
         Some(next)
@@ -118,22 +117,22 @@ impl State {
 
     pub(super) fn drop_spent(&mut self, interner: &Interner) {
         let nodes = self.nodes;
-        self.mail.retain(|message_id| !interner.is_spent(*message_id, &nodes));
+        self.in_flight.retain(|message_id| !interner.is_spent(*message_id, &nodes));
     }
 
     fn take(&mut self, message_id: MessageId) {
-        if let Ok(at) = self.mail.binary_search(&message_id) {
-            self.mail.remove(at);
+        if let Ok(at) = self.in_flight.binary_search(&message_id) {
+            self.in_flight.remove(at);
         }
     }
 
-    /// Returns the ways in which a node can start a campaign. A quorum answers its canvass with yes
-    /// and reports either its current promises or, in a late answer, that nothing was promised yet.
+    /// Returns the ways in which a node can start a campaign. A quorum grants the pre-vote, and
+    /// reports either its current promises or, as in a delayed answer, no promises.
     fn campaigns(&self, world: &World, interner: &Interner, node: usize) -> Vec<Call> {
         let members = usize::from(world.members);
         let peers: Vec<usize> = (1..members).map(|step| (node + step) % members).collect();
-        let now = |peer: &usize| interner.yes(NodeId(*peer as u16), self.nodes[*peer]);
-        let early = |peer: &usize| -> Yes { (NodeId(*peer as u16), None, Slot(0)) };
+        let now = |peer: &usize| interner.pre_vote(NodeId(*peer as u16), self.nodes[*peer]);
+        let early = |peer: &usize| -> PreVote { (NodeId(*peer as u16), None, Slot(0)) };
         let answers = members / 2;
         let mut calls = vec![Call::Campaign(peers.iter().take(answers).map(early).collect())];
         for first in 0..peers.len() {

@@ -1,11 +1,11 @@
-//! Ends a share of the runs with a bare majority: all other machines stay dead for ever.
+//! Ends some runs with a bare majority of survivors: all other machines stay down for ever.
 //!
-//! The survivors are a majority of the present members whose stores may vote and whose memory is
-//! sound. They must elect a leader and decide a new request. The protocol cannot promise that in
-//! two cases, which `docs/members.md` states. Only then do the dead machines return:
+//! The survivors are current members with voting stores and no bit flips. They must elect a leader
+//! and decide a new request. The other machines restart only in the two cases in which the protocol
+//! cannot guarantee progress (see `docs/members.md`):
 //!
-//! - A reconfiguration is not complete. The survivors must be a majority of the newest members
-//!   that one of them knows, and must have the log up to these members.
+//! - A reconfiguration is incomplete. Progress then requires that the survivors are a majority of
+//!   the newest configuration that any of them knows, and hold the log up to that configuration.
 //! - A disk is damaged, so that a survivor does not start, or a decided value is on none of them.
 
 use crate::paxos::{AcceptorState, NodeId, Slot};
@@ -55,16 +55,16 @@ impl World {
         };
         let was_changing = !is_complete || self.present().number != number;
         let is_excused = was_changing || survivors.iter().any(is_damaged);
-        assert!(is_excused, "the majority {survivors:?} needs others:\n{}", self.standing());
+        assert!(is_excused, "the majority {survivors:?} needs others:\n{}", self.status_report());
         dead.into_iter().for_each(|node| self.machine(node).gone = None);
         false
     }
 
-    /// Chooses a majority of the present members, if enough of them are sound. Half of the choices
-    /// are the member that has missed the most, and those that have joined last.
+    /// Chooses a majority among the healthy members, if there are enough. Half of the time, prefers
+    /// the member that lags most and the members that joined last.
     fn choose_survivors(&mut self) -> Option<Vec<NodeId>> {
         let mut sound = self.able_voters();
-        sound.retain(|node| !self.divergence.may_go_astray(*node));
+        sound.retain(|node| !self.divergence.may_diverge(*node));
         self.rng.shuffle(&mut sound);
         let mark = |node: &NodeId| self.disk(*node).inspect(AcceptorState::mark);
         let stalest = sound.iter().copied().min_by_key(mark)?;
@@ -74,8 +74,8 @@ impl World {
         sound.get(..self.quorum()).map(<[NodeId]>::to_vec)
     }
 
-    /// Whether the survivors are a majority of the newest members that they know, and hold every
-    /// slot that they know to be decided.
+    /// Whether the survivors are a majority of the newest configuration that they know, and hold
+    /// every slot that they know to be decided.
     fn can_go_on(&self, survivors: &[NodeId]) -> bool {
         let decided = |it: &AcceptorState| it.members().map_or(Slot(0), |it| it.0).max(it.mark());
         let decided = survivors.iter().map(|node| self.disk(*node).inspect(decided)).max();

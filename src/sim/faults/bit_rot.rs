@@ -14,10 +14,10 @@ pub(crate) struct BitRot {
     pub(crate) is_like_a_torn_tail: bool,
 }
 
-/// Damages these values at random, and returns a description. Values with numbers below
-/// `acknowledged` were certainly acknowledged, and `foreign` are the values of another node, with
-/// whether some of them may be damaged or torn.
-pub(crate) fn strike(
+/// Damages these values at random, and returns a description. Values numbered below `acknowledged`
+/// were certainly acknowledged. `foreign` holds another node's values, and `may_be_torn` says
+/// whether those may be damaged themselves.
+pub(crate) fn damage(
     rng: &mut Rng,
     values: &mut BTreeMap<u64, Vec<u8>>,
     (foreign, may_be_torn): (&BTreeMap<u64, Vec<u8>>, bool),

@@ -1,8 +1,8 @@
 //! Clusters whose nodes create their own stores (`node --init`), in one of 32 seeds.
 //!
-//! In these runs, a lost volume comes back as an empty founding store, and so may two at once. If
-//! an earlier store of its node has voted, such a store must never count in a quorum. Nodes of
-//! release 0.1.0 begin on ordinary stores.
+//! In these runs, one or two lost volumes come back as empty founding stores. Such a store must
+//! never count in a quorum if an earlier store of its node has voted. Nodes of release 0.1.0 begin
+//! on ordinary stores.
 
 use crate::paxos::{AcceptorState, Incarnation, NodeId};
 use crate::sim::world::World;
@@ -23,9 +23,9 @@ impl World {
         self.disk(node).is_founding() && self.disk(node).store().1 > Incarnation(1)
     }
 
-    /// Empties the volumes of one or two founding members, also of removed ones. Two may then reach
-    /// only each other for a while. Another founder keeps its store, or nobody could know.
-    /// Usually an emptied volume is replaced first, so that the cluster goes on.
+    /// Empties the volumes of one or two founding members, which may then reach only each other for
+    /// a while. Another founder keeps its store, since the loss is undetectable otherwise. Usually
+    /// replaces an earlier emptied volume instead, so that the cluster makes progress.
     pub(crate) fn empty_volumes(&mut self) {
         if let Some(emptied) = self.founders().find(|node| self.is_emptied(*node))
             && self.rng.u8(0..4) > 0
@@ -37,14 +37,14 @@ impl World {
         let Some((victims, others)) = founders.split_at_checked(self.rng.usize(1..=2)) else {
             return;
         };
-        let protects = |keeper: &NodeId| {
-            let disk = self.disk(*keeper);
+        let protects = |founder: &NodeId| {
+            let disk = self.disk(*founder);
             // An ordinary store may vote before all others have recorded it.
             let is_known = |victim: &NodeId| {
                 let known = disk.inspect(|it| it.incarnation(*victim));
                 self.disk(*victim).began_with_init() || known > Some(Incarnation::NONE)
             };
-            disk.began_with_init() && !self.is_emptied(*keeper) && victims.iter().all(is_known)
+            disk.began_with_init() && !self.is_emptied(*founder) && victims.iter().all(is_known)
         };
         if !others.iter().any(protects) {
             return;
@@ -62,7 +62,7 @@ impl World {
             let started = self.now + self.scenario.process.restart_ticks;
             let until = started + self.scenario.election_ticks * self.rng.u64(2..12);
             self.net.isolate_pair([one, other], until);
-            // Each may restart while it waits.
+            // Either node may restart during the partition.
             for node in [one, other] {
                 let later = self.rng.u64(0..until - self.now);
                 self.plan(later, SimEvent::End(node));
@@ -70,8 +70,8 @@ impl World {
         }
     }
 
-    /// Whether this node has a founding store that may never get its answers, or may be refused: a
-    /// founding member has lost a store, or the members may have changed.
+    /// Whether this node's founding store may wait for ever or be refused, because a founding
+    /// member has lost a store or the membership may have changed.
     pub(crate) fn may_fail_to_found(&self, node: NodeId) -> bool {
         let has_lost_a_store = |founder: NodeId| {
             let (disk, machine) = (self.disk(founder), &self.machines[usize::from(founder.0)]);
@@ -82,8 +82,7 @@ impl World {
             && (self.scenario.joiners > 0 || self.founders().any(has_lost_a_store))
     }
 
-    /// Stops the nodes that may wait for ever, so that they are replaced. All other founding stores
-    /// must come to vote.
+    /// Stops the founders that may wait for ever, so that their stores are replaced.
     pub(crate) fn stop_failed_founders(&mut self) {
         for node in self.founders() {
             if self.may_fail_to_found(node) {

@@ -1,7 +1,7 @@
-//! Faults that stay: slow disks, partial partitions and slow links, in a share of the runs.
+//! Permanent faults in some runs: slow disks, partial partitions and slow links.
 //!
-//! The faults spare a *connected majority*: a replica, the *hub*, with two-way links to a majority
-//! of sound members. The disks of that majority may all be slow. The other members may have any
+//! The faults leave a *connected majority*: one replica, the *hub*, has two-way links to a majority
+//! of healthy members. The disks of that majority may all be slow. The other members may have any
 //! links, and disks of any speed. The cluster must elect a leader, decide requests, answer reads
 //! and feed its subscribers while the faults last.
 
@@ -17,11 +17,10 @@ use crate::sim::world::client::Client;
 const MAJORITY_SYNC_ELECTIONS: u64 = 4;
 const MINORITY_SYNC_ELECTIONS: u64 = 100;
 
-/// The number of rounds in which clients write and read. The later rounds find a cluster that
-/// loses its leader again.
+/// The number of rounds of writes and reads. Later rounds detect an unstable leader.
 const ROUNDS: usize = 3;
 
-/// The number of the majority's slowest syncs that a round may take, beyond the usual timeout.
+/// The extra time allowed for a round, as a multiple of the majority's slowest sync.
 const ROUND_SYNCS: u64 = 100;
 
 impl World {
@@ -41,8 +40,8 @@ impl World {
             return;
         }
         let Some(majority) = self.choose_connected_majority() else { return };
-        self.note(majority[0], "is the hub", || format!("of {majority:?}"));
-        // Without late commits, a node stands still during each commit, unlike a server.
+        self.log(majority[0], "is the hub", || format!("of {majority:?}"));
+        // Without late commits, a node blocks during each commit, which a real server does not.
         let has_slow_disks = self.late_commits.are_on && self.rng.u8(0..4) > 0;
         let sync_ticks = if has_slow_disks { self.slow_down_disks(&majority) } else { 0 };
         if !has_slow_disks || self.rng.bool() {
@@ -55,16 +54,16 @@ impl World {
         let configuration = self.present().number;
         let timeout = self.recovery_timeout() + sync_ticks * ROUND_SYNCS;
         if let Some(outsider) = self.members().find(|node| !majority.contains(node)) {
-            self.lure(outsider);
+            self.redirect(outsider);
         }
-        // At first one client is active, so that only their subscriptions make the others move.
+        // Only one client writes at first, so that the others depend on their subscriptions.
         let is_served = self.serve_round(1, timeout)
             && (1..ROUNDS).all(|_| self.serve_round(usize::MAX, timeout));
         // A reconfiguration that was still undecided may have taken the majority away.
         assert!(
             is_served || self.present().number != configuration,
             "no progress in {timeout} ticks of lasting faults:\n{}",
-            self.standing()
+            self.status_report()
         );
         // A commit in flight would outlast the end of the faults.
         for node in self.members().filter(|_| has_slow_disks) {
@@ -86,7 +85,7 @@ impl World {
 
     /// Chooses a majority with the hub first. Half of the choices avoid the leader.
     fn choose_connected_majority(&mut self) -> Option<Vec<NodeId>> {
-        if self.members().any(|node| self.divergence.may_go_astray(node)) {
+        if self.members().any(|node| self.divergence.may_diverge(node)) {
             return None;
         }
         let mut sound = self.able_voters();
@@ -114,14 +113,14 @@ impl World {
                 _ if self.rng.bool() => length(&mut self.rng, election * MAJORITY_SYNC_ELECTIONS),
                 _ => length(&mut self.rng, election * MINORITY_SYNC_ELECTIONS),
             };
-            self.note(node, "slow disk", || format!("{ticks} ticks a sync"));
+            self.log(node, "slow disk", || format!("{ticks} ticks a sync"));
             self.disk(node).slow_down(ticks);
             slowest = slowest.max(if is_inside { ticks } else { 0 });
         }
         slowest
     }
 
-    /// Cuts the minority off, or random links that the hub does not need, or all of those.
+    /// Cuts off the minority, or cuts some or all of the links that the hub does not need.
     fn cut_links_around(&mut self, majority: &[NodeId]) {
         let (kind, is_one_way) = (self.rng.u8(0..3), self.scenario.network.one_way);
         for (one, other) in self.pairs() {
@@ -133,7 +132,7 @@ impl World {
             let spared = if is_one_way && kind == 1 { self.rng.usize(0..4) } else { 2 };
             for (at, (from, to)) in [(one, other), (other, one)].into_iter().enumerate() {
                 if at != spared {
-                    self.note(from, "cut", || format!("to {to} for good"));
+                    self.log(from, "cut", || format!("to {to} for good"));
                     self.net.cut_link(from, to);
                 }
             }
@@ -151,7 +150,7 @@ impl World {
         let (node, election) =
             (NodeId(self.rng.u16(0..self.count())), self.scenario.election_ticks);
         let (bytes, delay) = (self.rng.u32(16_000..=64_000), self.rng.u64(0..=election * 3 / 16));
-        self.note(node, "slow links", || format!("{bytes} bytes a timeout, delay {delay}"));
+        self.log(node, "slow links", || format!("{bytes} bytes a timeout, delay {delay}"));
         self.net.throttle(node, f64::from(bytes) / election as f64, delay);
     }
 

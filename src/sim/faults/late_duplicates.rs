@@ -1,10 +1,9 @@
-//! Creates dangerous situations on purpose: delivers an old answer again exactly when the receiver
-//! could mistake it for the answer to a new question.
+//! Redelivers an old reply exactly when the receiver could mistake it for the reply to a new
+//! request.
 //!
 //! Examples are a Promise to an earlier campaign, a vote for the same slots in an earlier ballot,
-//! an echo of the same round of an earlier leader, and a chunk of slots that was requested before a
-//! crash. By chance alone, such answers almost never meet a node that asks the same peer the same
-//! question again. This module makes it happen with the probability that the scenario gives.
+//! an echo of the same round to an earlier leader, and a catch-up chunk requested before a crash.
+//! Random duplicates almost never have this timing. The scenario gives the probability.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +18,13 @@ pub(crate) struct LateDuplicates {
     answers: BTreeMap<Key, (About, Envelope)>,
 }
 
-/// The properties by which a node could mistake one answer for another.
+/// The properties that an old reply must share with a new request to be mistaken for its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     kind: Kind,
     asker: NodeId,
     answerer: NodeId,
-    /// The number that question and answer share: the round of an echo, the slot after the last one
-    /// voted for, or the first slot of a chunk.
+    /// The round of an echo, the end of the slots of a vote, or the first slot of a chunk.
     number: u64,
 }
 
@@ -39,9 +37,8 @@ enum Kind {
 }
 
 impl Kind {
-    /// Returns the highest number of an answer that could be mistaken for the answer to question
-    /// `number`. A vote for more slots also covers fewer, and a chunk may begin further on and
-    /// leave a gap.
+    /// Returns the highest `Key::number` of a reply that could pass for the reply to request
+    /// `number`. A vote for more slots also covers fewer, and a chunk may begin after a gap.
     fn most(self, number: u64) -> u64 {
         match self {
             Kind::Promise | Kind::Echo => number,
@@ -50,14 +47,14 @@ impl Kind {
     }
 }
 
-/// The ballot or the slot that question and answer really concern.
+/// The ballot or slot that distinguishes an old reply from the expected one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum About {
     Ballot(Ballot),
     From(Slot),
 }
 
-/// The role of a message: a question, an answer, or neither.
+/// The role of a message: a request, a reply, or neither.
 enum Part {
     Question(Key, About),
     Answer(Key, About),
@@ -85,8 +82,7 @@ impl LateDuplicates {
         chunks.map(|(_, (_, envelope))| envelope.clone()).collect()
     }
 
-    /// Handles an outgoing message: stores an answer, or sometimes returns an old one to a
-    /// question.
+    /// Stores an outgoing reply. For an outgoing request, sometimes returns an old reply.
     pub(crate) fn pass(&mut self, rng: &mut Rng, envelope: &Envelope) -> Option<Envelope> {
         if self.share == 0.0 {
             return None;

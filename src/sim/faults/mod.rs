@@ -7,7 +7,7 @@
 //! - `reconfiguration` adds and removes members, in every fourth seed.
 //! - `late_duplicates` delivers an old reply again when it could pass for a new one.
 //! - `bare_majority` ends some runs with all but a majority of the machines dead.
-//! - `lasting` demands progress under slow disks, partitions and slow links that stay.
+//! - `lasting` demands progress under permanently slow disks, partitions and slow links.
 
 pub(super) mod bare_majority;
 pub(super) mod bit_rot;
@@ -26,17 +26,17 @@ use super::world::queue::SimEvent;
 use crate::node::Event;
 use crate::paxos::NodeId;
 
-/// A fault that strikes at random times. `world::disk` handles faults of commits.
+/// A fault that is injected at random times. `world::disk` injects the faults of commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     /// One node crashes, or all nodes do.
     Crash,
-    /// A node crashes and stays away until the others have trimmed what it missed.
+    /// A node crashes and stays down until the others have trimmed the slots that it missed.
     Away,
     Cut,
     /// A link becomes very slow.
     Clog,
-    /// A node stands still for a while.
+    /// A node's process pauses for a while.
     Pause,
     Jump,
     /// A clock stands still for a while.
@@ -50,8 +50,8 @@ pub(super) enum Fault {
     Handover,
     /// A store is lost, and the node returns with a replacement store.
     Wipe,
-    /// A replica is away for a long time. When it returns, another replica's store is lost.
-    Forsake,
+    /// A replica is down for a long time. When it returns, another replica's store is lost.
+    StaleReturn,
     /// A store is rolled back to an earlier copy.
     RollBack,
     /// A store is lost, and somebody formats its replacement as if the node were new.
@@ -74,7 +74,7 @@ impl Fault {
         Fault::Skip,
         Fault::Handover,
         Fault::Wipe,
-        Fault::Forsake,
+        Fault::StaleReturn,
         Fault::RollBack,
         Fault::Reformat,
         Fault::Change,
@@ -82,7 +82,7 @@ impl Fault {
 }
 
 impl World {
-    /// Plans the next time at which this fault strikes, if the scenario includes it.
+    /// Schedules the next occurrence of this fault, if the scenario includes it.
     pub(super) fn plan_fault(&mut self, fault: Fault) {
         let scenario = &self.scenario;
         let mean = match fault {
@@ -98,7 +98,7 @@ impl World {
             Fault::Skip => scenario.load.skip_ticks,
             Fault::Handover => scenario.load.handover_ticks,
             Fault::Wipe => scenario.process.wipe_ticks,
-            Fault::Forsake => scenario.process.forsake_ticks,
+            Fault::StaleReturn => scenario.process.forsake_ticks,
             Fault::RollBack => scenario.process.roll_back_ticks,
             Fault::Reformat => scenario.process.reformat_ticks,
             Fault::Change => scenario.load.change_ticks,
@@ -109,8 +109,7 @@ impl World {
         }
     }
 
-    /// Makes a fault happen now.
-    pub(super) fn strike(&mut self, fault: Fault) {
+    pub(super) fn inject(&mut self, fault: Fault) {
         let node = NodeId(self.rng.u16(0..self.count()));
         match fault {
             Fault::Crash if self.rng.f64() < self.scenario.process.all => {
@@ -124,27 +123,27 @@ impl World {
             Fault::Cut => {
                 let until = self.now + 1 + self.rng.u64(0..self.scenario.network.heal_ticks);
                 let what = self.net.cut(&mut self.rng, node, until);
-                self.note(node, "cut", || format!("{what} until {until}"));
+                self.log(node, "cut", || format!("{what} until {until}"));
             }
             Fault::Clog => {
                 let until = self.now + 1 + self.rng.u64(0..self.scenario.network.heal_ticks);
                 self.net.clog(&mut self.rng, until);
-                self.note(node, "clog", || format!("until {until}"));
+                self.log(node, "clog", || format!("until {until}"));
             }
             Fault::Pause => {
                 let ticks = 1 + self.rng.u64(0..self.scenario.process.paused_ticks);
-                self.note(node, "pauses", || format!("for {ticks}"));
+                self.log(node, "pauses", || format!("for {ticks}"));
                 self.pause(node, ticks);
             }
             Fault::Jump => {
                 let ticks = self.rng.u64(0..self.scenario.election_ticks * 10);
-                self.note(node, "clock jumps", || format!("by {ticks}"));
-                self.leapt += ticks;
+                self.log(node, "clock jumps", || format!("by {ticks}"));
+                self.clock_jumps += ticks;
                 self.machine(node).jump(ticks);
             }
             Fault::Stop => {
                 let (now, ticks) = (self.now, self.rng.u64(0..self.scenario.election_ticks * 10));
-                self.note(node, "clock stops", || format!("for {ticks}"));
+                self.log(node, "clock stops", || format!("for {ticks}"));
                 self.machine(node).stop_clock(now, now + ticks);
             }
             Fault::Depose => self.depose(),
@@ -154,7 +153,7 @@ impl World {
                 self.clients[client].crash(&mut self.rng);
             }
             Fault::Wipe => self.wipe(node),
-            Fault::Forsake => self.forsake(),
+            Fault::StaleReturn => self.inject_stale_return(),
             Fault::RollBack => self.roll_back(node),
             Fault::Reformat if self.uses_init => self.empty_volumes(),
             Fault::Reformat => self.reformat(node),
@@ -166,21 +165,21 @@ impl World {
         }
     }
 
-    /// Creates a dangerous situation on purpose: two leaders at once. The leader is cut off from
-    /// the other nodes, or receives their messages late, but clients still reach it. Another node
-    /// takes over, and the old leader's clock may stop, so that it notices late.
+    /// Provokes two leaders at once. The leader is cut off from its peers, or receives their
+    /// messages late, but clients still reach it. Another node takes over, and the old leader's
+    /// clock may stop, so that it notices late.
     pub(super) fn depose(&mut self) {
         let Some(leader) = self.leader() else { return };
         let elections = self.scenario.election_ticks * (2 + self.rng.u64(0..8));
         let (now, until) = (self.now, self.now + elections);
-        self.note(leader, "deposed", || format!("cut off until {until}"));
+        self.log(leader, "deposed", || format!("cut off until {until}"));
         if self.rng.bool() {
             self.net.isolate(leader, until);
         } else {
             self.net.clog_into(leader, until);
         }
         if self.rng.bool() {
-            // An empty slot that the old leader must fill after the cut may make it campaign again
+            // Filling an empty slot makes the old leader campaign again after the cut, perhaps
             // before it learns of the new leader.
             self.arrive(leader, Event::Skip(1));
             let ends = elections + self.rng.u64(0..self.scenario.election_ticks);
@@ -188,26 +187,25 @@ impl World {
         }
         let stops = self.rng.u64(0..elections);
         self.machine(leader).stop_clock(now, now + stops);
-        self.lure(leader);
-        // Clients whose sessions the old leader does not know turn to it later. Voters restart to
-        // have such sessions.
+        self.redirect(leader);
+        // Voters restart, so that clients with new sessions later contact the old leader.
         self.voters.iter_mut().filter(|_| self.rng.bool()).for_each(Voter::start);
         let later = self.rng.u64(0..elections);
-        self.plan(later, SimEvent::Lure(leader));
+        self.plan(later, SimEvent::Redirect(leader));
     }
 
-    /// Makes the leader hand over: to the node that it chooses or, in half of the cases, to the
-    /// given one, which may lag, have no vote, or be down.
+    /// Makes the leader hand over, to a successor of its choice or, half of the time, to `any`.
+    /// That node may lag, have no vote, or be down.
     fn hand_over(&mut self, any: NodeId) {
         let Some(leader) = self.leader() else { return };
         let chosen = self.machine(leader).node.as_ref().and_then(|node| node.heir(None).ok());
-        let heir = chosen.filter(|_| self.rng.bool()).unwrap_or(any);
-        self.arrive(leader, Event::Handover(heir));
+        let successor = chosen.filter(|_| self.rng.bool()).unwrap_or(any);
+        self.arrive(leader, Event::Handover(successor));
     }
 
-    /// Creates a dangerous situation on purpose. Witnesses trim slots that an absent replica has
-    /// missed. When that replica returns, another replica, which has those slots, loses its store.
-    fn forsake(&mut self) {
+    /// Keeps a replica down while witnesses trim the slots that it misses. When the replica
+    /// returns, another replica, which has those slots, loses its store.
+    fn inject_stale_return(&mut self) {
         let mut replicas: Vec<NodeId> =
             self.members().filter(|node| !self.scenario.is_witness(*node)).collect();
         self.rng.shuffle(&mut replicas);
@@ -218,8 +216,8 @@ impl World {
         }
     }
 
-    /// Makes a random half of the clients, lock holders and voters turn to this node.
-    pub(super) fn lure(&mut self, node: NodeId) {
+    /// Connects a random half of the clients, lock holders and voters to this node.
+    pub(super) fn redirect(&mut self, node: NodeId) {
         for voter in &mut self.voters {
             if self.rng.bool() {
                 voter.turn_to(node);
@@ -256,11 +254,11 @@ impl World {
     /// Crashes a node, and restarts it after `away` ticks.
     pub(super) fn crash_for(&mut self, node: NodeId, why: &'static str, away: u64) {
         let unread = self.machine(node).take_inbox();
-        self.show_lost(&unread);
+        self.report_lost(&unread);
         if !self.machines[usize::from(node.0)].stop(&mut self.rng) {
             return;
         }
-        self.note(node, "ends", || why.to_owned());
+        self.log(node, "ends", || why.to_owned());
         self.report.crashes += 1;
         if self.faults && self.rng.f64() < self.scenario.disk.rot {
             let other = self.rng.usize(0..self.disks.len());
@@ -270,7 +268,7 @@ impl World {
                 _ => self.disk(node).rot(&self.disks[other].clone()),
             };
             if let Some(what) = rot {
-                self.note(node, "rot", || what.to_owned());
+                self.log(node, "rot", || what.to_owned());
             }
         }
         self.plan(away, SimEvent::Restart(node));
@@ -282,9 +280,9 @@ impl World {
         }
     }
 
-    /// Creates a dangerous situation on purpose: sometimes crashes a node right after it has sent a
-    /// Prepare, has asked for decided slots or a transfer, or has made a snapshot durable.
-    pub(crate) fn after_question(&mut self, node: NodeId) {
+    /// Sometimes crashes a node right after it has sent a Prepare, a catch-up request or a transfer
+    /// message, or has persisted a snapshot.
+    pub(crate) fn sometimes_crash(&mut self, node: NodeId) {
         let share = self.scenario.process.crash_after_question;
         if self.faults && share > 0.0 && self.rng.f64() < share {
             self.plan(0, SimEvent::End(node));

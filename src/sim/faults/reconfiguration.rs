@@ -1,10 +1,9 @@
 //! Changes the members of a simulated cluster, as an operator does.
 //!
-//! A new machine first learns, and then becomes a member or a witness. Members and learners are
-//! removed, also the leader and nodes that are down. A machine that has left runs on until another
-//! node reports that the others have a leader, or is switched off then. A lost store is replaced in
-//! a cluster whose members may have changed since its cluster file was written. Nodes of release
-//! 0.1.0 are upgraded one by one meanwhile, and some only after the first change.
+//! A new machine starts as a learner, and then becomes a member or a witness. Any node may be
+//! removed, even the leader or a node that is down. A removed node runs until the remaining members
+//! have a leader. A replacement store may start with an outdated cluster file. Meanwhile, nodes of
+//! release 0.1.0 are upgraded one by one, some only after the first change.
 
 use crate::node::Event;
 use crate::paxos::{Change, Config, Incarnation, Members, NodeId, Seat, Slot, Timing};
@@ -20,7 +19,7 @@ impl World {
         self.machines.len() as u16
     }
 
-    /// Orders a random change at the latest leader.
+    /// Asks the latest leader for a random membership change.
     pub(crate) fn change_members(&mut self) {
         if self.rng.bool() {
             self.switch_off();
@@ -34,7 +33,7 @@ impl World {
         }
         let Some(node) = self.machines[usize::from(leader.0)].node.as_ref() else { return };
         let present = node.replica().config().present();
-        let learner = present.seats.iter().find(|seat| !seat.votes).map(|seat| seat.id);
+        let learner = present.seats.iter().find(|member| !member.votes).map(|member| member.id);
         let places = self.scenario.members + self.scenario.joiners;
         let has_room = present.next_id.0 < places;
         let change = match learner {
@@ -51,10 +50,9 @@ impl World {
             }),
             Some(_) | None => {
                 // Half of the removals replace the oldest machine that runs.
-                let seats = || present.seats.iter().map(|seat| seat.id);
-                let oldest = seats().find(|it| self.machines[usize::from(it.0)].node.is_some());
-                let chosen =
-                    oldest.filter(|_| self.rng.bool()).or_else(|| self.rng.choice(seats()));
+                let ids = || present.seats.iter().map(|member| member.id);
+                let oldest = ids().find(|it| self.machines[usize::from(it.0)].node.is_some());
+                let chosen = oldest.filter(|_| self.rng.bool()).or_else(|| self.rng.choice(ids()));
                 Change::Remove(chosen.expect("a cluster has members"))
             }
         };
@@ -63,9 +61,9 @@ impl World {
         if !self.divergence.is_outvoted_among(&members) {
             return;
         }
-        self.note(leader, "changes members", || format!("{change:?}"));
-        if let Change::Learn(seat) = change {
-            self.set_up(&seat);
+        self.log(leader, "changes members", || format!("{change:?}"));
+        if let Change::Learn(member) = change {
+            self.set_up(&member);
         }
         if self.scenario.process.restart_ticks > 0 && self.rng.u32(0..2 * members.number) == 0 {
             self.miss_changes(leader, &present);
@@ -78,8 +76,8 @@ impl World {
         }
     }
 
-    /// Creates a dangerous situation on purpose: a member stays down until the faults stop, and so
-    /// misses this change and all later ones. A majority without it remains.
+    /// Keeps a member down until the faults stop, so that it misses this membership change and all
+    /// later ones. A majority stays up.
     fn miss_changes(&mut self, leader: NodeId, present: &Members) {
         let runs = |node: &NodeId| self.machines[usize::from(node.0)].node.is_some();
         let others: Vec<NodeId> =
@@ -92,7 +90,7 @@ impl World {
         }
     }
 
-    /// Returns the nodes that believe they lead: an earlier leader, if there is one, and the last.
+    /// Returns the previous and the latest node that consider themselves leader, by ballot.
     fn leaders(&self) -> (Option<NodeId>, Option<NodeId>) {
         let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
         let tenure =
@@ -103,9 +101,8 @@ impl World {
         (leaders.pop().map(|(_, node)| node), latest)
     }
 
-    /// Creates a dangerous situation on purpose: the leader is cut off while its change of members
-    /// is under way. An earlier leader has left slots empty, also behind the change, and returns to
-    /// fill them. Those behind the change belong to the new members.
+    /// Cuts off the leader during its membership change, and reconnects an earlier leader. That
+    /// node tries to fill empty slots, including slots that belong to the new configuration.
     fn interrupt(&mut self, leader: NodeId, earlier: NodeId) {
         let end = |node: NodeId| {
             let running = self.machines[usize::from(node.0)].node.as_ref();
@@ -115,21 +112,21 @@ impl World {
         let until = self.now + self.scenario.election_ticks * 4;
         self.net.isolate(leader, until);
         self.net.rejoin(earlier);
-        self.note(earlier, "fills slots", || format!("instead of {leader}"));
+        self.log(earlier, "fills slots", || format!("instead of {leader}"));
         self.arrive(earlier, Event::Skip(lacks + 2));
         let soon = self.rng.u64(0..=self.scenario.network.delay_ticks);
         self.plan(soon, SimEvent::Ask(earlier, Box::new(Event::Heal)));
     }
 
     /// Sets up the machine of a new node, unless an earlier attempt did.
-    fn set_up(&mut self, seat: &Seat) {
-        let id = seat.id;
+    fn set_up(&mut self, member: &Seat) {
+        let id = member.id;
         if id.0 < self.count() {
             return;
         }
-        if seat.is_witness {
+        if member.is_witness {
             self.scenario.witnesses.push(id.0);
-            self.checks.note_witness(id);
+            self.checks.add_witness(id);
         }
         let seed = self.rng.u64(..);
         let disk = Disk::joining(id, seed, self.scenario.disk.clone());
@@ -141,7 +138,7 @@ impl World {
         self.plan(1, SimEvent::Tick(id));
     }
 
-    /// Switches off a machine that has left, as operators do once the others have a leader.
+    /// Switches off a removed machine, as operators do once the remaining members have a leader.
     fn switch_off(&mut self) {
         let present = self.present();
         let is_left = |node: &NodeId| {
@@ -153,8 +150,8 @@ impl World {
         }
     }
 
-    /// Gives a store that does not vote yet the present members, as the commands `join` and
-    /// `replace` do. While faults happen, some stores get only the old cluster file.
+    /// Passes the current membership to a store that does not vote yet, as `join` and `replace` do.
+    /// While faults happen, some stores get only the old cluster file.
     pub(crate) fn inform(&mut self, node: NodeId) {
         if self.scenario.joiners == 0 || self.is_earlier_release(node) || !self.needs_members(node)
         {
@@ -169,8 +166,7 @@ impl World {
         }
     }
 
-    /// Whether a node must be informed of the members: it is new, or nobody that it knows is a
-    /// member any more.
+    /// Whether a node has an outdated membership, and either does not vote yet or was removed.
     fn needs_members(&self, node: NodeId) -> bool {
         let present = self.present();
         self.disk(node).inspect(|disk| {
@@ -179,7 +175,7 @@ impl World {
         })
     }
 
-    /// Returns the newest members that a machine knows, unless the members have never changed.
+    /// Returns the newest membership on any disk, or `None` if the membership never changed.
     fn newest_members(&self) -> Option<(Slot, Members)> {
         let machines = self.machines.iter().filter(|machine| machine.gone.is_none());
         let number = |machine: &&Machine| {
@@ -190,7 +186,7 @@ impl World {
             .inspect(|disk| disk.members().map(|(since, members)| (since, members.clone())))
     }
 
-    /// Returns the newest members that a machine knows.
+    /// Returns the newest membership that any machine knows.
     pub(crate) fn present(&self) -> Members {
         self.newest_members().map_or_else(|| Members::first(&self.config()), |(_, members)| members)
     }
@@ -220,17 +216,17 @@ impl World {
         self.scenario.joiners == 0 || self.present().seat(node).is_some()
     }
 
-    /// Ends the machine of a node that has left.
+    /// Shuts down the machine of a removed node.
     pub(crate) fn leaves(&mut self, node: NodeId) {
         assert!(self.checks.may_end(node), "{node} ends, and the others have no leader yet");
         let index = usize::from(node.0);
         self.machines[index].stop(&mut self.rng);
         self.machines[index].gone = Some("it was removed".to_owned());
-        self.note(node, "has left", String::new);
+        self.log(node, "has left", String::new);
     }
 
-    /// Whether all nodes that have left have ended, and all others know the present members.
-    pub(crate) fn members_are_well(&self) -> bool {
+    /// Whether all removed nodes have shut down, and all others know the current membership.
+    pub(crate) fn members_are_settled(&self) -> bool {
         if self.scenario.joiners == 0 {
             return true;
         }
@@ -261,15 +257,15 @@ mod tests {
         for seed in 0..count(2, 8) {
             let mut scenario = Scenario::calm(1 + seed as u16 % 4, 64);
             (scenario.joiners, scenario.load.change_ticks) = (4, 64);
-            // A witness beside a single member gets no vote, and most orders are in vain then.
+            // A witness beside a single member gets no vote, so most changes are refused.
             scenario.storm_ticks *= 4;
             let report = run_in(seed, scenario);
             assert!(report.changes > 4, "seed {seed}: {report:?}");
         }
     }
 
-    /// Fails if the next leader waits for a timer before it can lead, or if the old one does not
-    /// name it to its clients. The messages of the two overtake each other.
+    /// Fails if the next leader waits for a timeout, or if the old leader does not redirect clients
+    /// to it. The network reorders the messages of the two leaders.
     #[test]
     fn when_a_leader_is_removed_the_next_one_leads_before_a_heartbeat() {
         const ELECTION: u64 = 1 << 14;

@@ -31,18 +31,18 @@ impl World {
         if self.faults {
             config.skip_slots = self.scenario.load.skip_slots.iter().copied().map(Slot).collect();
         }
-        let beside = self.beside(node);
+        let files = self.recovered_files(node);
         let machine = self.divergence.machine(node, self.checks.decided());
         let disk = &self.disks[index];
-        let opened = beside
+        let opened = files
             .map_err(|error| Arc::new(error).into())
-            .and_then(|beside| Node::open(config, disk.clone(), beside, machine));
+            .and_then(|files| Node::open(config, disk.clone(), files, machine));
         if let Err(node::Error::Shelf(error)) = &opened
             && may_crash
             && matches!(**error, ArchiveError::Io { .. })
         {
             self.machines[index].archive.crash(None);
-            self.note(node, "ends", || "while it starts".to_owned());
+            self.log(node, "ends", || "while it starts".to_owned());
             let away = 1 + self.rng.u64(0..self.scenario.process.restart_ticks.max(1));
             return self.plan(away, SimEvent::Restart(node));
         }
@@ -50,9 +50,9 @@ impl World {
             Ok(opened) => {
                 let found = opened.replica().state();
                 let lacks = disk.lacks(found);
-                let is_mended = lacks.is_some() && disk.is_mended(found);
-                self.report.mended += u64::from(is_mended);
-                lacks.filter(|_| !is_mended)
+                let is_repaired = lacks.is_some() && disk.is_mended(found);
+                self.report.mended += u64::from(is_repaired);
+                lacks.filter(|_| !is_repaired)
             }
             Err(error) => Some(error.to_string()),
         };
@@ -65,7 +65,7 @@ impl World {
                 if self.scenario.snapshot_slots > 0 {
                     opened.keep_log_within(self.scenario.log_bytes);
                 }
-                self.note(node, "starts", String::new);
+                self.log(node, "starts", String::new);
                 self.checks.on_restart(node, &self.disks[index], opened.replica().state());
                 self.checks.after(&opened, &self.disks[index]);
                 self.divergence.on_restart(&opened, &self.checks);
@@ -81,9 +81,9 @@ impl World {
                 let (refused, disk) = (opened.is_err(), &self.disks[index]);
                 let is_rotten = disk.is_rotten() || self.machines[index].archive.is_rotten();
                 assert!(is_rotten, "{node} refuses a disk that only crashed: {why}");
-                let noticed = refused || disk.is_beyond_notice();
+                let noticed = refused || disk.is_damage_undetectable();
                 assert!(noticed, "{node} votes from a disk that has lost something: {why}");
-                self.note(node, "stays away", || why.clone());
+                self.log(node, "stays away", || why.clone());
                 self.report.refused += 1;
                 self.machines[index].archive.cancel_crash();
                 self.machines[index].gone = Some(why);
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Returns the archive and snapshots of a node, and its settings for snapshots.
-    fn beside(&mut self, node: NodeId) -> Result<RecoveredFiles, ArchiveError> {
+    fn recovered_files(&mut self, node: NodeId) -> Result<RecoveredFiles, ArchiveError> {
         let pace = match self.scenario.snapshot_slots {
             0 => Pace::NEVER,
             snapshot_slots => Pace {

@@ -4,8 +4,8 @@
 //! faults, and the rate of each fault varies over two orders of magnitude. Uniform rates find few
 //! bugs: if everything fails equally often, a run never gets far enough for rare events to matter.
 //!
-//! Shares and probabilities are between 0.0 and 1.0. Times are in ticks, and a node takes each tick
-//! for a millisecond. A time of 0 between faults means never.
+//! Shares and probabilities are between 0.0 and 1.0. Times are in ticks, and a node treats a tick
+//! as a millisecond. A mean time of 0 between faults disables the fault.
 
 use fastrand::Rng;
 
@@ -42,8 +42,7 @@ pub struct Scenario {
     pub disk: Disk,
     /// The number of applied slots between two snapshots, or 0 for no snapshots.
     pub snapshot_slots: u64,
-    /// The maximum number of slots that stay in the log below the older snapshot. Each node draws
-    /// its own number at each start.
+    /// The maximum number of slots kept below the older snapshot. Drawn anew at each node start.
     pub margin_slots: u64,
     /// The maximum size of a chunk of a transfer, in bytes.
     pub chunk_bytes: u64,
@@ -97,11 +96,11 @@ pub struct Network {
     pub heal_ticks: u64,
     /// Whether a cut may affect only one direction of a link.
     pub one_way: bool,
-    /// The mean time between clogged links, which lose nothing but deliver everything at their end.
+    /// The mean time between clogs. A clogged link delays all messages until the clog ends.
     pub clog_ticks: u64,
-    /// The mean time between situations in which a leader is cut off and does not notice.
+    /// The mean time between faults that cut off a leader without its noticing.
     pub depose_ticks: u64,
-    /// The probability that a question also draws an old answer from another ballot.
+    /// The probability that a request also receives an old reply from another ballot.
     pub kept: f64,
 }
 
@@ -131,8 +130,7 @@ pub struct Process {
     pub stop_ticks: u64,
     /// The mean time between losses of a store.
     pub wipe_ticks: u64,
-    /// The mean time between situations in which a replica returns from a long absence and another
-    /// replica's store is lost.
+    /// The mean time between faults that lose a store just as another replica returns.
     pub forsake_ticks: u64,
     /// The mean time between rollbacks of a store.
     pub roll_back_ticks: u64,
@@ -173,7 +171,7 @@ pub struct Disk {
 /// The number of election timeouts during which faults happen.
 const STORM_ELECTIONS: u64 = 25;
 
-/// One in `LONG_EVERY` seeds has a storm that is `LONG_TIMES` times as long: about 100,000 events.
+/// One in `LONG_EVERY` seeds has faults for `LONG_TIMES` times as long: about 100,000 events.
 const LONG_EVERY: u64 = 256;
 const LONG_TIMES: u64 = 20;
 
@@ -223,31 +221,31 @@ impl Scenario {
             let released = anew.usize(0..=usize::from(members));
             scenario.process.released = anew.choose_multiple(0..members, released);
         }
-        // With this number, the seeds that tests name have no hand-overs, and run as before.
+        // This constant is chosen so that the seeds named in tests have no handovers.
         scenario.load.handover_ticks =
             mean(&mut Rng::with_seed(seed ^ 0x004A_0DE9), election_ticks * 4);
         scenario.tenancy = LockWorkload::draw(seed, &scenario);
         scenario.polling = PollWorkload::draw(seed, &scenario);
-        // With this number, the members never change in the seeds that tests name.
+        // This constant is chosen so that the seeds named in tests have no membership changes.
         let comings = &mut Rng::with_seed(seed ^ 0x00C0_3E8E);
         if comings.u8(0..4) == 0 {
             scenario.change_members(comings);
         }
         if is_founding_seed(seed) {
             scenario.process.reformat_ticks = election_ticks * anew.u64(1..16);
-            // An old copy of the last founder's store is as good as none.
+            // A rollback of the last intact founder would make emptied volumes undetectable.
             scenario.process.roll_back_ticks = 0;
         }
         scenario
     }
 
-    /// Lets the members change.
+    /// Enables membership changes.
     pub fn change_members(&mut self, rng: &mut Rng) {
         self.joiners = rng.u16(1..=4);
         self.load.change_ticks = self.election_ticks / 8 + length(rng, self.election_ticks * 4);
     }
 
-    /// Returns the number of machines that there can be.
+    /// Returns the maximum number of machines, including those that may join.
     #[must_use]
     pub fn machines(&self) -> u16 {
         self.members + self.joiners
@@ -355,8 +353,7 @@ pub(crate) fn length(rng: &mut Rng, most: u64) -> u64 {
     1 + (most as f64 * 10f64.powf(-2.0 * rng.f64())) as u64
 }
 
-/// Draws a limit for the size of a log, which the commands of at most 50 slots reach between two
-/// snapshots. Half of the draws are without limit.
+/// Draws a log size limit that triggers a snapshot within 50 slots, or half of the time no limit.
 fn log_bytes(rng: &mut Rng) -> u64 {
     if rng.bool() { u64::MAX } else { 4 * length(rng, 50 * Command::Noop.weight() as u64) }
 }
@@ -389,11 +386,9 @@ impl Load {
         let clients = rng.u16(1..=4);
         Load {
             clients,
-            // The minimum is a sixteenth of an election timeout: a client that acts more often only
-            // repeats its requests.
+            // A client that acts more than 16 times per election timeout only repeats its requests.
             request_ticks: election_ticks / 16 + length(rng, election_ticks),
-            // The limit keeps the concurrent operations, with one read for each client, within the
-            // reach of the linearizability search.
+            // Keep the concurrency, with one read per client, within the search's `WIDTH_MAX`.
             in_flight: rng.u64(1..(linearizability::WIDTH_MAX as u64 / u64::from(clients)).max(2)),
             reads: share(rng, 10.0).min(1.0),
             crash_ticks: mean(rng, election_ticks * 8),

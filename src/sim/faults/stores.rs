@@ -1,10 +1,9 @@
 //! All stores that the members of a cluster ever had, and replaced machines that still run.
 //!
-//! A member whose store is lost gets a new, empty store, which replaces the lost one by the
-//! protocol (`paxos::stores::replacement`). But the old store may still exist. Then its machine
-//! goes on as a *ghost*: it receives the messages for its member, and answers them. Some ghosts are
-//! in another part of the network than their replacement. Such a ghost can be the only node that an
-//! isolated leader reaches.
+//! A member whose store is lost gets an empty replacement store (`paxos::stores::replacement`). But
+//! the old store may still exist. Its machine then runs on as a *stale node*, which receives and
+//! answers the messages for its member. Some stale nodes are in another partition than their
+//! replacement, and can be the only node that an isolated leader reaches.
 
 use fastrand::Rng;
 
@@ -26,39 +25,38 @@ pub(crate) struct Stores {
 
 /// A machine that was replaced and still runs.
 #[derive(Debug)]
-pub(crate) struct Ghost {
+pub(crate) struct StaleNode {
     pub(crate) machine: Machine,
     pub(crate) disk: Disk,
-    /// The time at which the ghost becomes the only node that a leader can reach, if planned.
-    secluded_at: Option<u64>,
+    /// The planned time at which a leader is partitioned together with this node, if any.
+    isolate_at: Option<u64>,
     isolated: Option<IsolatedLeader>,
 }
 
-/// A leader that only one ghost can reach.
+/// A leader that reaches only one stale node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IsolatedLeader {
     partner: NodeId,
     until: u64,
 }
 
-/// The number of election timeouts for which a leader can reach only a ghost, or an old copy of a
-/// store only another one.
-const SECLUDED_ELECTIONS: u64 = 6;
+/// The duration, in election timeouts, of a partition that contains a stale or rolled-back node.
+const ISOLATION_ELECTIONS: u64 = 6;
 
-impl Ghost {
-    /// Passes the ghost an event for its node, unless the ghost is in another part of the network.
-    /// Events about snapshots are left out, since the ghost has its own snapshots.
-    pub(crate) fn overhear(&mut self, node: NodeId, event: &Event, now: u64) {
+impl StaleNode {
+    /// Queues a copy of an event for the replacement node, unless this node is partitioned away.
+    /// Snapshot events are skipped, since the stale node has its own snapshots.
+    pub(crate) fn copy_event(&mut self, node: NodeId, event: &Event, now: u64) {
         let is_apart = self.isolated.is_some_and(|isolated| now < isolated.until);
         if self.machine.id == node && !is_apart && !matches!(event, Event::Kept(..)) {
-            self.machine.keep(event.clone());
+            self.machine.enqueue(event.clone());
         }
     }
 }
 
 impl IsolatedLeader {
-    /// Whether this message goes from the ghost to the isolated leader.
-    fn hears(self, envelope: &Envelope, now: u64) -> bool {
+    /// Whether this message of a stale node goes to the isolated leader.
+    fn receives(self, envelope: &Envelope, now: u64) -> bool {
         envelope.to == self.partner && now < self.until
     }
 }
@@ -77,21 +75,20 @@ impl Stores {
         stores.filter(|(of, _)| *of == node).max().expect("a member has a store")
     }
 
-    /// Passes `look` the states of all stores.
-    pub(crate) fn inspect<T>(&self, look: impl FnOnce(&[(NodeId, &AcceptorState)]) -> T) -> T {
-        Disk::inspect_all(&self.all, look)
+    /// Calls `read` with the states of all stores.
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&[(NodeId, &AcceptorState)]) -> T) -> T {
+        Disk::inspect_all(&self.all, read)
     }
 }
 
 impl World {
-    /// Loses a node's store, if enough other nodes can help to replace it. The old machine may go
-    /// on as a ghost.
+    /// Loses a node's store, if enough peers can help to replace it. The old machine may run on.
     pub(crate) fn wipe(&mut self, node: NodeId) {
         let is_gone = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_some();
         let victim = self.members().find(|node| is_gone(node) && self.is_member(*node));
         let node = victim.unwrap_or(node);
         if self.may_lose(node) {
-            let runs_on = self.rng.bool() && !self.divergence.may_go_astray(node);
+            let runs_on = self.rng.bool() && !self.divergence.may_diverge(node);
             self.replace(node, runs_on);
         }
     }
@@ -103,8 +100,8 @@ impl World {
         }
     }
 
-    /// Whether enough other nodes can help to replace this node's store. While any other store is
-    /// rolled back, no store may be lost, since only the other nodes' memory reveals the rollback.
+    /// Whether enough peers can help to replace this node's store. No store may be lost while
+    /// another is rolled back, since only the peers' records reveal the rollback.
     pub(crate) fn may_lose(&self, node: NodeId) -> bool {
         self.is_member(node)
             && self.fit_others(node) >= self.quorum()
@@ -130,8 +127,8 @@ impl World {
         self.put(node, disk, seed, runs_on);
     }
 
-    /// Loses a node's store, and formats an empty one as if the node were new, if all other nodes
-    /// know the lost store. The old machine may go on as a ghost.
+    /// Loses a node's store, and formats an empty one as if the node were new, if all peers know
+    /// the lost store. The old machine may run on as a stale node.
     pub(crate) fn reformat(&mut self, node: NodeId) {
         let newest = self.stores.newest(node).1;
         let is_in_file = node.0 < self.scenario.members;
@@ -142,7 +139,7 @@ impl World {
                 !disk.is_reformatted() && disk.inspect(|it| it.incarnation(node) == Some(newest))
             });
         let is_whole = self.machines[usize::from(node.0)].gone.is_none();
-        if is_known && is_whole && self.may_lose(node) && !self.divergence.may_go_astray(node) {
+        if is_known && is_whole && self.may_lose(node) && !self.divergence.may_diverge(node) {
             let (seed, runs_on) = (self.rng.u64(..), self.rng.bool());
             let disk = Disk::reformatted(self.disk(node), seed);
             self.put(node, disk, seed, runs_on);
@@ -155,41 +152,41 @@ impl World {
         self.members().filter(move |other| *other != node && is_on(other))
     }
 
-    /// Gives a node another disk. The node's old machine may go on as a ghost.
+    /// Gives a node another disk. The old machine may run on as a stale node.
     pub(super) fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
         let index = usize::from(node.0);
         let machine =
             Machine::new(node, TRUE_RATE, SimArchive::new(seed, self.scenario.disk.flips));
-        self.note(node, "loses its store", || format!("now {:?}, ghost {runs_on}", disk.store()));
+        self.log(node, "loses its store", || format!("now {:?}, ghost {runs_on}", disk.store()));
         self.stores.add(disk.clone());
         let disk = std::mem::replace(&mut self.disks[index], disk);
         let machine = std::mem::replace(&mut self.machines[index], machine);
         if runs_on && machine.node.is_some() {
             let mut rng = Rng::with_seed(seed);
-            let soon = self.now + rng.u64(0..self.scenario.election_ticks * SECLUDED_ELECTIONS);
-            let secluded_at = rng.bool().then_some(soon);
-            self.ghosts.push(Ghost { machine, disk, secluded_at, isolated: None });
-            if self.ghosts.len() == 1 {
-                self.plan(1, SimEvent::Haunt);
+            let soon = self.now + rng.u64(0..self.scenario.election_ticks * ISOLATION_ELECTIONS);
+            let isolate_at = rng.bool().then_some(soon);
+            self.stale_nodes.push(StaleNode { machine, disk, isolate_at, isolated: None });
+            if self.stale_nodes.len() == 1 {
+                self.plan(1, SimEvent::StaleTurn);
             }
         }
         let away = 1 + self.rng.u64(0..self.scenario.process.restart_ticks.max(1));
         self.plan(away, SimEvent::Restart(node));
     }
 
-    /// Runs each ghost for a moment in place of its node.
-    pub(crate) fn haunt(&mut self) {
-        let mut ghosts = std::mem::take(&mut self.ghosts);
-        for ghost in &mut ghosts {
-            let (node, index, now) = (ghost.machine.id, usize::from(ghost.machine.id.0), self.now);
-            self.seclude(ghost);
-            if now < ghost.machine.busy_until {
+    /// Gives each stale node one turn, in place of its replacement.
+    pub(crate) fn run_stale_nodes(&mut self) {
+        let mut stale_nodes = std::mem::take(&mut self.stale_nodes);
+        for stale in &mut stale_nodes {
+            let (node, index, now) = (stale.machine.id, usize::from(stale.machine.id.0), self.now);
+            self.isolate_leader_with(stale);
+            if now < stale.machine.busy_until {
                 continue;
             }
-            std::mem::swap(&mut self.machines[index], &mut ghost.machine);
-            std::mem::swap(&mut self.disks[index], &mut ghost.disk);
-            self.haunting = ghost.isolated;
-            // One call for each gap of a late commit.
+            std::mem::swap(&mut self.machines[index], &mut stale.machine);
+            std::mem::swap(&mut self.disks[index], &mut stale.disk);
+            self.stale_partner = stale.isolated;
+            // A late commit has two stages, and each call advances one.
             self.advance_commit(node);
             self.advance_commit(node);
             if !self.machines[index].is_busy(now) {
@@ -197,51 +194,51 @@ impl World {
                 events.extend(self.tick_of(node));
                 self.handle(node, events);
             }
-            self.haunting = None;
-            std::mem::swap(&mut self.machines[index], &mut ghost.machine);
-            std::mem::swap(&mut self.disks[index], &mut ghost.disk);
+            self.stale_partner = None;
+            std::mem::swap(&mut self.machines[index], &mut stale.machine);
+            std::mem::swap(&mut self.disks[index], &mut stale.disk);
         }
-        ghosts.retain(|ghost| ghost.machine.node.is_some());
-        self.ghosts = ghosts;
-        if !self.ghosts.is_empty() {
+        stale_nodes.retain(|stale| stale.machine.node.is_some());
+        self.stale_nodes = stale_nodes;
+        if !self.stale_nodes.is_empty() {
             let soon = 1 + self.rng.u64(0..1 + self.scenario.election_ticks / 8);
-            self.plan(soon, SimEvent::Haunt);
+            self.plan(soon, SimEvent::StaleTurn);
         }
     }
 
-    /// Leaves a leader alone with a ghost when the planned time has come.
-    fn seclude(&mut self, ghost: &mut Ghost) {
-        let is_due = self.faults && ghost.secluded_at.is_some_and(|at| at <= self.now);
+    /// Partitions a leader together with a stale node, once the planned time has come.
+    fn isolate_leader_with(&mut self, stale: &mut StaleNode) {
+        let is_due = self.faults && stale.isolate_at.is_some_and(|at| at <= self.now);
         let leads = |id: &NodeId| {
             let node = self.machines[usize::from(id.0)].node.as_ref();
-            *id != ghost.machine.id && node.is_some_and(|node| node.replica().tenure().is_some())
+            *id != stale.machine.id && node.is_some_and(|node| node.replica().tenure().is_some())
         };
         if is_due && let Some(partner) = self.members().find(leads) {
-            let until = self.now + self.scenario.election_ticks * SECLUDED_ELECTIONS;
+            let until = self.now + self.scenario.election_ticks * ISOLATION_ELECTIONS;
             self.net.isolate(partner, until);
-            self.note(partner, "is left alone with", || format!("a ghost of {}", ghost.machine.id));
-            (ghost.secluded_at, ghost.isolated) = (None, Some(IsolatedLeader { partner, until }));
+            self.log(partner, "is left alone with", || format!("a ghost of {}", stale.machine.id));
+            (stale.isolate_at, stale.isolated) = (None, Some(IsolatedLeader { partner, until }));
         }
     }
 
-    /// Delivers messages between a ghost and its isolated leader. Returns whether this message goes
-    /// from the ghost to that leader.
-    pub(crate) fn goes_apart(&mut self, envelope: &Envelope) -> bool {
+    /// Passes a message from an isolated leader to its stale node. Returns whether the message goes
+    /// the other way, and so bypasses the partition.
+    pub(crate) fn bypasses_partition(&mut self, envelope: &Envelope) -> bool {
         let now = self.now;
-        if self.haunting.is_some_and(|isolated| isolated.hears(envelope, now)) {
+        if self.stale_partner.is_some_and(|isolated| isolated.receives(envelope, now)) {
             return true;
         }
-        for ghost in &mut self.ghosts {
-            let hears = |it: IsolatedLeader| it.partner == envelope.from && now < it.until;
-            if ghost.machine.id == envelope.to && ghost.isolated.is_some_and(hears) {
-                ghost.machine.keep(Event::Message(envelope.clone()));
+        for stale in &mut self.stale_nodes {
+            let is_partner = |it: IsolatedLeader| it.partner == envelope.from && now < it.until;
+            if stale.machine.id == envelope.to && stale.isolated.is_some_and(is_partner) {
+                stale.machine.enqueue(Event::Message(envelope.clone()));
             }
         }
         false
     }
 
-    /// Rolls a node's store back to its backup, if the others can detect that. If a quorum remains,
-    /// a second store may go back with it. Then the two reach only each other for a while.
+    /// Rolls a node's store back to its backup, if the peers can detect that. If a quorum remains,
+    /// may also roll back a second store, and partition the two from the rest for a while.
     pub(crate) fn roll_back(&mut self, node: NodeId) {
         if !self.may_roll_back(node) {
             return;
@@ -253,21 +250,22 @@ impl World {
             && self.rng.bool()
         {
             self.restore_backup(second);
-            let until = self.now + self.scenario.election_ticks * SECLUDED_ELECTIONS;
+            let until = self.now + self.scenario.election_ticks * ISOLATION_ELECTIONS;
             self.net.isolate_pair([node, second], until);
         }
     }
 
-    /// Whether all other nodes remember later votes than the node's backup holds, and the node has
-    /// had others to ask ever since.
+    /// Whether a rollback would be detectable: all peers remember later votes than the backup
+    /// holds, and the cluster has had several members ever since the backup.
     fn may_roll_back(&self, node: NodeId) -> bool {
         let index = usize::from(node.0);
         let (store, disk) = (self.disks[index].store(), &self.disks[index]);
         let in_backup = |it: &AcceptorState| (it.pledges(), configuration_in(it));
-        let Some((pledges, number)) = disk.in_backup(in_backup) else { return false };
+        let Some((commitments, number)) = disk.in_backup(in_backup) else { return false };
         let remembers = |other: NodeId| {
             let rejoins = |image: &AcceptorState| !image.is_fit() && self.is_member(other);
-            self.disk(other).inspect(|image| image.heard(node, store.1) > pledges || rejoins(image))
+            self.disk(other)
+                .inspect(|image| image.heard(node, store.1) > commitments || rejoins(image))
         };
         self.machines[index].gone.is_none()
             && self.others(node).count() > 0
@@ -280,14 +278,14 @@ impl World {
     fn restore_backup(&mut self, node: NodeId) {
         self.crash(node, "is rolled back");
         let disk = &self.disks[usize::from(node.0)];
-        // Decisions that counted this store's later votes stay valid, so a copy of it is kept.
+        // Keep a copy for the checks, since decisions based on the lost votes stay valid.
         self.stores.add(disk.copy());
         disk.roll_back();
         self.checks.forget(disk.store());
     }
 
     /// Handles a node that has detected that its store must not be used any more.
-    pub(crate) fn ends_for_good(&mut self, node: NodeId) {
+    pub(crate) fn stop_for_good(&mut self, node: NodeId) {
         let index = usize::from(node.0);
         let (is_rolled_back, newest) =
             (self.disks[index].is_rolled_back(), self.stores.newest(node));
@@ -296,7 +294,7 @@ impl World {
         let is_lost = is_rolled_back || is_replaced || is_reformatted;
         assert!(is_lost, "{node} stops, though nothing was lost");
         self.machines[index].stop(&mut self.rng);
-        self.note(node, "ends for good", String::new);
+        self.log(node, "ends for good", String::new);
         if is_rolled_back || is_reformatted {
             self.report.found_out += 1;
             self.machines[index].gone = Some("it was rolled back, or formatted".to_owned());

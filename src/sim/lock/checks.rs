@@ -1,13 +1,11 @@
 //! Invariants of lock sessions and the locks they hold, checked against the log, slot by slot.
 //!
-//! An executor that no fault touches applies the log a second time (`divergence`). This module
-//! compares the result of each slot with a table of its own. The table has no queue and no graph:
-//! it derives the holder of each lock from the replies and notices alone. So the lock service does
-//! not judge itself.
+//! A fault-free executor applies the log a second time (`divergence`). This module compares each
+//! slot's result with its own table of lock holders. The table follows from the replies and notices
+//! alone, and so is independent of the service's queues and wait-for graph.
 //!
-//! - *Mutual exclusion*, in slot order: no session is granted a lock that another holds. The module
-//!   The parent module checks this invariant in simulated time, where it knows what clients
-//!   believe.
+//! - *Mutual exclusion*, in slot order: no session is granted a lock that another holds. The parent
+//!   module checks the same in simulated time, against the clients' beliefs.
 //! - *Tokens* of a lock grow strictly, and each token is the slot of its grant.
 //! - *At most once*: a session that has ended applies no request and never begins again.
 //! - *No lost waiter*: a session that has ended holds nothing, blocks nobody and is granted
@@ -31,7 +29,7 @@ pub(crate) struct AppliedSlot {
     pub(crate) applied: Applied,
 }
 
-/// A change in the log that concerns what clients believe about their sessions.
+/// A decided change of a session, which is compared with its client's beliefs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Applied(ClientId, RequestNumber),
@@ -57,9 +55,9 @@ pub(crate) struct LockChecker {
 }
 
 impl LockChecker {
-    /// Checks the result of a slot. Returns the changes that concern what clients believe.
-    pub(crate) fn learn(&mut self, news: &AppliedSlot) -> Vec<Change> {
-        let AppliedSlot { slot, command, applied } = news;
+    /// Checks the result of a slot. Returns the slot's changes to sessions.
+    pub(crate) fn learn(&mut self, decision: &AppliedSlot) -> Vec<Change> {
+        let AppliedSlot { slot, command, applied } = decision;
         match (command, &applied.fate) {
             (
                 Command::Request(request) | Command::RequestAfter(_, request),
@@ -77,8 +75,9 @@ impl LockChecker {
                 _,
             ) => (),
         }
-        let told = applied.notices.iter().filter(|it| state_machine::holder(it.session).is_some());
-        for Notice { session, body } in told {
+        let notices =
+            applied.notices.iter().filter(|it| state_machine::holder(it.session).is_some());
+        for Notice { session, body } in notices {
             match Told::decode(body).expect("the locks' own words") {
                 Told::Granted { tokens } => {
                     assert!(
@@ -124,12 +123,12 @@ impl LockChecker {
         assert_eq!(first, None, "at most once: request {number} of {session} was applied before");
         self.open.insert(session);
         self.changes.push(Change::Applied(session, number));
-        let ask = state_machine::as_of_locks(&request.body).expect("a holder's own words");
+        let ask = state_machine::lock_request(&request.body).expect("a holder's own words");
         let said = Said::decode(reply).expect("the locks' own words");
-        self.judge(slot, session, ask, said);
+        self.check_reply(slot, session, ask, said);
     }
 
-    fn judge(&mut self, slot: Slot, session: ClientId, ask: Ask, said: Said) {
+    fn check_reply(&mut self, slot: Slot, session: ClientId, ask: Ask, said: Said) {
         match (ask, said) {
             (Ask::Lock { names, mode, .. }, Said::Granted { tokens }) => {
                 let granted: BTreeSet<_> = tokens.iter().map(|(name, _)| name).collect();
@@ -145,7 +144,7 @@ impl LockChecker {
                 }
             }
             (Ask::Lock { names, mode, .. }, Said::Busy { name, by }) => {
-                self.is_in_the_way(slot, session, &name, &by);
+                self.check_blocker(slot, session, &name, &by);
                 if mode == Mode::Retry {
                     self.waiting.insert(session, (Line::Trying, names));
                 }
@@ -156,9 +155,9 @@ impl LockChecker {
             (Ask::Lock { names, .. }, Said::Deadlock { cycle, .. }) => {
                 self.waiting.remove(&session);
                 self.deadlocks += 1;
-                self.is_a_cycle(slot, session, &names, &cycle);
+                self.check_cycle(slot, session, &names, &cycle);
             }
-            (Ask::Lock { .. }, Said::Pending) => self.waits_in_line(slot, session),
+            (Ask::Lock { .. }, Said::Pending) => self.check_queued(slot, session),
             (Ask::Unlock { name, token, .. }, Said::Unlocked) => {
                 let held = self.held.remove(&name);
                 let is_meant = held.is_some_and(|(holder, held)| {
@@ -167,9 +166,9 @@ impl LockChecker {
                 assert!(is_meant, "tokens: slot {slot} frees what is not meant, {held:?}");
             }
             (Ask::Unlock { name, token, .. }, Said::NotOwner { holder }) => {
-                let told = holder.map(|hold| (hold.session, hold.token));
-                assert_eq!(told, self.holder(&name), "slot {slot} tells of another holder");
-                let is_own = told.is_some_and(|(holder, held)| {
+                let named = holder.map(|hold| (hold.session, hold.token));
+                assert_eq!(named, self.holder(&name), "slot {slot} tells of another holder");
+                let is_own = named.is_some_and(|(holder, held)| {
                     holder == session && token.is_none_or(|token| token == held)
                 });
                 assert!(!is_own, "slot {slot}: {session} may not free what it holds");
@@ -186,13 +185,13 @@ impl LockChecker {
         }
     }
 
-    fn waits_in_line(&self, slot: Slot, session: ClientId) {
+    fn check_queued(&self, slot: Slot, session: ClientId) {
         let line = self.waiting.get(&session).map(|(line, _)| *line);
         assert_eq!(line, Some(Line::Queued), "slot {slot}: {session} does not wait in line");
     }
 
-    /// Checks that the holder or waiter that a refusal names is really in the way.
-    fn is_in_the_way(&self, slot: Slot, session: ClientId, name: &Bytes, by: &By) {
+    /// Checks that the holder or waiter named in a refusal really blocks the request.
+    fn check_blocker(&self, slot: Slot, session: ClientId, name: &Bytes, by: &By) {
         match by {
             By::Held(Hold { session: holder, token, .. }) => {
                 let held = self.holder(name);
@@ -241,7 +240,7 @@ impl LockChecker {
         }
     }
 
-    fn is_a_cycle(&self, slot: Slot, session: ClientId, names: &[Bytes], cycle: &[Edge]) {
+    fn check_cycle(&self, slot: Slot, session: ClientId, names: &[Bytes], cycle: &[Edge]) {
         let invariant = || format!("no false deadlock: slot {slot} tells {session} of {cycle:?}");
         let mut next = session;
         for edge in cycle {

@@ -1,11 +1,10 @@
 //! A simulated lock holder: a client that takes locks, and whose session ends if the client sends
 //! nothing for too long.
 //!
-//! The holder's real session sends the keep-alives, and computes the lease. Some holders run their
-//! session's timers often, and others so rarely that a keep-alive leaves at the last moment.
-//! Sometimes the holder ends the session and begins another, or dies silently, and another holder
-//! takes its place. A holder can also be *stopped* for a while, like any real process. Messages
-//! that arrive during a stop wait, and afterwards the holder may act before it reads them.
+//! The real client session sends the keep-alives and computes the lease. Some holders run their
+//! timers so rarely that a keep-alive leaves at the last moment. A holder may end its session or
+//! die silently, and then begins a new session. A holder can also be *stopped* for a while, like a
+//! real process. After a stop, the holder may act before it reads the queued messages.
 //!
 //! The holder submits its requests without waiting for earlier answers.
 
@@ -44,14 +43,13 @@ pub(crate) struct Holder {
     turn_ticks: u64,
     /// The requests that are waiting for their replies.
     calls: BTreeMap<RequestNumber, Ask>,
-    /// The time until which the holder is stopped. Messages that arrive during the stop wait.
+    /// The time until which the holder is stopped, and queues its incoming messages.
     stopped_until: u64,
     waiting: Vec<Output>,
-    /// Set while a read is waiting for its answer: whether a request is concurrent with the read.
+    /// `Some` while a read is pending, with whether a request is concurrent with the read.
     reading: Option<bool>,
     is_dead: bool,
-    /// Whether the session neither holds nor awaits a lock, according to the latest answer, and has
-    /// no request outstanding.
+    /// Whether the latest read showed no held or awaited lock, and no request followed it.
     has_nothing: bool,
 }
 
@@ -66,7 +64,7 @@ impl Holder {
         let mut holder = Holder {
             index,
             tenancy,
-            connection: Connection::new(party, state_machine::tenant(index, 0), 0),
+            connection: Connection::new(party, state_machine::holder_session(index, 0), 0),
             belief: Belief::default(),
             promise: Promise::default(),
             begun: 0,
@@ -89,7 +87,8 @@ impl Holder {
         self.ttl_ticks = (short * (long / short).powf(rng.f64())) as u64;
         let believed = self.ttl_ticks / self.tenancy.fastest;
         self.turn_ticks = 1 + believed / *rng.choice(&[16, 8, 4]).expect("three");
-        self.connection.reopen(state_machine::tenant(self.index, self.begun), self.ttl_ticks);
+        self.connection
+            .reopen(state_machine::holder_session(self.index, self.begun), self.ttl_ticks);
         (self.belief, self.promise) = (Belief::default(), Promise::new(self.ttl_ticks));
         self.begun += 1;
         (self.calls, self.reading) = (BTreeMap::new(), None);
@@ -106,7 +105,7 @@ impl Holder {
         self.turn_ticks
     }
 
-    /// Lets a stopped holder continue.
+    /// Resumes a stopped holder.
     pub(crate) fn go_on(&mut self, now: u64) {
         self.stopped_until = self.stopped_until.min(now);
     }
@@ -121,7 +120,7 @@ impl Holder {
         (!self.is_dead && !self.connection.is_over()).then(|| self.session())
     }
 
-    /// Whether this session is the holder's, and the holder wants to keep it.
+    /// Whether this is the holder's live session, and the holder has not asked to end it.
     pub(crate) fn keeps(&self, session: ClientId) -> bool {
         self.living() == Some(session) && !self.connection.is_ending()
     }
@@ -131,8 +130,7 @@ impl Holder {
         self.ended.contains(&session)
     }
 
-    /// Whether the nodes have promised not to end the session yet, even if the holder does not know
-    /// of the promise.
+    /// Whether the nodes have granted a lease that still runs, even if the holder does not know it.
     pub(crate) fn is_promised(&self, clock: u64) -> bool {
         !self.connection.is_ending() && self.promise.until() > Some(clock)
     }
@@ -141,7 +139,7 @@ impl Holder {
         !self.is_dead && self.belief.held().contains_key(name) && self.connection.has_lease(clock)
     }
 
-    /// Whether the holder neither waits for anything nor has a lock to give back.
+    /// Whether the holder neither waits for a lock nor has one to release.
     pub(crate) fn is_done(&self) -> bool {
         let is_free = self.has_nothing && !self.connection.is_ending() && self.calls.is_empty();
         self.living().is_none() || is_free || !self.connection.is_begun()
@@ -161,13 +159,13 @@ impl Holder {
         if !is_blind {
             self.catch_up(context);
         }
-        if context.faults && !context.is_hushed {
-            self.fare(context, rng);
+        if context.faults && !context.is_muted {
+            self.inject_fault(context, rng);
         }
         let mut sent = Vec::new();
         if self.living().is_some() && now >= self.stopped_until {
             self.connection.wake(context, rng);
-            if !context.is_hushed && !self.connection.is_ending() {
+            if !context.is_muted && !self.connection.is_ending() {
                 self.plan(context, rng);
                 self.read(context, rng);
             }
@@ -179,8 +177,8 @@ impl Holder {
         sent
     }
 
-    /// Picks a random event in the holder's life: a new session, its end, a stop, or death.
-    fn fare(&mut self, context: &TurnContext, rng: &mut Rng) {
+    /// Randomly begins a new session, ends the session, stops the holder, or kills it.
+    fn inject_fault(&mut self, context: &TurnContext, rng: &mut Rng) {
         let happens = |rng: &mut Rng, share: f64| share > 0.0 && rng.f64() < share;
         if self.living().is_none() {
             self.begin(rng);
@@ -200,18 +198,18 @@ impl Holder {
         if self.calls.len() >= IN_FLIGHT {
             return;
         }
-        let ask = if context.faults { self.wish(rng) } else { self.wind_up(rng) };
+        let ask = if context.faults { self.random_request(rng) } else { self.cleanup_request(rng) };
         let Some(ask) = ask else { return };
-        let number = self.connection.submit(state_machine::of_locks(&ask), context);
-        self.promise.note_request(number, context.clock);
+        let number = self.connection.submit(state_machine::lock_command(&ask), context);
+        self.promise.record_request(number, context.clock);
         self.belief.on_asked(&ask);
         self.calls.insert(number, ask);
         self.has_nothing = false;
         self.reading = self.reading.map(|_| true);
     }
 
-    /// Chooses any request at random while faults happen.
-    fn wish(&self, rng: &mut Rng) -> Option<Ask> {
+    /// Chooses a random request, while faults happen.
+    fn random_request(&self, rng: &mut Rng) -> Option<Ask> {
         if !self.connection.is_begun() {
             return Some(lock(rng));
         }
@@ -219,7 +217,7 @@ impl Holder {
             return None;
         }
         match (rng.u8(0..8), &self.belief.waits) {
-            (0, _) => unlock(rng.choice(self.belief.let_go()), rng),
+            (0, _) => unlock(rng.choice(self.belief.released()), rng),
             (1 | 2, Some(Waits { names, line: Line::Trying, .. })) => {
                 let (names, label) = (names.clone(), label());
                 Some(Ask::Lock { names, label, mode: Mode::Retry })
@@ -233,8 +231,8 @@ impl Holder {
         }
     }
 
-    /// Chooses a request that gives back a lock or stops waiting, after the faults have stopped.
-    fn wind_up(&self, rng: &mut Rng) -> Option<Ask> {
+    /// Chooses a request that releases a lock or cancels a wait, after the faults have stopped.
+    fn cleanup_request(&self, rng: &mut Rng) -> Option<Ask> {
         match &self.belief.waits {
             Some(Waits { line: Line::Trying, .. }) => Some(Ask::Cancel),
             Some(Waits { line: Line::Queued, .. }) => None,
@@ -251,42 +249,42 @@ impl Holder {
         if is_curious && self.reading.is_none() && self.connection.lease().is_some() {
             self.reading = Some(!self.calls.is_empty());
             let mine = Question::Mine { session: self.session(), after: None };
-            self.connection.query(state_machine::about_locks(&mine), context);
+            self.connection.query(state_machine::lock_query(&mine), context);
         }
     }
 
-    /// Returns the session's messages, and tells the oracle when each keep-alive is sent.
+    /// Returns the session's outgoing messages, and records the send time of each keep-alive.
     fn flush(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
         let mut sent = self.connection.flush(context, rng);
         sent.retain(|(_, event)| match event {
             Event::KeepAlive { id, .. } => {
-                self.promise.note_keep_alive(*id, context.clock);
+                self.promise.record_keep_alive(*id, context.clock);
                 true
             }
-            _ => !context.is_hushed,
+            _ => !context.is_muted,
         });
         sent
     }
 
-    /// Receives a message, which waits if the holder is stopped.
+    /// Handles a message, or queues it if the holder is stopped.
     pub(crate) fn take(&mut self, output: Output, context: &TurnContext) {
         if context.now < self.stopped_until {
             self.waiting.push(output);
         } else {
-            self.hear(output, context);
+            self.on_output(output, context);
         }
     }
 
     /// Reads the messages that arrived while the holder was stopped.
     fn catch_up(&mut self, context: &TurnContext) {
         for output in std::mem::take(&mut self.waiting) {
-            self.hear(output, context);
+            self.on_output(output, context);
         }
     }
 
-    fn hear(&mut self, output: Output, context: &TurnContext) {
+    fn on_output(&mut self, output: Output, context: &TurnContext) {
         let Some(session) = self.living() else { return };
-        for delivery in self.connection.hear(output, context) {
+        for delivery in self.connection.on_output(output, context) {
             match delivery {
                 Delivery::Reply(number, reply) => self.on_reply(number, reply),
                 Delivery::Answer(body) => {
@@ -324,7 +322,7 @@ fn lock(rng: &mut Rng) -> Ask {
     Ask::Lock { names, label: label(), mode }
 }
 
-/// Returns a request that gives back a lock, usually by its token and sometimes without one.
+/// Returns a request that releases a lock, usually with its token.
 fn unlock(hold: Option<(&Bytes, &Slot)>, rng: &mut Rng) -> Option<Ask> {
     let is_blind = rng.u8(0..8) == 0;
     let token = |token: &Slot| (!is_blind).then_some(*token);

@@ -1,9 +1,9 @@
-//! Runs the lock holders of a world, and compares what they believe with the log at the moment when
-//! the first node learns of each decision.
+//! Runs the simulated lock holders, and compares their beliefs with each decision as soon as the
+//! first node learns it.
 //!
-//! - *Lease*: no session ends while its client believes that the lease is valid, or could still
-//!   come to believe so. An answer from the nodes may still be on its way to the client. No request
-//!   is applied after the client library has reported the end of its session.
+//! - *Lease*: no session ends while its client believes that the lease is valid, or while a renewal
+//!   is still in flight. No request is applied after the client library has reported the end of its
+//!   session.
 //! - *Mutual exclusion*, in simulated time: no session is granted a lock while another session's
 //!   client believes that it holds this lock.
 //! - *At most once*: every copy of a request gets the first reply.
@@ -35,7 +35,7 @@ pub(super) const LATE_ELECTIONS: u64 = 40;
 
 impl World {
     /// Creates the lock holders.
-    pub(super) fn let_in(&mut self) {
+    pub(super) fn add_holders(&mut self) {
         for index in 0..usize::from(self.scenario.tenancy.holders) {
             let (tenancy, election_ticks) = (self.scenario.tenancy, self.scenario.election_ticks);
             let party =
@@ -56,15 +56,15 @@ impl World {
     /// Lets a holder act and sends its messages.
     pub(super) fn act(&mut self, index: usize) {
         let context = self.context();
-        let said = self.holders[index].turn(&context, &mut self.rng);
-        for (node, event) in said {
-            self.carry(node, event);
+        let sent = self.holders[index].turn(&context, &mut self.rng);
+        for (node, event) in sent {
+            self.send_to_node(node, event);
         }
     }
 
     /// Sends a message from a holder or voter to a node. The message may be lost, and a duplicate
     /// may arrive much later.
-    pub(super) fn carry(&mut self, node: NodeId, event: Event) {
+    pub(super) fn send_to_node(&mut self, node: NodeId, event: Event) {
         let duplicates = self.scenario.network.duplicates;
         if self.faults && duplicates > 0.0 && self.rng.f64() < duplicates {
             let most = (self.scenario.election_ticks * LATE_ELECTIONS) as f64;
@@ -76,9 +76,8 @@ impl World {
         }
     }
 
-    /// Records a node's answer to a holder. The nodes must keep the promise in this answer from now
-    /// on, even before the answer arrives.
-    pub(super) fn note_promise(&mut self, index: usize, output: &Output) {
+    /// Records a node's answer to a holder. The lease in the answer binds the nodes from now on.
+    pub(super) fn record_promise(&mut self, index: usize, output: &Output) {
         let Some(holder) = self.holders.get_mut(index) else { return };
         match output {
             Output::Alive { client, id } if *client == holder.session() => {
@@ -104,15 +103,15 @@ impl World {
         }
     }
 
-    /// Compares a new decision with what the holders believe.
-    pub(super) fn judge_beliefs(&mut self, news: &AppliedSlot) {
+    /// Checks a new decision against the holders' beliefs.
+    pub(super) fn check_beliefs(&mut self, decision: &AppliedSlot) {
         let clock = self.context().clock;
-        for change in self.lock_checker.learn(news) {
-            self.judge_change(&change, clock);
+        for change in self.lock_checker.learn(decision) {
+            self.check_change(&change, clock);
         }
     }
 
-    fn judge_change(&mut self, change: &Change, clock: u64) {
+    fn check_change(&mut self, change: &Change, clock: u64) {
         match change {
             Change::Applied(session, number) => {
                 let holder =
@@ -145,8 +144,8 @@ impl World {
         }
     }
 
-    /// Ends some holders for ever when the faults stop. The others then finish their work.
-    pub(super) fn calm_holders(&mut self) {
+    /// Kills some holders for good when the faults stop. The others then finish their work.
+    pub(super) fn stop_holder_faults(&mut self) {
         for holder in &mut self.holders {
             if self.rng.f64() < self.scenario.tenancy.left_behind {
                 holder.die();
@@ -154,11 +153,10 @@ impl World {
         }
     }
 
-    /// Whether all dead sessions have ended and the other holders neither hold nor await a lock.
-    /// Also true under a leader whose state has diverged, since its clients never receive an
-    /// answer.
-    pub(super) fn is_vacant(&self) -> bool {
-        if self.is_led_astray() {
+    /// Whether all dead sessions have ended and no other holder holds or awaits a lock. Also true
+    /// if the leader's state has diverged, since its clients never receive an answer.
+    pub(super) fn locks_are_settled(&self) -> bool {
+        if self.has_diverged_leader() {
             return true;
         }
         let living: Vec<ClientId> = self.holders.iter().filter_map(Holder::living).collect();
@@ -168,13 +166,13 @@ impl World {
     }
 
     /// Describes the holders and sessions that are not finished, for a panic message.
-    pub(super) fn tenants_standing(&self) -> Vec<String> {
+    pub(super) fn lock_status(&self) -> Vec<String> {
         let lock_checker = &self.lock_checker;
         let mut lines: Vec<String> = (self.holders.iter())
             .filter(|holder| !holder.is_done())
             .map(|holder| format!("no lost waiter: {holder:?}"))
             .collect();
-        if !self.is_vacant() {
+        if !self.locks_are_settled() {
             lines.push(format!(
                 "no lost waiter: open {:?}, waiting {:?}",
                 lock_checker.open(),
@@ -189,15 +187,15 @@ impl World {
     pub(super) fn check_lock_holders(&self) {
         for name in NAMES {
             let question = Question::Show { name: bytes::Bytes::from_static(name) };
-            let question = state_machine::about_locks(&question);
-            let truth = self.divergence.truth();
-            let answer = truth.machine().query(&question, truth.archive());
+            let question = state_machine::lock_query(&question);
+            let reference = self.divergence.reference();
+            let answer = reference.machine().query(&question, reference.archive());
             let Some(Answer::Show { holder, waiting, .. }) = Answer::decode(&answer) else {
                 panic!("the locks' own words");
             };
-            let told = holder.map(|hold| (hold.session, hold.token));
+            let named = holder.map(|hold| (hold.session, hold.token));
             let held = self.lock_checker.holder(name);
-            assert_eq!(told, held, "no lost waiter: who holds {name:?} at the end");
+            assert_eq!(named, held, "no lost waiter: who holds {name:?} at the end");
             let known = self.lock_checker.waiting();
             let lost = waiting.iter().find(|waiter| !known.contains_key(&waiter.session));
             assert_eq!(lost, None, "no lost waiter: who waits for {name:?} at the end");

@@ -30,7 +30,7 @@ pub struct LockWorkload {
     pub stops: f64,
     /// The share of holders that die when the faults stop.
     pub left_behind: f64,
-    /// The share of session ends that are made to outlive the leader that proposed them.
+    /// The share of proposed session ends whose leader is cut off before it replicates them.
     pub orphans: f64,
 }
 

@@ -1,12 +1,11 @@
 //! Invariants of polls, checked against the log, slot by slot, and against the answers of the
 //! service.
 //!
-//! An executor that no fault touches applies the log a second time (`divergence`). This module
-//! compares the result of each slot with its own list of all polls. The list follows from the
-//! commands alone, without archive, snapshots or nodes.
+//! A fault-free executor applies the log a second time (`divergence`). This module compares each
+//! slot's result with its own list of polls, which follows from the commands alone.
 //!
 //! - *Ids* are dense: 1, 2, 3, ... in the order of the slots.
-//! - *Asked* are exactly the members who are joined when the poll opens.
+//! - *Asked*: a poll asks exactly the members who are joined when it opens.
 //! - *First answer*: the first answer of a member is final.
 //! - *Closed once*: a poll closes when all members have answered, when someone closes it by hand,
 //!   or at a wake-up after its deadline, and always in that very slot. All joined members are
@@ -38,13 +37,13 @@ pub(crate) struct PollChecker {
     joined: BTreeMap<Bytes, Member>,
     polls: Vec<PollRecord>,
     replies: BTreeMap<(ClientId, RequestNumber), (Slot, Bytes)>,
-    /// The earliest deadline that any poll ever had, also a poll of the room.
+    /// The earliest deadline of any poll so far, including polls of the chat room.
     earliest: Option<u64>,
     /// The notices that the current slot must send.
     told: Vec<(ClientId, Told)>,
 }
 
-/// A poll. The poll's index in the list follows from its id.
+/// The expected state of a poll. Its index in `PollChecker::polls` is its id minus one.
 #[derive(Debug)]
 struct PollRecord {
     answers: BTreeMap<Bytes, Option<bool>>,
@@ -65,18 +64,18 @@ impl PollRecord {
 
 impl PollChecker {
     /// Checks the result of a slot. `is_sound` means that no node's state has ever diverged.
-    pub(crate) fn learn(&mut self, news: &AppliedSlot, is_sound: bool) {
-        let AppliedSlot { slot, command, applied } = news;
+    pub(crate) fn learn(&mut self, decision: &AppliedSlot, is_sound: bool) {
+        let AppliedSlot { slot, command, applied } = decision;
         self.told.clear();
         match (command, &applied.fate) {
-            (Command::Request(request) | Command::RequestAfter(_, request), fate) => {
+            (Command::Request(request) | Command::RequestAfter(_, request), effect) => {
                 self.time_ms = self.time_ms.max(request.time_ms);
                 if let Some(all::Command::Open { poll, .. }) = all::Command::decode(&request.body) {
                     let closes_ms = poll.for_ms.map(|for_ms| self.time_ms + for_ms);
                     self.earliest = self.earliest.into_iter().chain(closes_ms).min();
                 }
                 if state_machine::voter(request.client).is_some()
-                    && let SlotEffect::Request { outcome: Outcome::Applied(at, reply), .. } = fate
+                    && let SlotEffect::Request { outcome: Outcome::Applied(at, reply), .. } = effect
                     && at == slot
                 {
                     self.on_request(*slot, request, reply);
@@ -86,14 +85,14 @@ impl PollChecker {
             (Command::Wake(at_ms), _) => self.on_wake(*slot, *at_ms, is_sound),
             (Command::Noop | Command::Members(_), _) => (),
         }
-        self.judge_told(*slot, &applied.notices);
+        self.check_notices(*slot, &applied.notices);
     }
 
     fn on_request(&mut self, slot: Slot, request: &Request, reply: &Bytes) {
         let (session, number) = (request.client, request.number);
         let first = self.replies.insert((session, number), (slot, reply.clone()));
         assert_eq!(first, None, "at most once: request {number} of {session} was applied before");
-        let ask = state_machine::as_of_polls(&request.body).expect("a voter's own words");
+        let ask = state_machine::poll_request(&request.body).expect("a voter's own words");
         let said = Said::decode(reply).expect("the polls' own words");
         let (invariant, due) = self.due(session, &ask);
         let is_due = match (&said, &due) {
@@ -235,17 +234,17 @@ impl PollChecker {
     }
 
     /// Checks that a slot sends exactly the notices that it must send, in any order.
-    fn judge_told(&mut self, slot: Slot, notices: &[Notice]) {
+    fn check_notices(&mut self, slot: Slot, notices: &[Notice]) {
         let to_voters = notices.iter().filter(|it| state_machine::voter(it.session).is_some());
         let told = |notice: &Notice| {
             (notice.session, Told::decode(&notice.body).expect("the polls' own words"))
         };
         let mut told: Vec<(ClientId, Told)> = to_voters.map(told).collect();
-        let of_polls = |told: &Told| {
+        let poll_command = |told: &Told| {
             use Told::{Asked, Result, TakenOver, Voted};
             matches!(told, Asked { .. } | Voted { .. } | Result(_) | TakenOver)
         };
-        told.retain(|(_, told)| of_polls(told));
+        told.retain(|(_, told)| poll_command(told));
         let in_order = |(session, told): &(ClientId, Told)| (*session, told.encode());
         told.sort_by_cached_key(in_order);
         self.told.sort_by_cached_key(in_order);
@@ -308,7 +307,7 @@ impl PollChecker {
 
     /// Checks a row that the service has returned for a poll. `name` is the member who must have
     /// been asked. The row of an open poll may lack the member's latest answer.
-    pub(crate) fn judge_row(&self, name: Option<&Bytes>, row: &Row) {
+    pub(crate) fn check_row(&self, name: Option<&Bytes>, row: &Row) {
         let Some(held) = self.held(row.poll) else { panic!("ids: who has opened {row:?}?") };
         let is_asked = name.is_none_or(|name| held.answers.contains_key(name));
         let asked = held.answers.len() as u64;
@@ -324,9 +323,8 @@ impl PollChecker {
         }
     }
 
-    /// Checks the complete record that the service returns for a poll, or that it returns none if
-    /// the poll does not exist.
-    pub(crate) fn judge_poll(&self, id: PollId, shown: Option<&Poll>) {
+    /// Checks the service's complete record of a poll, which must be `None` for an unknown poll.
+    pub(crate) fn check_poll(&self, id: PollId, shown: Option<&Poll>) {
         let (Some(held), Some(shown)) = (self.held(id), shown) else {
             assert_eq!(self.held(id).is_some(), shown.is_some(), "ids: poll {id}");
             return;
@@ -360,12 +358,12 @@ mod tests {
 
     fn request(voter: usize, number: u64, time_ms: u64, ask: &Ask) -> Command {
         Command::Request(Request {
-            client: state_machine::attendance(voter, 0),
+            client: state_machine::voter_session(voter, 0),
             number: RequestNumber(number),
             low_water: RequestNumber(1),
             ttl_ms: 5,
             time_ms,
-            body: state_machine::of_polls(ask),
+            body: state_machine::poll_command(ask),
         })
     }
 
@@ -382,7 +380,7 @@ mod tests {
     }
 
     /// Returns a short correct history that contains an example of every kind of command.
-    fn lawful() -> Vec<AppliedSlot> {
+    fn valid_history() -> Vec<AppliedSlot> {
         let join = |name| Ask::Join { name };
         let close = || Ask::Close { poll: PollId(3) };
         let commands = [
@@ -395,7 +393,7 @@ mod tests {
             Command::Wake(110),
             request(1, 3, 0, &vote(1, false)),
             request(2, 1, 0, &join(name("ann"))),
-            Command::End(state_machine::attendance(1, 0)),
+            Command::End(state_machine::voter_session(1, 0)),
             request(2, 2, 0, &open(None)),
             request(2, 3, 0, &close()),
             request(2, 4, 0, &close()),
@@ -408,16 +406,16 @@ mod tests {
         (0..).zip(commands).map(apply).collect()
     }
 
-    fn judged(history: &[AppliedSlot]) -> PollChecker {
+    fn checked(history: &[AppliedSlot]) -> PollChecker {
         let mut poll_checker = PollChecker::default();
-        history.iter().for_each(|news| poll_checker.learn(news, true));
+        history.iter().for_each(|decision| poll_checker.learn(decision, true));
         poll_checker
     }
 
     /// Replaces the reply in a slot.
-    fn say(news: &mut AppliedSlot, said: &Said) {
+    fn say(decision: &mut AppliedSlot, said: &Said) {
         let SlotEffect::Request { outcome: Outcome::Applied(_, reply), .. } =
-            &mut news.applied.fate
+            &mut decision.applied.fate
         else {
             panic!("a request");
         };
@@ -425,8 +423,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lawful_is_not_blamed() {
-        let poll_checker = judged(&lawful());
+    fn a_valid_history_passes() {
+        let poll_checker = checked(&valid_history());
         let results: Vec<_> = poll_checker.results(&name("ann")).collect();
         let tally = |poll, yes, no, abstained| Tally { poll: PollId(poll), yes, no, abstained };
         assert_eq!(results, [tally(1, 1, 1, 0), tally(2, 0, 0, 2), tally(3, 0, 0, 1)]);
@@ -435,7 +433,7 @@ mod tests {
 
     /// Fails if any of the invariants is not checked.
     #[test]
-    fn each_law_can_be_broken() {
+    fn each_invariant_can_be_broken() {
         type Break = fn(&mut Vec<AppliedSlot>);
         let cases: [(&str, Break); 9] = [
             ("ids", |it| {
@@ -456,7 +454,7 @@ mod tests {
             ("no wake without a cause", |it| it[6].command = Command::Wake(109)),
             ("joined", |it| say(&mut it[8], &Said::NotJoined)),
             ("at most once", |it| {
-                let mut again = lawful().swap_remove(3);
+                let mut again = valid_history().swap_remove(3);
                 again.slot = Slot(20);
                 if let SlotEffect::Request { outcome: Outcome::Applied(at, _), .. } =
                     &mut again.applied.fate
@@ -467,9 +465,9 @@ mod tests {
             }),
         ];
         for (invariant, break_it) in cases {
-            let mut history = lawful();
+            let mut history = valid_history();
             break_it(&mut history);
-            let blamed = catch_unwind(AssertUnwindSafe(|| judged(&history))).expect_err(invariant);
+            let blamed = catch_unwind(AssertUnwindSafe(|| checked(&history))).expect_err(invariant);
             let why = blamed.downcast::<String>().expect("in words");
             assert!(why.contains(invariant), "{invariant}: {why}");
         }

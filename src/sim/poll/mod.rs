@@ -24,13 +24,13 @@ use crate::wire::client::Outcome;
 use voter::Voter;
 
 /// The number of turns within which a voter completes all its remaining work.
-const TURNS: u64 = 64;
+const VOTER_TURNS_MAX: u64 = 64;
 
 /// The approximate number of polls that are checked individually at the end of a run.
-const SHOWN: usize = 16;
+const CHECKED_POLLS: usize = 16;
 
 impl World {
-    pub(super) fn let_voters_in(&mut self) {
+    pub(super) fn add_voters(&mut self) {
         for index in 0..usize::from(self.scenario.polling.voters) {
             let (polling, election_ticks) = (self.scenario.polling, self.scenario.election_ticks);
             let party =
@@ -42,23 +42,23 @@ impl World {
     }
 
     pub(super) fn turn_voter(&mut self, index: usize) {
-        if !self.is_hushed() {
+        if !self.is_muted() {
             let context = self.context();
-            let said = self.voters[index].turn(&context, &mut self.rng);
-            self.carry_all(said);
+            let sent = self.voters[index].turn(&context, &mut self.rng);
+            self.send_all(sent);
         }
         let wait = 1 + self.rng.u64(0..self.scenario.polling.turn_ticks * 2);
         self.plan(wait, SimEvent::Turn(self.place_of_voter(index)));
     }
 
-    fn carry_all(&mut self, said: Sent) {
-        for (node, event) in said {
-            self.carry(node, event);
+    fn send_all(&mut self, sent: Sent) {
+        for (node, event) in sent {
+            self.send_to_node(node, event);
         }
     }
 
     /// Checks that a node's reply to a voter equals the first reply to the same request.
-    pub(super) fn note_reply(&self, output: &Output) {
+    pub(super) fn check_voter_reply(&self, output: &Output) {
         if let Output::Reply { client, number, slot, outcome: Outcome::Applied(reply) } = output
             && super::world::state_machine::voter(*client).is_some()
         {
@@ -78,28 +78,28 @@ impl World {
             return;
         }
         if let Output::Answer { result: Ok(body), .. } = &output {
-            self.judge_answer(index, body);
+            self.check_answer(index, body);
         }
         let (context, voter) = (self.context(), &mut self.voters[index]);
         let written = voter.file.len();
-        voter.hear(output, &context, &mut self.rng);
-        self.judge_file(index, written);
-        if !self.is_hushed() {
-            let said = self.voters[index].go_on(&context, &mut self.rng);
-            self.carry_all(said);
+        voter.on_output(output, &context, &mut self.rng);
+        self.check_file(index, written);
+        if !self.is_muted() {
+            let sent = self.voters[index].go_on(&context, &mut self.rng);
+            self.send_all(sent);
         }
     }
 
-    fn judge_answer(&self, index: usize, body: &[u8]) {
+    fn check_answer(&self, index: usize, body: &[u8]) {
         let name = &self.voters[index].name;
         match Answer::decode(body).expect("the polls' own words") {
             Answer::Page { rows, .. } => {
-                rows.iter().for_each(|row| self.poll_checker.judge_row(Some(name), row));
+                rows.iter().for_each(|row| self.poll_checker.check_row(Some(name), row));
             }
             // The service lists the polls that ask this member, or all open polls.
             Answer::Open(rows) => {
                 for row in rows {
-                    self.poll_checker.judge_row(row.own.map(|_| name), &row);
+                    self.poll_checker.check_row(row.own.map(|_| name), &row);
                 }
             }
             Answer::Show(_) | Answer::Joined(_) | Answer::Office(_) | Answer::Unreadable => {
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Checks that the lines that a voter has just written are the next results from the log.
-    fn judge_file(&mut self, index: usize, written: usize) {
+    fn check_file(&mut self, index: usize, written: usize) {
         let voter = &self.voters[index];
         let lines = voter.file.iter().skip(written);
         let mut due = self.poll_checker.results(&voter.name).skip(written);
@@ -120,28 +120,27 @@ impl World {
         }
     }
 
-    /// Ends some voters for ever when the faults stop. The others then finish their work.
-    pub(super) fn calm_voters(&mut self) {
-        self.clocks.set_right();
+    /// Kills some voters for good when the faults stop. The others then finish their work.
+    pub(super) fn stop_voter_faults(&mut self) {
+        self.clocks.reset_to_true_time();
         for voter in &mut self.voters {
-            voter.come_back();
-            voter.speak_up();
+            voter.restart();
+            voter.answer_all();
             if self.rng.f64() < self.scenario.polling.left_behind {
                 voter.die();
             }
         }
     }
 
-    /// Returns the time until the last poll with a deadline has closed and all voters know its
-    /// result.
-    pub(super) fn polls_take(&self) -> u64 {
+    /// Returns an upper bound on the time until all timed polls are closed and their results known.
+    pub(super) fn poll_timeout(&self) -> u64 {
         let polling = &self.scenario.polling;
         if polling.voters == 0 {
             return 0;
         }
         let late = self.scenario.election_ticks * LATE_ELECTIONS;
         let lasts = self.clocks.was_ahead(self.now) + polling.for_ticks;
-        late + lasts + polling.ttl_ticks * 2 + polling.turn_ticks * 2 * TURNS
+        late + lasts + polling.ttl_ticks * 2 + polling.turn_ticks * 2 * VOTER_TURNS_MAX
     }
 
     fn living_voters(&self) -> impl Iterator<Item = &Voter> {
@@ -150,12 +149,12 @@ impl World {
 
     /// Whether all polls with deadlines are closed and all living voters are finished. Also true
     /// under a leader whose state has diverged, since its clients never receive an answer.
-    pub(super) fn polls_are_well(&self) -> bool {
-        if self.is_led_astray() {
+    pub(super) fn polls_are_settled(&self) -> bool {
+        if self.has_diverged_leader() {
             return true;
         }
         // The polls of the room have deadlines too.
-        let are_closed = self.divergence.truth().machine().deadline().is_none();
+        let are_closed = self.divergence.reference().machine().deadline().is_none();
         if self.voters.is_empty() || !are_closed {
             return are_closed;
         }
@@ -173,8 +172,8 @@ impl World {
     }
 
     /// Describes the voters and polls that are not finished, for a panic message.
-    pub(super) fn polls_standing(&self) -> Vec<String> {
-        if self.polls_are_well() {
+    pub(super) fn poll_status(&self) -> Vec<String> {
+        if self.polls_are_settled() {
             return Vec::new();
         }
         let late = self.living_voters().filter(|voter| !self.is_up_to_date(voter));
@@ -184,22 +183,22 @@ impl World {
         lines
     }
 
-    /// Checks at the end of a run that the poll service returns what follows from the log.
+    /// Checks at the end of a run that the poll service's answers match the log.
     pub(super) fn check_poll_results(&self) {
         if self.voters.is_empty() {
             return;
         }
         let ask = |question: &Question| {
-            let truth = self.divergence.truth();
-            let body = super::world::state_machine::about_polls(question);
-            Answer::decode(&truth.machine().query(&body, truth.archive()))
+            let reference = self.divergence.reference();
+            let body = super::world::state_machine::poll_query(question);
+            Answer::decode(&reference.machine().query(&body, reference.archive()))
         };
         let ids: Vec<PollId> = self.poll_checker.ids_and_next().collect();
-        for id in ids.iter().rev().step_by(1 + ids.len() / SHOWN) {
+        for id in ids.iter().rev().step_by(1 + ids.len() / CHECKED_POLLS) {
             let Some(Answer::Show(shown)) = ask(&Question::Show { poll: *id }) else {
                 panic!("the polls' own words");
             };
-            self.poll_checker.judge_poll(*id, shown.as_ref());
+            self.poll_checker.check_poll(*id, shown.as_ref());
         }
         let (mut rows, mut more) = (Vec::<Row>::new(), Some(PollId(0)));
         while let Some(after) = more {
@@ -211,7 +210,7 @@ impl World {
         }
         let listed = rows.iter().map(|row| row.poll);
         assert!(listed.eq(ids[1..ids.len() - 1].iter().copied()), "ids: {rows:?}");
-        rows.iter().for_each(|row| self.poll_checker.judge_row(None, row));
+        rows.iter().for_each(|row| self.poll_checker.check_row(None, row));
         let Some(Answer::Joined(joined)) = ask(&Question::Joined) else {
             panic!("the polls' own words");
         };

@@ -1,11 +1,10 @@
 //! A simulated voter: a client of the poll service that remembers only its file of results.
 //!
-//! The voter behaves like the real one (`cli::poll::client`). The voter joins under its name,
-//! fetches the results after the last line of its file, writes them, and confirms them. Then the
-//! voter asks for open polls and answers them. These steps are repeated after each notice, and also
-//! now and then. The voter makes one call at a time, and starts again if no answer comes. A voter
-//! can be killed, even while it writes, and returns in a new session. A voter also begins a new
-//! session when the old one has ended.
+//! Like the real voter (`cli::poll::client`), it joins under its name, fetches the results after
+//! the last line of its file, writes them, and confirms them. It then lists the open polls and
+//! answers them. The voter repeats these steps after each notice, and at random times. It makes one
+//! call at a time, and starts over if no answer comes. A voter can be killed, even while it writes.
+//! It begins a new session after each restart, and when the old session has ended.
 //!
 //! While faults happen, the voter also opens polls and closes some by hand. Sometimes the voter
 //! changes its answer, or votes in polls that did not ask it.
@@ -42,13 +41,12 @@ pub(crate) struct Voter {
 /// The memory of a running voter, which a crash clears.
 #[derive(Debug, Default)]
 struct VoterMemory {
-    /// The request that is waiting for its reply (`call`), and the query that is waiting for its
-    /// answer (`reading`).
+    /// The pending request (`call`), and the pending query (`reading`).
     call: Option<(RequestNumber, Ask)>,
     reading: Option<PendingQuery>,
     next: Option<PendingQuery>,
     is_joined: bool,
-    /// The last poll whose result the voter need not request again.
+    /// The id up to which the voter has fetched all results.
     seen: PollId,
     confirmed: PollId,
     /// The open polls, with the voter's planned answers. `None` means that it gives no answer.
@@ -57,8 +55,8 @@ struct VoterMemory {
     to_close: Vec<PollId>,
     /// The latest poll that the voter knows.
     last: PollId,
-    /// A request that the voter makes of its own accord.
-    wish: Option<Ask>,
+    /// A randomly chosen request that the voter sends next.
+    planned: Option<Ask>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +72,7 @@ enum PendingQuery {
 /// The maximum number of unanswered requests of a voter.
 const UNANSWERED_MAX: usize = 3;
 
-/// The maximum number of open polls that a voter may know when it opens another.
+/// A voter opens a new poll only while it knows fewer open polls than this.
 const OPEN_MAX: usize = 4;
 
 impl Voter {
@@ -85,7 +83,7 @@ impl Voter {
             polling,
             file: Vec::new(),
             begun: 0,
-            connection: Connection::new(party, state_machine::attendance(index, 0), 0),
+            connection: Connection::new(party, state_machine::voter_session(index, 0), 0),
             memory: VoterMemory::default(),
             away_until: 0,
             is_dead: false,
@@ -111,7 +109,7 @@ impl Voter {
 
     fn begin(&mut self) {
         self.connection
-            .reopen(state_machine::attendance(self.index, self.begun), self.polling.ttl_ticks);
+            .reopen(state_machine::voter_session(self.index, self.begun), self.polling.ttl_ticks);
         self.begun += 1;
         let VoterMemory { seen, open, last, .. } = std::mem::take(&mut self.memory);
         self.memory = VoterMemory {
@@ -134,7 +132,7 @@ impl Voter {
     }
 
     /// Restarts the voter if it is not running.
-    pub(crate) fn come_back(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.away_until = 0;
     }
 
@@ -148,7 +146,7 @@ impl Voter {
             return Vec::new();
         }
         if context.faults {
-            self.fare(context, rng);
+            self.inject_fault(context, rng);
         }
         if context.now < self.away_until {
             return Vec::new();
@@ -173,13 +171,13 @@ impl Voter {
             if self.memory.next.is_none() && rng.bool() {
                 self.memory.next = Some(PendingQuery::Results);
             }
-            self.wish(context.faults, rng);
+            self.plan_request(context.faults, rng);
         }
         self.go_on(context, rng)
     }
 
-    /// Picks a random event in the voter's life: a crash, or the end of its session.
-    fn fare(&mut self, context: &TurnContext, rng: &mut Rng) {
+    /// Randomly crashes the voter or ends its session.
+    fn inject_fault(&mut self, context: &TurnContext, rng: &mut Rng) {
         let happens = |rng: &mut Rng, share: f64| share > 0.0 && rng.f64() < share;
         if happens(rng, self.polling.crashes) {
             let away = match rng.bool() {
@@ -196,22 +194,22 @@ impl Voter {
         self.memory.call.is_some() || self.memory.reading.is_some()
     }
 
-    /// Chooses a request that the voter makes of its own accord, perhaps.
-    fn wish(&mut self, faults: bool, rng: &mut Rng) {
+    /// Sometimes plans a random request: opens a poll, closes one, or votes in one.
+    fn plan_request(&mut self, faults: bool, rng: &mut Rng) {
         let PollWorkload { opens, timed, for_ticks, closes, changes, tidies, .. } = self.polling;
         let memory = &mut self.memory;
         if !faults {
-            let looks = tidies && memory.next.is_none() && rng.bool();
-            memory.next = if looks { Some(PendingQuery::All) } else { memory.next };
+            let lists = tidies && memory.next.is_none() && rng.bool();
+            memory.next = if lists { Some(PendingQuery::All) } else { memory.next };
         } else if memory.open.len() < OPEN_MAX && rng.f64() < opens {
             let for_ms = (rng.f64() < timed).then(|| rng.u64(0..=for_ticks));
-            memory.wish = Some(Ask::Open { question: Bytes::from_static(b"?"), for_ms });
+            memory.planned = Some(Ask::Open { question: Bytes::from_static(b"?"), for_ms });
         } else if closes > 0.0 && rng.f64() < closes {
             let poll = PollId(rng.u64(0..=memory.last.0 + 1));
-            memory.wish = Some(Ask::Close { poll });
+            memory.planned = Some(Ask::Close { poll });
         } else if changes > 0.0 && rng.f64() < changes {
             let poll = PollId(rng.u64(0..=memory.last.0 + 1));
-            memory.wish = Some(Ask::Vote { poll, yes: rng.bool() });
+            memory.planned = Some(Ask::Vote { poll, yes: rng.bool() });
         }
     }
 
@@ -228,16 +226,16 @@ impl Voter {
     fn call(&mut self, context: &TurnContext) {
         let (last, memory) = (self.last(), &mut self.memory);
         let answer = memory.open.iter().find_map(|(poll, answer)| Some((*poll, (*answer)?)));
-        if let Some(wish) = memory.wish.take() {
-            self.ask(wish, context);
+        if let Some(planned) = memory.planned.take() {
+            self.ask(planned, context);
         } else if !memory.is_joined {
             self.ask(Ask::Join { name: self.name.clone() }, context);
         } else if memory.next == Some(PendingQuery::Results) {
-            self.look(PendingQuery::Results, context);
+            self.send_query(PendingQuery::Results, context);
         } else if last > memory.confirmed {
             self.ask(Ask::Confirm { name: self.name.clone(), up_to: last }, context);
-        } else if let Some(look) = memory.next {
-            self.look(look, context);
+        } else if let Some(query) = memory.next {
+            self.send_query(query, context);
         } else if let Some((poll, yes)) = answer {
             self.ask(Ask::Vote { poll, yes }, context);
         } else if let Some(poll) = self.memory.to_close.pop() {
@@ -246,17 +244,17 @@ impl Voter {
     }
 
     fn ask(&mut self, ask: Ask, context: &TurnContext) {
-        let number = self.connection.submit(state_machine::of_polls(&ask), context);
+        let number = self.connection.submit(state_machine::poll_command(&ask), context);
         self.memory.call = Some((number, ask));
     }
 
-    fn look(&mut self, look: PendingQuery, context: &TurnContext) {
-        self.connection.query(state_machine::about_polls(&self.question(look)), context);
-        (self.memory.reading, self.memory.next) = (Some(look), None);
+    fn send_query(&mut self, query: PendingQuery, context: &TurnContext) {
+        self.connection.query(state_machine::poll_query(&self.question(query)), context);
+        (self.memory.reading, self.memory.next) = (Some(query), None);
     }
 
-    fn question(&self, look: PendingQuery) -> Question {
-        match look {
+    fn question(&self, query: PendingQuery) -> Question {
+        match query {
             PendingQuery::Results => {
                 Question::Results { name: self.name.clone(), after: self.memory.seen }
             }
@@ -266,7 +264,7 @@ impl Voter {
     }
 
     /// Makes the voter answer every poll that asks it, because the faults have stopped.
-    pub(crate) fn speak_up(&mut self) {
+    pub(crate) fn answer_all(&mut self) {
         self.polling.silent = 0.0;
     }
 }

@@ -42,11 +42,11 @@ pub struct PollWorkload {
     pub skew_ticks: u64,
     /// The maximum error in the speed of a node's clock, in sixteenths of the true speed.
     pub drift: u64,
-    /// The probability that a node's clock is set to another time before it is read.
+    /// The probability that a node's clock jumps to another time before each reading.
     pub steps: f64,
 }
 
-/// One seed out of this number has polls.
+/// One in this many seeds has polls.
 const EVERY: u8 = 4;
 
 impl PollWorkload {

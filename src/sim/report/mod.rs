@@ -54,10 +54,9 @@ pub struct Report {
     pub changes: u64,
     /// The number of rolled-back or wrongly formatted stores that were detected.
     pub found_out: u64,
-    /// Whether more disks were lost than the cluster can tolerate. Then nothing need be decided.
+    /// Whether more disks were lost than the cluster can tolerate, so that no progress is required.
     pub lost: bool,
-    /// The number of histories that were not searched for an order, because too many operations
-    /// were concurrent.
+    /// The number of histories for which the linearizability search was inconclusive.
     pub unjudged: u64,
     /// A hash of all events. Runs of the same seed have the same hash.
     pub trace: u64,

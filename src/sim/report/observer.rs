@@ -1,4 +1,4 @@
-//! The camera of a run: receives what a page of the run shows.
+//! Reports the events of a run to a callback, from which `indelible replay` builds its page.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -7,18 +7,17 @@ use crate::node::Event;
 use crate::paxos::{AcceptorState, Envelope, NodeId, Observed, Observer, Replica};
 use crate::sim::world::World;
 
-/// A function that receives the shots of a run, in the order in which they happen.
+/// A callback that receives the observations of a run, in chronological order.
 pub type Camera = Arc<Mutex<dyn FnMut(Shot<'_>) + Send>>;
 
-/// A fact about a run. Machines that were replaced and still run are not in the picture, but their
-/// messages are.
+/// An event of a run. Of replaced machines that still run, only the messages are reported.
 #[derive(Debug)]
 pub enum Shot<'a> {
     /// A fault, or the start or end of a node, with the state of its disk.
     Note(&'a Line, &'a AcceptorState),
     /// At this time, a node begins to handle these events.
     Turn(u64, NodeId, &'a [Event]),
-    /// The node of the present turn, or a replaced machine, does something.
+    /// An action of the node whose turn it is, or of a replaced machine.
     Observed(Observed<'a>),
     /// The turn of this node ends, with the state of its disk. After an error there is no replica.
     Done(NodeId, Option<&'a Replica>, &'a AcceptorState),
@@ -26,66 +25,65 @@ pub enum Shot<'a> {
     Lost(&'a Envelope),
 }
 
-/// Shows a shot to a camera.
-pub(crate) fn shoot(camera: &Camera, shot: Shot<'_>) {
-    let mut camera = camera.lock().unwrap_or_else(PoisonError::into_inner);
-    camera(shot);
+pub(crate) fn emit(sink: &Camera, observation: Shot<'_>) {
+    let mut sink = sink.lock().unwrap_or_else(PoisonError::into_inner);
+    sink(observation);
 }
 
-/// Shows a camera what one node does.
-pub(crate) struct CameraObserver {
-    pub(crate) camera: Camera,
-    /// Whether the node has late commits, which are shown when they reach the disk.
+/// Forwards the actions of one node to the run's observation sink.
+pub(crate) struct SinkObserver {
+    pub(crate) sink: Camera,
+    /// Whether the node has late commits, which are reported only when they reach the disk.
     pub(crate) is_late: bool,
 }
 
-impl Observer for CameraObserver {
+impl Observer for SinkObserver {
     fn hear(&mut self, observed: Observed<'_>) {
         if !(self.is_late && matches!(observed, Observed::Recorded(_) | Observed::Synced)) {
-            shoot(&self.camera, Shot::Observed(observed));
+            emit(&self.sink, Shot::Observed(observed));
         }
     }
 }
 
 impl World {
-    /// Whether a replaced machine runs in place of its node at this moment.
-    pub(crate) fn is_ghost(&self, node: NodeId) -> bool {
+    /// Whether a replaced machine is currently running in place of this node.
+    pub(crate) fn is_stale(&self, node: NodeId) -> bool {
         self.disk(node).store() != self.stores.newest(node)
     }
 
-    /// Shows the camera a fault, or the start or end of a node.
-    pub(crate) fn show_note(&self, line: &Line) {
-        if let (Some(camera), Some(node)) = (self.trace.camera(), line.node)
-            && !self.is_ghost(node)
+    /// Reports a fault, or the start or end of a node.
+    pub(crate) fn report_line(&self, line: &Line) {
+        if let (Some(sink), Some(node)) = (self.trace.observation_sink(), line.node)
+            && !self.is_stale(node)
         {
-            self.disk(node).inspect(|disk| shoot(camera, Shot::Note(line, disk)));
+            self.disk(node).inspect(|disk| emit(sink, Shot::Note(line, disk)));
         }
     }
 
-    /// Shows the camera a late commit that has just reached the disk, as a turn of its own.
-    pub(crate) fn show_commit(&self, node: NodeId) {
+    /// Reports a late commit that has just reached the disk, as a turn of its own.
+    pub(crate) fn report_commit(&self, node: NodeId) {
         let running = self.machines[usize::from(node.0)].node.as_ref();
-        if let (Some(camera), Some(running)) = (self.trace.camera(), running)
-            && !self.is_ghost(node)
+        if let (Some(sink), Some(running)) = (self.trace.observation_sink(), running)
+            && !self.is_stale(node)
         {
             let (disk, replica) = (self.disk(node), Some(running.replica()));
-            shoot(camera, Shot::Turn(self.now, node, &[]));
+            emit(sink, Shot::Turn(self.now, node, &[]));
             for record in &disk.written() {
-                shoot(camera, Shot::Observed(Observed::Recorded(record)));
+                emit(sink, Shot::Observed(Observed::Recorded(record)));
             }
-            shoot(camera, Shot::Observed(Observed::Synced));
-            disk.inspect(|disk| shoot(camera, Shot::Done(node, replica, disk)));
+            emit(sink, Shot::Observed(Observed::Synced));
+            disk.inspect(|disk| emit(sink, Shot::Done(node, replica, disk)));
         }
     }
 
-    /// Shows the camera that these events reach nobody.
-    pub(crate) fn show_lost<'a>(&self, events: impl IntoIterator<Item = &'a Event>) {
-        let Some(camera) = self.trace.camera() else { return };
+    /// Reports the messages among these events as lost.
+    pub(crate) fn report_lost<'a>(&self, events: impl IntoIterator<Item = &'a Event>) {
+        let Some(sink) = self.trace.observation_sink() else { return };
         for event in events {
             if let Event::Message(envelope) = event
-                && !self.is_ghost(envelope.to)
+                && !self.is_stale(envelope.to)
             {
-                shoot(camera, Shot::Lost(envelope));
+                emit(sink, Shot::Lost(envelope));
             }
         }
     }

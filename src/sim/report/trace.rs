@@ -1,11 +1,11 @@
 //! The trace of a run: one line for each event in fixed columns, and a hash of all events.
 //!
-//! The hash is always computed, but lines are created only if somebody reads them.
+//! The hash is always computed, but lines are formatted only if the run has a sink.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::observer::{Camera, CameraObserver};
+use super::observer::{Camera, SinkObserver};
 use crate::node::Event;
 use crate::node::trace::Teller;
 use crate::paxos::{Ballot, Incarnation, Message, NodeId, Observed, Observer, Slot};
@@ -28,7 +28,7 @@ pub struct Sinks {
     pub tracer: Option<Tracer>,
 }
 
-/// The receiver of a trace: sinks, or a camera.
+/// The destination of a trace: line sinks, or an observation sink.
 pub(crate) enum TraceOutput {
     Sinks(Sinks),
     Camera(Camera),
@@ -41,21 +41,21 @@ impl From<Sinks> for TraceOutput {
 }
 
 impl From<Camera> for TraceOutput {
-    fn from(camera: Camera) -> TraceOutput {
-        TraceOutput::Camera(camera)
+    fn from(sink: Camera) -> TraceOutput {
+        TraceOutput::Camera(sink)
     }
 }
 
 /// Forwards the events of one node to a tracer.
 struct TracerObserver {
     store: Store,
-    teller: Teller,
+    formatter: Teller,
     tracer: Tracer,
 }
 
 impl Observer for TracerObserver {
-    fn hear(&mut self, heard: Observed<'_>) {
-        let line = self.teller.line(heard);
+    fn hear(&mut self, observed: Observed<'_>) {
+        let line = self.formatter.line(observed);
         let mut tracer = self.tracer.lock().unwrap_or_else(PoisonError::into_inner);
         tracer(self.store, &line);
     }
@@ -110,23 +110,23 @@ impl Trace {
         Trace { hash: seed ^ 0xcbf2_9ce4_8422_2325, trace_output }
     }
 
-    /// Returns an observer for a node that starts on this store, if somebody watches the nodes.
+    /// Returns an observer for a node that starts on this store, if the run is traced or observed.
     /// `is_late` says whether the node has late commits.
     pub(crate) fn observer(&self, store: Store, is_late: bool) -> Option<Box<dyn Observer + Send>> {
         match &self.trace_output {
-            TraceOutput::Camera(camera) => {
-                Some(Box::new(CameraObserver { camera: camera.clone(), is_late }))
+            TraceOutput::Camera(sink) => {
+                Some(Box::new(SinkObserver { sink: sink.clone(), is_late }))
             }
             TraceOutput::Sinks(sinks) => {
                 let tracer = sinks.tracer.clone()?;
-                Some(Box::new(TracerObserver { store, teller: Teller::default(), tracer }))
+                Some(Box::new(TracerObserver { store, formatter: Teller::default(), tracer }))
             }
         }
     }
 
-    pub(crate) fn camera(&self) -> Option<&Camera> {
+    pub(crate) fn observation_sink(&self) -> Option<&Camera> {
         match &self.trace_output {
-            TraceOutput::Camera(camera) => Some(camera),
+            TraceOutput::Camera(sink) => Some(sink),
             TraceOutput::Sinks(_) => None,
         }
     }
@@ -135,7 +135,7 @@ impl Trace {
         self.hash
     }
 
-    pub(crate) fn note(&mut self, line: &Line) {
+    pub(crate) fn record(&mut self, line: &Line) {
         let add = |sum: u64, byte| sum.wrapping_mul(31).wrapping_add(u64::from(byte));
         let what = line.what.bytes().fold(0, add);
         let ballot = line.ballot.map_or(0, |it| it.round.wrapping_mul(64) ^ u64::from(it.node.0));
@@ -149,7 +149,7 @@ impl Trace {
         }
     }
 
-    /// Whether somebody reads the lines.
+    /// Whether any sink reads the lines.
     pub(crate) fn is_read(&self) -> bool {
         match &self.trace_output {
             TraceOutput::Sinks(sinks) => sinks.sink.is_some(),

@@ -1,4 +1,4 @@
-//! Counts the data that transfers bring, and how much of it a node already had.
+//! Counts the archive entries that state transfers fetch, and those reused after a restart.
 
 use super::Report;
 use crate::paxos::Slot;

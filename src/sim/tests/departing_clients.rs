@@ -77,7 +77,7 @@ fn visited(seed: u64) -> usize {
 /// Fails if the session of a client that left is kept, or if it is forgotten so completely that a
 /// late copy of its request is decided in another slot.
 #[test]
-fn who_leaves_is_forgotten_and_heard_once() {
+fn a_departed_client_is_forgotten_and_its_request_decided_once() {
     for seed in 0..count(1, 10) {
         let sessions = visited(seed);
         assert!(sessions <= 3, "seed {seed}: {sessions} sessions are kept");

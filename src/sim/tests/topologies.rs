@@ -83,14 +83,14 @@ impl Experiment {
         scenario.network.delay_ticks = 2;
         let mut world = World::new(u64::from(first.0), scenario, Sinks::default());
         // Only `first` is connected to the others, so only `first` can become leader.
-        world.net.keep_only(|from, to| from == first.0 || to == first.0);
+        world.net.retain_links(|from, to| from == first.0 || to == first.0);
         let mut experiment =
             Experiment { world, cut_at: 0, leaders: Vec::new(), outcome: Outcome::default() };
         while experiment.leaders.is_empty() || experiment.world.checks.decided() == 0 {
             experiment.turn();
             assert!(experiment.world.now < 100 * ELECTION, "{first} does not lead");
         }
-        experiment.world.net.keep_only(|from, to| graph.has(from, to));
+        experiment.world.net.retain_links(|from, to| graph.has(from, to));
         experiment.world.net.set_loss(loss);
         experiment.begin();
         experiment
@@ -308,9 +308,9 @@ fn a_node_that_was_away_disturbs_nobody() {
     for away in 0..count(1, 5) {
         let whole = Graph::undirected(5, 0b11_1111_1111);
         let mut experiment = Experiment::new(whole, NodeId(0), 0.0);
-        experiment.world.net.keep_only(|from, to| from != away && to != away);
+        experiment.world.net.retain_links(|from, to| from != away && to != away);
         experiment.until(experiment.world.now + 100 * ELECTION);
-        experiment.world.net.keep_only(|from, to| whole.has(from, to));
+        experiment.world.net.retain_links(|from, to| whole.has(from, to));
         experiment.begin();
         let outcome = experiment.run(2 * SETTLED_AFTER);
         assert!(outcome.changes.is_empty(), "{away} was away: {outcome:?}");

@@ -17,12 +17,12 @@ const MISSED: u64 = 400;
 /// The number of new archive entries after which the receiver crashes again.
 const CRASH_AFTER: u64 = 40;
 
-/// The maximum number of events of a run. The bit flips end after half of them: while transfers
-/// fail, the archive grows, and the next one is even less likely to escape them.
+/// The maximum number of events of a run. Bit flips stop after half of them, because the archive
+/// grows with each failed transfer, which makes the next one even more likely to fail.
 const EVENTS_MAX: u64 = 100_000;
 
-/// The record of a run until the first snapshot is complete.
-struct Story {
+/// A run until the first snapshot is installed, with counts of the transferred entries.
+struct TransferRun {
     world: World,
     /// The number of transferred entries that crashes have destroyed.
     lost: u64,
@@ -58,30 +58,30 @@ fn stranded(seed: u64, flips: f64) -> World {
     world
 }
 
-impl Story {
-    fn play(seed: u64, flips: f64) -> Story {
+impl TransferRun {
+    fn play(seed: u64, flips: f64) -> TransferRun {
         let world = stranded(seed, flips);
         let (found, own) = (None, 0);
-        let mut story = Story { world, lost: 0, crashes: 0, left: 0, found, own, whole: 0 };
+        let mut run = TransferRun { world, lost: 0, crashes: 0, left: 0, found, own, whole: 0 };
         for event in 0..EVENTS_MAX {
-            if story.world.checks.installs > 0 {
-                return story;
+            if run.world.checks.installs > 0 {
+                return run;
             }
             if event == EVENTS_MAX / 2 {
-                let Story { crashes, whole, world, .. } = &mut story;
+                let TransferRun { crashes, whole, world, .. } = &mut run;
                 let fetched = world.report.fetched;
                 eprintln!("seed {seed}: {crashes} crashes, {fetched} fetched of {whole}");
                 for node in world.members() {
-                    world.machine(node).archive.spare();
+                    world.machine(node).archive.stop_faults();
                 }
             }
-            story.world.next();
-            story.look();
+            run.world.next();
+            run.observe();
         }
         panic!("seed {seed}: no transfer succeeds, even without bit flips");
     }
 
-    fn look(&mut self) {
+    fn observe(&mut self) {
         let Some((transfer, held)) = self.transfer() else { return };
         if self.whole == 0 {
             self.own = held - transfer.done;
@@ -110,7 +110,7 @@ impl Story {
 
     fn end(mut self) -> Report {
         self.world.calm();
-        self.world.judge()
+        self.world.final_checks()
     }
 }
 
@@ -121,12 +121,12 @@ fn what_came_before_a_crash_is_not_asked_for_again() {
     let (mut crashes, mut regained) = (0, 0);
     let seeds = count(4, 20);
     for seed in 0..seeds {
-        let story = Story::play(seed, 0.0);
-        let (own, whole, lost) = (story.own, story.whole, story.lost);
-        let fetched = story.world.report.fetched;
-        assert_eq!((fetched, story.left), (whole - own + lost, 0), "seed {seed}");
-        crashes += story.crashes;
-        regained += story.end().regained;
+        let run = TransferRun::play(seed, 0.0);
+        let (own, whole, lost) = (run.own, run.whole, run.lost);
+        let fetched = run.world.report.fetched;
+        assert_eq!((fetched, run.left), (whole - own + lost, 0), "seed {seed}");
+        crashes += run.crashes;
+        regained += run.end().regained;
     }
     assert!(
         crashes > count(12, 60) && regained > 50 * seeds,
@@ -142,10 +142,10 @@ fn what_came_to_nothing_is_asked_for_again() {
     let (mut useless, mut regained) = (0, 0);
     let seeds = count(4, 20);
     for seed in 0..seeds {
-        let story = Story::play(seed, 0.02);
-        let needed = story.whole - story.own + story.lost;
-        useless += u64::from(story.world.report.fetched > needed);
-        regained += story.end().regained;
+        let run = TransferRun::play(seed, 0.02);
+        let needed = run.whole - run.own + run.lost;
+        useless += u64::from(run.world.report.fetched > needed);
+        regained += run.end().regained;
     }
     assert!(
         useless > count(0, 5) && regained > 50 * seeds,

@@ -31,14 +31,14 @@ const CATCH_UP_ELECTIONS: u64 = 500;
 
 /// Runs two replicas and a witness without faults. One replica is away while the other decides many
 /// slots with the witness alone.
-fn pressed(seed: u64, log_slots: u64) -> World {
+fn with_absent_replica(seed: u64, log_slots: u64) -> World {
     let mut world = begun(seed, log_slots);
     world.crash_for(AWAY, "stays away", u64::MAX / 2);
     decided(world, MISSED)
 }
 
 /// Runs two replicas and a witness without faults, all of them present.
-fn well(seed: u64) -> World {
+fn healthy(seed: u64) -> World {
     decided(begun(seed, MISSED), MISSED)
 }
 
@@ -65,7 +65,7 @@ fn held(world: &World) -> (Slot, Slot) {
 }
 
 /// Brings the absent replica back, loses the other one's store, and checks the recovery.
-fn goes_on(mut world: World) {
+fn check_recovery(mut world: World) {
     let decided = world.checks.decided();
     world.crash_for(LOST, "for good", u64::MAX / 2);
     world.restart(AWAY);
@@ -76,7 +76,7 @@ fn goes_on(mut world: World) {
     }
     world.replace(LOST, false);
     world.calm();
-    let report = world.judge();
+    let report = world.final_checks();
     assert!(report.replaced == 1 && !report.lost, "{report:?}");
     assert!(report.decided >= decided, "{report:?}");
 }
@@ -86,12 +86,12 @@ fn goes_on(mut world: World) {
 #[test]
 fn a_copy_takes_the_place_of_the_log_and_outlives_the_last_replica() {
     for seed in 0..count(2, 10) {
-        let world = pressed(seed, LOG_SLOTS);
+        let world = with_absent_replica(seed, LOG_SLOTS);
         let (trimmed, mark) = held(&world);
         let copies = world.report.copies;
         assert!(copies >= 2, "seed {seed}: {copies} copies");
         assert!(mark.since(trimmed) < HELD_MAX, "seed {seed}: the log holds {trimmed}..{mark}");
-        goes_on(world);
+        check_recovery(world);
     }
 }
 
@@ -99,11 +99,11 @@ fn a_copy_takes_the_place_of_the_log_and_outlives_the_last_replica() {
 #[test]
 fn where_there_is_room_the_log_is_kept() {
     for seed in 0..count(2, 10) {
-        let world = pressed(seed, u64::MAX);
+        let world = with_absent_replica(seed, u64::MAX);
         let (trimmed, _) = held(&world);
         assert!(trimmed < Slot(30), "seed {seed}: it lost all below {trimmed}");
         assert_eq!(world.report.copies, 0, "seed {seed}");
-        goes_on(world);
+        check_recovery(world);
     }
 }
 
@@ -111,15 +111,15 @@ fn where_there_is_room_the_log_is_kept() {
 #[test]
 fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
     for seed in 0..count(2, 10) {
-        let mut world = well(seed);
+        let mut world = healthy(seed);
         world.calm();
         let (trimmed, mark) = held(&world);
         assert!(mark.since(trimmed) < HELD_MAX, "seed {seed}: the log holds {trimmed}..{mark}");
         let witness = world.machine(WITNESS);
-        let kept = witness.archive.kept().expect("a simulated archive can be read");
+        let snapshots = witness.archive.kept().expect("a simulated archive can be read");
         let applied = witness.node.as_ref().map(crate::sim::world::machine::Running::applied);
-        assert_eq!((kept.len(), applied), (0, Some(Slot(0))), "seed {seed}");
-        let report = world.judge();
+        assert_eq!((snapshots.len(), applied), (0, Some(Slot(0))), "seed {seed}");
+        let report = world.final_checks();
         assert_eq!(report.copies, 0, "seed {seed}");
     }
 }
@@ -127,9 +127,9 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
 /// Fails if the witness fetches slots without need, or waits for slots that its peers have trimmed.
 #[test]
 fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
-    let mut judged = 0;
+    let mut checked = 0;
     for seed in 0..10 {
-        let mut world = well(seed);
+        let mut world = healthy(seed);
         // The clients finish, and the last snapshots become durable.
         world.calm();
         let until = world.now + world.scenario.election_ticks * 4;
@@ -144,13 +144,13 @@ fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
         // A copy may be needed if one replica has trimmed beyond the other's older snapshot.
         let trims = [LOST, AWAY].map(|node| world.disk(node).inspect(AcceptorState::trimmed));
         let needs_no_copy = trims.iter().max() <= older.iter().min();
-        let report = world.judge();
+        let report = world.final_checks();
         assert_eq!(report.replaced, 1, "seed {seed}");
         assert!(!needs_no_copy || report.copies == 0, "seed {seed}: {} copies", report.copies);
-        judged += u32::from(needs_no_copy);
-        if judged == count(1, 10) {
+        checked += u32::from(needs_no_copy);
+        if checked == count(1, 10) {
             break;
         }
     }
-    assert!(judged > 0, "a copy may be needed with every seed");
+    assert!(checked > 0, "a copy may be needed with every seed");
 }

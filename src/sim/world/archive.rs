@@ -1,8 +1,7 @@
 //! A node's archive and snapshots: the real store (`storage::archive`) on simulated files.
 //!
 //! A crash may come between any two file operations, and half of all crashes are power cuts. Bits
-//! flip in the files, where checksums detect it, and in pages after they were read, where no
-//! checksum does.
+//! flip in the files, where checksums detect it, and in pages after reading, where none does.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -28,14 +27,13 @@ struct ArchiveState {
     segment_bytes: u64,
     /// The store as the node's latest process has opened it.
     store: DiskArchive,
-    /// The snapshots of the store, if they are known. The checks ask for them after most events.
+    /// A cache of the store's snapshots, since the checks read them after most events.
     snapshots: Option<Vec<(Slot, Bytes)>>,
     /// The share of pages in which a bit flips after reading.
     flips: f64,
 }
 
-/// The number of file operations within which a planned crash comes. A snapshot takes about as
-/// many, and so does a start with its first append.
+/// A planned crash happens within this many file operations: about those of one snapshot or start.
 const CRASH_OPERATIONS: u32 = 12;
 
 /// Runs code of the real store without its warnings about damage, which is intended here.
@@ -57,8 +55,8 @@ impl SimArchive {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens the files for a node that starts. A real node finds damage in an old segment only when
-    /// it reads that segment, and then stops. Here it reads a damaged archive at once.
+    /// Opens the files for a starting node. A damaged archive is read at once, although a real node
+    /// would find the damage, and stop, only when it reads the damaged segment.
     pub(crate) fn open(&self) -> Result<(), ArchiveError> {
         let mut state = self.state();
         state.store = without_logging(|| state.files.open_archive(state.segment_bytes))?;
@@ -79,7 +77,7 @@ impl SimArchive {
         self.state().files.after_power_cut(rng).read_archive()
     }
 
-    /// Lets the files fail within their next few operations, which ends the node.
+    /// Makes one of the next few file operations fail, which stops the node.
     pub(crate) fn plan_crash(&self) {
         let state = &mut *self.state();
         state.files.fail_after(Some(state.rng.u32(0..CRASH_OPERATIONS)));
@@ -94,7 +92,7 @@ impl SimArchive {
     pub(crate) fn crash(&self, storing: Option<&Draft>) {
         if let Some(Draft { slot, archive, bytes }) = storing {
             self.plan_crash();
-            // The node never learns how far the snapshot has come.
+            // The node crashes, so it never sees the result.
             let _ = self.clone().store(*slot, *archive, bytes);
         }
         self.cancel_crash();
@@ -113,7 +111,7 @@ impl SimArchive {
     }
 
     /// Ends the faults of the files and the pages for the rest of the run.
-    pub(crate) fn spare(&self) {
+    pub(crate) fn stop_faults(&self) {
         self.cancel_crash();
         self.state().flips = 0.0;
     }

@@ -1,8 +1,8 @@
 //! A simulated chat client: sends messages, reads and follows the log through a real session, and
 //! records the results in the history.
 //!
-//! After a crash the client resumes its session from its saved notes: its requests, and the number
-//! up to which they were answered. The notes may lack the last few answers.
+//! After a crash, the client resumes its session from saved state: its requests, and the number up
+//! to which they were answered. The saved state may lack the last few answers.
 
 use std::collections::BTreeSet;
 
@@ -27,13 +27,13 @@ pub(crate) struct Client {
     pub(super) subscriber: Subscriber,
     /// The client's requests, from number 1 on.
     requests: Vec<OpId>,
-    /// The number up to which the session has the requests. A crash lowers it.
+    /// The highest request number submitted to the session. A crash lowers it.
     submitted: u64,
     /// The number up to which all requests were answered, as the client remembers it after crashes.
     answered: u64,
     /// The answered requests above `answered`.
     early: BTreeSet<u64>,
-    /// The number up to which all requests were ever answered.
+    /// The highest value that `answered` has ever had.
     known: u64,
     /// The read that is waiting for its answer.
     reading: Option<OpId>,
@@ -89,7 +89,7 @@ impl Client {
         self.requests.push(history.invoke(self.id, now, asked));
     }
 
-    /// Begins a read, unless one is waiting. The next turn sends it.
+    /// Begins a read, unless a read is pending. The next turn sends it.
     pub(crate) fn read(&mut self, context: &TurnContext, history: &mut History<ChatSummary>) {
         if self.reading.is_none() {
             self.reading = Some(history.invoke(self.id, context.now, ChatInput::Read));
@@ -97,7 +97,7 @@ impl Client {
         }
     }
 
-    pub(crate) fn heard(&self) -> u64 {
+    pub(crate) fn answered_count(&self) -> u64 {
         self.known
     }
 
@@ -130,8 +130,8 @@ impl Client {
         self.connection.resume(self.answered);
     }
 
-    /// Handles an output of a node. `history` is `None` if the node's state may be wrong: the
-    /// client goes on, but its results are not recorded.
+    /// Handles an output of a node. `history` is `None` if the node's state may be wrong, so that
+    /// the result is not recorded.
     pub(crate) fn on_output(
         &mut self,
         output: Output,
@@ -148,20 +148,20 @@ impl Client {
         if let Output::Reply { number, slot, outcome, .. } = &output {
             match outcome {
                 Outcome::Applied(body) => record(self.op(*number), Some(*slot), body),
-                // The low-water mark has passed this reply, which the client once had.
+                // The client had already received this reply, so the node was allowed to drop it.
                 Outcome::Forgotten if number.0 <= self.known => (),
                 Outcome::Forgotten | Outcome::UnknownSession => {
                     panic!("request {number} of {} was not applied: {outcome:?}", self.id)
                 }
             }
         }
-        for delivery in self.connection.hear(output, context) {
+        for delivery in self.connection.on_output(output, context) {
             match delivery {
                 Delivery::Reply(number, Reply { slot, body }) => {
                     if let Some(body) = body {
                         record(self.op(number), Some(slot), &body);
                     }
-                    self.note_answered(number);
+                    self.record_answered(number);
                 }
                 Delivery::Answer(body) => record(self.reading.take(), None, &body),
                 Delivery::Notice(_) => (),
@@ -170,7 +170,7 @@ impl Client {
         }
     }
 
-    fn note_answered(&mut self, number: RequestNumber) {
+    fn record_answered(&mut self, number: RequestNumber) {
         self.early.insert(number.0);
         while self.early.remove(&(self.answered + 1)) {
             self.answered += 1;

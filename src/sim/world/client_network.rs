@@ -16,7 +16,7 @@ use crate::wire::client::FromNode;
 /// The mean number of cuts between nodes for each cut between the parties and a node.
 const CUTS_PER_CLIENT_CUT: u64 = 2;
 
-/// The number of election timeouts without a pulse after which a node greets no connection.
+/// The number of election timeouts without a ping after which a node counts as unresponsive.
 const UNRESPONSIVE_ELECTIONS: u64 = 2;
 
 impl World {
@@ -25,35 +25,35 @@ impl World {
         self.clients.len() + self.holders.len() + self.voters.len()
     }
 
-    /// Returns the circumstances in which a party acts now.
+    /// Returns the time and the node views for a party's turn.
     ///
-    /// A lease is safe only if no node's clock runs faster than the client's. So the parties' clock
-    /// runs as fast as the fastest clock of a node may run, and jumps whenever any of them jumps.
+    /// A lease is safe only if no node's clock runs faster than the client's. The parties' clock
+    /// therefore runs at the maximum rate of a node's clock, and jumps whenever any of them jumps.
     pub(crate) fn context(&self) -> TurnContext {
         let drift = if self.scenario.process.drift { DRIFT_MAX } else { 1 };
         TurnContext {
             now: self.now,
-            clock: self.now * drift.max(self.scenario.tenancy.fastest) + self.leapt,
+            clock: self.now * drift.max(self.scenario.tenancy.fastest) + self.clock_jumps,
             nodes: self.members().map(|node| self.view(node)).collect(),
             faults: self.faults,
-            is_hushed: self.is_hushed(),
+            is_muted: self.is_muted(),
         }
     }
 
-    /// Returns what the parties can learn about a node now.
+    /// Returns a node's state as the parties currently see it.
     pub(super) fn view(&self, node: NodeId) -> NodeView {
         let machine = &self.machines[usize::from(node.0)];
         let (is_cut, is_running) = (self.is_cut_from_parties(node), machine.node.is_some());
         let last_turn = self.last_turns[usize::from(node.0)];
-        let pulsed_at = if machine.is_busy(self.now) { last_turn } else { self.now };
+        let pinged_at = if machine.is_busy(self.now) { last_turn } else { self.now };
         let is_recent =
-            self.now <= pulsed_at + self.scenario.election_ticks * UNRESPONSIVE_ELECTIONS;
+            self.now <= pinged_at + self.scenario.election_ticks * UNRESPONSIVE_ELECTIONS;
         NodeView {
             is_cut,
             is_down: !is_cut && !is_running,
             is_responsive: !is_cut && is_running && is_recent,
             is_witness: self.scenario.is_witness(node),
-            pulsed_at,
+            pinged_at,
             leader: machine.node.as_ref().and_then(|running| running.leader()),
         }
     }
@@ -85,26 +85,26 @@ impl World {
         self.clients.len() + self.holders.len() + voter
     }
 
-    /// Checks all new decisions against the invariants of locks and polls, and lets the
-    /// subscribers wait for them.
-    pub(crate) fn judge_news(&mut self) {
-        let log_end = self.divergence.truth().applied();
+    /// Checks new decisions against the invariants of locks and polls, and updates the log end that
+    /// subscribers must reach.
+    pub(crate) fn check_decisions(&mut self) {
+        let log_end = self.divergence.reference().applied();
         self.clients.iter_mut().for_each(|client| client.subscriber.log_end = log_end);
         if self.holders.is_empty() && self.voters.is_empty() {
             return;
         }
-        for news in self.divergence.news(&self.checks) {
+        for applied in self.divergence.take_applied(&self.checks) {
             if !self.holders.is_empty() {
-                self.judge_beliefs(&news);
+                self.check_beliefs(&applied);
             }
             if !self.voters.is_empty() {
-                self.poll_checker.learn(&news, !self.divergence.ever());
+                self.poll_checker.learn(&applied, !self.divergence.ever());
             }
         }
     }
 
     /// Whether a leader's state has diverged undetected. The simulation drops its answers.
-    pub(crate) fn is_led_astray(&self) -> bool {
+    pub(crate) fn has_diverged_leader(&self) -> bool {
         self.machines.iter().any(|machine| {
             let leads = machine.node.as_ref().is_some_and(|node| node.replica().is_leading());
             leads && self.divergence.is_wrong(machine.id)
@@ -114,30 +114,30 @@ impl World {
     /// Sends the outputs of a node to its clients and to its snapshot writer.
     pub(crate) fn reply(&mut self, node: NodeId, busy: u64, outputs: Vec<Output>) {
         for output in outputs {
-            if let Output::Draft(draft) = output {
-                self.snapshot_schedule.check(node, draft.slot, &self.checks, &self.scenario);
+            if let Output::Draft(pending) = output {
+                self.snapshot_schedule.check(node, pending.slot, &self.checks, &self.scenario);
                 let takes = 1 + self.rng.u64(0..self.scenario.election_ticks);
-                self.machine(node).drafts.push_back(draft);
-                self.plan(busy + takes, SimEvent::Keep(node));
+                self.machine(node).pending_snapshots.push_back(pending);
+                self.plan(busy + takes, SimEvent::Persist(node));
                 continue;
             }
-            let party = match (&output, state_machine::whose(&output)) {
+            let party = match (&output, state_machine::session_of(&output)) {
                 (_, Some(session)) => self.party(session),
                 (Output::Answer { id, .. } | Output::Left { id, .. }, None) => {
                     connection::party_of_query(*id)
                 }
                 (_, None) => continue,
             };
-            let is_told = !self.divergence.is_wrong(node) || !divergence::reveals_state(&output);
-            if is_told && let Some(holder) = party.checked_sub(self.clients.len()) {
-                self.note_promise(holder, &output);
-                self.note_reply(&output);
+            let is_trusted = !self.divergence.is_wrong(node) || !divergence::reveals_state(&output);
+            if is_trusted && let Some(holder) = party.checked_sub(self.clients.len()) {
+                self.record_promise(holder, &output);
+                self.check_voter_reply(&output);
             }
             if let Some(delay) = self.net.client_delay(&mut self.rng)
                 && party < self.parties()
                 && !self.is_cut_from_parties(node)
             {
-                let answer = if is_told { SimEvent::Answer } else { SimEvent::Misled };
+                let answer = if is_trusted { SimEvent::Answer } else { SimEvent::WrongAnswer };
                 self.plan(busy + delay, answer(party, Box::new(output)));
             }
         }
@@ -155,9 +155,8 @@ impl World {
         }
     }
 
-    /// Delivers an answer that may be wrong. Only ordinary clients receive it; for holders and
-    /// voters it is lost.
-    pub(crate) fn misled(&mut self, party: usize, output: Output) {
+    /// Delivers an answer that may be wrong. Chat clients receive it, holders and voters do not.
+    pub(crate) fn on_wrong_answer(&mut self, party: usize, output: Output) {
         let context = self.context();
         if let Some(client) = self.clients.get_mut(party) {
             client.on_output(output, &context, None);
@@ -179,7 +178,7 @@ impl World {
 
     fn turn_client(&mut self, index: usize) {
         let wait = 1 + self.rng.u64(0..self.scenario.load.request_ticks * 2);
-        if self.is_hushed() {
+        if self.is_muted() {
             return self.plan(wait, SimEvent::Turn(index));
         }
         self.cut_parties();
@@ -237,10 +236,10 @@ mod tests {
             };
             let (mut world, leader) = led(seed, scenario);
             world.client_cut = Some((leader, u64::MAX));
-            world.storm();
+            world.run_with_faults();
             world.calm();
             assert_eq!(world.leader(), Some(leader));
-            let it = world.judge();
+            let it = world.final_checks();
             assert!(it.answered > 10 && it.reads > 2, "seed {seed}: {it:?}");
             assert!(it.grants > 0 && it.results > 0, "seed {seed}: {it:?}");
         }
@@ -252,7 +251,7 @@ mod tests {
         let mut scenario = Scenario::calm(3, 64);
         scenario.load.clients = 2;
         let (mut world, leader) = led(1, scenario);
-        world.storm();
+        world.run_with_faults();
         world.calm();
         world.clients[1].turn_to(leader);
         world.net.isolate(leader, u64::MAX);
@@ -260,7 +259,7 @@ mod tests {
         let end = world.now + 64 * 100;
         while !world.clients.iter().all(|client| client.is_done()) {
             world.next();
-            assert!(world.now < end, "{}", world.standing());
+            assert!(world.now < end, "{}", world.status_report());
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Simulated wall clocks of the nodes. Polls close by these clocks; everything else uses the time
 //! elapsed between two ticks (`machine`).
 //!
-//! Each clock has an offset, runs too fast or too slow, and is sometimes set to another time, as
-//! the scenario configures. When the faults stop, all clocks are right.
+//! Each clock has an offset, drifts, and sometimes jumps, as the scenario configures. When the
+//! faults stop, all clocks show the true time.
 
 use fastrand::Rng;
 
@@ -30,7 +30,7 @@ struct ClockError {
     rate: u64,
 }
 
-/// The time that a right clock shows at the start of a run.
+/// The true time at the start of a run.
 const BEGIN: u64 = 1 << 40;
 
 /// The rate of a clock that is neither fast nor slow.
@@ -66,12 +66,11 @@ impl Clocks {
         shown
     }
 
-    pub(crate) fn set_right(&mut self) {
+    pub(crate) fn reset_to_true_time(&mut self) {
         self.are_right = true;
     }
 
-    /// Returns the difference between the latest time that any clock has shown and the true time
-    /// now.
+    /// Returns how far the latest time that any clock has shown is ahead of the true time.
     pub(crate) fn was_ahead(&self, now: u64) -> u64 {
         self.latest.saturating_sub(Clocks::right(now))
     }

@@ -1,10 +1,10 @@
 //! Connects the real session of the client library to the simulated nodes.
 //!
-//! The session decides what is sent and when it is sent again, and computes the lease. The real
-//! router chooses the node. A [`Connection`] replaces the sockets and the driver: it translates
-//! between the session's messages and the nodes' events. Unlike TCP, the simulation may lose,
-//! duplicate and reorder these messages. Greetings, pulses and reports of the leader are no events:
-//! in each turn, a party looks at the [`NodeView`] of the nodes that it talks to or dials.
+//! The session sends and retries requests and computes the lease, and the real router chooses the
+//! node. A [`Connection`] replaces the sockets and the driver: it translates between the session's
+//! messages and the nodes' events. Unlike TCP, the simulation may lose, duplicate and reorder these
+//! messages. Handshakes, pings and leader hints are not simulated as events: in each turn, a party
+//! (a client, lock holder or voter) reads them from a [`NodeView`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +23,8 @@ use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{FromNode, ToNode};
 use crate::wire::protocol::NEWEST;
 
-/// The length of an election timeout for a session. The session's retry timeouts are fixed, so its
-/// time is scaled: then it retries equally often within an election timeout of any length.
+/// The election timeout on a session's clock, in milliseconds. The session's retry timeouts are
+/// fixed, so its clock is scaled to give the same number of retries in every scenario.
 const ELECTION_MS: u64 = 2048;
 
 /// The number of low bits of a query's id that identify the party.
@@ -33,7 +33,7 @@ const PARTY_BITS: u32 = 32;
 /// The messages that a party sends, each with its receiver.
 pub(crate) type Sent = Vec<(NodeId, Event)>;
 
-/// The circumstances in which a party acts.
+/// The times, node views and fault phase that a client, lock holder or voter sees in its turn.
 #[derive(Clone, Debug)]
 pub(crate) struct TurnContext {
     /// The simulated time.
@@ -45,25 +45,25 @@ pub(crate) struct TurnContext {
     /// Whether faults still happen. Without faults, the parties finish their work.
     pub(crate) faults: bool,
     /// Whether only keep-alives of lock holders may be sent.
-    pub(crate) is_hushed: bool,
+    pub(crate) is_muted: bool,
 }
 
-/// What the parties can learn about a node over a connection.
+/// A node's state as clients can observe it over a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeView {
     /// Whether all messages between the parties and the node are lost.
     pub(crate) is_cut: bool,
     /// Whether the node's machine refuses connections and has closed the open ones.
     pub(crate) is_down: bool,
-    /// Whether the node greets a new connection in time.
+    /// Whether the node answers a handshake in time.
     pub(crate) is_responsive: bool,
     pub(crate) is_witness: bool,
-    /// The time of the node's last pulse.
-    pub(crate) pulsed_at: u64,
+    /// The time of the node's last ping.
+    pub(crate) pinged_at: u64,
     pub(crate) leader: Option<NodeId>,
 }
 
-/// The settings of a party that outlast its sessions.
+/// The settings of a client, lock holder or voter that outlast its sessions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Party {
     /// The party's position among all clients, lock holders and voters.
@@ -73,7 +73,7 @@ pub(crate) struct Party {
     pub(crate) posts: f64,
 }
 
-/// A party's current session, and its way to the nodes.
+/// A client's current session, and its connection to the nodes.
 #[derive(Debug)]
 pub(crate) struct Connection {
     party: Party,
@@ -89,16 +89,15 @@ pub(crate) struct Connection {
     /// The number of machines that the router knows.
     machines: u16,
     /// The node to which the party connects in its next turn, whatever the router decides.
-    lure: Option<NodeId>,
-    /// Whether the session has introduced itself, and sends its messages.
+    redirect: Option<NodeId>,
+    /// Whether the session has sent its handshake, and may send requests.
     is_open: bool,
     /// The node's end of the subscription: the node, and the first slot of its next page.
     pub(super) stream: Option<(NodeId, Slot)>,
     /// Whether a node has refused a message, so that everything must be sent again.
     is_refused: bool,
     outbox: Vec<ToNode>,
-    /// The session's id for each copy of the current query. Each copy reaches its node under an id
-    /// of its own, as in the server.
+    /// Maps the node's id for each copy of the current query to the session's id for the query.
     queries: BTreeMap<u64, u64>,
     queries_sent: u64,
 }
@@ -125,7 +124,7 @@ impl Connection {
             ),
             epoch: Epoch::new(),
             machines: 1,
-            lure: None,
+            redirect: None,
             is_open: false,
             stream: None,
             is_refused: false,
@@ -191,13 +190,13 @@ impl Connection {
         Request { ttl_ms: request.ttl_ms / self.tick_ms, ..request }
     }
 
-    /// Connects to this node in the next turn, as if its greeting had named it as the leader.
+    /// Connects to this node in the next turn, as if its handshake had named it as the leader.
     pub(crate) fn turn_to(&mut self, node: NodeId) {
-        self.lure = Some(node);
+        self.redirect = Some(node);
     }
 
-    /// Returns a time in the router's milliseconds. Its timeouts are as long, in election timeouts,
-    /// as with the default settings.
+    /// Converts ticks to the router's milliseconds, so that an election timeout has its default
+    /// length.
     fn router_ms(&self, ticks: u64) -> u64 {
         ticks * ELECTION_DEFAULT.as_millis() as u64 / self.party.election_ticks
     }
@@ -212,7 +211,7 @@ impl Connection {
         if context.faults && rng.u8(0..8) == 0 {
             self.turn_to(NodeId(rng.u16(0..machines)));
         }
-        match self.lure.take() {
+        match self.redirect.take() {
             Some(node) => self.connect(node, Some(node), context),
             None => {
                 self.watch(context);
@@ -232,13 +231,13 @@ impl Connection {
         }
     }
 
-    /// Passes the pulses of the present node and its report of the leader to the router.
+    /// Passes the connected node's pings and leader hint to the router.
     fn watch(&mut self, context: &TurnContext) {
         let Some(node) = self.router.connected() else { return };
         let view = context.nodes[usize::from(node.0)];
         let now = self.epoch.at(self.router_ms(context.now));
         if !view.is_cut && !view.is_down {
-            self.router.on_heard(self.epoch.at(self.router_ms(view.pulsed_at)));
+            self.router.on_heard(self.epoch.at(self.router_ms(view.pinged_at)));
             self.is_refused |=
                 self.router.on_leader(view.leader, now) && self.router.is_at_leader();
         }
@@ -250,7 +249,7 @@ impl Connection {
         }
     }
 
-    /// Runs the router's attempts to connect, until one takes time.
+    /// Runs the router's connection attempts until one has to wait.
     fn dial(&mut self, context: &TurnContext) {
         let now = self.epoch.at(self.router_ms(context.now));
         for _ in 0..=context.nodes.len() {
@@ -306,8 +305,8 @@ impl Connection {
         self.outbox.extend(self.session.end(context.clock * self.tick_ms));
     }
 
-    /// Returns the messages that the session has produced since the last call. Without an open
-    /// connection they are dropped, because the next introduction has them.
+    /// Returns the messages that the session has produced since the last call. Drops them if no
+    /// connection is open, because the session resends them after the next handshake.
     pub(crate) fn flush(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
         let messages = std::mem::take(&mut self.outbox);
         let Some(target) = self.router.connected().filter(|_| self.is_open) else {
@@ -349,12 +348,12 @@ impl Connection {
     }
 
     /// Passes a node's output to the session, and returns the session's results for its callers.
-    pub(crate) fn hear(&mut self, output: Output, context: &TurnContext) -> Vec<Delivery> {
+    pub(crate) fn on_output(&mut self, output: Output, context: &TurnContext) -> Vec<Delivery> {
         self.message(output).map_or_else(Vec::new, |message| self.receive(message, context))
     }
 
-    /// Like [`hear`](Connection::hear), for a message. It may come from an earlier node, so only
-    /// [`wake`](Connection::wake) tells the router of the leader.
+    /// Like [`on_output`](Connection::on_output), for a message. The message may come from an
+    /// earlier connection, so only [`wake`](Connection::wake) passes leader hints to the router.
     pub(super) fn receive(&mut self, message: FromNode, context: &TurnContext) -> Vec<Delivery> {
         let now = self.epoch.at(self.router_ms(context.now));
         let had_lease = self.has_lease(context.clock);
@@ -373,7 +372,7 @@ impl Connection {
 
     /// Returns the message for an output, unless the output concerns an earlier session or query.
     fn message(&self, output: Output) -> Option<FromNode> {
-        if state_machine::whose(&output).is_some_and(|session| session != self.id) {
+        if state_machine::session_of(&output).is_some_and(|session| session != self.id) {
             return None;
         }
         Some(match output {

@@ -34,8 +34,8 @@ struct DiskState {
     incarnation: Incarnation,
     fingerprint: u32,
     values: BTreeMap<u64, Vec<u8>>,
-    water: Mark,
-    ledger: LogEncoder,
+    high_water: Mark,
+    encoder: LogEncoder,
     image: AcceptorState,
     /// The records written since the last call of `take_written`.
     written: Vec<Record>,
@@ -48,11 +48,9 @@ struct DiskState {
     rot: Option<BitRot>,
     /// A copy of the whole store, taken at some earlier time.
     backup: Option<Box<Backup>>,
-    /// Whether the store was rolled back to its backup. Other nodes remember later votes, so this
-    /// store's messages must not count towards a quorum.
+    /// Whether the store was rolled back to its backup, and so must not count towards a quorum.
     is_rolled_back: bool,
-    /// Whether the store is empty and stands in place of a lost store that other nodes remember.
-    /// This store's messages must not count towards a quorum.
+    /// Whether the store was formatted in place of a lost one, and so must not count in a quorum.
     is_reformatted: bool,
     /// Whether the store has the mark of a founding store.
     is_founding: bool,
@@ -63,7 +61,7 @@ struct DiskState {
 #[derive(Clone, Debug)]
 struct Backup {
     values: BTreeMap<u64, Vec<u8>>,
-    water: Mark,
+    high_water: Mark,
     image: AcceptorState,
 }
 
@@ -77,11 +75,11 @@ pub(crate) enum DiskError {
     Refused(String),
 }
 
-/// The average number of commits between two writes of the high-water mark that are not due.
-const WATER_EVERY: u32 = 32;
+/// The average number of commits between two optional writes of the high-water mark.
+const HIGH_WATER_INTERVAL: u32 = 32;
 
 /// The average number of commits between two backups of the whole store.
-const BACKUP_EVERY: u32 = 64;
+const BACKUP_INTERVAL: u32 = 64;
 
 impl Disk {
     pub(crate) fn new(node: NodeId, seed: u64, scenario: scenario::Disk) -> Disk {
@@ -103,9 +101,9 @@ impl Disk {
         let born = [Record::Standing { pledges: 0, votes: false }];
         {
             let mut new = self.0.borrow_mut();
-            let writing = new.ledger.write(&born);
-            new.keep(writing.first, &writing.values);
-            new.note(&born);
+            let writing = new.encoder.write(&born);
+            new.store_values(writing.first, &writing.values);
+            new.apply(&born);
         }
         self
     }
@@ -161,8 +159,8 @@ impl Disk {
             faults: true,
             fingerprint,
             values: BTreeMap::new(),
-            water: Mark::default(),
-            ledger: LogEncoder::fresh(fingerprint),
+            high_water: Mark::default(),
+            encoder: LogEncoder::fresh(fingerprint),
             image: AcceptorState::default(),
             written: Vec::new(),
             failed: false,
@@ -178,12 +176,12 @@ impl Disk {
     }
 
     /// Ends all disk faults for the rest of the run.
-    pub(crate) fn spare(&self) {
+    pub(crate) fn stop_faults(&self) {
         self.0.borrow_mut().faults = false;
         self.slow_down(0);
     }
 
-    /// Makes each sync of a late commit take this time, until [`spare`](Disk::spare).
+    /// Makes each sync of a late commit take this time, until [`stop_faults`](Disk::stop_faults).
     pub(crate) fn slow_down(&self, sync_ticks: u64) {
         self.0.borrow_mut().sync_ticks = sync_ticks;
     }
@@ -206,9 +204,9 @@ impl Disk {
         self.0.borrow().busy_ticks
     }
 
-    /// Passes `look` the state that a node would recover after a crash now.
-    pub(crate) fn inspect<T>(&self, look: impl FnOnce(&AcceptorState) -> T) -> T {
-        look(&self.0.borrow().image)
+    /// Calls `read` with the state that a node would recover after a crash now.
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&AcceptorState) -> T) -> T {
+        read(&self.0.borrow().image)
     }
 
     /// Returns the records that reached the disk since the last call.
@@ -216,7 +214,7 @@ impl Disk {
         std::mem::take(&mut self.0.borrow_mut().written)
     }
 
-    /// Like [`take_written`](Disk::take_written), but leaves the records for that call.
+    /// Like [`take_written`](Disk::take_written), but does not clear the records.
     pub(crate) fn written(&self) -> Vec<Record> {
         self.0.borrow().written.clone()
     }
@@ -239,9 +237,8 @@ impl Disk {
     ///
     /// # Panics
     ///
-    /// Panics if the store was rolled back, or is empty in place of a lost store that others
-    /// remember.
-    pub(crate) fn may_be_counted(&self) {
+    /// Panics if the store was rolled back, was reformatted, or is still marked as founding.
+    pub(crate) fn check_may_count(&self) {
         let inner = self.0.borrow();
         let store = (inner.node, inner.incarnation);
         assert!(!inner.is_rolled_back, "{store:?} was rolled back, and is counted");
@@ -254,17 +251,17 @@ impl Disk {
         Disk(Rc::new(RefCell::new(self.0.borrow().clone())))
     }
 
-    /// Passes `look` the state in the backup, if there is one.
-    pub(crate) fn in_backup<T>(&self, look: impl FnOnce(&AcceptorState) -> T) -> Option<T> {
-        self.0.borrow().backup.as_ref().map(|backup| look(&backup.image))
+    /// Calls `read` with the state in the backup, if there is a backup.
+    pub(crate) fn in_backup<T>(&self, read: impl FnOnce(&AcceptorState) -> T) -> Option<T> {
+        self.0.borrow().backup.as_ref().map(|backup| read(&backup.image))
     }
 
     /// Replaces the contents with the backup, although other nodes remember later votes.
     pub(crate) fn roll_back(&self) {
         let inner = &mut *self.0.borrow_mut();
         if let Some(backup) = inner.backup.take() {
-            let Backup { values, water, image } = *backup;
-            (inner.values, inner.water, inner.image) = (values, water, image);
+            let Backup { values, high_water, image } = *backup;
+            (inner.values, inner.high_water, inner.image) = (values, high_water, image);
             inner.is_rolled_back = true;
         }
     }
@@ -280,32 +277,32 @@ impl Disk {
     /// Describes how a recovered state differs from the state that this disk held, if it does.
     pub(crate) fn lacks(&self, found: &AcceptorState) -> Option<String> {
         let image = &self.0.borrow().image;
-        let told = |state: &AcceptorState| {
+        let describe = |state: &AcceptorState| {
             let (promised, mark, end) = (state.promised(), state.mark(), state.end());
             format!("promised {promised:?}, decided {mark}, end {end}")
         };
-        (image != found).then(|| format!("{}; it was {}", told(found), told(image)))
+        (image != found).then(|| format!("{}; it was {}", describe(found), describe(image)))
     }
 
     /// Whether a recovered state lacks only data that the node can learn again from others. If so,
     /// the recovered state becomes the image of this disk.
     pub(crate) fn is_mended(&self, found: &AcceptorState) -> bool {
         let inner = &mut *self.0.borrow_mut();
-        let is_mended = found.is_mended(&inner.image);
-        if is_mended {
+        let is_repaired = found.is_mended(&inner.image);
+        if is_repaired {
             inner.image = found.clone();
         }
-        is_mended
+        is_repaired
     }
 
-    /// Passes `look` the states that all nodes would recover.
+    /// Calls `read` with the states that all nodes would recover.
     pub(crate) fn inspect_all<T>(
         disks: &[Disk],
-        look: impl FnOnce(&[(NodeId, &AcceptorState)]) -> T,
+        read: impl FnOnce(&[(NodeId, &AcceptorState)]) -> T,
     ) -> T {
-        let platters: Vec<_> = disks.iter().map(|disk| disk.0.borrow()).collect();
-        let images: Vec<_> = platters.iter().map(|inner| (inner.node, &inner.image)).collect();
-        look(&images)
+        let states: Vec<_> = disks.iter().map(|disk| disk.0.borrow()).collect();
+        let images: Vec<_> = states.iter().map(|inner| (inner.node, &inner.image)).collect();
+        read(&images)
     }
 
     /// Damages the stored values while the node is down. Returns a description of the damage.
@@ -315,11 +312,11 @@ impl Disk {
         self.0.borrow_mut().rot((&foreign, may_be_torn))
     }
 
-    /// Whether a loss that the node did not notice was *impossible* to notice. Such a loss looks
-    /// like the end of an unacknowledged commit, and is not covered by the high-water mark.
-    pub(crate) fn is_beyond_notice(&self) -> bool {
+    /// Whether no node could detect the damage: it looks like the torn end of an unacknowledged
+    /// commit, above the high-water mark.
+    pub(crate) fn is_damage_undetectable(&self) -> bool {
         let inner = self.0.borrow();
-        inner.rot.is_some_and(|rot| rot.is_like_a_torn_tail && rot.lowest >= inner.water.next)
+        inner.rot.is_some_and(|rot| rot.is_like_a_torn_tail && rot.lowest >= inner.high_water.next)
     }
 
     /// Whether the stored values were ever damaged other than by crashes.
@@ -339,29 +336,29 @@ impl DiskState {
         if self.happens(self.scenario.lies) {
             return Ok(());
         }
-        let writing = self.ledger.write(records);
+        let writing = self.encoder.write(records);
         let (power, failing) = (self.scenario.power, self.scenario.failing);
         if self.happens(power) || self.happens(failing) {
             self.failed = true;
             return self.cut_off(writing.first, &writing.values, records);
         }
-        self.keep(writing.first, &writing.values);
-        self.note(records);
-        let mark = self.ledger.mark();
-        let covered = mark.is_due_after(self.water);
+        self.store_values(writing.first, &writing.values);
+        self.apply(records);
+        let mark = self.encoder.mark();
+        let covered = mark.is_due_after(self.high_water);
         if covered && self.happens(power) {
             self.failed = true;
             return Err(DiskError::Commit);
         }
-        if covered || self.rng.u32(0..WATER_EVERY) == 0 {
-            self.water = mark;
+        if covered || self.rng.u32(0..HIGH_WATER_INTERVAL) == 0 {
+            self.high_water = mark;
         }
         for number in writing.trimmed {
             self.values.remove(&number);
         }
-        if self.faults && self.rng.u32(0..BACKUP_EVERY) == 0 {
-            let (values, water) = (self.values.clone(), self.water);
-            self.backup = Some(Box::new(Backup { values, water, image: self.image.clone() }));
+        if self.faults && self.rng.u32(0..BACKUP_INTERVAL) == 0 {
+            let (values, high_water) = (self.values.clone(), self.high_water);
+            self.backup = Some(Box::new(Backup { values, high_water, image: self.image.clone() }));
         }
         Ok(())
     }
@@ -376,11 +373,11 @@ impl DiskState {
         }
     }
 
-    fn keep(&mut self, first: u64, values: &[Vec<u8>]) {
+    fn store_values(&mut self, first: u64, values: &[Vec<u8>]) {
         self.values.extend((first..).zip(values.iter().cloned()));
     }
 
-    fn note(&mut self, records: &[Record]) {
+    fn apply(&mut self, records: &[Record]) {
         let image = std::mem::take(&mut self.image);
         self.image = image.then(records.iter().cloned());
         self.written.extend_from_slice(records);
@@ -394,9 +391,9 @@ impl DiskState {
         records: &[Record],
     ) -> Result<(), DiskError> {
         let whole = self.rng.usize(0..=values.len());
-        self.keep(first, &values[..whole]);
+        self.store_values(first, &values[..whole]);
         if whole == values.len() {
-            self.note(records);
+            self.apply(records);
         } else if self.rng.bool() {
             let torn = self.rng.usize(0..values[whole].len());
             self.values.insert(first + whole as u64, values[whole][..torn].to_vec());
@@ -406,7 +403,7 @@ impl DiskState {
 
     fn rot(&mut self, foreign: (&BTreeMap<u64, Vec<u8>>, bool)) -> Option<&'static str> {
         let (what, rot) =
-            bit_rot::strike(&mut self.rng, &mut self.values, foreign, self.water.next)?;
+            bit_rot::damage(&mut self.rng, &mut self.values, foreign, self.high_water.next)?;
         self.rot = Some(rot);
         Some(what)
     }
@@ -414,7 +411,7 @@ impl DiskState {
     fn reading(&self) -> Result<DecodedLog, DiskError> {
         let values: Vec<(u64, &[u8])> =
             self.values.iter().map(|(number, value)| (*number, &value[..])).collect();
-        log_codec::read(&values, self.fingerprint, self.water).map_err(|fault| match fault {
+        log_codec::read(&values, self.fingerprint, self.high_water).map_err(|fault| match fault {
             Fault::Damaged(what) => DiskError::Refused(what),
             Fault::Newer(version) => DiskError::Refused(format!("version {version}")),
         })
@@ -425,7 +422,7 @@ impl DiskState {
         for number in reading.torn.clone().chain(reading.left.clone()) {
             self.values.remove(&number);
         }
-        self.ledger = reading.encoder;
+        self.encoder = reading.encoder;
         self.failed = false;
         Ok(log_codec::replay(&reading.records))
     }

@@ -1,7 +1,7 @@
-//! Commits that end late, in two of five seeds. The node goes on meanwhile, as in the server.
+//! Asynchronous (*late*) commits, in two of five seeds. The node keeps running, as in the server.
 //!
-//! A late commit has two gaps, in each of which the node may crash: until the records are on the
-//! disk, and from then until the node hears of it. In some runs, one node's disk stays slow.
+//! A late commit has two stages: until the records are on disk, and until the node learns the
+//! result. The node may crash in either stage. In some runs, one node's disk stays slow.
 
 use super::World;
 use super::disk::{Disk, DiskError};
@@ -11,7 +11,7 @@ use crate::node::{self, Event, Output};
 use crate::paxos::{Commit, Committed, Network, NodeId};
 use crate::sim::faults::scenario::Scenario;
 
-/// The way in which the commits of a run end.
+/// Whether the commits of a run are asynchronous, and which disk is slow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LateCommits {
     pub(crate) are_on: bool,
@@ -23,11 +23,11 @@ pub(crate) struct LateCommits {
 pub(crate) enum InFlight {
     /// The records reach the disk at this time.
     Begun(u64, Commit<Disk>),
-    /// The node hears the outcome at this time.
+    /// The node learns the result at this time.
     Written(u64, Committed<Disk>),
 }
 
-/// One in this number of gaps ends in a crash as often as a question does.
+/// One in this many commit stages may crash, with the probability `crash_after_question`.
 const CRASH_EVERY: u8 = 8;
 
 impl LateCommits {
@@ -41,7 +41,7 @@ impl LateCommits {
 /// The outputs of a node, and the commit that it has begun.
 type Driven = (Vec<Output>, Option<Commit<Disk>>);
 
-/// Gives a node these events, or the end of its commit.
+/// Passes events, or the result of its commit, to a node.
 pub(super) fn drive(
     node: &mut Running,
     events: Vec<Event>,
@@ -77,7 +77,7 @@ impl World {
         match machine.commit.take() {
             Some(InFlight::Begun(due, commit)) if due <= now => {
                 let (committed, index) = (commit.run(), usize::from(node.0));
-                self.show_commit(node);
+                self.report_commit(node);
                 self.checks.committed(&self.disks[index], &self.machines[index].archive);
                 // The commit has taken its time already. Its outcome may take as long again.
                 let busy = self.disks[index].take_busy();
@@ -100,8 +100,8 @@ impl World {
     }
 
     fn enter_gap(&mut self, node: NodeId, ticks: u64) {
-        if self.rng.u8(..CRASH_EVERY) == 0 && !self.is_ghost(node) {
-            self.after_question(node);
+        if self.rng.u8(..CRASH_EVERY) == 0 && !self.is_stale(node) {
+            self.sometimes_crash(node);
         }
         self.plan(ticks, SimEvent::Commit(node));
     }

@@ -23,7 +23,7 @@ pub(crate) struct Machine {
     pub(crate) archive: SimArchive,
     pub(crate) commit: Option<InFlight>,
     /// Snapshots that are being written and are not durable yet.
-    pub(crate) drafts: VecDeque<Draft>,
+    pub(crate) pending_snapshots: VecDeque<Draft>,
     /// The events that arrived while the node was busy. The node handles all of them in one turn.
     inbox: Vec<Event>,
     /// The time until which the node is paused or waits for its disk.
@@ -50,7 +50,7 @@ impl Machine {
             node: None,
             archive,
             commit: None,
-            drafts: VecDeque::new(),
+            pending_snapshots: VecDeque::new(),
             inbox: Vec::new(),
             busy_until: 0,
             rate,
@@ -68,33 +68,33 @@ impl Machine {
         self.busy_until = now;
     }
 
-    /// Ends the node, and returns whether there was one.
+    /// Stops the node, and returns whether it was running.
     pub(crate) fn stop(&mut self, rng: &mut Rng) -> bool {
         self.inbox.clear();
         self.commit = None;
         if self.node.take().is_none() {
             return false;
         }
-        // The oldest unfinished snapshot may be under way, or durable without notice to the node.
-        self.archive.crash(self.drafts.front().filter(|_| rng.bool()));
-        self.drafts.clear();
+        // The crash may interrupt the oldest pending snapshot, or come just after it is durable.
+        self.archive.crash(self.pending_snapshots.front().filter(|_| rng.bool()));
+        self.pending_snapshots.clear();
         true
     }
 
-    /// Makes the oldest unfinished snapshot durable, and returns the event for the node.
-    pub(crate) fn keep_draft(&mut self) -> Option<Event> {
-        let draft = self.drafts.pop_front()?;
+    /// Persists the oldest pending snapshot, and returns the event that informs the node.
+    pub(crate) fn persist_snapshot(&mut self) -> Option<Event> {
+        let pending = self.pending_snapshots.pop_front()?;
         self.archive.cancel_crash();
-        let older = self.archive.keep(draft.slot, draft.archive, &draft.bytes);
-        Some(Event::Kept(draft.slot, older.expect("no crash is planned")))
+        let older = self.archive.keep(pending.slot, pending.archive, &pending.bytes);
+        Some(Event::Kept(pending.slot, older.expect("no crash is planned")))
     }
 
     pub(crate) fn is_busy(&self, now: u64) -> bool {
         now < self.busy_until || self.node.as_ref().is_some_and(Node::is_blocked)
     }
 
-    /// Keeps an event until the node is free.
-    pub(crate) fn keep(&mut self, event: Event) {
+    /// Queues an event until the node is no longer busy.
+    pub(crate) fn enqueue(&mut self, event: Event) {
         self.inbox.push(event);
     }
 
@@ -117,8 +117,8 @@ impl Machine {
         self.jumped += ticks;
     }
 
-    /// Makes the clock stand still while the machine goes on. This also covers clocks that jump
-    /// back: a node looks only at the elapsed time, which is never negative.
+    /// Stops the clock while the machine keeps running. This also covers clocks that jump back,
+    /// since a node uses only the elapsed time, which is never negative.
     pub(crate) fn stop_clock(&mut self, now: u64, until: u64) {
         let tick = (now - self.ticked) * self.rate / TRUE_RATE;
         self.jumped += tick;
@@ -126,7 +126,7 @@ impl Machine {
         self.stopped_until = self.stopped_until.max(until);
     }
 
-    pub(crate) fn set_right(&mut self) {
+    pub(crate) fn reset_to_true_time(&mut self) {
         self.rate = TRUE_RATE;
         self.jumped = 0;
         self.stopped_until = 0;

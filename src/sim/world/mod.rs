@@ -33,7 +33,7 @@ use super::faults::Fault;
 use super::faults::founding::is_founding_seed;
 use super::faults::late_duplicates::LateDuplicates;
 use super::faults::scenario::Scenario;
-use super::faults::stores::{Ghost, IsolatedLeader, Stores};
+use super::faults::stores::{IsolatedLeader, StaleNode, Stores};
 use super::lock::checks::LockChecker;
 use super::lock::holder::Holder;
 use super::poll::checks::PollChecker;
@@ -59,11 +59,11 @@ pub(super) struct World {
     pub(super) scenario: Scenario,
     pub(super) rng: Rng,
     pub(super) now: u64,
-    /// The sum of all jumps ahead of the nodes' clocks.
-    pub(super) leapt: u64,
+    /// The sum of all forward jumps of the nodes' clocks.
+    pub(super) clock_jumps: u64,
     /// The time until which all clients are silent.
-    pub(super) hushed_until: u64,
-    /// The node that no client reaches, and the time until which that lasts.
+    pub(super) muted_until: u64,
+    /// The node that no client can reach, and the time until which the cut lasts.
     pub(super) client_cut: Option<(NodeId, u64)>,
     /// For each machine: the time of its node's last turn.
     last_turns: Vec<u64>,
@@ -71,9 +71,9 @@ pub(super) struct World {
     pub(super) disks: Vec<Disk>,
     pub(super) machines: Vec<Machine>,
     pub(super) stores: Stores,
-    pub(super) ghosts: Vec<Ghost>,
-    /// The leader that the ghost can reach, while a ghost runs in place of its node.
-    pub(super) haunting: Option<IsolatedLeader>,
+    pub(super) stale_nodes: Vec<StaleNode>,
+    /// During the turn of a stale node: the isolated leader that this node can reach, if any.
+    pub(super) stale_partner: Option<IsolatedLeader>,
     pub(super) clients: Vec<Client>,
     pub(super) holders: Vec<Holder>,
     pub(super) lock_checker: LockChecker,
@@ -144,8 +144,8 @@ impl World {
         let disks: Vec<Disk> = (0..members).map(disk).collect();
         let mut world = World {
             stores: Stores::new(&disks),
-            ghosts: Vec::new(),
-            haunting: None,
+            stale_nodes: Vec::new(),
+            stale_partner: None,
             disks,
             machines,
             clients: (0..clients).map(|id| Client::new(id, &scenario)).collect(),
@@ -160,8 +160,8 @@ impl World {
             late_commits: LateCommits::of(seed, &scenario),
             rng: Rng::with_seed(seed ^ 0xC0FFEE),
             now: 0,
-            leapt: 0,
-            hushed_until: 0,
+            clock_jumps: 0,
+            muted_until: 0,
             client_cut: None,
             last_turns: vec![0; machines_max.into()],
             queue: Queue::default(),
@@ -186,8 +186,8 @@ impl World {
             world.plan(1 + late, SimEvent::Turn(client));
         }
         Fault::ALL.into_iter().for_each(|fault| world.plan_fault(fault));
-        world.let_in();
-        world.let_voters_in();
+        world.add_holders();
+        world.add_voters();
         world
     }
 
@@ -217,28 +217,28 @@ impl World {
             SimEvent::Receiving { from, to } => self.receiving(from, to),
             SimEvent::Ask(node, event) => self.asked(node, *event),
             SimEvent::Answer(party, output) => self.answered(party, *output),
-            SimEvent::Misled(party, output) => self.misled(party, *output),
+            SimEvent::WrongAnswer(party, output) => self.on_wrong_answer(party, *output),
             SimEvent::Page(client, page) => self.deliver_page(client, *page),
             SimEvent::Tick(node) => self.tick(node),
             SimEvent::Wake(node) => self.wake(node),
             SimEvent::Commit(node) => self.advance_commit(node),
-            SimEvent::Keep(node) => {
-                if let Some(event) = self.machine(node).keep_draft() {
+            SimEvent::Persist(node) => {
+                if let Some(event) = self.machine(node).persist_snapshot() {
                     self.report.copies += u64::from(self.scenario.is_witness(node));
-                    self.after_question(node);
+                    self.sometimes_crash(node);
                     self.arrive(node, event);
                 }
             }
             SimEvent::Restart(node) => self.restart(node),
             SimEvent::End(node) => self.crash(node, "right after a question"),
             SimEvent::Turn(party) => self.turn(party),
-            SimEvent::Lure(node) => self.lure(node),
+            SimEvent::Redirect(node) => self.redirect(node),
             SimEvent::Lose(node) => self.lose(node),
             SimEvent::Orphan(node, stage) => self.orphan(node, stage),
-            SimEvent::Haunt => self.haunt(),
+            SimEvent::StaleTurn => self.run_stale_nodes(),
             SimEvent::Fault(fault) => {
                 if self.faults {
-                    self.strike(fault);
+                    self.inject(fault);
                     self.plan_fault(fault);
                 }
             }
@@ -257,16 +257,16 @@ impl World {
 
     pub(super) fn arrive(&mut self, node: NodeId, event: Event) {
         let now = self.now;
-        self.ghosts.iter_mut().for_each(|ghost| ghost.overhear(node, &event, now));
+        self.stale_nodes.iter_mut().for_each(|stale| stale.copy_event(node, &event, now));
         let machine = self.machine(node);
         if machine.node.is_none() {
-            self.show_lost([&event]);
+            self.report_lost([&event]);
             return;
         }
         if machine.is_busy(now) {
-            machine.keep(event);
+            machine.enqueue(event);
         } else {
-            // In the tick in which a node wakes, a message can overtake those that wait for it.
+            // In the tick in which a node wakes, a new message can overtake the queued ones.
             if let Event::Message(envelope) = &event
                 && machine.has_waiting_events()
             {
@@ -276,9 +276,9 @@ impl World {
         }
     }
 
-    /// Delivers a message. A node that behaves like release 0.1.0 (`ceb705f`) records any newer
-    /// store that sends it a Recall. Today's program does the same for a store that reports its
-    /// pledges, so such a report stands in for the old behaviour.
+    /// Delivers a message. Release 0.1.0 (`ceb705f`) records any newer store that sends it a
+    /// `Recall`. The current code does so for `Pledged`, so an extra `Pledged` emulates that
+    /// release.
     fn deliver(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from, envelope.to);
         if let Message::Recall(recall) = &envelope.message
@@ -291,8 +291,8 @@ impl World {
         self.arrive(to, Event::Message(envelope));
     }
 
-    /// Lets a machine handle the events that arrived while it was busy. The machine may have paused
-    /// just after it read its clock, so it handles some of the events with an outdated time.
+    /// Handles the events that arrived while a machine was busy. Some are handled with an outdated
+    /// time, as if the machine had paused just after reading its clock.
     fn wake(&mut self, node: NodeId) {
         let now = self.now;
         let machine = self.machine(node);
@@ -305,7 +305,7 @@ impl World {
             self.handle(node, early);
         }
         if self.machine(node).is_busy(now) {
-            late.into_iter().for_each(|event| self.machine(node).keep(event));
+            late.into_iter().for_each(|event| self.machine(node).enqueue(event));
             return;
         }
         let mut events = self.tick_of(node);
@@ -325,31 +325,30 @@ impl World {
         self.take_turn(node, events, None);
     }
 
-    /// Gives a node these events, or the end of a late commit, and checks what it does.
+    /// Passes events, or the result of a late commit, to a node, and checks its actions.
     fn take_turn(&mut self, node: NodeId, events: Vec<Event>, ended: Option<Committed<Disk>>) {
         let index = usize::from(node.0);
         for event in &events {
-            self.note_event(node, event);
+            self.trace_event(node, event);
             if let Event::Query { id, .. } = event {
-                self.checks.asked(node, *id);
+                self.checks.on_read(node, *id);
             }
         }
-        // A ghost's state is always correct: nodes whose memory suffers bit flips never become
-        // ghosts.
-        let is_ghost = self.is_ghost(node);
+        // Stale nodes need no divergence check: nodes with bit flips never run on as stale nodes.
+        let is_stale = self.is_stale(node);
         if self.machines[index].node.is_none() {
-            return self.show_lost(&events);
+            return self.report_lost(&events);
         }
         self.last_turns[index] = self.now;
-        let camera = self.trace.camera().filter(|_| !is_ghost).cloned();
-        if let Some(camera) = &camera {
-            observer::shoot(camera, Shot::Turn(self.now, node, &events));
+        let sink = self.trace.observation_sink().filter(|_| !is_stale).cloned();
+        if let Some(sink) = &sink {
+            observer::emit(sink, Shot::Turn(self.now, node, &events));
         }
         let events = if ended.is_some() { events } else { self.with_protocols(node, events) };
         let Machine { node: running, archive, .. } = &mut self.machines[index];
         let Some(running) = running.as_mut() else { return };
         let progress = TransferProgress::by(running);
-        let told = (!is_ghost).then(|| self.divergence.overhear(running, &events));
+        let digests = (!is_stale).then(|| self.divergence.record_digests(running, &events));
         let (checks, stores) = (&mut self.checks, &self.stores);
         let (from, passed) = (&self.disks[index], Vec::new());
         let mut gate = Gate { now: self.now, from, archive, stores, checks, passed };
@@ -358,10 +357,9 @@ impl World {
             false => running.handle(events, &mut gate).map(|outputs| (outputs, None)),
         };
         let passed = gate.passed;
-        if let Some(camera) = &camera {
+        if let Some(sink) = &sink {
             let replica = outcome.is_ok().then(|| running.replica());
-            self.disks[index]
-                .inspect(|disk| observer::shoot(camera, Shot::Done(node, replica, disk)));
+            self.disks[index].inspect(|disk| observer::emit(sink, Shot::Done(node, replica, disk)));
         }
         self.checks.committed(&self.disks[index], archive);
         let busy = self.disks[index].take_busy();
@@ -369,27 +367,27 @@ impl World {
             Ok((outputs, commit)) => {
                 self.checks.after(running, &self.disks[index]);
                 progress.count(running, &mut self.report);
-                if let Some(told) = &told {
+                if let Some(digests) = &digests {
                     self.divergence.after(running, &self.checks);
-                    // A blocked node stops at the end of its commit, and says nothing until then.
+                    // A blocked node sends nothing, and stops only when its commit ends.
                     if !running.is_blocked() {
-                        self.divergence.goes_on(running, told);
+                        self.divergence.check_running(running, digests);
                     }
                 }
                 let applied = running.applied();
                 for output in &outputs {
                     match output {
                         Output::Answer { id, result: Ok(_) } => {
-                            self.checks.answers(node, *id, applied);
+                            self.checks.check_read(node, *id, applied);
                         }
-                        Output::Draft(draft) if draft.slot <= applied => {
-                            self.checks.drafts(&self.disks[index], draft.slot);
+                        Output::Draft(pending) if pending.slot <= applied => {
+                            self.checks.check_snapshot(&self.disks[index], pending.slot);
                         }
                         _ => (),
                     }
                 }
                 commit.into_iter().for_each(|commit| self.begin_commit(node, commit));
-                self.judge_news();
+                self.check_decisions();
                 self.reply(node, busy, outputs);
                 None
             }
@@ -403,7 +401,7 @@ impl World {
                 node::Error::Forgot { .. }
                 | node::Error::Replaced(_)
                 | node::Error::Unadmitted { .. },
-            ) => self.ends_for_good(node),
+            ) => self.stop_for_good(node),
             Some(node::Error::Removed { .. }) => self.leaves(node),
             Some(error) => self.end(node, &error),
             None if busy > 0 => self.pause(node, busy),
@@ -413,30 +411,29 @@ impl World {
 
     fn post(&mut self, departs: u64, envelope: Envelope) {
         if !self.is_known(&envelope) {
-            return self.show_lost([&Event::Message(envelope)]);
+            return self.report_lost([&Event::Message(envelope)]);
         }
-        self.note_end(&envelope);
+        self.sometimes_orphan_expiry(&envelope);
         if let Some(old) = self.late_duplicates.pass(&mut self.rng, &envelope) {
             let delay = 1 + self.rng.u64(0..self.scenario.network.delay_ticks * 2);
             self.plan(departs - self.now + delay, SimEvent::Deliver(Box::new(old)));
         }
-        if self.goes_apart(&envelope) {
+        if self.bypasses_partition(&envelope) {
             self.plan(1, SimEvent::Deliver(Box::new(envelope)));
             return;
         }
         let arrivals = self.route(departs, &envelope);
         if arrivals.is_empty() {
-            return self.show_lost([&Event::Message(envelope)]);
+            return self.report_lost([&Event::Message(envelope)]);
         }
-        // A wrong snapshot would make its receivers wrong, and no node could detect it, so the
-        // message is dropped.
+        // Drop a diverged node's snapshot: it would corrupt its receivers undetectably.
         let is_snapshot = matches!(envelope.message, Message::Transfer(_));
         if is_snapshot && self.divergence.is_wrong(envelope.from) {
             return;
         }
         let (kind, from) = (&envelope.message, envelope.from);
         if matches!(kind, Message::Prepare(_) | Message::CatchUpAsk(_) | Message::Transfer(_)) {
-            self.after_question(from);
+            self.sometimes_crash(from);
         }
         // Each message is encoded and decoded, so that only encoded data arrives.
         let bytes = codec::encode(&envelope);
@@ -446,7 +443,7 @@ impl World {
         }
     }
 
-    fn note_event(&mut self, node: NodeId, event: &Event) {
+    fn trace_event(&mut self, node: NodeId, event: &Event) {
         let (what, ballot, slot) = trace::about(event);
         let disk = Some(self.disk(node).inspect(crate::paxos::AcceptorState::mark));
         let note = match event {
@@ -454,15 +451,15 @@ impl World {
             _ => String::new(),
         };
         let line = Line { at: self.now, node: Some(node), what, ballot, slot, disk, note };
-        self.trace.note(&line);
+        self.trace.record(&line);
     }
 
-    /// Adds a line to the trace for something that is not an event of its own.
-    pub(super) fn note(&mut self, node: NodeId, what: &'static str, note: impl FnOnce() -> String) {
+    /// Adds a trace line for something other than a node's input, such as a fault or a restart.
+    pub(super) fn log(&mut self, node: NodeId, what: &'static str, note: impl FnOnce() -> String) {
         let note = if self.trace.is_read() { note() } else { String::new() };
         let (ballot, slot, disk) = (None, None, None);
         let line = Line { at: self.now, node: Some(node), what, ballot, slot, disk, note };
-        self.trace.note(&line);
-        self.show_note(&line);
+        self.trace.record(&line);
+        self.report_line(&line);
     }
 }

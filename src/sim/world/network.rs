@@ -22,7 +22,7 @@ pub(crate) struct Net {
     pub(crate) chunks: Chunks,
 }
 
-/// The times at which the receiver notices a message.
+/// The arrival times of a message and of its parts.
 #[derive(Debug, Default)]
 pub(crate) struct Route {
     /// The arrival of each copy: one, unless the message is lost or duplicated.
@@ -212,7 +212,7 @@ impl Net {
 
     /// Removes all links for which `exists` is false.
     #[cfg(test)]
-    pub(crate) fn keep_only(&mut self, exists: impl Fn(u16, u16) -> bool) {
+    pub(crate) fn retain_links(&mut self, exists: impl Fn(u16, u16) -> bool) {
         let members = self.members;
         for (at, link) in self.links.iter_mut().enumerate() {
             let at = at as u16;

@@ -23,28 +23,28 @@ pub(crate) enum SimEvent {
     /// A node's answer arrives at a client.
     Answer(usize, Box<Output>),
     /// The answer of a node whose state has diverged arrives at a client.
-    Misled(usize, Box<Output>),
+    WrongAnswer(usize, Box<Output>),
     /// A page of the archive arrives at a chat client.
     Page(usize, Box<FromNode>),
     Tick(NodeId),
     /// A machine that was busy may be able to continue.
     Wake(NodeId),
-    /// A late commit may have reached the disk, or its outcome the node.
+    /// A late commit may be due for its next stage.
     Commit(NodeId),
     /// A snapshot may have become durable.
-    Keep(NodeId),
+    Persist(NodeId),
     Restart(NodeId),
     /// A node crashes.
     End(NodeId),
     /// A client has its turn.
     Turn(usize),
-    /// Clients turn to a deposed leader that may not know of its successor.
-    Lure(NodeId),
+    /// Clients connect to a deposed leader that may not know of its successor.
+    Redirect(NodeId),
     Lose(NodeId),
-    /// The next step towards a session end that outlives the leader that proposed it.
+    /// The next stage of the fault in `orphaned_expiry`.
     Orphan(NodeId, Stage),
     /// The machines that were replaced and still run have their turn.
-    Haunt,
+    StaleTurn,
     Fault(Fault),
 }
 

@@ -35,9 +35,8 @@ impl World {
         }
     }
 
-    /// Puts the protocol version of each sender in front of these events, as a real connection
-    /// reports it before its first message. The node also receives its own version, because an
-    /// older release must not propose what only a later one supports.
+    /// Prepends the protocol version of each sender to these events, as a real handshake reports
+    /// it. Also adds the node's own version, so that an old release proposes no newer commands.
     pub(crate) fn with_protocols(&self, node: NodeId, events: Vec<Event>) -> Vec<Event> {
         let sender = |event: &Event| {
             if let Event::Message(envelope) = event { Some(envelope.from) } else { None }

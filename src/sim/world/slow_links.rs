@@ -15,21 +15,21 @@ use crate::paxos::{Envelope, Message, NodeId, Slot};
 #[derive(Debug, Default)]
 pub(crate) struct Chunks {
     links: BTreeMap<(NodeId, NodeId), Carried>,
-    /// The links on which a fault may double chunks.
+    /// The links that are not checked, because a fault may duplicate their chunks.
     exempt: BTreeSet<(NodeId, NodeId)>,
 }
 
 #[derive(Debug, Default)]
 struct Carried {
-    /// The place of each chunk: a snapshot with an offset, or a slot of the archive.
+    /// The position of each chunk: a snapshot with an offset, or a slot of the archive.
     places: BTreeSet<(Slot, Option<u64>)>,
-    /// The size of the different chunks, and of all their copies, in bytes.
+    /// The bytes of the distinct chunks (`size`), and of all their copies (`sent`).
     size: usize,
     sent: usize,
 }
 
 impl Chunks {
-    /// Ends the check of the two links between the sender and the receiver of a transfer message.
+    /// Disables the check for both links between the sender and receiver of a transfer message.
     pub(crate) fn exempt(&mut self, envelope: &Envelope) {
         if let Envelope { from, to, message: Message::Transfer(_) } = *envelope {
             self.exempt.extend([(from, to), (to, from)]);
@@ -71,8 +71,8 @@ impl World {
     /// Passes a message to the network, and returns the arrival times of its copies.
     pub(crate) fn route(&mut self, departs: u64, envelope: &Envelope) -> Vec<u64> {
         let (from, to) = (envelope.from, envelope.to);
-        // A ghost asks and answers beside its successor. Chunks of a wrong state are dropped later.
-        if !self.ghosts.is_empty() || self.is_ghost(from) || self.divergence.is_wrong(from) {
+        // A stale node duplicates its replacement's traffic. A diverged node's chunks are dropped.
+        if !self.stale_nodes.is_empty() || self.is_stale(from) || self.divergence.is_wrong(from) {
             self.net.chunks.exempt(envelope);
         }
         let route = self.net.route(&mut self.rng, departs, envelope);

@@ -1,9 +1,9 @@
 //! The state machine of the simulation: the real service `all`, whose room serves the clients,
 //! whose locks serve the lock holders, and whose poll service serves the voters.
 //!
-//! Each reply and each read of the room returns the number of its commands so far and a hash of
-//! them in order. So one answer determines the whole order before it, and a checker need not
-//! compare logs to find two clients with contradictory answers.
+//! Each reply and each read of the room returns the number of its commands so far, and a hash of
+//! them in order. One answer thus determines the whole order before it, and the checkers find
+//! contradictory answers without comparing logs.
 
 use bytes::Bytes;
 
@@ -94,8 +94,8 @@ fn command(ClientId(client): ClientId, RequestNumber(number): RequestNumber) -> 
     }
 }
 
-/// Returns the bytes that a client sends for a request. A node must admit some in another form:
-/// messages of the chat service, and claims of a name that is not folded.
+/// Returns the bytes that a client sends for a request. Some need a rewrite by `admit`: messages in
+/// the chat service's format, and claims of a name that is not case-folded.
 pub(crate) fn message(client: ClientId, number: RequestNumber) -> Vec<u8> {
     let sent = match command(client, number) {
         Command::Say { by, text, .. } if by.proof == Proof::None => {
@@ -116,22 +116,22 @@ pub(crate) fn admitted(client: ClientId, number: RequestNumber) -> Bytes {
 }
 
 /// Returns the command that sends this request to the lock service.
-pub(crate) fn of_locks(ask: &Ask) -> Bytes {
+pub(crate) fn lock_command(ask: &Ask) -> Bytes {
     tagged(LOCK, &ask.encode())
 }
 
 /// Returns the query that sends this question to the lock service.
-pub(crate) fn about_locks(question: &lock::Question) -> Bytes {
+pub(crate) fn lock_query(question: &lock::Question) -> Bytes {
     tagged(LOCK, &question.encode())
 }
 
 /// Returns the lock request in a command, if there is one.
-pub(crate) fn as_of_locks(command: &[u8]) -> Option<Ask> {
+pub(crate) fn lock_request(command: &[u8]) -> Option<Ask> {
     Ask::decode(command.strip_prefix(&[LOCK])?)
 }
 
 /// Returns the id of a holder's session. `begun` counts the holder's earlier sessions.
-pub(crate) fn tenant(holder: usize, begun: u64) -> ClientId {
+pub(crate) fn holder_session(holder: usize, begun: u64) -> ClientId {
     ClientId(HOLDERS * (holder as u128 + 1) + u128::from(begun))
 }
 
@@ -141,23 +141,23 @@ pub(crate) fn holder(session: ClientId) -> Option<usize> {
 }
 
 /// Returns the command that sends this request to the poll service.
-pub(crate) fn of_polls(ask: &poll::Ask) -> Bytes {
+pub(crate) fn poll_command(ask: &poll::Ask) -> Bytes {
     Bytes::from([[POLL].as_slice(), &ask.encode(), &[SEAL]].concat())
 }
 
 /// Returns the query that sends this question to the poll service.
-pub(crate) fn about_polls(question: &poll::Question) -> Bytes {
+pub(crate) fn poll_query(question: &poll::Question) -> Bytes {
     tagged(POLL, &question.encode())
 }
 
 /// Returns the poll request in a command, if there is one.
-pub(crate) fn as_of_polls(command: &[u8]) -> Option<poll::Ask> {
+pub(crate) fn poll_request(command: &[u8]) -> Option<poll::Ask> {
     let ask = command.strip_prefix(&[POLL])?.strip_suffix(&[SEAL])?;
     poll::Ask::decode(ask)
 }
 
 /// Returns the id of a voter's session. `begun` counts the voter's earlier sessions.
-pub(crate) fn attendance(voter: usize, begun: u64) -> ClientId {
+pub(crate) fn voter_session(voter: usize, begun: u64) -> ClientId {
     ClientId(VOTERS + HOLDERS * voter as u128 + u128::from(begun))
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn voter(session: ClientId) -> Option<usize> {
 }
 
 /// Returns the session that this output concerns, or `None` for answers to queries.
-pub(crate) fn whose(output: &Output) -> Option<ClientId> {
+pub(crate) fn session_of(output: &Output) -> Option<ClientId> {
     match output {
         Output::Queued(client, _)
         | Output::Rejected(client, _, _)
@@ -279,7 +279,7 @@ impl Model for ChatSummary {
     }
 
     /// Ignores the slots, because the search does not know them.
-    fn agrees(computed: &ChatSummary, told: &ChatSummary) -> bool {
-        (computed.count, computed.hash) == (told.count, told.hash)
+    fn agrees(computed: &ChatSummary, received: &ChatSummary) -> bool {
+        (computed.count, computed.hash) == (received.count, received.hash)
     }
 }

@@ -69,7 +69,8 @@ impl World {
         if self.divergence.ever() || self.scenario.disk.flips > 0.0 {
             return;
         }
-        let correct = self.divergence.truth().archive().page(page.first, usize::MAX).into_iter();
+        let correct =
+            self.divergence.reference().archive().page(page.first, usize::MAX).into_iter();
         let correct = correct.take_while(|(slot, _)| *slot < page.next);
         assert!(
             correct.map(|(slot, body)| Entry { slot, body }).eq(page.entries.iter().cloned()),
@@ -92,7 +93,7 @@ mod tests {
         let mut scenario = Scenario::calm(1, 64);
         scenario.snapshot_slots = 20;
         let mut world = World::new(1, scenario, Sinks::default());
-        world.storm();
+        world.run_with_faults();
         let machine = &world.machines[0];
         let is_hit = |what: &str| what.contains("archive");
         assert!((0..100).any(|_| machine.archive.rot().is_some_and(is_hit)));

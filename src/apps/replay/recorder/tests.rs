@@ -5,21 +5,21 @@ use super::*;
 const BALLOT: &str = r#"{"round":0,"node":0,"incarnation":7}"#;
 
 /// A recorder of three nodes that all run.
-struct Fixture(Recorder);
+struct TestRecorder(Recorder);
 
-impl Fixture {
-    fn new() -> Fixture {
-        let mut nodes = Fixture(Recorder::new(&[DOWN; 3]));
-        (0..3).for_each(|node| nodes.hear(0, node, &started("null")));
+impl TestRecorder {
+    fn new() -> TestRecorder {
+        let mut nodes = TestRecorder(Recorder::new(&[DOWN; 3]));
+        (0..3).for_each(|node| nodes.feed(0, node, &started("null")));
         nodes
     }
 
-    fn hear(&mut self, us: u64, node: u16, line: &str) {
+    fn feed(&mut self, us: u64, node: u16, line: &str) {
         self.0.hear(us, NodeId(node), &Line::read(line.as_bytes()).expect("a line"));
     }
 
     fn sends(&mut self, us: u64, node: u16, to: u16, rest: &str) {
-        self.hear(us, node, &format!(r#"{{"sent":{{"to":{to},"kind":{rest}}}}}"#));
+        self.feed(us, node, &format!(r#"{{"sent":{{"to":{to},"kind":{rest}}}}}"#));
     }
 }
 
@@ -52,11 +52,11 @@ fn step_with(moments: &[Moment], text: &str) -> Option<u64> {
 fn a_vote_is_on_disk_only_after_its_sync() {
     let chain = format!(r#"{{"ballot":{BALLOT},"from":0,"end":1}}"#);
     for (chain, is_lost) in [("null", true), (&*chain, false)] {
-        let mut nodes = Fixture::new();
+        let mut nodes = TestRecorder::new();
         nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
-        nodes.hear(10_010, 0, &vote(0, 0));
-        nodes.hear(10_100, 1, &vote(0, 0));
-        nodes.hear(11_000, 0, r#"{"synced":1}"#);
+        nodes.feed(10_010, 0, &vote(0, 0));
+        nodes.feed(10_100, 1, &vote(0, 0));
+        nodes.feed(11_000, 0, r#"{"synced":1}"#);
         nodes.0.kill(20_000, &[NodeId(1)], "You kill");
         let moments = nodes.0.take(u64::MAX);
         let sent = step(&moments, 0, |it| matches!(it, What::Sent(_)));
@@ -66,7 +66,7 @@ fn a_vote_is_on_disk_only_after_its_sync() {
         assert_eq!(step(&moments, 1, |it| matches!(it, What::Got(_))), wrote(1));
         assert!(wrote(1) > sent && synced(1).is_none(), "{moments:?}");
 
-        nodes.hear(30_000, 1, &started(chain));
+        nodes.feed(30_000, 1, &started(chain));
         let held = |it: &What| matches!(it, What::Started(disk) if disk.cells.is_empty());
         assert_eq!(step(&nodes.0.take(u64::MAX), 1, held).is_some(), is_lost, "{chain}");
     }
@@ -76,14 +76,14 @@ fn a_vote_is_on_disk_only_after_its_sync() {
 #[test]
 fn votes_are_counted_before_the_report() {
     for line in [r#"{"decided":0}"#, r#"{"executed":[0,1]}"#] {
-        let mut nodes = Fixture::new();
+        let mut nodes = TestRecorder::new();
         nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
-        nodes.hear(10_010, 0, &vote(0, 0));
+        nodes.feed(10_010, 0, &vote(0, 0));
         nodes.sends(12_000, 0, 1, r#""Decide""#);
-        // The disk is slow, and the page asks for news.
+        // The disk is slow, and the page polls for new steps.
         assert_eq!(step(&nodes.0.take(40_000), 0, |it| matches!(it, What::Decided(_))), None);
-        nodes.hear(50_000, 0, r#"{"synced":1}"#);
-        nodes.hear(50_010, 0, line);
+        nodes.feed(50_000, 0, r#"{"synced":1}"#);
+        nodes.feed(50_010, 0, line);
         let moments = nodes.0.take(u64::MAX);
         let text = "slot 0 is decided. It informs node 1 of what is decided.";
         let decided = step(&moments, 0, |it| matches!(it, What::Decided(_)));
@@ -96,14 +96,14 @@ fn votes_are_counted_before_the_report() {
 #[test]
 fn a_proposal_is_lost_if_the_leader_repeats_it_to_a_node_that_acts() {
     for is_lost in [true, false] {
-        let mut nodes = Fixture::new();
+        let mut nodes = TestRecorder::new();
         let accept = r#""Accept","slots":[0,1]"#;
         nodes.sends(10_000, 0, 1, accept);
         if is_lost {
             nodes.sends(15_000, 1, 0, r#""Echo""#);
         }
         nodes.sends(20_000, 0, 1, accept);
-        nodes.hear(20_100, 1, &vote(0, 0));
+        nodes.feed(20_100, 1, &vote(0, 0));
         nodes.0.note(30_000, "The end.".to_owned());
         let moments = nodes.0.take(u64::MAX);
         let lost = step(&moments, 1, |it| *it == What::Lost(0));
@@ -118,10 +118,10 @@ fn a_proposal_is_lost_if_the_leader_repeats_it_to_a_node_that_acts() {
 /// Fails if a vote or a decision that its sender has lost on purpose seems to arrive.
 #[test]
 fn a_message_that_its_sender_loses_does_not_arrive() {
-    let mut nodes = Fixture::new();
+    let mut nodes = TestRecorder::new();
     for (id, kind) in ["Accepted", "Decide"].iter().enumerate() {
         let us = 10_000 * (id as u64 + 1);
-        nodes.hear(us, 1, &format!(r#"{{"lost":{{"to":0,"kind":"{kind}"}}}}"#));
+        nodes.feed(us, 1, &format!(r#"{{"lost":{{"to":0,"kind":"{kind}"}}}}"#));
         nodes.sends(us + 5_000, 0, 1, r#""Resend""#);
     }
     let moments = nodes.0.take(u64::MAX);
@@ -134,9 +134,9 @@ fn a_message_that_its_sender_loses_does_not_arrive() {
 /// Fails if a node seems to have got a proposal whose slots it had to learn from a peer.
 #[test]
 fn a_proposal_is_lost_if_its_receiver_learns_the_decision_without_a_vote() {
-    let mut nodes = Fixture::new();
+    let mut nodes = TestRecorder::new();
     nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
-    nodes.hear(15_000, 1, r#"{"recorded":[0,{"learned":{"first":0,"end":1}}]}"#);
+    nodes.feed(15_000, 1, r#"{"recorded":[0,{"learned":{"first":0,"end":1}}]}"#);
     let moments = nodes.0.take(u64::MAX);
     assert!(step(&moments, 1, |it| *it == What::Lost(0)).is_some(), "{moments:?}");
 }
@@ -145,12 +145,12 @@ fn a_proposal_is_lost_if_its_receiver_learns_the_decision_without_a_vote() {
 /// was writing a vote.
 #[test]
 fn a_vote_in_progress_hides_no_decided_mark() {
-    let mut nodes = Fixture::new();
+    let mut nodes = TestRecorder::new();
     for line in [&*vote(0, 0), r#"{"synced":1}"#, r#"{"recorded":[1,{"decided":1}]}"#] {
-        nodes.hear(10_000, 1, line);
+        nodes.feed(10_000, 1, line);
     }
-    nodes.hear(10_000, 1, r#"{"synced":2}"#);
-    nodes.hear(20_000, 1, &vote(2, 1));
+    nodes.feed(10_000, 1, r#"{"synced":2}"#);
+    nodes.feed(20_000, 1, &vote(2, 1));
     nodes.0.kill(20_100, &[NodeId(1)], "You kill");
     let moments = nodes.0.take(u64::MAX);
     let marks = moments.iter().filter_map(|moment| match &moment.what {
@@ -165,7 +165,7 @@ fn a_vote_in_progress_hides_no_decided_mark() {
 /// Fails if a message reaches a node that was dead already, but whose end is noticed later.
 #[test]
 fn nothing_reaches_a_dead_node() {
-    let mut nodes = Fixture::new();
+    let mut nodes = TestRecorder::new();
     nodes.sends(10_000, 0, 1, r#""Decide""#);
     nodes.0.note(20_000, "Something else happens.".to_owned());
     nodes.0.end(30_000, &[NodeId(1)], "Somebody killed node 1.".to_owned());
@@ -177,9 +177,9 @@ fn nothing_reaches_a_dead_node() {
 /// Fails if a leader steps down without a reason.
 #[test]
 fn a_leader_that_steps_down_says_why() {
-    let mut nodes = Fixture::new();
+    let mut nodes = TestRecorder::new();
     nodes.sends(10_000, 0, 1, r#""Heartbeat""#);
-    nodes.hear(20_000, 0, r#"{"recorded":[0,{"promised":{"round":3,"node":2,"incarnation":1}}]}"#);
+    nodes.feed(20_000, 0, r#"{"recorded":[0,{"promised":{"round":3,"node":2,"incarnation":1}}]}"#);
     nodes.sends(21_000, 0, 2, r#""Promise""#);
     nodes.sends(30_000, 1, 0, r#""Heartbeat""#);
     nodes.sends(40_000, 1, 0, r#""Canvass""#);
@@ -197,7 +197,7 @@ fn a_leader_that_steps_down_says_why() {
 #[test]
 fn an_empty_answer_names_no_slot() {
     for (end, text) in [(0, "node 1 without any decided slot"), (1, "what is decided: slot 0")] {
-        let mut nodes = Fixture::new();
+        let mut nodes = TestRecorder::new();
         nodes.sends(10_000, 0, 1, &format!(r#""CatchUp","slots":[0,{end}]"#));
         let moments = nodes.0.take(u64::MAX);
         assert!(step_with(&moments, text).is_some(), "{moments:?}");
@@ -219,7 +219,7 @@ fn a_sentence_has_only_the_values_of_the_trace() {
         ("Future", "sends node 1 the message Future."),
     ];
     for (kind, text) in cases {
-        let mut nodes = Fixture::new();
+        let mut nodes = TestRecorder::new();
         nodes.sends(10_000, 0, 1, &format!("{kind:?}"));
         let last = nodes.0.take(u64::MAX).pop().map(|moment| moment.what);
         assert_eq!(last, Some(What::Sentence(format!("Node 0 {text}"))));

@@ -31,58 +31,58 @@ fn seen(lines: &[&str]) -> Told {
 
 /// A history under construction. Writes are named by the line they append, reads separately.
 #[derive(Default)]
-struct Script {
+struct HistoryBuilder {
     history: History<Ledger>,
     names: BTreeMap<&'static str, OpId>,
     now: u64,
 }
 
-impl Script {
-    fn ask(mut self, client: u128, name: &'static str, ask: Ask) -> Script {
+impl HistoryBuilder {
+    fn ask(mut self, client: u128, name: &'static str, ask: Ask) -> HistoryBuilder {
         self.now += 10;
         self.names.insert(name, self.history.invoke(ClientId(client), self.now, ask));
         self
     }
 
-    fn write(self, client: u128, line: &'static str) -> Script {
+    fn write(self, client: u128, line: &'static str) -> HistoryBuilder {
         self.ask(client, line, append(1, line))
     }
 
-    fn read(self, client: u128, name: &'static str) -> Script {
+    fn read(self, client: u128, name: &'static str) -> HistoryBuilder {
         self.ask(client, name, Ask::Read)
     }
 
-    fn told(mut self, name: &str, at: u64, told: Told) -> Script {
+    fn answered(mut self, name: &str, at: u64, output: Told) -> HistoryBuilder {
         self.now += 10;
-        self.history.answer(self.names[name], self.now, Slot(at), told);
+        self.history.answer(self.names[name], self.now, Slot(at), output);
         self
     }
 
-    fn written(self, line: &str, slot: u64) -> Script {
-        self.told(line, slot, reply(line))
+    fn written(self, line: &str, slot: u64) -> HistoryBuilder {
+        self.answered(line, slot, reply(line))
     }
 
-    fn saw(self, name: &str, lines: &[&str]) -> Script {
-        self.told(name, lines.len() as u64, seen(lines))
+    fn saw(self, name: &str, lines: &[&str]) -> HistoryBuilder {
+        self.answered(name, lines.len() as u64, seen(lines))
     }
 
-    fn decided(mut self, line: &str, slot: u64) -> Script {
+    fn decided(mut self, line: &str, slot: u64) -> HistoryBuilder {
         self.history.decided(self.names[line], Slot(slot));
         self
     }
 
     /// Adds a write that is answered before the next operation begins.
-    fn wrote(self, client: u128, line: &'static str, slot: u64) -> Script {
+    fn wrote(self, client: u128, line: &'static str, slot: u64) -> HistoryBuilder {
         self.write(client, line).written(line, slot)
     }
 
-    fn looked(self, client: u128, name: &'static str, lines: &[&str]) -> Script {
+    fn did_read(self, client: u128, name: &'static str, lines: &[&str]) -> HistoryBuilder {
         self.read(client, name).saw(name, lines)
     }
 }
 
-fn script() -> Script {
-    Script::default()
+fn script() -> HistoryBuilder {
+    HistoryBuilder::default()
 }
 
 fn is_linear(verdict: &Verdict) -> bool {
@@ -94,7 +94,7 @@ fn is_refused(verdict: &Verdict) -> bool {
 }
 
 #[track_caller]
-fn judged(case: &str, script: &Script, caught: Caught) {
+fn assert_verdicts(case: &str, script: &HistoryBuilder, caught: Caught) {
     let witness = script.history.check_witness(Ledger::default());
     let search = script.history.check_linear(Ledger::default());
     assert_eq!(witness.is_err(), caught != Caught::Nobody, "{case}: {witness:?}");
@@ -106,9 +106,12 @@ fn judged(case: &str, script: &Script, caught: Caught) {
 fn what_a_log_can_do_passes() {
     let cases = [
         ("nothing", script()),
-        ("one after the other", script().wrote(1, "a", 0).looked(2, "r", &["a"]).wrote(2, "b", 1)),
+        (
+            "one after the other",
+            script().wrote(1, "a", 0).did_read(2, "r", &["a"]).wrote(2, "b", 1),
+        ),
         ("holes in the log", {
-            script().wrote(1, "a", 3).read(2, "r").told("r", 7, seen(&["a"])).wrote(2, "b", 7)
+            script().wrote(1, "a", 3).read(2, "r").answered("r", 7, seen(&["a"])).wrote(2, "b", 7)
         }),
         ("a read beside a write sees it", {
             script().write(1, "a").read(2, "r").saw("r", &["a"]).written("a", 0)
@@ -116,19 +119,19 @@ fn what_a_log_can_do_passes() {
         ("or does not", script().write(1, "a").read(2, "r").saw("r", &[]).written("a", 0)),
         ("two at once, the later first", {
             let both = script().write(1, "a").write(2, "b").written("a", 1).written("b", 0);
-            both.looked(3, "r", &["b", "a"])
+            both.did_read(3, "r", &["b", "a"])
         }),
         ("readers at once, the later sees less", {
             let both = script().write(1, "a").read(2, "r").read(3, "s");
             both.saw("r", &["a"]).saw("s", &[]).written("a", 0)
         }),
-        ("an open write that nobody sees", script().write(1, "a").looked(2, "r", &[])),
+        ("an open write that nobody sees", script().write(1, "a").did_read(2, "r", &[])),
         ("an open write that is seen late", {
-            let early = script().write(1, "a").looked(2, "r", &[]).wrote(2, "b", 0);
-            early.looked(2, "s", &["b", "a"]).decided("a", 1)
+            let early = script().write(1, "a").did_read(2, "r", &[]).wrote(2, "b", 0);
+            early.did_read(2, "s", &["b", "a"]).decided("a", 1)
         }),
         ("an open write decided at the very end", {
-            script().write(1, "a").wrote(2, "b", 0).looked(2, "r", &["b"]).decided("a", 1)
+            script().write(1, "a").wrote(2, "b", 0).did_read(2, "r", &["b"]).decided("a", 1)
         }),
         ("an open read", script().read(1, "r").wrote(2, "a", 0)),
         ("the same answer twice", script().wrote(1, "a", 0).written("a", 0).decided("a", 0)),
@@ -137,54 +140,54 @@ fn what_a_log_can_do_passes() {
         }),
         ("a session's writes in flight together", {
             let two = script().write(1, "a").write(1, "b").written("b", 1).written("a", 0);
-            two.looked(1, "r", &["a", "b"])
+            two.did_read(1, "r", &["a", "b"])
         }),
     ];
     for (case, script) in &cases {
-        judged(case, script, Caught::Nobody);
+        assert_verdicts(case, script, Caught::Nobody);
     }
 }
 
 #[test]
 fn what_no_log_does_is_refused() {
     let cases = [
-        ("a stale read", script().wrote(1, "a", 0).looked(2, "r", &[])),
-        ("a read from the future", script().looked(2, "r", &["a"]).wrote(1, "a", 0)),
+        ("a stale read", script().wrote(1, "a", 0).did_read(2, "r", &[])),
+        ("a read from the future", script().did_read(2, "r", &["a"]).wrote(1, "a", 0)),
         ("going back between two reads", {
-            let seen = script().write(1, "a").looked(2, "r", &["a"]).looked(3, "s", &[]);
+            let seen = script().write(1, "a").did_read(2, "r", &["a"]).did_read(3, "s", &[]);
             seen.written("a", 0)
         }),
         // Real databases had this bug: Cassandra-12126 and scylladb#6299.
         ("an unanswered write seen, then not", {
-            script().write(1, "a").looked(2, "r", &["a"]).looked(3, "s", &[]).decided("a", 0)
+            script().write(1, "a").did_read(2, "r", &["a"]).did_read(3, "s", &[]).decided("a", 0)
         }),
         ("the same, though a later write buries it", {
-            let seen = script().write(1, "a").looked(2, "r", &["a"]).wrote(2, "b", 0);
-            seen.looked(3, "s", &["b"])
+            let seen = script().write(1, "a").did_read(2, "r", &["a"]).wrote(2, "b", 0);
+            seen.did_read(3, "s", &["b"])
         }),
-        ("an effect twice", script().wrote(1, "a", 0).looked(2, "r", &["a", "a"])),
+        ("an effect twice", script().wrote(1, "a", 0).did_read(2, "r", &["a", "a"])),
         ("an acknowledged write lost", {
-            script().wrote(1, "a", 0).wrote(1, "b", 1).looked(2, "r", &["b"])
+            script().wrote(1, "a", 0).wrote(1, "b", 1).did_read(2, "r", &["b"])
         }),
         ("the reply of another session", {
             let two = script().write(1, "a").write(2, "b");
-            two.told("a", 0, reply("b")).told("b", 1, reply("b"))
+            two.answered("a", 0, reply("b")).answered("b", 1, reply("b"))
         }),
         ("an order that contradicts real time", {
-            script().wrote(1, "a", 1).wrote(2, "b", 0).looked(3, "r", &["b", "a"])
+            script().wrote(1, "a", 1).wrote(2, "b", 0).did_read(3, "r", &["b", "a"])
         }),
         ("two readers, two orders", {
             let two = script().write(1, "a").write(2, "b").read(3, "r").read(4, "s");
-            let told = two.saw("r", &["a", "b"]).saw("s", &["b", "a"]);
-            told.written("a", 0).written("b", 1)
+            let output = two.saw("r", &["a", "b"]).saw("s", &["b", "a"]);
+            output.written("a", 0).written("b", 1)
         }),
         ("seen by one of two readers at once, later by neither", {
             let two = script().write(1, "a").read(2, "r").read(3, "s");
-            two.saw("r", &["a"]).saw("s", &[]).looked(2, "t", &[])
+            two.saw("r", &["a"]).saw("s", &[]).did_read(2, "t", &[])
         }),
     ];
     for (case, script) in &cases {
-        judged(case, script, Caught::Both);
+        assert_verdicts(case, script, Caught::Both);
     }
 }
 
@@ -198,14 +201,14 @@ fn the_witness_sees_more_than_the_search() {
             script().wrote(1, "a", 1).wrote(2, "b", 0),
         ),
         ("a read that says it saw less", "RealTime", {
-            script().wrote(1, "a", 0).read(2, "r").told("r", 0, seen(&["a"]))
+            script().wrote(1, "a", 0).read(2, "r").answered("r", 0, seen(&["a"]))
         }),
         ("a write in a slot that was read empty", "RealTime", {
-            script().read(1, "r").told("r", 1, seen(&[])).wrote(1, "a", 0)
+            script().read(1, "r").answered("r", 1, seen(&[])).wrote(1, "a", 0)
         }),
         ("reads that go back over an empty slot", "RealTime", {
-            let read = script().read(1, "r").told("r", 2, seen(&[]));
-            read.read(2, "s").told("s", 1, seen(&[]))
+            let read = script().read(1, "r").answered("r", 2, seen(&[]));
+            read.read(2, "s").answered("s", 1, seen(&[]))
         }),
         ("a session's writes overtake each other", "Session", {
             script().write(1, "a").write(1, "b").written("b", 0).written("a", 1)
@@ -224,7 +227,7 @@ fn the_witness_sees_more_than_the_search() {
         ),
     ];
     for (case, kind, script) in &cases {
-        judged(case, script, Caught::Witness);
+        assert_verdicts(case, script, Caught::Witness);
         let why = script.history.check_witness(Ledger::default()).expect_err("judged");
         assert!(format!("{why:?}").starts_with(kind), "{case}: {why}");
     }
@@ -271,8 +274,8 @@ fn a_stale_read_of_a_value_that_came_back_is_seen_by_the_witness_alone() {
 }
 
 #[test]
-fn what_is_refused_is_told_with_both_operations() {
-    let stale = script().wrote(1, "a", 0).read(2, "r").told("r", 1, seen(&[]));
+fn a_refusal_names_both_operations() {
+    let stale = script().wrote(1, "a", 0).read(2, "r").answered("r", 1, seen(&[]));
     let why = stale.history.check_witness(Ledger::default()).expect_err("it says 1 and shows 0");
     let Contradiction::Replay { operation, after, .. } = &why else { panic!("{why}") };
     assert!(operation.starts_with("Read of client 2 (invoked at tick 30"), "{operation}");
@@ -308,8 +311,8 @@ impl Model for Registers {
 }
 
 #[test]
-fn each_object_is_searched_by_itself_and_none_is_passed_unjudged() {
-    let judge = |writers: usize, wrong: bool| {
+fn each_object_is_searched_separately() {
+    let check = |writers: usize, wrong: bool| {
         let mut history = History::<Registers>::new();
         for client in 0..3 * writers {
             let name = format!("lock {}", client % 3);
@@ -319,9 +322,9 @@ fn each_object_is_searched_by_itself_and_none_is_passed_unjudged() {
         history.answer(read, 2, Slot(0), wrong.then_some(7));
         history.check_linear(Registers::default())
     };
-    assert!(is_linear(&judge(WIDTH_MAX, false)));
-    assert_eq!(judge(WIDTH_MAX + 1, false), Verdict::TooWide { width: WIDTH_MAX + 1 });
-    assert!(is_refused(&judge(WIDTH_MAX + 1, true)));
+    assert!(is_linear(&check(WIDTH_MAX, false)));
+    assert_eq!(check(WIDTH_MAX + 1, false), Verdict::TooWide { width: WIDTH_MAX + 1 });
+    assert!(is_refused(&check(WIDTH_MAX + 1, true)));
 }
 
 #[test]
@@ -340,11 +343,11 @@ fn the_order_of_reads_costs_no_search() {
         let asked = readers.into_iter().zip(1..).fold(script, |s, (name, by)| s.read(by, name));
         readers.into_iter().fold(asked, |script, name| script.saw(name, &[]))
     });
-    let future = crowd.looked(1, "r", &["a"]);
-    judged("a read of what nobody wrote", &future, Caught::Both);
+    let future = crowd.did_read(1, "r", &["a"]);
+    assert_verdicts("a read of what nobody wrote", &future, Caught::Both);
 }
 
-/// Fails if the search does not recognize repeated states, and so must try (7!)³ orders.
+/// Fails if the search does not recognize repeated states, and tries all (7!)³ orders.
 #[test]
 fn the_same_state_is_searched_once() {
     let mut history = History::<Register>::new();
@@ -368,9 +371,9 @@ fn a_search_without_end_says_so() {
         });
         names
             .into_iter()
-            .fold(script, |script, name| script.told(name, 0, reply(&format!("{name}{turn}"))))
+            .fold(script, |script, name| script.answered(name, 0, reply(&format!("{name}{turn}"))))
     });
-    let lost = crowd.looked(9, "r", &["a0"]);
+    let lost = crowd.did_read(9, "r", &["a0"]);
     assert_eq!(lost.history.check_linear(Ledger::default()), Verdict::TooLong);
 }
 

@@ -13,7 +13,7 @@ fn seeds() -> impl Iterator<Item = u64> {
     (0..count(1, 3)).map(|index| index * 5 + 3)
 }
 
-/// Returns a cluster under load in which node 0 leads, and from now on each sync takes these times.
+/// Returns a cluster under load, led by node 0, with this sync duration for each disk.
 fn cluster(seed: u64, sync_ticks: &[u64]) -> World {
     let mut scenario = Scenario::calm(sync_ticks.len() as u16, ELECTION);
     (scenario.network.delay_ticks, scenario.load.clients) = (2, 1);
@@ -33,7 +33,7 @@ fn cut(world: &mut World, links: &[(u16, u16)]) {
     }
 }
 
-/// The course of a run.
+/// The leaders, outages and progress observed in a run.
 #[derive(Debug, Default)]
 struct Observed {
     /// The ballots of the leaders, in the order of their elections.

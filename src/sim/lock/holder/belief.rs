@@ -10,10 +10,10 @@ use crate::services::lock::{Answer, Ask, Line, Mode, Said, ServiceMessage, Told}
 /// The locks of a session as its client knows them.
 #[derive(Debug, Default)]
 pub(super) struct Belief {
-    /// The locks that the client knows to hold, with their tokens.
+    /// The locks that the client knows it holds, with their tokens.
     held: BTreeMap<Bytes, Slot>,
-    /// The last token of each lock that the client has given back.
-    let_go: BTreeMap<Bytes, Slot>,
+    /// The last token of each lock that the client has released.
+    released: BTreeMap<Bytes, Slot>,
     /// For each lock: the number of unanswered unlocks without a token. Until the answers arrive,
     /// the client cannot know which grants were released.
     blind: BTreeMap<Bytes, u64>,
@@ -33,7 +33,7 @@ impl Belief {
     pub(super) fn on_asked(&mut self, ask: &Ask) {
         // The client stops believing that it holds a lock as soon as it asks to release the lock.
         match ask {
-            Ask::Unlock { name, token: Some(token), .. } => self.note_let_go(name, *token),
+            Ask::Unlock { name, token: Some(token), .. } => self.record_release(name, *token),
             Ask::Unlock { name, token: None, .. } => {
                 self.held.remove(name);
                 *self.blind.entry(name.clone()).or_default() += 1;
@@ -42,11 +42,11 @@ impl Belief {
         }
     }
 
-    fn note_let_go(&mut self, name: &Bytes, token: Slot) {
+    fn record_release(&mut self, name: &Bytes, token: Slot) {
         if self.held.get(name).is_some_and(|held| *held <= token) {
             self.held.remove(name);
         }
-        let last = self.let_go.entry(name.clone()).or_insert(token);
+        let last = self.released.entry(name.clone()).or_insert(token);
         *last = token.max(*last);
     }
 
@@ -54,8 +54,8 @@ impl Belief {
         &self.held
     }
 
-    pub(super) fn let_go(&self) -> &BTreeMap<Bytes, Slot> {
-        &self.let_go
+    pub(super) fn released(&self) -> &BTreeMap<Bytes, Slot> {
+        &self.released
     }
 
     /// Handles the reply to a request.
@@ -70,7 +70,7 @@ impl Belief {
             }
             (Ask::Unlock { name, token: None, .. }, _) => {
                 // An unlock without a token released every earlier grant of the lock.
-                self.note_let_go(&name, slot);
+                self.record_release(&name, slot);
                 self.blind.entry(name).and_modify(|count| *count -= 1);
                 self.blind.retain(|_, count| *count > 0);
             }
@@ -91,10 +91,10 @@ impl Belief {
     }
 
     fn last_token(&self, name: &Bytes) -> Option<Slot> {
-        self.held.get(name).max(self.let_go.get(name)).copied()
+        self.held.get(name).max(self.released.get(name)).copied()
     }
 
-    /// Records granted locks, except those that the client has given back since.
+    /// Records granted locks, except those that the client has released since.
     fn learn(&mut self, tokens: &[(Bytes, Slot)], at: Option<Slot>) {
         for (name, token) in tokens {
             if Some(*token) > self.last_token(name) && !self.blind.contains_key(name) {

@@ -1,14 +1,14 @@
-//! The oracle for leases: until when the nodes must not end a session.
+//! The test oracle for leases: the time until which the nodes must not end a session.
 //!
-//! The nodes make a promise when they apply a request or answer a keep-alive. They must keep it
-//! even if the answer has not reached the holder, because the answer may still arrive. The holder's
-//! real lease must never outlast this promise. All times are on the parties' clock.
+//! The nodes promise a lease when they apply a request or answer a keep-alive. The promise binds
+//! them even before the answer arrives. The lease that the client computes must never outlast the
+//! promise. All times are on the clients' clock.
 
 use std::collections::BTreeMap;
 
 use crate::paxos::RequestNumber;
 
-/// The nodes' promise to one session.
+/// The lease that the nodes have promised to one session.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct Promise {
     ttl_ticks: u64,
@@ -24,11 +24,11 @@ impl Promise {
         Promise { ttl_ticks, ..Promise::default() }
     }
 
-    pub(super) fn note_request(&mut self, number: RequestNumber, clock: u64) {
+    pub(super) fn record_request(&mut self, number: RequestNumber, clock: u64) {
         self.requests.insert(number, clock);
     }
 
-    pub(super) fn note_keep_alive(&mut self, id: u64, clock: u64) {
+    pub(super) fn record_keep_alive(&mut self, id: u64, clock: u64) {
         self.keep_alives.entry(id).or_insert(clock);
     }
 

@@ -10,19 +10,24 @@ use crate::services::poll::{Answer, Ask, PollId, Row, Said, ServiceMessage, Told
 use crate::sim::world::connection::TurnContext;
 
 impl Voter {
-    pub(in crate::sim) fn hear(&mut self, output: Output, context: &TurnContext, rng: &mut Rng) {
+    pub(in crate::sim) fn on_output(
+        &mut self,
+        output: Output,
+        context: &TurnContext,
+        rng: &mut Rng,
+    ) {
         let now = context.now;
         if self.is_dead || now < self.away_until {
             return;
         }
-        for delivery in self.connection.hear(output, context) {
+        for delivery in self.connection.on_output(output, context) {
             match delivery {
                 Delivery::Reply(number, reply) => self.on_reply(number, reply.body.as_deref(), now),
                 Delivery::Answer(body) => {
-                    let look = self.memory.reading.take().expect("one answer for each query");
-                    self.on_answer(look, &body, now, rng);
+                    let query = self.memory.reading.take().expect("one answer for each query");
+                    self.on_answer(query, &body, now, rng);
                 }
-                Delivery::Notice(notice) => self.on_told(&notice.body, now, rng),
+                Delivery::Notice(notice) => self.on_notice(&notice.body, now, rng),
                 // A voter that ended its session on purpose stays away for a while.
                 Delivery::Ended if self.connection.is_ending() => {
                     self.crash(now + rng.u64(0..self.polling.ttl_ticks));
@@ -32,8 +37,8 @@ impl Voter {
         }
     }
 
-    fn on_answer(&mut self, look: PendingQuery, body: &[u8], now: u64, rng: &mut Rng) {
-        match (look, Answer::decode(body).expect("the polls' own words")) {
+    fn on_answer(&mut self, query: PendingQuery, body: &[u8], now: u64, rng: &mut Rng) {
+        match (query, Answer::decode(body).expect("the polls' own words")) {
             (PendingQuery::Results, Answer::Page { rows, next }) => {
                 self.memory.next =
                     Some(if next.is_some() { PendingQuery::Results } else { PendingQuery::Open });
@@ -47,7 +52,7 @@ impl Voter {
                 let for_ever = rows.iter().filter(|row| row.closes_ms.is_none());
                 self.memory.to_close = for_ever.map(|row| row.poll).collect();
             }
-            (_, answer) => panic!("{look:?} is answered with {answer:?}"),
+            (_, answer) => panic!("{query:?} is answered with {answer:?}"),
         }
     }
 
@@ -127,7 +132,7 @@ impl Voter {
     /// Handles a notice from the poll service. `TakenOver` can reach a living voter when a very
     /// late request from one of its earlier sessions takes over its name. In that case the
     /// supervisor of a real client restarts the client.
-    fn on_told(&mut self, body: &[u8], now: u64, rng: &mut Rng) {
+    fn on_notice(&mut self, body: &[u8], now: u64, rng: &mut Rng) {
         match Told::decode(body).expect("the polls' own words") {
             Told::Asked { poll, .. } => {
                 self.on_open(poll, None, rng);

@@ -132,7 +132,7 @@ impl Cluster {
         self.machines[machine].node.as_ref().expect("the node runs").replica()
     }
 
-    /// Returns everything that a machine has told its clients.
+    /// Returns all outputs of a machine's node to its clients.
     pub(super) fn outputs(&self, machine: usize) -> &[Output] {
         &self.machines[machine].outputs
     }

@@ -20,8 +20,8 @@ fn a_handover_to_a_witness_leaves_a_leader_that_replies() {
     assert_serves_after(&mut cluster, &[0, 1, 2], 10 * ELECTION);
 }
 
-/// Five nodes are linked in a row, and the promises of the outer two are slow. So nodes 1 and 3
-/// each have a slow quorum with node 2. Fails if node 2 lets them outbid each other for ever.
+/// Five nodes form a chain, and the outer two promise slowly. Nodes 1 and 3 thus each have a slow
+/// quorum that includes node 2. Fails if node 2 lets them outbid each other for ever.
 #[test]
 fn two_candidates_with_slow_quorums_stop_outbidding_each_other() {
     let mut cluster = Cluster::new(5, 2);

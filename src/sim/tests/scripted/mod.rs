@@ -1,8 +1,8 @@
 //! Scripted runs of real nodes, for orders of events that few random seeds reach. Each test is the
 //! directed test of a planted bug in `tests/sabotage`.
 //!
-//! The scripts draw no random faults and wait for conditions, not for fixed times. So they reach
-//! their situations however the simulator or the election timeouts change.
+//! The scripts draw no random faults and wait for conditions, not for fixed times. They therefore
+//! keep working when the simulator or the election timeouts change.
 
 mod cluster;
 mod decisions;

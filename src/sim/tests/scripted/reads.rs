@@ -1,4 +1,4 @@
-//! Tests that a deposed leader tells clients nothing from its outdated state.
+//! Tests that a deposed leader never answers clients from its outdated state.
 
 use bytes::Bytes;
 
@@ -70,7 +70,7 @@ fn a_deposed_leader_does_not_call_a_new_session_unknown() {
     cluster.submit(1, &[1, 2], &request(1, 1));
     cluster.handle(0, [Event::Request(request(1, 2))]);
     cluster.exchange(&[0, 2]);
-    let told = cluster.outputs(0).iter().find(|it| matches!(it, Output::Rejected(..)));
-    let is_redirected = matches!(told, Some(Output::Rejected(_, _, Refusal::NotLeader(_))));
-    assert!(is_redirected, "a live session is refused: {told:?}");
+    let rejection = cluster.outputs(0).iter().find(|it| matches!(it, Output::Rejected(..)));
+    let is_redirected = matches!(rejection, Some(Output::Rejected(_, _, Refusal::NotLeader(_))));
+    assert!(is_redirected, "a live session is refused: {rejection:?}");
 }

@@ -26,7 +26,7 @@ type Shape = (u64, u64);
 const MEGABIT: Shape = (125, 200);
 const MEGABYTE: Shape = (1000, 80);
 
-/// A pace at which the log holds a few seconds of writes.
+/// Snapshot settings with which the log holds a few seconds of writes.
 const SHORT_LOG: Pace = Pace { snapshot_slots: 10, ..Pace::NEVER };
 
 /// A state machine that archives each command, and has a snapshot of this size.
@@ -55,7 +55,7 @@ impl Network for Sent {
     }
 }
 
-struct Cluster {
+struct SlowLinkCluster {
     now: u64,
     nodes: Vec<(Node<MemoryWal, Padded>, SimArchive)>,
     /// The node that stands still, and whose messages are lost.
@@ -70,9 +70,9 @@ struct Cluster {
     written: u64,
 }
 
-impl Cluster {
+impl SlowLinkCluster {
     /// Starts three nodes, of which node 0 leads.
-    fn new((rate, round_trip): Shape, pace: Pace, state_bytes: usize) -> Cluster {
+    fn new((rate, round_trip): Shape, pace: Pace, state_bytes: usize) -> SlowLinkCluster {
         let open = |id| {
             let timing = Timing::from_election(ELECTION);
             let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
@@ -83,7 +83,7 @@ impl Cluster {
         };
         let mut scenario = Scenario::calm(3, ELECTION).network;
         scenario.delay_ticks = 1;
-        let mut cluster = Cluster {
+        let mut cluster = SlowLinkCluster {
             now: 0,
             nodes: (0..3).map(open).collect(),
             away: None,
@@ -115,9 +115,9 @@ impl Cluster {
         let mut events = vec![event];
         while !events.is_empty() {
             for output in node.handle(std::mem::take(&mut events), &mut sent).expect("no fault") {
-                if let Output::Draft(draft) = output {
-                    let older = archive.keep(draft.slot, draft.archive, &draft.bytes);
-                    events.push(Event::Kept(draft.slot, older.expect("no fault")));
+                if let Output::Draft(pending) = output {
+                    let older = archive.keep(pending.slot, pending.archive, &pending.bytes);
+                    events.push(Event::Kept(pending.slot, older.expect("no fault")));
                 }
             }
         }
@@ -169,7 +169,7 @@ impl Cluster {
         self.away = None;
     }
 
-    /// Sends a command of this size, and waits so long that it takes 48% of a megabit link.
+    /// Sends a command of this size, and then waits, so that writes use 48% of a megabit link.
     fn write_at_half_rate(&mut self, to: NodeId, bytes: usize) {
         self.write(to, bytes);
         self.run(bytes as u64 / 60);
@@ -191,7 +191,7 @@ fn a_transfer_takes_at_most_half_as_long_again_as_the_link_needs() {
     const TOTAL: usize = 4_000_000;
     for shape in [MEGABIT, MEGABYTE] {
         for (pace, bytes) in [(SHORT_LOG, 20_000), (SHORT_LOG, 132_000), (Pace::NEVER, 132_000)] {
-            let mut cluster = Cluster::new(shape, pace, 0);
+            let mut cluster = SlowLinkCluster::new(shape, pace, 0);
             cluster.miss(TOTAL, bytes);
             let size = cluster.written * bytes as u64;
             cluster.run(size / shape.0 * 3 / 2);
@@ -205,7 +205,7 @@ fn a_transfer_takes_at_most_half_as_long_again_as_the_link_needs() {
 /// Fails if a follower loses its leader while a large Accept holds up the heartbeats.
 #[test]
 fn a_follower_keeps_up_and_keeps_its_leader() {
-    let mut cluster = Cluster::new(MEGABIT, SHORT_LOG, 0);
+    let mut cluster = SlowLinkCluster::new(MEGABIT, SHORT_LOG, 0);
     for _ in 0..5 {
         cluster.write(NodeId(0), BODY_BYTES_MAX);
         for _ in 0..BODY_BYTES_MAX / 600 {
@@ -224,7 +224,7 @@ fn a_follower_catches_up_while_the_others_write_and_trim() {
     const STATE_BYTES: usize = 500_000;
     for (bytes, snapshot_slots) in [(10_000, 10), (BODY_BYTES_MAX, 1)] {
         let pace = Pace { snapshot_slots, ..Pace::NEVER };
-        let mut cluster = Cluster::new(MEGABIT, pace, STATE_BYTES);
+        let mut cluster = SlowLinkCluster::new(MEGABIT, pace, STATE_BYTES);
         cluster.miss(500_000, bytes);
         let deadline = cluster.now + 40_000;
         while cluster.now < deadline {
@@ -242,9 +242,9 @@ fn a_follower_catches_up_while_the_others_write_and_trim() {
 #[test]
 fn a_source_keeps_its_log_within_limits() {
     const LOG_BYTES: u64 = 2_000_000;
-    let mut cluster = Cluster::new(MEGABIT, SHORT_LOG, 0);
+    let mut cluster = SlowLinkCluster::new(MEGABIT, SHORT_LOG, 0);
     cluster.nodes.iter_mut().for_each(|(node, _)| node.keep_log_within(LOG_BYTES));
-    let logged = |cluster: &Cluster| {
+    let logged = |cluster: &SlowLinkCluster| {
         let leader = cluster.node(NodeId(0)).replica();
         leader.decided().since(leader.state().trimmed()) * 10_000
     };
@@ -264,11 +264,11 @@ fn a_source_keeps_its_log_within_limits() {
 }
 
 /// The leader dies after it has sent a large command to the slow node alone, whose Promise must
-/// list it. Fails if a canvass, a campaign or a leader times out while an answer is on its way, or
+/// list it. Fails if a pre-vote, a campaign or a leader times out while an answer is on its way, or
 /// if a timeout repeats a large Accept.
 #[test]
 fn a_majority_that_needs_the_slow_node_elects_and_decides() {
-    let mut cluster = Cluster::new(MEGABIT, Pace::NEVER, 0);
+    let mut cluster = SlowLinkCluster::new(MEGABIT, Pace::NEVER, 0);
     cluster.away = Some(NodeId(1));
     cluster.write(NodeId(0), BODY_BYTES_MAX);
     cluster.away = Some(NodeId(0));
@@ -286,7 +286,7 @@ fn a_majority_that_needs_the_slow_node_elects_and_decides() {
 /// Fails if a large Accept that was lost is never sent again, or if it is sent again twice.
 #[test]
 fn a_lost_large_proposal_is_sent_again_once() {
-    let mut cluster = Cluster::new(MEGABIT, Pace::NEVER, 0);
+    let mut cluster = SlowLinkCluster::new(MEGABIT, Pace::NEVER, 0);
     cluster.away = Some(SLOW);
     cluster.net.isolate(NodeId(1), u64::MAX);
     cluster.write(NodeId(0), BODY_BYTES_MAX);
@@ -300,7 +300,7 @@ fn a_lost_large_proposal_is_sent_again_once() {
 #[test]
 fn a_follower_catches_up_despite_losses_and_a_silent_source() {
     for pace in [SHORT_LOG, Pace::NEVER] {
-        let mut cluster = Cluster::new(MEGABYTE, pace, 0);
+        let mut cluster = SlowLinkCluster::new(MEGABYTE, pace, 0);
         cluster.miss(2_000_000, 20_000);
         cluster.net.set_loss(0.2);
         cluster.run(1000);

@@ -10,29 +10,29 @@ enum Stage {
     Done(OpId, Slot),
 }
 
-/// A ledger that several clients use at once. Each operation takes effect at a random moment
-/// between its invocation and its answer. Now and then a client disappears for ever.
-struct ConcurrentLedger {
+/// A log that several clients use at once. Each operation takes effect at a random moment between
+/// its invocation and its answer. Sometimes a client disappears for ever.
+struct ConcurrentLog {
     rng: Rng,
     history: History<Ledger>,
-    ledger: Ledger,
+    log: Ledger,
     slots: u64,
     asked: Vec<Stage>,
     names: Vec<u128>,
-    told: BTreeMap<OpId, Told>,
+    outputs: BTreeMap<OpId, Told>,
     crashes_left: usize,
 }
 
-impl ConcurrentLedger {
+impl ConcurrentLog {
     fn fill(seed: u64, operations: usize, clients: usize) -> History<Ledger> {
-        let mut concurrent = ConcurrentLedger {
+        let mut concurrent = ConcurrentLog {
             rng: Rng::with_seed(seed),
             history: History::new(),
-            ledger: Ledger::default(),
+            log: Ledger::default(),
             slots: 0,
             asked: vec![Stage::Idle; clients],
             names: (0..clients as u128).collect(),
-            told: BTreeMap::new(),
+            outputs: BTreeMap::new(),
             crashes_left: WIDTH_MAX - clients,
         };
         let mut now = 0;
@@ -55,8 +55,8 @@ impl ConcurrentLedger {
             Stage::Idle => Stage::Asked(self.ask(now, client)),
             Stage::Asked(op) => Stage::Done(op, self.effect(op)),
             Stage::Done(op, at) => {
-                let told = self.told.remove(&op).expect("it took effect");
-                self.history.answer(op, now, at, told);
+                let output = self.outputs.remove(&op).expect("it took effect");
+                self.history.answer(op, now, at, output);
                 Stage::Idle
             }
         };
@@ -71,7 +71,7 @@ impl ConcurrentLedger {
 
     fn effect(&mut self, op: OpId) -> Slot {
         let input = self.history.operations[op.0].input.clone();
-        self.told.insert(op, self.ledger.apply(None, &input));
+        self.outputs.insert(op, self.log.apply(None, &input));
         // Leaves a slot empty now and then, like a slot that a leader fills with a no-op.
         self.slots += u64::from(self.rng.u8(0..10) == 0);
         let at = Slot(self.slots);
@@ -86,11 +86,11 @@ impl ConcurrentLedger {
 #[test]
 fn whatever_a_real_object_did_passes_at_the_first_attempt() {
     for seed in 0..500 {
-        let history = ConcurrentLedger::fill(seed, 200, 1 + (seed % 6) as usize);
+        let history = ConcurrentLog::fill(seed, 200, 1 + (seed % 6) as usize);
         let witness = history.check_witness(Ledger::default());
         assert_eq!(witness, Ok(()), "seed {seed}");
-        let telling = |one: &&Operation<Ledger>| one.at().is_some();
-        let steps = history.operations().iter().filter(telling).count() as u64;
+        let is_relevant = |one: &&Operation<Ledger>| one.at().is_some();
+        let steps = history.operations().iter().filter(is_relevant).count() as u64;
         let search = history.check_linear(Ledger::default());
         let Verdict::Linear { steps: taken } = search else { panic!("seed {seed}: {search:?}") };
         assert!(taken <= steps, "seed {seed}: {taken} of {steps}");
@@ -100,18 +100,18 @@ fn whatever_a_real_object_did_passes_at_the_first_attempt() {
 /// Checks that the search also succeeds without the slots, which normally provide its first guess.
 #[test]
 fn the_search_needs_no_slots() {
-    let mut judged = 0;
+    let mut conclusive = 0;
     for seed in 0..100 {
-        let mut history = ConcurrentLedger::fill(seed, 60, 3);
+        let mut history = ConcurrentLog::fill(seed, 60, 3);
         for operation in &mut history.operations {
             operation.decided.clear();
             operation.answer.iter_mut().for_each(|answer| answer.at = Slot(0));
         }
         let search = history.check_linear(Ledger::default());
         assert!(!is_refused(&search), "seed {seed}: {search:?}");
-        judged += usize::from(is_linear(&search));
+        conclusive += usize::from(is_linear(&search));
     }
-    assert!(judged >= 90, "{judged} of 100 judged");
+    assert!(conclusive >= 90, "{conclusive} of 100 judged");
 }
 
 /// Picks two answered operations with different answers: two reads or two writes.
@@ -120,26 +120,26 @@ fn a_pair(rng: &mut Rng, history: &History<Ledger>, reads: bool) -> Option<(usiz
     let all = history.operations.iter().enumerate().filter(|(_, one)| answered(one));
     let all: Vec<usize> = all.map(|(index, _)| index).collect();
     let (one, other) = (*rng.choice(&all)?, *rng.choice(&all)?);
-    let output = |index: usize| history.operations[index].answer.clone().map(|told| told.output);
+    let output = |index: usize| history.operations[index].answer.clone().map(|reply| reply.output);
     (output(one) != output(other)).then_some((one, other))
 }
 
 fn swap_answers(history: &mut History<Ledger>, (one, other): (usize, usize)) {
     let first = history.operations[one].answer.clone().expect("answered");
     let second = history.operations[other].answer.clone().expect("answered");
-    for (index, told) in [(one, &second), (other, &first)] {
+    for (index, reply) in [(one, &second), (other, &first)] {
         let answer = history.operations[index].answer.as_mut().expect("answered");
-        (answer.at, answer.output) = (told.at, told.output.clone());
+        (answer.at, answer.output) = (reply.at, reply.output.clone());
     }
 }
 
 /// Damages 500 histories by exchanging two operations. Returns how many of them the witness
-/// refused, how many the search refused, and how many the search left unjudged.
+/// refused, how many the search refused, and how many the search left inconclusive.
 fn refused(damage: impl Fn(&mut Rng, &mut History<Ledger>) -> bool) -> (u32, u32, u32) {
-    let (mut damaged, mut witness, mut search, mut unjudged) = (0, 0, 0, 0);
+    let (mut damaged, mut witness, mut search, mut inconclusive) = (0, 0, 0, 0);
     for seed in 0.. {
         let mut rng = Rng::with_seed(seed);
-        let mut history = ConcurrentLedger::fill(seed, 60, 3);
+        let mut history = ConcurrentLog::fill(seed, 60, 3);
         if !damage(&mut rng, &mut history) {
             continue;
         }
@@ -148,23 +148,23 @@ fn refused(damage: impl Fn(&mut Rng, &mut History<Ledger>) -> bool) -> (u32, u32
         assert!(is_caught || is_linear(&verdict), "seed {seed}: the witness has an order");
         witness += u32::from(is_caught);
         search += u32::from(is_refused(&verdict));
-        unjudged += u32::from(!is_refused(&verdict) && !is_linear(&verdict));
+        inconclusive += u32::from(!is_refused(&verdict) && !is_linear(&verdict));
         damaged += 1;
         if damaged == 500 {
             break;
         }
     }
-    (witness, search, unjudged)
+    (witness, search, inconclusive)
 }
 
 #[test]
 fn the_answers_of_two_reads_exchanged_are_caught() {
-    let (witness, search, unjudged) = refused(|rng, history| {
+    let (witness, search, inconclusive) = refused(|rng, history| {
         let pair = a_pair(rng, history, true);
         pair.inspect(|pair| swap_answers(history, *pair)).is_some()
     });
     // In the remaining cases the reads overlapped, or nothing between them reveals the exchange.
-    assert!(witness >= 490 && search >= 490, "{witness}, {search}, {unjudged}");
+    assert!(witness >= 490 && search >= 490, "{witness}, {search}, {inconclusive}");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn the_search_agrees_with_a_trial_of_all_orders() {
     let mut verdicts = [0; 2];
     for seed in 0..2_000 {
         let mut rng = Rng::with_seed(seed);
-        let mut history = ConcurrentLedger::fill(seed, 7, 3);
+        let mut history = ConcurrentLog::fill(seed, 7, 3);
         if let Some(pair) = a_pair(&mut rng, &history, true) {
             swap_answers(&mut history, pair);
         }

@@ -18,14 +18,14 @@ use crate::paxos::{
 
 /// A running node: the core, its persister, and the last applied request of each client.
 #[derive(Debug)]
-struct Live {
+struct RunningNode {
     replica: Replica,
     persister: Persister<SharedWal>,
     applied: BTreeMap<ClientId, RequestNumber>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Rig {
+pub(super) struct SceneCluster {
     pub(super) limits: Limits,
     /// The slots that the primary of the first view leaves empty.
     pub(super) skip_slots: BTreeSet<Slot>,
@@ -34,13 +34,13 @@ pub(super) struct Rig {
     /// The groups of a partition: nodes reach only members of their own group. Without groups, all
     /// nodes reach each other.
     groups: Vec<Vec<NodeId>>,
-    /// The record for the web page.
+    /// The recorded moments, for the web page.
     pub(super) timeline: Timeline,
-    /// The number of members before any of them changed. The other machines may join.
+    /// The number of initial members. The other machines may join later.
     founders: usize,
     disks: Vec<SharedWal>,
-    live: Vec<Option<Live>>,
-    flying: Vec<Packet>,
+    live: Vec<Option<RunningNode>>,
+    in_flight: Vec<Packet>,
     held: Vec<Packet>,
     /// The history for the invariants: proposals, decisions, and the last state of each disk.
     proposed: Proposed,
@@ -48,18 +48,18 @@ pub(super) struct Rig {
     images: Vec<AcceptorState>,
 }
 
-impl Rig {
-    pub(super) fn new(members: usize) -> Rig {
-        Rig { founders: members, ..Rig::default() }.with_machines(members)
+impl SceneCluster {
+    pub(super) fn new(members: usize) -> SceneCluster {
+        SceneCluster { founders: members, ..SceneCluster::default() }.with_machines(members)
     }
 
     /// Adds machines that do not run yet, and that have no vote.
-    pub(super) fn with_joiners(self, joiners: usize) -> Rig {
+    pub(super) fn with_joiners(self, joiners: usize) -> SceneCluster {
         let machines = self.founders + joiners;
         self.with_machines(machines)
     }
 
-    fn with_machines(mut self, machines: usize) -> Rig {
+    fn with_machines(mut self, machines: usize) -> SceneCluster {
         for node in self.disks.len()..machines {
             let disk = SharedWal::default();
             if node >= self.founders {
@@ -99,11 +99,11 @@ impl Rig {
         let is_new = disk.records.borrow().is_empty();
         let mut applied = BTreeMap::new();
         for (_, vote) in state.votes(Slot(0)).take_while(|(slot, _)| *slot < state.mark()) {
-            note_applied(&mut applied, &vote.command);
+            record_applied(&mut applied, &vote.command);
         }
         self.timeline.start(node, &state);
         let replica = Replica::recover(config, state);
-        self.live[index] = Some(Live { replica, persister: Persister::new(disk), applied });
+        self.live[index] = Some(RunningNode { replica, persister: Persister::new(disk), applied });
         Ok(if is_new { String::new() } else { self.disk(node) })
     }
 
@@ -119,7 +119,7 @@ impl Rig {
         self.live[usize::from(node.0)].as_ref().map(|live| &live.replica)
     }
 
-    /// Returns a request as it reaches a node, with the last one that its session has applied.
+    /// Returns the input for a request, with the number of its session's last applied request.
     pub(super) fn proposal(&self, at: NodeId, request: Request) -> Input {
         let live = self.live[usize::from(at.0)].as_ref();
         let applied = live.and_then(|live| live.applied.get(&request.client).copied());
@@ -150,7 +150,7 @@ impl Rig {
                 live.persister.persist_heard(effects, &mut AtNode(&mut self.timeline, node));
             out += &show::records(&disk.records.borrow()[before..]);
             let Ok(mut released) = outcome else {
-                self.fly(early);
+                self.transmit(early);
                 return out + &self.crash(node);
             };
             let own = released.take_loopback(node);
@@ -161,8 +161,8 @@ impl Rig {
             out += &show::sent("sent", &sealed);
             out += &show::notices(&notices);
             let sealed = self.timeline.send(node, sealed);
-            self.fly(early);
-            self.fly(sealed);
+            self.transmit(early);
+            self.transmit(sealed);
             if own.is_empty() {
                 break;
             }
@@ -183,7 +183,7 @@ impl Rig {
     }
 
     /// Sends messages. Messages that cross a partition are lost.
-    fn fly(&mut self, packets: Vec<Packet>) {
+    fn transmit(&mut self, packets: Vec<Packet>) {
         for packet in packets {
             let (_, Envelope { from, to, message }) = &packet;
             if let Message::Accept(accept) = message {
@@ -195,7 +195,7 @@ impl Rig {
                 safe.expect("a later leader proposes what was decided");
             }
             if self.is_joined(*from, *to) {
-                self.flying.push(packet);
+                self.in_flight.push(packet);
             } else {
                 self.timeline.lose(&packet);
             }
@@ -219,8 +219,7 @@ impl Rig {
         self.timeline.cut(unreachable);
     }
 
-    /// Delivers all selected messages that are under way now, in one turn for each receiver.
-    /// Messages that they cause stay under way.
+    /// Delivers the selected messages in flight, in one turn per receiver. Replies stay in flight.
     pub(super) fn deliver(&mut self, filter: &Filter) -> String {
         let wave = self.take(filter);
         self.timeline.begin_wave();
@@ -237,12 +236,12 @@ impl Rig {
         out
     }
 
-    /// Delivers messages until none is under way.
+    /// Delivers messages until none is in flight.
     pub(super) fn settle(&mut self) -> String {
         let all = Filter::default();
         let mut out = String::new();
         for _ in 0..100 {
-            if self.flying.is_empty() {
+            if self.in_flight.is_empty() {
                 return out;
             }
             out += &self.deliver(&all);
@@ -274,17 +273,17 @@ impl Rig {
         if !self.held.is_empty() {
             self.timeline.happens(narration::network("delivers only now", &self.held));
         }
-        self.flying.extend(self.held.iter().cloned());
+        self.in_flight.extend(self.held.iter().cloned());
         show::listed("again", &self.held)
     }
 
-    pub(super) fn flying(&self) -> String {
-        show::listed("flies", &self.flying)
+    pub(super) fn list_in_flight(&self) -> String {
+        show::listed("flies", &self.in_flight)
     }
 
     fn take(&mut self, filter: &Filter) -> Vec<Packet> {
         let taken = |(_, packet): &mut Packet| filter.takes(packet);
-        self.flying.extract_if(.., taken).collect()
+        self.in_flight.extract_if(.., taken).collect()
     }
 
     /// Cuts the power in the next commit of a node, after this number of its records.
@@ -320,7 +319,7 @@ impl Rig {
     /// Refuses a scene that would use up the memory: `hold` and `replay` double the messages.
     pub(super) fn check_size(&self) -> Result<(), String> {
         const MOMENTS_MAX: usize = 100_000;
-        if self.timeline.moments() + self.flying.len() + self.held.len() > MOMENTS_MAX {
+        if self.timeline.moments() + self.in_flight.len() + self.held.len() > MOMENTS_MAX {
             return Err(format!("a scene has at most {MOMENTS_MAX} events and messages"));
         }
         Ok(())
@@ -347,18 +346,18 @@ impl Rig {
     }
 }
 
-impl Live {
+impl RunningNode {
     fn apply(&mut self, notices: &[Notice]) {
         for notice in notices {
             if let Notice::Decided(_, command) = notice {
-                note_applied(&mut self.applied, command);
+                record_applied(&mut self.applied, command);
             }
         }
         self.replica.note_applied(self.replica.decided(), None);
     }
 }
 
-fn note_applied(applied: &mut BTreeMap<ClientId, RequestNumber>, command: &Command) {
+fn record_applied(applied: &mut BTreeMap<ClientId, RequestNumber>, command: &Command) {
     if let Command::Request(request) = command {
         applied.insert(request.client, request.number);
     }
@@ -384,13 +383,13 @@ mod tests {
     /// slots that a leader left empty on purpose.
     #[test]
     fn a_leader_beyond_its_window() {
-        let mut rig = Rig::new(1);
-        rig.start().expect("starts");
-        rig.turn(NodeId(0), vec![Input::Tick { elapsed: 20 }]);
-        rig.turn(NodeId(0), vec![Input::Skip(5000)]);
-        let propose = rig.proposal(NodeId(0), show::request("a1").expect("a request"));
-        rig.turn(NodeId(0), vec![propose]);
-        let replica = rig.replica(NodeId(0)).expect("alive");
+        let mut cluster = SceneCluster::new(1);
+        cluster.start().expect("starts");
+        cluster.turn(NodeId(0), vec![Input::Tick { elapsed: 20 }]);
+        cluster.turn(NodeId(0), vec![Input::Skip(5000)]);
+        let propose = cluster.proposal(NodeId(0), show::request("a1").expect("a request"));
+        cluster.turn(NodeId(0), vec![propose]);
+        let replica = cluster.replica(NodeId(0)).expect("alive");
         assert!(replica.is_leading() && replica.decided() == Slot(0));
         assert_eq!(invariants::r5(replica, 5000), Ok(()));
         let broken = invariants::r5(replica, 0).expect_err("beyond the window");
