@@ -1,4 +1,5 @@
-# What there is to do with this repository. `make` alone builds what COMMAND names.
+# `make` alone builds the program that COMMAND names. `make help` lists all targets, each with the
+# `##` comment above its rule.
 
 CARGO ?= cargo
 DIR ?= tests/cases
@@ -18,62 +19,67 @@ DIST := indelible-$(VERSION)
 .PHONY: build run demo test all-tests test-build seeds cases lint lint-scripts tools quick check \
 	licenses soak sim api-schema bench-api bench-room \
 	sabotage bench bench-growth bench-transfer bench-waits bench-peers bench-check rivals man \
-	released released-all dist clean
+	released released-all dist clean help
 
+## Builds the release program, target/release/indelible (the default).
 build:
 	$(CARGO) build --release --locked
 	@if ! [ $(BUILT) -ef $(BINARY) ]; then \
 		mkdir -p $(dir $(BINARY)) && cp $(BUILT) $(BINARY).new && mv $(BINARY).new $(BINARY); \
 	fi
 
-# Chat, polls and locks on three nodes, and their web page. The stores stay in data/team.
+## Runs chat, polls, locks and their web page on three nodes, in data/team.
 run:
 	@echo "Building first: several minutes when nothing is built yet, seconds after that."
 	@$(MAKE) --no-print-directory build
 	@exec $(BINARY) local data/team --service all --web
 
-# Servers are killed while messages flow, and the proof is read from the disks.
+## Kills servers while messages flow, and proves from the disks that none is lost.
 demo:
 	@echo "Building first: several minutes when nothing is built yet, seconds after that."
 	@$(MAKE) --no-print-directory build
 	@$(BINARY) demo kill
 
-# Every kind of test, with small counts; COUNTS=full has the counts of continuous integration. The
-# system tests run the program of `make`, and in `make soak` a slower one that checks for overflows.
+## Runs every kind of test with small counts, or with those of CI: COUNTS=full.
+# The system tests run the release program. `make soak` runs a slower one that checks for overflows.
 test: build
 	@$(MAKE) --no-print-directory --jobs=2 --keep-going --assume-old=build all-tests seeds
 	@cat $(SKIPPED)
 
 TEST = MAKEFLAGS= INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) INDELIBLE_COUNTS=$(COUNTS) \
 	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4) $(CARGO) test --locked
+## Runs the tests of cargo: the first half of `make test`.
 all-tests: build
 	INDELIBLE_SKIPPED=$(SKIPPED) $(TEST) --no-fail-fast
 
+## Builds the tests, and runs none.
 # `released` takes the program out of the folder in which the tests are built, so it comes first.
 test-build: | $(filter released released-all,$(MAKECMDGOALS))
 	$(TEST) --no-run
 
-# The simulator takes only the time in which the other tests wait.
+## Runs many seeds of the simulator: the second half of `make test`.
+# At the lowest priority, the simulator uses only the time in which the other tests wait.
 seeds: build
 	nice -n 19 $(BINARY) sim --count $(if $(filter full,$(COUNTS)),20000,1000)
 	nice -n 19 $(BINARY) sim --wal --count $(if $(filter full,$(COUNTS)),5000,500)
 
-# Runs every scenario in DIR like the grader. DIR may also hold the folders tests and solutions.
+## Runs every case of the master program in DIR, as the grader does.
+# DIR may also hold the folders tests and solutions.
 cases: build
 	$(BINARY) grade $(DIR)
 
-# Format and lints of everything: library, program, tests and benches; the library alone; rustdoc.
+## Checks the format, clippy and rustdoc of all Rust code.
 lint:
 	$(CARGO) fmt --check
 	$(CARGO) clippy --locked --all-targets --all-features -- -D warnings
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features
 
-# The same for JavaScript, Python and shell (Debian: shellcheck, npm, python3-venv).
+## Lints JavaScript, Python and shell (Debian: shellcheck, npm, python3-venv).
 lint-scripts: tools
 	tests/lint/run
 
-# The linters, and the Python packages that some tests need.
+## Installs the linters, and the Python packages that some tests need, under target.
 tools: target/venv/requirements.txt target/node/package.json
 target/venv/requirements.txt: tests/lint/requirements.txt
 	python3 -m venv $(@D) && $(@D)/bin/pip install --quiet --requirement $< && cp $< $@
@@ -81,21 +87,22 @@ target/node/package.json: tests/lint/package.json
 	mkdir -p $(@D) && cp $< $@ && cd $(@D) && npm install --silent --ignore-scripts || \
 		{ rm -f $(CURDIR)/$@; exit 1; }
 
-# The checks that need neither the release build nor real processes.
+## Runs the checks that need neither the release build nor real processes.
 quick: lint
 	$(CARGO) test --locked --lib --test tidy --test golden --test released_paths
 
+## Runs all lints, the tests and the cases, and builds the benchmarks.
 check: lint lint-scripts test cases
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --document-private-items
 	$(BENCH) --no-run
 
-# Licenses and sources of all dependencies (needs cargo-deny).
+## Checks the licenses and sources of all dependencies (needs cargo-deny).
 licenses:
 	$(CARGO) deny --locked --all-features check licenses bans sources
 
-# The same tests with their full counts, on new random cases: the first line prints the seed, and
-# `make soak INDELIBLE_SEED=n` repeats a run. What it finds becomes a test with a name. The upgrades
-# start from every release here, which needs the git history.
+## Runs all tests at their highest counts with a new seed, and the model checker.
+# The first line of output has the seed, and `make soak INDELIBLE_SEED=n` repeats a run. Add each
+# failure as a regression test. The upgrades start from every release, which needs the git history.
 soak: build released-all
 	@seed=$${INDELIBLE_SEED:-$$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}; \
 	echo "the seed of this soak: INDELIBLE_SEED=$$seed"; \
@@ -107,84 +114,88 @@ soak: build released-all
 	$(BINARY) sim --explore full
 	$(BINARY) sim --explore duel
 
-# One run of the simulator, an event a line: make sim SEED=7. Many: make sim COUNT=10000 [SEED=..].
+## Shows one run of the simulator (SEED=7), or runs many seeds (COUNT=10000).
 sim: build
 	$(BINARY) sim $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
 		$(if $(NODES),--nodes $(NODES))
 
-# Builds a copy of the library with the planted bugs of tests/sabotage: a seed or a test must find each.
+## Checks that a seed or a test finds each planted bug of tests/sabotage.
 # PATCHES="007 012" selects bugs by the beginning of their names, and SEEDS=new records new seeds.
 sabotage:
 	@INDELIBLE_SABOTAGE_BUGS="$(PATCHES)" INDELIBLE_SABOTAGE_SEEDS="$(SEEDS)" \
 		$(CARGO) test --locked --test tidy -- --ignored --nocapture planted_bugs::runner
 
+## Measures the protocol core, the log and the archive.
 bench:
 	$(BENCH)
 
-# What a long history costs, a line for each number of messages: make bench-growth SIZES="10000".
+## Measures the cost of a long history: SIZES="10000 100000" messages.
 bench-growth:
 	@$(BENCH) --bench growth -- $(SIZES)
 
-# What a transfer costs the others, in so many rounds: make bench-transfer MISSED=300000 ROUNDS=8.
 MISSED ?= 1000000
 ROUNDS ?= 4
+## Measures how a state transfer slows the cluster down: MISSED=300000 ROUNDS=8.
 bench-transfer:
 	@$(BENCH) --bench transfer -- $(MISSED) $(ROUNDS)
 
-# The waits of clients beside their goals: during restarts, changes of members and `allClear`, and (as
-# root) after cut links. These are tests of tests/system, one at a time.
+## Measures how long clients wait during restarts, reconfigurations and partitions.
+# These are tests of tests/system, run one at a time. The partitions need root.
 bench-waits: COUNTS := full
 bench-waits: build
-	$(TEST) --test system -- --bench --format terse --skip one_cluster:: --skip gateway::
-	$(TEST) --test system -- --test-threads 1 hosts::cuts::
+	$(TEST) --test system -- --bench --format terse --skip services::all:: --skip web::gateway::
+	$(TEST) --test system -- --test-threads 1 network::hosts::cuts::
 
-# Indelible, built as for a package, beside etcd and ZooKeeper (Debian: etcd-server, zookeeper), a
-# quarter of an hour. PART="long disks" selects parts: see benches/peers/main.rs.
+## Compares Indelible with etcd and ZooKeeper (Debian: etcd-server, zookeeper).
+# Uses the build profile of the package, and takes a quarter of an hour. PART="long disks" selects
+# parts: see benches/peers/main.rs.
 bench-peers:
 	@$(BENCH) --profile packaged --bench peers -- $(PART)
 
-# Instruction counts of fixed work (Debian: valgrind) beside benches/instructions.txt, which
-# BASELINE=new writes again.
+## Compares instruction counts with benches/instructions.txt (Debian: valgrind).
+# BASELINE=new writes that file again.
 bench-check:
 	@$(BENCH) --bench instructions -- $(if $(BASELINE),--new)
 
-# The lock service beside etcd (Debian: etcd-server, etcd-client): make rivals [PART=bench|all].
+## Compares the lock service with etcd's (Debian: etcd-server, etcd-client).
+# PART=bench or PART=all selects other parts than the scenarios.
 rivals: build
 	@tests/rivals/etcd $(PART)
 
-# The HTTP API beside etcd's JSON gateway (Debian: etcd-server, wrk).
+## Compares the HTTP API with etcd's JSON gateway (Debian: etcd-server, wrk).
 bench-api: build
 	@tests/rivals/http
 
-# Chat on `all` beside `chat`; 250 tabs; a room of a million lines.
+## Measures chat on `all` against `chat`, 250 tabs, and a room of a million lines.
 bench-room: COUNTS := full
 bench-room: build
-	$(TEST) --test system -- --bench --format terse one_cluster::
-	$(TEST) --test system -- --bench --format terse gateway::
+	$(TEST) --test system -- --bench --format terse services::all::
+	$(TEST) --test system -- --bench --format terse web::gateway::
 
-# Random requests from the OpenAPI document (PyPI: schemathesis).
+## Sends random requests from the OpenAPI document (PyPI: schemathesis).
 api-schema: build
 	@tests/api-schema
 
-# Manual pages and completions, which `cargo deb` packs.
 SHARE := target/share
+## Writes the manual pages and shell completions that `cargo deb` packs.
 man: build
 	@mkdir -p $(SHARE)
 	@$(BINARY) man $(SHARE)/man
 	@for shell in bash zsh fish; do $(BINARY) completions $$shell > $(SHARE)/$$shell; done
 	@echo "manual pages: $(SHARE)/man; completions: $(SHARE)/bash, zsh and fish"
 
-# The program of the newest release, 0.3.0, for tests of upgrades; `released-all` adds 0.2.0 and
-# 0.1.0. They are built with today's dependencies, one at a time, and again when those change.
+## Builds the newest release from the git history, for the tests of upgrades.
+# Releases are built with today's dependencies, one at a time, and again when those change.
 released: target/released/indelible-ed00de3
+## Builds all releases from the git history.
 released-all: target/released/indelible-ceb705f
 target/released/indelible-ceb705f: | target/released/indelible-2b1fd2b
 target/released/indelible-2b1fd2b: | target/released/indelible-ed00de3
 target/released/indelible-%: Cargo.toml Cargo.lock
 	CARGO=$(CARGO) tests/build-released $* $@
 
-# The committed sources with all crates they need, to build where there is no network. (With
-# --quiet, cargo does not say the configuration that makes it use them.)
+## Packs the committed sources with all their crates, for a build without network.
+# With --quiet, cargo would not print the configuration that selects the vendored crates.
 dist:
 	@mkdir -p target/dist
 	@work=$$(mktemp -d) && trap 'rm -rf "$$work"' EXIT && \
@@ -196,6 +207,12 @@ dist:
 	tar -czf target/dist/$(DIST).tar.gz -C $$work $(DIST) && \
 	ls -lh target/dist/$(DIST).tar.gz
 
+## Removes all builds, and the stores in data.
 clean:
 	$(CARGO) clean
 	find data -mindepth 1 ! -name README.md -delete
+
+## Lists these targets.
+help:
+	@awk -F: '/^## / { text = substr($$0, 4) } \
+		/^[a-z][a-z-]*:/ && !seen[$$1]++ { printf "%-15s %s\n", $$1, text; text = "" }' Makefile

@@ -24,7 +24,7 @@ use indelible::paxos::{NodeId, Slot};
 use indelible::tools::local::Rig;
 use support::{Outcome, TIMEOUT};
 
-/// The allocator of the program, so that the clients cost what those of `chat --batch` do.
+/// The program's allocator, so that these clients cost as much as those of `chat --batch`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -87,20 +87,22 @@ fn sizes() -> Outcome<Vec<u64>> {
 }
 
 async fn measure(size: u64) -> Outcome<Costs> {
-    let mut rig = support::start(3, &[]).await?;
-    send(&rig, BEFORE_STOP).await?;
-    let late = follower(&mut rig).await?;
-    rig.kill(late);
+    let mut cluster = support::start(3, &[]).await?;
+    send(&cluster, BEFORE_STOP).await?;
+    let late = follower(&mut cluster).await?;
+    cluster.kill(late);
     let missed = size - size / 10 - BEFORE_STOP;
-    send(&rig, missed).await?;
-    let catch_up = missed as f64 / comes_back(&mut rig, late).await?.as_secs_f64();
-    let rate = send(&rig, size / 10).await?;
-    rig.ready(TIMEOUT).await?;
+    send(&cluster, missed).await?;
+    let catch_up = missed as f64 / comes_back(&mut cluster, late).await?.as_secs_f64();
+    let rate = send(&cluster, size / 10).await?;
+    cluster.ready(TIMEOUT).await?;
     let nodes = [NodeId(0), NodeId(1), NodeId(2)];
-    let memory = nodes.iter().map(|node| resident_bytes(&rig, *node)).collect::<Result<_, _>>()?;
-    let disk = nodes.iter().map(|node| disk_bytes(&rig.store(*node))).collect::<Result<_, _>>()?;
+    let memory =
+        nodes.iter().map(|node| resident_bytes(&cluster, *node)).collect::<Result<_, _>>()?;
+    let disk =
+        nodes.iter().map(|node| disk_bytes(&cluster.store(*node))).collect::<Result<_, _>>()?;
     let (memory, disk): (Vec<u64>, Vec<u64>) = (memory, disk);
-    let restart = restart(&mut rig).await?;
+    let restart = restart(&mut cluster).await?;
     Ok(Costs {
         memory_bytes: memory.into_iter().max().unwrap_or_default(),
         store_bytes: disk.iter().sum::<u64>() / disk.len() as u64,
@@ -112,39 +114,39 @@ async fn measure(size: u64) -> Outcome<Costs> {
 
 /// Returns the median time of several restarts. Each restart is at another distance from the last
 /// snapshot, because a node applies the slots above its snapshot again.
-async fn restart(rig: &mut Rig) -> Outcome<Duration> {
+async fn restart(cluster: &mut Rig) -> Outcome<Duration> {
     let mut took = Vec::new();
     for _ in 0..RESTARTS {
-        send(rig, BETWEEN_RESTARTS).await?;
-        rig.ready(TIMEOUT).await?;
-        let killed = follower(rig).await?;
-        rig.kill(killed);
-        took.push(comes_back(rig, killed).await?);
+        send(cluster, BETWEEN_RESTARTS).await?;
+        cluster.ready(TIMEOUT).await?;
+        let killed = follower(cluster).await?;
+        cluster.kill(killed);
+        took.push(comes_back(cluster, killed).await?);
     }
     took.sort_unstable();
     Ok(took[took.len() / 2])
 }
 
 /// Sends this number of messages, and returns the number of acknowledgements per second.
-async fn send(rig: &Rig, count: u64) -> Outcome<f64> {
-    support::send(rig, CLIENTS, MESSAGE_BYTES, count).await
+async fn send(cluster: &Rig, count: u64) -> Outcome<f64> {
+    support::send(cluster, CLIENTS, MESSAGE_BYTES, count).await
 }
 
-async fn follower(rig: &mut Rig) -> Outcome<NodeId> {
-    let leader = rig.leader().await.ok_or("nobody leads")?;
-    let alive = rig.alive();
+async fn follower(cluster: &mut Rig) -> Outcome<NodeId> {
+    let leader = cluster.leader().await.ok_or("nobody leads")?;
+    let alive = cluster.alive();
     alive.into_iter().find(|node| *node != leader).ok_or_else(|| "no follower is alive".into())
 }
 
 /// Starts a node, and returns the time until it has applied as much as the others.
-async fn comes_back(rig: &mut Rig, node: NodeId) -> Outcome<Duration> {
-    let others = rig.statuses().await;
+async fn comes_back(cluster: &mut Rig, node: NodeId) -> Outcome<Duration> {
+    let others = cluster.statuses().await;
     let end = others.into_iter().flatten().map(|status| status.end).max().unwrap_or(Slot(0));
     let started = Instant::now();
-    rig.start(node)?;
-    while rig.status(node).await.is_none_or(|status| status.applied < end) {
-        if !rig.is_alive(node) || started.elapsed() > TIMEOUT {
-            return Err(format!("node {node} does not come back:\n{}", rig.log(node)).into());
+    cluster.start(node)?;
+    while cluster.status(node).await.is_none_or(|status| status.applied < end) {
+        if !cluster.is_alive(node) || started.elapsed() > TIMEOUT {
+            return Err(format!("node {node} does not come back:\n{}", cluster.log(node)).into());
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -152,8 +154,8 @@ async fn comes_back(rig: &mut Rig, node: NodeId) -> Outcome<Duration> {
 }
 
 /// Returns the resident memory of a node, as counted by the kernel.
-fn resident_bytes(rig: &Rig, node: NodeId) -> Outcome<u64> {
-    let id = rig.process_id(node).ok_or("it never ran")?;
+fn resident_bytes(cluster: &Rig, node: NodeId) -> Outcome<u64> {
+    let id = cluster.process_id(node).ok_or("it never ran")?;
     let status = fs::read_to_string(format!("/proc/{id}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
     let kibibytes: u64 = line.trim().trim_end_matches("kB").trim().parse()?;

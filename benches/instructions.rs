@@ -4,8 +4,9 @@
 //! `valgrind --tool=callgrind` with two amounts, and the difference is counted. So starting the
 //! program costs nothing.
 //!
-//! `make bench-check` (Debian: valgrind) fails if a count exceeds the baseline by more than 5 %. Another compiler can
-//! also change the counts: `make bench-check BASELINE=new` writes a new baseline.
+//! `make bench-check` (Debian: valgrind) fails if a count exceeds the baseline by more than 5 %.
+//! Another compiler can also change the counts: `make bench-check BASELINE=new` writes a new
+//! baseline.
 
 #![allow(clippy::print_stdout, reason = "the counts are the result")]
 

@@ -3,8 +3,8 @@
 //! A follower misses 8 MB of messages, and restarts behind a proxy that limits the bandwidth. It
 //! fetches them from the log, or as a snapshot with its archive. The table compares the time until
 //! it has applied them with the time that the link needs for their bytes; the goal is at most 1.5.
-//! In the last row a client goes on writing at 45% of the bandwidth, and the follower must reach the
-//! end of the growing log. Its writes count as bytes that the link needs time for.
+//! In the last row a client goes on writing at 45% of the bandwidth, and the follower must reach
+//! the end of the growing log. Its writes count as bytes that the link needs time for.
 //!
 //! The follower's own messages do not pass the proxy, so the proxy adds the whole round trip.
 //!
@@ -16,7 +16,7 @@
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
 mod support;
-#[path = "../tests/system/transfers/throttle.rs"]
+#[path = "../tests/system/support/throttle.rs"]
 mod throttle;
 
 use std::net::SocketAddr;
@@ -72,15 +72,15 @@ fn main() -> Outcome<()> {
 }
 
 async fn back_up(bytes_per_second: u64, round_trip_ms: u64, messages: u64) -> Outcome<()> {
-    let rig = support::start(1, &[]).await?;
-    support::send(&rig, 1, MESSAGE_BYTES as usize, messages).await?;
-    let mut cluster = rig.cluster().clone();
-    let node: SocketAddr = cluster.nodes[0].address.parse()?;
+    let cluster = support::start(1, &[]).await?;
+    support::send(&cluster, 1, MESSAGE_BYTES as usize, messages).await?;
+    let mut via_link = cluster.cluster().clone();
+    let node: SocketAddr = via_link.nodes[0].address.parse()?;
     let delay = Duration::from_millis(round_trip_ms / 2);
     let link = Throttle::start(0, node.port(), bytes_per_second, delay)?;
-    cluster.nodes[0].address = link.address().to_string();
+    via_link.nodes[0].address = link.address().to_string();
     let began = Instant::now();
-    backup::fetch(&cluster, &rig.folder().join("backup")).await?;
+    backup::fetch(&via_link, &cluster.folder().join("backup")).await?;
     let (seconds, bytes) = (began.elapsed().as_secs_f64(), (messages * MESSAGE_BYTES) as f64);
     println!(
         "| {} | {round_trip_ms} ms | backup | 0% | {:.1} | {:.1} | {seconds:.1} | {:.2} |",
@@ -93,25 +93,25 @@ async fn back_up(bytes_per_second: u64, round_trip_ms: u64, messages: u64) -> Ou
 }
 
 async fn measure(case: &Case, missed: u64) -> Outcome<()> {
-    let mut rig = support::start(3, if case.is_snapshot { &SHORT_LOG } else { &[] }).await?;
-    rig.kill(SLOW);
-    support::send(&rig, 1, MESSAGE_BYTES as usize, missed).await?;
-    let listed: SocketAddr = rig.cluster().nodes[usize::from(SLOW.0)].address.parse()?;
+    let mut cluster = support::start(3, if case.is_snapshot { &SHORT_LOG } else { &[] }).await?;
+    cluster.kill(SLOW);
+    support::send(&cluster, 1, MESSAGE_BYTES as usize, missed).await?;
+    let listed: SocketAddr = cluster.cluster().nodes[usize::from(SLOW.0)].address.parse()?;
     let ports = Ports::reserve(1)?;
     let delay = Duration::from_millis(case.round_trip_ms);
     let link = Throttle::start(listed.port(), ports.port(0), case.bytes_per_second, delay)?;
     let direct = SocketAddr::new(link.address().ip(), ports.port(0)).to_string();
-    rig.set_flags_of(SLOW, &[&format!("--listen={direct}")]);
-    rig.start(SLOW)?;
+    cluster.set_flags_of(SLOW, &[&format!("--listen={direct}")]);
+    cluster.start(SLOW)?;
 
-    let client = Client::connect(rig.cluster());
+    let client = Client::connect(cluster.cluster());
     let (began, mut written) = (Instant::now(), 0);
     let messages_per_second = case.bytes_per_second as f64 / MESSAGE_BYTES as f64;
     // Each message takes one slot. With writes, the last two may be on their way.
     let in_flight = if case.writes > 0.0 { 2 } else { 0 };
-    while applied(&rig, &direct).await.unwrap_or(0) + in_flight < missed + written {
+    while applied(&cluster, &direct).await.unwrap_or(0) + in_flight < missed + written {
         if began.elapsed() > TIMEOUT {
-            return Err(format!("the follower does not catch up:\n{}", rig.log(SLOW)).into());
+            return Err(format!("the follower does not catch up:\n{}", cluster.log(SLOW)).into());
         }
         if (written as f64) < began.elapsed().as_secs_f64() * messages_per_second * case.writes {
             write(&client).await?;
@@ -141,7 +141,7 @@ async fn write(client: &Client) -> Outcome<()> {
 }
 
 /// Returns the number of slots that the node at this address has applied, if it answers.
-async fn applied(rig: &Rig, address: &str) -> Option<u64> {
-    let mut probe = Probe::dial(address, &rig.cluster().identity(), TIMEOUT).await.ok()?;
+async fn applied(cluster: &Rig, address: &str) -> Option<u64> {
+    let mut probe = Probe::dial(address, &cluster.cluster().identity(), TIMEOUT).await.ok()?;
     Some(probe.status().await.ok()?.applied.0)
 }

@@ -75,7 +75,7 @@ struct Round {
 }
 
 struct Bench {
-    rig: Rig,
+    cluster: Rig,
     acknowledged: Arc<AtomicU64>,
 }
 
@@ -113,13 +113,13 @@ fn numbers() -> Outcome<(u64, u64)> {
 }
 
 async fn measure(missed: u64, rounds: u64) -> Outcome<Vec<Round>> {
-    let rig = support::start(3, &[]).await?;
+    let cluster = support::start(3, &[]).await?;
     let acknowledged = Arc::new(AtomicU64::new(0));
-    let (cluster, counter) = (rig.cluster().clone(), Arc::clone(&acknowledged));
+    let (config, counter) = (cluster.cluster().clone(), Arc::clone(&acknowledged));
     let count = move || _ = counter.fetch_add(1, Ordering::Relaxed);
     let load = support::load(CLIENTS, MESSAGE_BYTES, u64::MAX);
-    let clients = tokio::spawn(load.run(move || Client::connect(&cluster), count));
-    let mut bench = Bench { rig, acknowledged };
+    let clients = tokio::spawn(load.run(move || Client::connect(&config), count));
+    let mut bench = Bench { cluster, acknowledged };
     let mut done = Vec::new();
     for number in 1..=rounds {
         let round = bench.round(missed).await?;
@@ -132,11 +132,11 @@ async fn measure(missed: u64, rounds: u64) -> Outcome<Vec<Round>> {
 
 impl Bench {
     async fn round(&mut self, missed: u64) -> Outcome<Round> {
-        let leader = self.rig.leader().await.ok_or("nobody leads")?;
+        let leader = self.cluster.leader().await.ok_or("nobody leads")?;
         let followers = [0, 1, 2].map(NodeId).into_iter().filter(|node| *node != leader);
         let [other, receiver] = followers.collect::<Vec<_>>()[..] else { unreachable!() };
         let nodes = [leader, other, receiver];
-        self.rig.kill(receiver);
+        self.cluster.kill(receiver);
         let until = self.acknowledged.load(Ordering::Relaxed) + missed;
         let mut samples = std::collections::VecDeque::new();
         self.wait("the load", async |bench: &mut Bench| {
@@ -148,7 +148,7 @@ impl Bench {
         })
         .await?;
         let before = self.window(&samples[0], nodes)?;
-        self.rig.start(receiver)?;
+        self.cluster.start(receiver)?;
         self.wait("a transfer", async |bench: &mut Bench| {
             let status = bench.status(receiver).await?;
             Ok(status.is_doneme_and(|status| status.transfer.is_doneme()))
@@ -190,17 +190,17 @@ impl Bench {
     }
 
     async fn status(&mut self, node: NodeId) -> Outcome<Option<NodeStatus>> {
-        if !self.rig.is_alive(node) {
-            return Err(format!("node {node} is dead:\n{}", self.rig.log(node)).into());
+        if !self.cluster.is_alive(node) {
+            return Err(format!("node {node} is dead:\n{}", self.cluster.log(node)).into());
         }
-        Ok(self.rig.status(node).await)
+        Ok(self.cluster.status(node).await)
     }
 
     fn sample(&mut self, nodes: [NodeId; 3]) -> Outcome<Sample> {
         let mut ticks = [0.0; PARTIES];
         for (at, node) in nodes.into_iter().enumerate() {
-            let id = self.rig.process_id(node).ok_or("it never ran")?;
-            if self.rig.is_alive(node) {
+            let id = self.cluster.process_id(node).ok_or("it never ran")?;
+            if self.cluster.is_alive(node) {
                 ticks[at] = processor_ticks(&id.to_string())?;
             }
         }

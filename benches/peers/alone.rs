@@ -21,10 +21,10 @@ struct Alone {
 }
 
 /// The rate of a load, and its median latency in milliseconds.
-type Figures = (f64, f64);
+type Measurement = (f64, f64);
 
 impl Alone {
-    /// Starts nodes whose syncs take so many microseconds longer.
+    /// Starts nodes whose syncs are delayed by these numbers of microseconds.
     async fn start(program: &Path, sync_us: [u64; 3]) -> Outcome<Alone> {
         let folder = servers::folder()?;
         let library = std::path::absolute(folder.path().join("slow_sync.so"))?;
@@ -42,12 +42,12 @@ impl Alone {
         Ok(Alone { ours, _folder: folder })
     }
 
-    fn bench(&self, flags: &str, seconds: u64) -> Outcome<Figures> {
+    fn bench(&self, flags: &str, seconds: u64) -> Outcome<Measurement> {
         let mut command = self.ours.command("bench");
         command.args(flags.split(' ')).arg("--json").arg(format!("--seconds={seconds}"));
         let result: Value = serde_json::from_slice(&servers::output(&mut command)?)?;
-        let figures = result["rate"].as_f64().zip(result["p50_us"].as_f64());
-        let (rate, p50_us) = figures.ok_or_else(|| format!("`bench` printed {result}"))?;
+        let measurement = result["rate"].as_f64().zip(result["p50_us"].as_f64());
+        let (rate, p50_us) = measurement.ok_or_else(|| format!("`bench` printed {result}"))?;
         Ok((rate, p50_us / 1e3))
     }
 }
@@ -56,16 +56,16 @@ impl Alone {
 async fn in_turn<const N: usize>(
     options: &Options,
     names: [&str; N],
-    mut measure: impl AsyncFnMut(usize, u64) -> Outcome<Figures>,
-) -> Outcome<[Figures; N]> {
+    mut measure: impl AsyncFnMut(usize, u64) -> Outcome<Measurement>,
+) -> Outcome<[Measurement; N]> {
     let mut rounds = [const { Vec::new() }; N];
     for _ in 0..options.rounds {
-        for (case, figures) in rounds.iter_mut().enumerate() {
-            figures.push(measure(case, options.plan.measure.as_secs().max(1)).await?);
+        for (case, measurement) in rounds.iter_mut().enumerate() {
+            measurement.push(measure(case, options.plan.measure.as_secs().max(1)).await?);
         }
     }
-    let medians = rounds.map(|figures| {
-        (median(figures.iter().map(|it| it.0)), median(figures.iter().map(|it| it.1)))
+    let medians = rounds.map(|measurement| {
+        (median(measurement.iter().map(|it| it.0)), median(measurement.iter().map(|it| it.1)))
     });
     for (name, (rate, p50_ms)) in names.iter().zip(medians) {
         println!("{name:<44} {rate:>9.0}/s  p50 {p50_ms:.2} ms");
@@ -90,7 +90,7 @@ pub(crate) async fn slow_disks(options: &Options) -> Outcome<()> {
             if one.ours.leader().await? != 0 {
                 servers::output(one.ours.command("handover").arg("--to=0"))?;
             }
-            // It would hand over after that.
+            // In a longer run, a leader with a slow disk would hand over.
             one.bench("--clients=2", 1)
         }
         2 => all.bench("--clients=1", seconds),
@@ -127,9 +127,9 @@ pub(crate) async fn readers(options: &Options) -> Outcome<()> {
         };
         let mut readers = (0..case * 100).map(follow).collect::<Outcome<Vec<_>>>()?;
         sleep(Duration::from_secs(1)).await;
-        let figures = alone.bench("--clients=16", seconds)?;
+        let measurement = alone.bench("--clients=16", seconds)?;
         if readers.iter_mut().all(Server::runs) {
-            Ok(figures)
+            Ok(measurement)
         } else {
             Err("a reader ended".into())
         }

@@ -45,7 +45,7 @@ pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<Etcd> {
 }
 
 impl Etcd {
-    /// The member that leads, by its own account.
+    /// Returns the member that reports itself as leader.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
         for member in 0..self.ports.len() {
             let Ok(mut caller) = Caller::connect(self.ports[member]).await else { continue };

@@ -20,12 +20,12 @@ const CLIENTS: usize = 64;
 const CATCH_UP: Duration = Duration::from_secs(3);
 
 /// The time for which answers that were sent before a fault may still arrive.
-const STRAGGLERS: Duration = Duration::from_millis(200);
+const DRAIN_TIME: Duration = Duration::from_millis(200);
 
-/// The time after which a client of a peer leaves a silent server, as our own clients do.
-const SILENCE: Duration = Duration::from_secs(1);
+/// The timeout after which a client of etcd or ZooKeeper leaves a silent server, as ours do.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Causes each fault so many times in each system, and prints the gaps.
+/// Injects each fault `faults` times into each system, and prints the gaps.
 pub(crate) async fn run(systems: Vec<System>, faults: usize) -> Outcome<()> {
     for mut system in systems {
         let watch = match &system {
@@ -38,14 +38,16 @@ pub(crate) async fn run(systems: Vec<System>, faults: usize) -> Outcome<()> {
             }
             System::Echo(_) => continue,
         };
-        for (signal, fate) in [(Signal::KILL, "killed"), (Signal::STOP, "stopped")] {
+        for (signal, effect) in [(Signal::KILL, "killed"), (Signal::STOP, "stopped")] {
             let mut gaps = Vec::new();
             for _ in 0..faults {
                 gaps.push(strike(&mut system, signal, &watch).await?);
             }
             gaps.sort_unstable();
             let (name, median, longest) = (system.name(), gaps[faults / 2], gaps[faults - 1]);
-            println!("{name:<10} {faults} leaders {fate}: gap {median:.2?}, at most {longest:.2?}");
+            println!(
+                "{name:<10} {faults} leaders {effect}: gap {median:.2?}, at most {longest:.2?}"
+            );
         }
     }
     Ok(())
@@ -58,7 +60,7 @@ async fn strike(system: &mut System, signal: Signal, watch: &Watch) -> Outcome<D
     let leader = system.leader().await?;
     watch.reset();
     system.server(leader).signal(signal)?;
-    sleep(STRAGGLERS).await;
+    sleep(DRAIN_TIME).await;
     watch.acknowledgement().await?;
     let gap = watch.gap();
     system.server(leader).restart()?;
@@ -80,7 +82,7 @@ struct Acknowledged {
 }
 
 impl Acknowledged {
-    fn note(&self) {
+    fn record(&self) {
         let now = self.began.elapsed().as_micros() as u64;
         let last = self.last_us.fetch_max(now, Ordering::Relaxed);
         self.gap_us.fetch_max(now.saturating_sub(last), Ordering::Relaxed);
@@ -100,7 +102,7 @@ impl Watch {
             clients.spawn(async move {
                 for number in 0.. {
                     if session.write(value(index, number, 256)).await.is_ok() {
-                        acknowledged.note();
+                        acknowledged.record();
                     }
                 }
             });
@@ -149,10 +151,10 @@ impl<S: Session, F: Future<Output = Outcome<S>> + Send + 'static> Session for Ro
             None => {
                 sleep(Duration::from_millis(20)).await;
                 self.next = (self.next + 1) % self.ports.len();
-                timeout(SILENCE, (self.connect)(self.ports[self.next])).await??
+                timeout(SILENCE_TIMEOUT, (self.connect)(self.ports[self.next])).await??
             }
         };
-        timeout(SILENCE, session.write(value)).await??;
+        timeout(SILENCE_TIMEOUT, session.write(value)).await??;
         self.session = Some(session);
         Ok(())
     }

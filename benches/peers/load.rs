@@ -1,4 +1,4 @@
-//! The closed loop that drives all systems alike.
+//! A closed-loop load generator, the same for all systems.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,18 +41,18 @@ pub(crate) struct Case {
 /// How long a load runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
-    /// Time at the start that does not count.
+    /// The initial time that is not measured.
     pub(crate) warm_up: Duration,
-    /// Time that counts.
+    /// The measured time.
     pub(crate) measure: Duration,
 }
 
 /// The result of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Measured {
-    /// The latency in microseconds of each write that was acknowledged in the time that counts.
+    /// The latency in microseconds of each write that was acknowledged in the measured time.
     pub(crate) latency_us: Histogram<u64>,
-    /// What servers and clients used in that time.
+    /// The resources that servers and clients used in the measured time.
     pub(crate) usage: Usage,
 }
 

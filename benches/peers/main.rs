@@ -21,7 +21,7 @@ mod report;
 mod servers;
 mod system;
 #[expect(dead_code, reason = "tests count the bytes")]
-#[path = "../../tests/system/transfers/throttle.rs"]
+#[path = "../../tests/system/support/throttle.rs"]
 mod throttle;
 mod zookeeper;
 

@@ -30,7 +30,7 @@ pub(crate) struct Ours {
     links: Links,
 }
 
-/// The program of today's sources, or the one in `INDELIBLE_PROGRAM`.
+/// The program built from this source tree, or the one in `INDELIBLE_PROGRAM`.
 pub(crate) fn program() -> PathBuf {
     std::env::var_os("INDELIBLE_PROGRAM").map_or(env!("CARGO_BIN_EXE_indelible").into(), Into::into)
 }
@@ -155,7 +155,7 @@ impl Session for Caller {
 }
 
 impl Reader for Caller {
-    /// Asks the room a query with a short answer.
+    /// Sends the chat service a query with a short answer.
     async fn read(&mut self) -> Outcome<()> {
         self.last += 1;
         let query = ToNode::Query { id: self.last, body: Bytes::new() };

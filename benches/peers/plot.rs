@@ -1,5 +1,5 @@
-//! A plot of latency against throughput, as SVG: a curve for each system, a point for each number of
-//! clients. Both axes are logarithmic.
+//! A plot of latency against throughput, as SVG: a curve for each system, a point for each number
+//! of clients. Both axes are logarithmic.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! The figures: a line for each measurement, then medians and ratios.
+//! The results: a line for each measurement, then medians and ratios.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -100,13 +100,13 @@ impl Report {
         systems
     }
 
-    /// The median of each figure over the rounds, ascending by size and clients.
+    /// The median of each value over the rounds, in ascending order of size and clients.
     pub(crate) fn medians(&self, system: &str) -> Vec<Row> {
         let cases: BTreeSet<Case> = self.0.iter().map(|row| row.case).collect();
         let of = |case| {
             let is_meant = |row: &&Row| row.system == system && row.case == case;
             let rows: Vec<&Row> = self.0.iter().filter(is_meant).collect();
-            let median = |figure: fn(&Row) -> f64| median(rows.iter().map(|row| figure(row)));
+            let median = |field: fn(&Row) -> f64| median(rows.iter().map(|row| field(row)));
             Some(Row {
                 rate: median(|row| row.rate),
                 p50_ms: median(|row| row.p50_ms),

@@ -29,7 +29,7 @@ pub(crate) fn free_ports(count: usize) -> Outcome<Vec<u16>> {
     if ports.len() == count { Ok(ports) } else { Err("too few ports are free".into()) }
 }
 
-/// The number of nodes, and their distance.
+/// The number of nodes, and the network delay between them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Layout {
     pub(crate) nodes: usize,
@@ -194,7 +194,7 @@ pub(crate) fn memory_mb(processes: &[u32]) -> u64 {
     processes.iter().map(of).max().unwrap_or(0) / 1024
 }
 
-/// The sum of one figure of `/proc/diskstats` over all whole disks.
+/// The sum of one column of `/proc/diskstats` over all whole disks.
 fn disks(column: usize) -> u64 {
     let stats = fs::read_to_string("/proc/diskstats").unwrap_or_default();
     let of = |line: &str| {

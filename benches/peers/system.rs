@@ -1,4 +1,4 @@
-//! The systems under test, seen alike.
+//! One interface for all systems under test.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(crate) enum System {
     Indelible(Box<Ours>),
     Etcd(Etcd),
     ZooKeeper(ZooKeeper),
-    /// No system: a server that sends back what it gets.
+    /// An echo server, as a baseline without consensus or disk.
     Echo(Echo),
 }
 

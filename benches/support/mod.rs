@@ -38,7 +38,7 @@ pub(crate) fn conditions() -> Outcome<String> {
 
 /// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
 pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<Rig> {
-    let mut rig = Rig::format(Options {
+    let mut cluster = Rig::format(Options {
         nodes,
         data: data(),
         keep: false,
@@ -46,10 +46,10 @@ pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<Rig> {
         allow_faults: false,
         log: "warn".to_owned(),
     })?;
-    rig.set_flags(flags);
-    rig.start_all()?;
-    rig.ready(TIMEOUT).await?;
-    Ok(rig)
+    cluster.set_flags(flags);
+    cluster.start_all()?;
+    cluster.ready(TIMEOUT).await?;
+    Ok(cluster)
 }
 
 /// Returns a load of `count` chat messages of `bytes` bytes, under the default name of `chat`.
@@ -58,8 +58,9 @@ pub(crate) fn load(clients: usize, bytes: usize, count: u64) -> Load {
 }
 
 /// Sends these messages, and returns the number of acknowledgements per second.
-pub(crate) async fn send(rig: &Rig, clients: usize, bytes: usize, count: u64) -> Outcome<f64> {
-    let tally = load(clients, bytes, count).run(|| Client::connect(rig.cluster()), || ()).await?;
+pub(crate) async fn send(cluster: &Rig, clients: usize, bytes: usize, count: u64) -> Outcome<f64> {
+    let tally =
+        load(clients, bytes, count).run(|| Client::connect(cluster.cluster()), || ()).await?;
     if tally.acknowledged < count {
         return Err(format!("{} of {count} messages were acknowledged", tally.acknowledged).into());
     }

@@ -1,4 +1,5 @@
-//! Writers, a reader and rivals for a lock use two gateways, while leaders and gateways are killed.
+//! Writers, a reader and contenders for a lock use two gateways, while leaders and gateways are
+//! killed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -9,14 +10,14 @@ use libtest_mimic::Failed;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::gateway::{Answer, Gateway, Http};
+use super::http_client::{Answer, ApiGateway, Http};
 use super::running;
-use crate::scale;
-use crate::support::{TestCluster, until};
+use crate::support::{TestCluster, scale, until};
 
 const LAST_LINE: &str = "the end";
 
-/// The state of a run. The work has a part for each kill, so that all kills meet calls.
+/// The state of a run. The work is split into one part per kill, so that each kill interrupts
+/// calls.
 struct Run {
     gateways: [Http; 2],
     random: RefCell<fastrand::Rng>,
@@ -33,7 +34,7 @@ struct Work {
     begun: Cell<u64>,
 }
 
-/// The time in which a rival believed that it held the lock.
+/// The interval in which a client believed that it held the lock.
 #[derive(Debug)]
 struct Grant {
     token: u64,
@@ -45,7 +46,8 @@ struct Grant {
 /// a queued hold answers 200. The lines without keys show that the check finds duplicates.
 pub(super) async fn run() -> Result<(), Failed> {
     let mut cluster = running("all", 3).await?;
-    let mut gateways = [Gateway::start(&cluster, "").await?, Gateway::start(&cluster, "").await?];
+    let mut gateways =
+        [ApiGateway::start(&cluster, "").await?, ApiGateway::start(&cluster, "").await?];
     let run = Run {
         gateways: gateways.each_ref().map(|gateway| gateway.http.clone()),
         random: fastrand::Rng::with_seed(scale::seed()).into(),
@@ -106,7 +108,7 @@ impl Run {
         .await
     }
 
-    /// Whether this many halves of parts have begun.
+    /// Returns whether this many half parts of the work have begun.
     fn has_begun(&self, work: &Work, halves: u64) -> bool {
         2 * work.begun.get() * self.kills >= halves * work.total
     }
@@ -118,7 +120,8 @@ impl Run {
         Ok((number < work.total).then_some(number))
     }
 
-    /// Writes each line with a key and without. Returns the slots of those with keys.
+    /// Writes each line with an idempotency key and without. Returns the slots of the lines with
+    /// keys.
     async fn write(&self) -> Result<Vec<(String, Value)>, Failed> {
         let mut acknowledged = Vec::new();
         while let Some(number) = self.next(&self.lines).await? {
@@ -180,7 +183,7 @@ impl Run {
     async fn kill(
         &self,
         cluster: &mut TestCluster,
-        gateways: &mut [Gateway],
+        gateways: &mut [ApiGateway],
     ) -> Result<(), Failed> {
         let mut victims: Vec<usize> = (0..self.kills as usize).map(|kill| kill % 3).collect();
         self.random.borrow_mut().shuffle(&mut victims);

@@ -6,9 +6,9 @@ use std::path::Path;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
-use super::gateway::Gateway;
+use super::http_client::ApiGateway;
 use super::running;
-use crate::browser::Browser;
+use crate::support::browser::Browser;
 use crate::support::{Output, Run, TestCluster, command};
 
 pub(super) const MANUAL: &str = include_str!("../../../docs/http-api.md");
@@ -17,7 +17,11 @@ pub(super) const MANUAL: &str = include_str!("../../../docs/http-api.md");
 pub(super) const PYTHON: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/venv/bin/python");
 
 /// Runs the first block of the manual that has this text. Only the address is replaced.
-async fn printed(cluster: &TestCluster, gateway: &Gateway, text: &str) -> Result<Output, Failed> {
+async fn printed(
+    cluster: &TestCluster,
+    gateway: &ApiGateway,
+    text: &str,
+) -> Result<Output, Failed> {
     let mut blocks = MANUAL.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let block = blocks.find(|block| block.contains(text)).ok_or("the manual lacks the command")?;
     let script = block.replace("127.0.0.1:7081", &gateway.http.address);
@@ -29,7 +33,7 @@ async fn printed(cluster: &TestCluster, gateway: &Gateway, text: &str) -> Result
 /// token that is too low.
 pub(super) async fn manual() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    let gateway = Gateway::start(&cluster, "").await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
     let answers = async |text| {
         let out = printed(&cluster, &gateway, text).await?.success()?;
         let answers = serde_json::Deserializer::from_str(&out).into_iter();
@@ -71,7 +75,7 @@ assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
 "#;
     let cluster = running("all", 1).await?;
     std::fs::write(cluster.path("tokens"), "alerts with/slash+plus=\n")?;
-    let gateway = Gateway::start(&cluster, "--tokens=tokens").await?;
+    let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let url = format!("http://{}/hooks/with/slash+plus=", gateway.http.address);
     command(PYTHON, "-c").args([SCRIPT, &url]).env("no_proxy", "*").run_async().await?.success()?;
     let lines = gateway.http.bearer("with/slash+plus=").lines(10).await?;
@@ -85,7 +89,7 @@ assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
 /// Fails if a stream lacks its first id, or if the id of a line is not the slot after it.
 pub(super) async fn event_source() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    let mut gateway = Gateway::start(&cluster, "").await?;
+    let mut gateway = ApiGateway::start(&cluster, "").await?;
     gateway.http.append("earlier").await?;
     let browser = Browser::start()?;
     browser.go(&format!("http://{}/v1/openapi.json", gateway.http.address))?;

@@ -1,11 +1,11 @@
-//! Holds on a `lock` cluster, with and without certificates.
+//! Lock holds through the HTTP API on a `lock` cluster, with and without certificates.
 
 use std::fs;
 
 use libtest_mimic::Failed;
 use serde_json::json;
 
-use super::gateway::{Gateway, Http};
+use super::http_client::{ApiGateway, Http};
 use super::{formatted, running};
 use crate::support::exit::BUSY;
 use crate::support::{Run, TestCluster, until};
@@ -32,8 +32,9 @@ pub(super) async fn encrypted() -> Result<(), Failed> {
 
 /// Fails if a call trusts the stored reply, answers with the caller's time to live, takes a lock
 /// when it renews, or finds a hold only at the gateway that began it.
-async fn holds(cluster: &TestCluster, flags: &str) -> Result<Gateway, Failed> {
-    let gateways = (Gateway::start(cluster, flags).await?, Gateway::start(cluster, flags).await?);
+async fn holds(cluster: &TestCluster, flags: &str) -> Result<ApiGateway, Failed> {
+    let gateways =
+        (ApiGateway::start(cluster, flags).await?, ApiGateway::start(cluster, flags).await?);
     let (one, other) = (&gateways.0.http, &gateways.1.http);
     let run = |line: &str| cluster.command(&format!("{line} {flags}")).run();
 

@@ -7,16 +7,17 @@ use futures_util::future::try_join_all;
 use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 
-use super::gateway::{Gateway, Stream};
+use super::http_client::{ApiGateway, EventStream};
 use super::running;
 use crate::support::Run;
-use crate::transfers::throttle::Throttle;
+use crate::support::throttle::Throttle;
 
-/// The gateway reaches one node of three, which keeps its connections alive. Fails if the stream
-/// looks like that of a quiet room, if a report moves its position, or if it does not recover.
+/// The gateway reaches only one node of three, and that node keeps its connections alive. Fails if
+/// the stream does not report the lost majority, if a report moves the stream's position, or if the
+/// stream does not recover.
 pub(super) async fn streams() -> Result<(), Failed> {
     let mut cluster = running("all", 3).await?;
-    let gateway = Gateway::start(&cluster, "").await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
     let mut stream = gateway.http.follow("?from=0").await?;
     gateway.http.key("1").append("before").await?;
     assert_eq!(stream.event().await?.data["text"], "before");
@@ -32,7 +33,7 @@ pub(super) async fn streams() -> Result<(), Failed> {
 }
 
 /// Waits for the event with this name. Earlier reports may come first.
-async fn until_report(stream: &mut Stream, name: &str) -> Result<(), Failed> {
+async fn until_report(stream: &mut EventStream, name: &str) -> Result<(), Failed> {
     for _ in 0..10 {
         let event = stream.next_of_any_kind().await?.ok_or("the stream has ended")?;
         assert!(event.name.ends_with("available") && event.id.is_empty(), "{event:?}");
@@ -47,7 +48,7 @@ async fn until_report(stream: &mut Stream, name: &str) -> Result<(), Failed> {
 /// closes that connection, or if a call that waits for its turn gets 503.
 pub(super) async fn burst() -> Result<(), Failed> {
     let mut cluster = running("all", 1).await?;
-    let gateway = Gateway::start(&cluster, "").await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
     let lines = format!("{}\n", "x".repeat(25_000)).repeat(12);
     cluster.command("chat --name=ann").run_with(lines)?.success()?;
     let first = gateway.http.call("GET /v1/lines").await?;
@@ -76,7 +77,7 @@ pub(super) async fn long_queue() -> Result<(), Failed> {
     let mut remote = cluster.cluster().clone();
     remote.nodes[0].address = link.address().to_string();
     remote.write(&cluster.cluster_file())?;
-    let gateway = Gateway::start(&cluster, "").await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
     gateway.http.call("GET /v1/lines").await?.ok();
     let reads = (0..240).map(|_| gateway.http.try_send("GET /v1/lines", b""));
     for answer in try_join_all(reads).await? {

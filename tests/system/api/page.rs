@@ -1,4 +1,4 @@
-//! The API beside the page of the same room.
+//! The HTTP API and the web page, used together on one room.
 
 use std::fs;
 
@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::gateway::Gateway;
+use super::http_client::ApiGateway;
 use super::running;
 use crate::support::exit::USAGE;
-use crate::support::{PATIENCE, Run};
+use crate::support::{Run, TIMEOUT};
 
 /// Fails if the API bypasses the join code, if a person can take the name of a token, if a hidden
 /// text stays readable, or if the API opens a kind of poll that the page does not vote in.
@@ -22,14 +22,14 @@ pub(super) async fn run() -> Result<(), Failed> {
     let page = format!("--listen=127.0.0.1:{} --join-code=open-sesame", ports.port(0));
     cluster.command(&format!("web --api=127.0.0.1:0 {page}")).run()?.fails(USAGE, "--tokens")?;
     fs::write(cluster.path("tokens"), "cron secret")?;
-    let gateway = Gateway::start(&cluster, &format!("--tokens=tokens {page}")).await?;
+    let gateway = ApiGateway::start(&cluster, &format!("--tokens=tokens {page}")).await?;
     let cron = gateway.http.bearer("secret");
     cron.key("p").send("POST /v1/polls", r#"{"question":"Go?"}"#).await?.ok();
 
     let (mut socket, _) = connect_async(format!("ws://127.0.0.1:{}/socket", ports.port(0))).await?;
     let mut call = async |message: Value, kind: &str| {
         socket.send(Message::text(message.to_string())).await?;
-        while let Some(frame) = timeout(PATIENCE, socket.next()).await? {
+        while let Some(frame) = timeout(TIMEOUT, socket.next()).await? {
             let answer: Value = serde_json::from_slice(&frame?.into_data()).unwrap_or_default();
             if let Some(value) = answer.get(kind) {
                 return Ok(value.clone());

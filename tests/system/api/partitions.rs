@@ -1,4 +1,4 @@
-//! Gateways and clients that reach the wrong part of a cluster, or none of it.
+//! Gateways and clients that are cut off from the leader, the majority, or the whole cluster.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -11,12 +11,12 @@ use libtest_mimic::Failed;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::gateway::{Gateway, Stream};
+use super::http_client::{ApiGateway, EventStream};
 use super::{running, texts};
 use crate::support::{Run, TestCluster, options, until};
 
 /// Reads a stream until it has a line with this text.
-async fn read_until(stream: &mut Stream, text: &str) -> Result<(), Failed> {
+async fn read_until(stream: &mut EventStream, text: &str) -> Result<(), Failed> {
     while stream.event().await?.data["text"] != text {}
     Ok(())
 }
@@ -26,7 +26,7 @@ pub(super) async fn isolated_leader() -> Result<(), Failed> {
     let options = Options { allow_faults: true, ..options(3) };
     let mut cluster = TestCluster::new(options, |cluster| cluster.with_all_services())?;
     cluster.up().await?;
-    let (gateway, printed) = (Gateway::start(&cluster, "").await?, cluster.path("printed"));
+    let (gateway, printed) = (ApiGateway::start(&cluster, "").await?, cluster.path("printed"));
     let mut follow = cluster.command("chat --follow");
     let _chat =
         follow.stdin(std::process::Stdio::null()).stdout(File::create(&printed)?).start()?;
@@ -52,12 +52,12 @@ pub(super) async fn isolated_leader() -> Result<(), Failed> {
 pub(super) async fn unreachable_leader() -> Result<(), Failed> {
     let mut cluster = running("all", 3).await?;
     let leader = cluster.wait_for_leader().await?;
-    // The nodes have read the file. The gateway finds a port that never greets.
+    // The nodes have already read the file. The gateway gets a port that never sends a handshake.
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let file = fs::read_to_string(cluster.cluster_file())?;
     let file = file.replace(cluster.address(leader), &silent.local_addr()?.to_string());
     fs::write(cluster.cluster_file(), file)?;
-    let gateway = Gateway::start(&cluster, "").await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
 
     http.key("k").append("through a follower").await?;
@@ -78,7 +78,7 @@ pub(super) async fn unreachable_leader() -> Result<(), Failed> {
 /// if such a request blocks later ones.
 pub(super) async fn abandoned_calls() -> Result<(), Failed> {
     let mut cluster = running("all", 1).await?;
-    let gateway = Gateway::start(&cluster, "").await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
     let (http, hold) = (&gateway.http, "PUT /v1/locks/a/holds/1?ttl_ms=600000");
     http.key("before").append("before").await?;
     cluster.kill(NodeId(0));
@@ -96,7 +96,7 @@ pub(super) async fn abandoned_calls() -> Result<(), Failed> {
     cluster.restart(&[NodeId(0)]).await?;
 
     http.key("after").append("after").await?;
-    // The longest pause between two attempts to connect is shorter.
+    // This sleep outlasts the longest backoff between two connection attempts.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(texts(&http.lines(10).await?), ["before", "after"]);
     http.call("GET /v1/polls/1").await?.fails("404 not_found");

@@ -1,8 +1,8 @@
-//! The `all` cluster that release 0.3.0 has left: its stores, its backup, and in `team.json` the
-//! answers of its API.
+//! Tests with an `all` cluster that release 0.3.0 wrote: its stores, its backup, and its API
+//! answers in `team.json`.
 //!
-//! The tests fail if lines, hides, names or polls have a new layout under the same version, or if
-//! the API has lost a route or a field.
+//! The tests fail if lines, hidden lines, names or polls have a new layout under the same version,
+//! or if the API has lost a route or a field.
 
 use std::fs;
 
@@ -11,8 +11,8 @@ use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
-use super::gateway::Gateway;
-use crate::released::{RELEASE_0_3, unpack};
+use super::http_client::ApiGateway;
+use crate::support::released::{RELEASE_0_3, unpack};
 use crate::support::{Run, TestCluster, options};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
@@ -47,7 +47,7 @@ fn without_stores(name: &str) -> Result<TestCluster, Failed> {
 async fn goes_on(mut cluster: TestCluster) -> Result<(), Failed> {
     let recorded: Value = serde_json::from_str(&fs::read_to_string(cluster.path("team.json"))?)?;
     cluster.up().await?;
-    let gateway = Gateway::start(&cluster, "").await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     assert!(json!(http.lines(50).await?) == recorded["lines"], "the lines differ");
     assert_eq!(http.call("GET /v1/polls/1").await?.ok(), recorded["closed poll"][1]);

@@ -15,13 +15,14 @@ use indelible::{Client, Cluster, NodeId};
 use libtest_mimic::{Failed, Trial};
 
 use super::{granted, grants_above, lock_cluster};
-use crate::ending;
-use crate::history::PACE;
-use crate::need::Need;
-use crate::released::{checksums, unpack};
 use crate::support::exit::{BUSY, CONFIG};
-use crate::support::{Output, PATIENCE, PROGRAM, Run, TestCluster, command, data, indelible};
-use crate::support::{test, test_if};
+use crate::support::history::PACE;
+use crate::support::need::Need;
+use crate::support::released::{checksums, unpack};
+use crate::support::{
+    Output, PROGRAM, Run, TIMEOUT, TestCluster, command, data, final_checks, indelible, test,
+    test_if,
+};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
@@ -36,26 +37,27 @@ const WARNING: &str = "warning: acknowledged writes may be missing";
 
 const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
-/// Runs the commands of the page to which the messages about a lost majority point. Fails if a
-/// message lacks the page, or if a command prints anything else than there, apart from digits.
+/// Runs the commands of the manual page that the messages about a lost majority refer to. Fails if
+/// a message does not name that page, or if a command's output differs from the page in more than
+/// digits.
 async fn manual() -> Result<(), Failed> {
     const PAGE: &str = "docs/lost-majority.md";
-    let mut rig = TestCluster::by_addresses(3)?;
-    rig.start_all()?;
-    let client = Client::connect(rig.cluster());
+    let mut cluster = TestCluster::by_addresses(3)?;
+    cluster.start_all()?;
+    let client = Client::connect(cluster.cluster());
     for text in ["hello", "how are you?", "see you"] {
         let message = Message { sender: "ann".into(), text: text.into() };
         client.submit(message.encode()).await?.reply().await?;
     }
-    rig.ready(PATIENCE).await?;
-    rig.kill_all(&ALL);
+    cluster.ready(TIMEOUT).await?;
+    cluster.kill_all(&ALL);
     for line in ["status", "chat --wait=1s", "remove 0", "handover"] {
-        let output = rig.offline(line).arg("-f").arg(rig.cluster_file()).run()?;
+        let output = cluster.offline(line).arg("-f").arg(cluster.cluster_file()).run()?;
         assert!(output.err.contains(PAGE), "{output:?}");
     }
 
-    let (folder, ports) = (rig.folder(), Ports::reserve(1)?);
-    fs::rename(rig.store(NodeId(2)), folder.join("store-2"))?;
+    let (folder, ports) = (cluster.folder(), Ports::reserve(1)?);
+    fs::rename(cluster.store(NodeId(2)), folder.join("store-2"))?;
     let address = format!("127.0.0.1:{}", ports.port(0));
     Cluster::from_addresses("room2", &[address])?.write(&folder.join("room2.toml"))?;
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE))?;
@@ -85,14 +87,14 @@ async fn manual() -> Result<(), Failed> {
 /// stores lacks an acknowledged line, if a minority passes for a majority, if a running or foreign
 /// store is accepted, or if a file of a store changes.
 async fn majorities() -> Result<(), Failed> {
-    let mut rig = TestCluster::running(3, &PACE).await?;
-    let stores = ALL.map(|node| rig.store(node));
-    let storm = Storm::start(rig.cluster(), 4);
-    ending::more(&storm, 30, PATIENCE).await?;
+    let mut cluster = TestCluster::running(3, &PACE).await?;
+    let stores = ALL.map(|node| cluster.store(node));
+    let storm = Storm::start(cluster.cluster(), 4);
+    final_checks::more(&storm, 30, TIMEOUT).await?;
     backup(&stores[..1], &[])?.0.fails(BUSY, "")?;
-    rig.kill(NodeId(2));
-    ending::more(&storm, 200, PATIENCE).await?;
-    rig.kill_all(&ALL);
+    cluster.kill(NodeId(2));
+    final_checks::more(&storm, 200, TIMEOUT).await?;
+    cluster.kill_all(&ALL);
     let acknowledged: BTreeSet<String> =
         storm.acknowledgements().iter().map(|it| it.line()).collect();
     drop(storm);
@@ -117,17 +119,17 @@ async fn majorities() -> Result<(), Failed> {
 /// The lost members grant locks of which the last store knows nothing. Fails if the backup takes
 /// the locks for chat, or if a token of the new cluster is not above theirs.
 async fn tokens() -> Result<(), Failed> {
-    let (mut rig, last) = (lock_cluster(3, &[]).await?, NodeId(2));
-    granted(&mut LockClient::open(rig.cluster(), super::terms()), "held").await?;
-    rig.ready(PATIENCE).await?;
-    rig.kill(last);
-    let terms = Terms { ttl: PATIENCE, ..super::terms() };
-    let late = granted(&mut LockClient::open(rig.cluster(), terms), "late").await?;
-    rig.kill_all(&ALL);
-    let file = rig.path("locks.backup");
-    let mut backup = rig.offline("backup --from-store node-2 --to locks.backup");
+    let (mut cluster, last) = (lock_cluster(3, &[]).await?, NodeId(2));
+    granted(&mut LockClient::open(cluster.cluster(), super::terms()), "held").await?;
+    cluster.ready(TIMEOUT).await?;
+    cluster.kill(last);
+    let terms = Terms { ttl: TIMEOUT, ..super::terms() };
+    let late = granted(&mut LockClient::open(cluster.cluster(), terms), "late").await?;
+    cluster.kill_all(&ALL);
+    let file = cluster.path("locks.backup");
+    let mut backup = cluster.offline("backup --from-store node-2 --to locks.backup");
     // Addresses do not name a service.
-    backup.args(["--replicas", rig.address(last), "--cluster-name", &rig.cluster().name]);
+    backup.args(["--replicas", cluster.address(last), "--cluster-name", &cluster.cluster().name]);
     backup.run()?.success()?;
     assert_eq!(Reader::open(&file)?.header().service, Service::Lock.name());
     grants_above(late, &file).await

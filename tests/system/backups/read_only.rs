@@ -5,8 +5,8 @@ use std::fs;
 use indelible::NodeId;
 use libtest_mimic::Failed;
 
-use crate::history::{self, PACE, Teller};
 use crate::support::exit::DISK;
+use crate::support::history::{self, ChatWriter, PACE};
 use crate::support::{Run, TestCluster, command, until};
 
 const BACKUP: &str = "backup --from-store node-0 --to last.backup";
@@ -32,14 +32,14 @@ const WRITING_FLAGS: [&str; 4] = ["O_WRONLY", "O_RDWR", "O_CREAT", "O_TRUNC"];
 /// Returns a killed node with a trimmed log, several segments, and entries after its snapshot.
 async fn killed() -> Result<TestCluster, Failed> {
     let (mut cluster, node) = (TestCluster::running(1, &PACE).await?, NodeId(0));
-    let mut teller = Teller::new(&cluster);
-    teller.say_long(40).await?;
+    let mut writer = ChatWriter::new(&cluster);
+    writer.say_long(40).await?;
     until("the log is trimmed", async || {
-        teller.say(50, 10).await?;
+        writer.say(50, 10).await?;
         Ok(cluster.status(node).await.is_some_and(|status| status.trimmed.0 > 40))
     })
     .await?;
-    teller.say(3, 10).await?;
+    writer.say(3, 10).await?;
     cluster.kill(node);
     Ok(cluster)
 }

@@ -1,4 +1,4 @@
-//! Tests with snapshots that have a right checksum, and a state that the service cannot read.
+//! Tests of snapshots with a valid checksum whose state the service cannot decode.
 
 use std::path::Path;
 
@@ -11,36 +11,36 @@ use libtest_mimic::Failed;
 use tokio::time::timeout;
 
 use super::{granted, lock_cluster};
-use crate::history::{self, PACE, Teller};
 use crate::support::exit::DISK;
-use crate::support::{PATIENCE, Run, TestCluster, until};
+use crate::support::history::{self, ChatWriter, PACE};
+use crate::support::{Run, TIMEOUT, TestCluster, until};
 
 const MESSAGE: &str = "the service cannot read the snapshot of slot ";
 
 /// Fails if a node, `audit` or `inspect` goes on with an empty state, or if the refusal changes the
 /// store: the lock must still be held once the snapshot is readable again.
 pub(super) async fn at_the_start() -> Result<(), Failed> {
-    let (mut rig, node) = (lock_cluster(1, &["--snapshot-slots=4"]).await?, NodeId(0));
-    let store = rig.store(node);
-    let terms = || Terms { ttl: PATIENCE * 10, patience: PATIENCE, ..Terms::default() };
-    let mut holder = LockClient::open(rig.cluster(), terms());
+    let (mut cluster, node) = (lock_cluster(1, &["--snapshot-slots=4"]).await?, NodeId(0));
+    let store = cluster.store(node);
+    let terms = || Terms { ttl: TIMEOUT * 10, patience: TIMEOUT, ..Terms::default() };
+    let mut holder = LockClient::open(cluster.cluster(), terms());
     for lock in ["held", "a", "b", "c", "d"] {
         granted(&mut holder, lock).await?;
     }
     until("a snapshot", async || Ok(!history::snapshots(&store).is_empty())).await?;
-    rig.kill(node);
+    cluster.kill(node);
 
     let state = exchange_state(&store, Bytes::from_static(b"a later format"))?;
-    rig.start(node)?;
-    let (status, log) = rig.wait_for_exit(node).await?;
+    cluster.start(node)?;
+    let (status, log) = cluster.wait_for_exit(node).await?;
     assert!(status == DISK && log.contains(MESSAGE), "{status}: {log}");
     for tool in ["audit", "inspect"] {
-        rig.offline(tool).arg(&store).run_async().await?.fails(DISK, MESSAGE)?;
+        cluster.offline(tool).arg(&store).run_async().await?.fails(DISK, MESSAGE)?;
     }
 
     exchange_state(&store, state)?;
-    rig.start(node)?;
-    let mut other = LockClient::open(rig.cluster(), terms());
+    cluster.start(node)?;
+    let mut other = LockClient::open(cluster.cluster(), terms());
     let outcome = other.lock(&[Bytes::from_static(b"held")], Want::Now).await?;
     assert!(matches!(outcome, Outcome::Busy { .. }), "{outcome:?}");
     Ok(())
@@ -56,7 +56,7 @@ fn exchange_state(store: &Path, state: Bytes) -> Result<Bytes, Failed> {
     Ok(before)
 }
 
-/// A version of the chat service that reads no snapshot of the present one.
+/// A version of the chat service that cannot restore the snapshots of the real one.
 struct Incompatible;
 
 impl StateMachine for Incompatible {
@@ -83,20 +83,21 @@ impl StateMachine for Incompatible {
     }
 }
 
-/// Fails if a node installs the snapshot of another without looking at the result.
+/// Fails if a node installs a transferred snapshot without checking the result of the restore.
 pub(super) async fn after_a_transfer() -> Result<(), Failed> {
-    let (mut rig, late) = (TestCluster::formatted(3)?, NodeId(2));
-    rig.set_flags(&PACE);
-    rig.restart(&[NodeId(0), NodeId(1)]).await?;
-    let mut teller = Teller::new(&rig);
+    let (mut cluster, late) = (TestCluster::formatted(3)?, NodeId(2));
+    cluster.set_flags(&PACE);
+    cluster.restart(&[NodeId(0), NodeId(1)]).await?;
+    let mut writer = ChatWriter::new(&cluster);
     until("the logs are trimmed", async || {
-        teller.say(50, 10).await?;
-        Ok(rig.statuses().await.iter().flatten().filter(|it| it.trimmed.0 > 0).count() == 2)
+        writer.say(50, 10).await?;
+        Ok(cluster.statuses().await.iter().flatten().filter(|it| it.trimmed.0 > 0).count() == 2)
     })
     .await?;
-    let storage = Storage::open(&rig.store(late))?;
-    let member = server::run_member(rig.cluster(), storage, Incompatible, std::future::pending());
-    let why = timeout(PATIENCE, member).await?.err().ok_or("the node ends well")?.to_string();
+    let storage = Storage::open(&cluster.store(late))?;
+    let member =
+        server::run_member(cluster.cluster(), storage, Incompatible, std::future::pending());
+    let why = timeout(TIMEOUT, member).await?.err().ok_or("the node ends well")?.to_string();
     assert!(why.contains(MESSAGE) && why.contains("(unknown version)"), "{why}");
     Ok(())
 }

@@ -10,12 +10,12 @@ use indelible::paxos::NodeId;
 use indelible::tools::local::{Options, Rig};
 use libtest_mimic::Failed;
 
-use super::{Child, Output, PATIENCE, PROGRAM, Run, exit, indelible, until};
+use super::{Child, Output, PROGRAM, Run, TIMEOUT, exit, indelible, until};
 
 /// The number of log lines that a failure quotes.
 const LOG_TAIL_LINES: usize = 20;
 
-/// Returns the options of a rig that runs the program under test, with stores on a real disk.
+/// Returns options for a cluster that runs the program under test, with stores on a real disk.
 pub(crate) fn options(nodes: u16) -> Options {
     Options {
         nodes,
@@ -30,7 +30,7 @@ pub(crate) fn options(nodes: u16) -> Options {
 /// A cluster of processes in a temporary folder, with all methods of [`Rig`]. Dropping this value
 /// kills the nodes and removes the folder.
 pub(crate) struct TestCluster {
-    rig: Rig,
+    local: Rig,
     /// The flag that names the cluster in commands.
     pub(crate) flag: String,
 }
@@ -52,9 +52,9 @@ impl TestCluster {
     /// Like [`TestCluster::formatted`], but commands name the cluster by its addresses alone.
     pub(crate) fn by_addresses(nodes: u16) -> Result<TestCluster, Failed> {
         let default_name = |cluster| Cluster { name: "room".to_owned(), ..cluster };
-        let rig = Rig::format_as(options(nodes), default_name)?;
-        let addresses: Vec<&str> = rig.cluster().nodes.iter().map(|it| &*it.address).collect();
-        Ok(TestCluster { flag: format!("--replicas={}", addresses.join(",")), rig })
+        let local = Rig::format_as(options(nodes), default_name)?;
+        let addresses: Vec<&str> = local.cluster().nodes.iter().map(|it| &*it.address).collect();
+        Ok(TestCluster { flag: format!("--replicas={}", addresses.join(",")), local })
     }
 
     /// Like [`TestCluster::formatted`], with any options. `shape` changes the cluster file.
@@ -70,22 +70,22 @@ impl TestCluster {
     /// Starts all nodes that do not run, and waits until the cluster is ready.
     pub(crate) async fn up(&mut self) -> Result<(), Failed> {
         self.start_all()?;
-        Ok(self.ready(PATIENCE).await?)
+        Ok(self.ready(TIMEOUT).await?)
     }
 
     /// Starts nodes that were killed, and waits until they answer.
     pub(crate) async fn restart(&mut self, nodes: &[NodeId]) -> Result<(), Failed> {
         nodes.iter().try_for_each(|node| self.start(*node))?;
         for node in nodes {
-            self.answers(*node, PATIENCE).await?;
+            self.answers(*node, TIMEOUT).await?;
         }
         Ok(())
     }
 
-    /// Like [`TestCluster::up`], and node 0 leads, however slowly it starts.
+    /// Like [`TestCluster::up`], but makes node 0 the leader, even if that node starts slowly.
     pub(crate) async fn up_led_by_first(&mut self) -> Result<(), Failed> {
         self.start(NodeId(0))?;
-        self.answers(NodeId(0), PATIENCE).await?;
+        self.answers(NodeId(0), TIMEOUT).await?;
         self.up().await?;
         assert_eq!(self.wait_for_leader().await?, NodeId(0), "the first leader");
         Ok(())
@@ -100,22 +100,22 @@ impl TestCluster {
         &self.cluster().nodes[usize::from(node.0)].address
     }
 
-    /// Returns a command that runs in the folder of the cluster, and does not name the cluster. The
-    /// stores there are `node-0`, `node-1` and so on.
+    /// Returns a command that runs in the cluster's folder, without the flag that selects the
+    /// cluster. The stores in that folder are `node-0`, `node-1` and so on.
     pub(crate) fn offline(&self, line: &str) -> Command {
         let mut command = indelible(line);
         command.current_dir(self.folder());
         command
     }
 
-    /// Like [`TestCluster::offline`], and the command names the cluster.
+    /// Like [`TestCluster::offline`], with the flag that selects the cluster.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = self.offline(line);
         command.arg(&self.flag);
         command
     }
 
-    /// Like [`TestCluster::command`], and the command names the store of a node. Any id will do.
+    /// Like [`TestCluster::command`], with `--store` for a node. The node need not be a member.
     pub(crate) fn on_store(&self, node: NodeId, line: &str) -> Command {
         let mut command = self.command(line);
         command.arg("--store").arg(self.store(node));
@@ -128,13 +128,13 @@ impl TestCluster {
     }
 
     /// Starts a command that runs a node, and appends its standard error to the log of that node.
-    /// The rig does not know this process.
+    /// The caller owns the process: methods such as `kill` and `is_alive` do not see it.
     pub(crate) fn spawn(&self, node: NodeId, command: &mut Command) -> Result<Child, Failed> {
         let log = self.store(node).with_extension("log");
         command.stderr(File::options().create(true).append(true).open(log)?).start_tied()
     }
 
-    /// Runs a command, again and again while the cluster is unavailable for it.
+    /// Runs a command, and retries while its exit status says that the cluster is unavailable.
     pub(crate) async fn when_available(&self, line: &str) -> Result<Output, Failed> {
         let mut last = String::new();
         let ended = until(line, async || {
@@ -150,12 +150,12 @@ impl TestCluster {
         self.command("chat --name=ann --wait=60s").run_with(lines)?.success()
     }
 
-    /// Waits until a node of the rig leads, and returns it.
+    /// Waits until a node leads, and returns its id.
     pub(crate) async fn wait_for_leader(&mut self) -> Result<NodeId, Failed> {
         until("a node leads", async || Ok(self.leader().await)).await
     }
 
-    /// Waits until a node of the rig votes. Fails if it ends.
+    /// Waits until a node is a voter. Fails if the node exits.
     pub(crate) async fn wait_for_vote(&mut self, node: NodeId) -> Result<(), Failed> {
         let votes = until("the node votes", async || {
             if !self.is_alive(node) {
@@ -166,7 +166,7 @@ impl TestCluster {
         votes.await.map_err(|failed| self.with_log(node, &failed))
     }
 
-    /// Waits until a node of the rig ends. Returns its exit status and the last line of its log.
+    /// Waits until a node exits. Returns its exit status and the last line of its log.
     pub(crate) async fn wait_for_exit(&mut self, node: NodeId) -> Result<(i32, String), Failed> {
         let ended = until("the node ends", async || Ok(self.ended(node))).await;
         let status = ended.map_err(|failed| self.with_log(node, &failed))?;
@@ -181,7 +181,7 @@ impl TestCluster {
         logged.map_err(|failed| self.with_log(node, &failed))
     }
 
-    /// Ends a node of the rig as an operator does (SIGTERM), and checks its exit status.
+    /// Stops a node with SIGTERM, and checks that it exits with status 0.
     pub(crate) async fn shut_down(&mut self, node: NodeId) -> Result<(), Failed> {
         self.terminate(node);
         match self.wait_for_exit(node).await? {
@@ -200,8 +200,8 @@ impl TestCluster {
 }
 
 impl From<Rig> for TestCluster {
-    fn from(rig: Rig) -> TestCluster {
-        TestCluster { flag: format!("--cluster-file={}", rig.cluster_file().display()), rig }
+    fn from(local: Rig) -> TestCluster {
+        TestCluster { flag: format!("--cluster-file={}", local.cluster_file().display()), local }
     }
 }
 
@@ -209,12 +209,12 @@ impl Deref for TestCluster {
     type Target = Rig;
 
     fn deref(&self) -> &Rig {
-        &self.rig
+        &self.local
     }
 }
 
 impl DerefMut for TestCluster {
     fn deref_mut(&mut self) -> &mut Rig {
-        &mut self.rig
+        &mut self.local
     }
 }

@@ -1,12 +1,29 @@
-//! The shared parts of the system tests.
+//! Helpers that several subjects share. Most tests need only these:
 //!
 //! - [`test`] and [`test_if`] make a test of an async function.
 //! - [`until`] waits for a condition.
 //! - [`indelible`] makes a command, and [`Run`] runs it.
 //! - [`TestCluster`] is a cluster of processes in a temporary folder.
 
+pub(crate) mod authority;
+pub(crate) mod browser;
 mod cluster;
+pub(crate) mod faults;
+pub(crate) mod final_checks;
+pub(crate) mod gateway;
+pub(crate) mod history;
+pub(crate) mod http;
+pub(crate) mod master;
+pub(crate) mod need;
+pub(crate) mod processes;
 mod program;
+pub(crate) mod released;
+pub(crate) mod scale;
+pub(crate) mod simulated_page;
+pub(crate) mod small_disk;
+pub(crate) mod strace;
+pub(crate) mod throttle;
+pub(crate) mod voters;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,11 +34,11 @@ use libtest_mimic::{Failed, Trial};
 use tokio::task::LocalSet;
 
 pub(crate) use self::cluster::{TestCluster, options};
+use self::need::Need;
 pub(crate) use self::program::{Child, Output, PROGRAM, Run, command, exit, indelible};
-use crate::need::{self, Need};
 
-/// The deadline of each wait. It is generous, because the machine may be busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout of each wait. The value is generous, because the machine may be busy.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a test that runs on one thread. The kernel kills a node when the thread that started it
 /// ends.
@@ -58,8 +75,8 @@ pub(crate) async fn until<C: Condition>(
         if let Some(value) = check().await?.value() {
             return Ok(value);
         }
-        if start.elapsed() > PATIENCE {
-            return Err(format!("not within {PATIENCE:?}: {what}").into());
+        if start.elapsed() > TIMEOUT {
+            return Err(format!("not within {TIMEOUT:?}: {what}").into());
         }
         pause.wait_after(began.elapsed().min(Duration::from_millis(100))).await;
     }

@@ -8,10 +8,10 @@ use std::process::{self, Command, ExitStatus, Stdio};
 use libtest_mimic::Failed;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{PATIENCE, until};
+use super::{TIMEOUT, until};
 
-/// The program under test: the release program if `make test` runs the tests, and otherwise the one
-/// that cargo builds for them, which checks for overflows and takes twice the time.
+/// The program under test. `make test` selects the release build. `cargo test` uses the debug
+/// build, which checks for overflows and takes twice the time.
 pub(crate) const PROGRAM: &str = match option_env!("INDELIBLE_PROGRAM") {
     Some(program) => program,
     None => env!("CARGO_BIN_EXE_indelible"),
@@ -84,7 +84,7 @@ impl Run for Command {
     async fn run_async(&mut self) -> Result<Output, Failed> {
         let line = format!("{self:?}");
         let mut command = tokio::process::Command::from(std::mem::replace(self, Command::new("")));
-        let output = tokio::time::timeout(PATIENCE, command.kill_on_drop(true).output()).await;
+        let output = tokio::time::timeout(TIMEOUT, command.kill_on_drop(true).output()).await;
         *self = command.into_std();
         let output = output.map_err(|_| format!("{line} does not end"))??;
         Ok(Output::new(line, &output))

@@ -1,0 +1,241 @@
+//! A gateway as a process, and a minimal HTTP client for it.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::Failed;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::support::{Child, Run, TIMEOUT, TestCluster, until};
+
+/// A process of `indelible web --api`. It keeps its port over restarts.
+pub(super) struct ApiGateway {
+    pub(super) process: Child,
+    pub(super) http: Http,
+    command: Command,
+    log: PathBuf,
+    _ports: Ports,
+}
+
+/// A client that opens a connection for each call.
+#[derive(Clone)]
+pub(super) struct Http {
+    pub(super) address: String,
+    /// Header lines, each with its line end.
+    headers: String,
+}
+
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) status: u16,
+    /// The status line and the headers, in lower case.
+    pub(super) head: String,
+    pub(super) body: String,
+}
+
+/// An open stream of events.
+pub(super) struct EventStream(BufReader<TcpStream>);
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Event {
+    pub(super) name: String,
+    pub(super) id: String,
+    pub(super) data: Value,
+}
+
+impl ApiGateway {
+    pub(super) async fn start(cluster: &TestCluster, flags: &str) -> Result<ApiGateway, Failed> {
+        let ports = Ports::reserve(1)?;
+        let address = format!("127.0.0.1:{}", ports.port(0));
+        let log = cluster.path(&format!("gateway-{}.log", ports.port(0)));
+        let mut command = cluster.offline(&format!("web --api={address} {flags}"));
+        command.arg(cluster.cluster_file()).stdout(Stdio::null()).stderr(File::create(&log)?);
+        let (process, http) = (command.start()?, Http { address, headers: String::new() });
+        let mut gateway = ApiGateway { process, http, command, log, _ports: ports };
+        gateway.wait_for_port().await?;
+        Ok(gateway)
+    }
+
+    /// Kills the process, and starts another.
+    pub(super) async fn kill_and_restart(&mut self) -> Result<(), Failed> {
+        self.process.kill()?;
+        self.process.wait()?;
+        self.process = self.command.start()?;
+        self.wait_for_port().await
+    }
+
+    async fn wait_for_port(&mut self) -> Result<(), Failed> {
+        until("the gateway listens", async || match self.process.is_alive() {
+            true => Ok(TcpStream::connect(&self.http.address).await.is_ok()),
+            false => Err(format!("the gateway has ended: {}", self.log()).into()),
+        })
+        .await
+    }
+
+    pub(super) fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+}
+
+impl Http {
+    /// Returns a client that also sends this header.
+    pub(super) fn with(&self, header: &str) -> Http {
+        Http { address: self.address.clone(), headers: format!("{}{header}\r\n", self.headers) }
+    }
+
+    pub(super) fn bearer(&self, secret: &str) -> Http {
+        self.with(&format!("Authorization: Bearer {secret}"))
+    }
+
+    pub(super) fn key(&self, key: &str) -> Http {
+        self.with(&format!("Idempotency-Key: {key}"))
+    }
+
+    /// Sends a request such as `GET /v1/lines`, and reads the head of the answer. With HTTP/1.0,
+    /// the body is not chunked.
+    async fn begin(&self, request: &str, body: &[u8]) -> io::Result<(Answer, EventStream)> {
+        let mut head = format!("{request} HTTP/1.0\r\n{}", self.headers);
+        for (name, value) in [("Host", &self.address), ("Content-Length", &body.len().to_string())]
+        {
+            if !head.contains(&format!("\n{name}:")) {
+                head += &format!("{name}: {value}\r\n");
+            }
+        }
+        let mut socket = BufReader::new(TcpStream::connect(&self.address).await?);
+        socket.write_all(&[head.as_bytes(), b"\r\n", body].concat()).await?;
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            if timeout(TIMEOUT, socket.read_line(&mut head)).await?? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        let status = head[9..12].parse().map_err(io::Error::other)?;
+        Ok((Answer { status, head: head.to_lowercase(), body: String::new() }, EventStream(socket)))
+    }
+
+    /// Makes one call.
+    pub(super) async fn try_send(&self, request: &str, body: &[u8]) -> io::Result<Answer> {
+        let (mut answer, EventStream(mut socket)) = self.begin(request, body).await?;
+        timeout(TIMEOUT, socket.read_to_string(&mut answer.body)).await??;
+        Ok(answer)
+    }
+
+    /// Makes a call, and repeats it after 503, which a busy machine can cause.
+    pub(super) async fn send(
+        &self,
+        request: &str,
+        body: impl AsRef<[u8]>,
+    ) -> Result<Answer, Failed> {
+        until(request, async || {
+            Ok(Some(self.try_send(request, body.as_ref()).await?).filter(|it| it.status != 503))
+        })
+        .await
+    }
+
+    pub(super) async fn call(&self, request: &str) -> Result<Answer, Failed> {
+        self.send(request, "").await
+    }
+
+    /// Adds a line, and returns its slot.
+    pub(super) async fn append(&self, text: &str) -> Result<u64, Failed> {
+        Ok(self.send("POST /v1/lines", text).await?.ok()["slot"].as_u64().ok_or("no slot")?)
+    }
+
+    /// Reads the whole log, in pages of this size.
+    pub(super) async fn lines(&self, limit: usize) -> Result<Vec<Value>, Failed> {
+        let (mut lines, mut from) = (Vec::new(), Value::from(0));
+        loop {
+            let page = self.call(&format!("GET /v1/lines?from={from}&limit={limit}")).await?.ok();
+            let new = page["lines"].as_array().ok_or("no lines")?;
+            assert!(
+                new.len() <= limit && (page["more"] == false || page["next"] != from),
+                "{page}"
+            );
+            lines.extend_from_slice(new);
+            from = page["next"].clone();
+            if page["more"] == false {
+                return Ok(lines);
+            }
+        }
+    }
+
+    /// Opens a stream. Fails unless the answer is 200.
+    pub(super) async fn follow(&self, query: &str) -> io::Result<EventStream> {
+        let accepting = self.with("Accept: text/event-stream");
+        let (answer, stream) = accepting.begin(&format!("GET /v1/lines{query}"), b"").await?;
+        if answer.status != 200 || !answer.head.contains("x-accel-buffering: no") {
+            return Err(io::Error::other(answer.head));
+        }
+        Ok(stream)
+    }
+}
+
+impl Answer {
+    /// Checks that the status is 200, and returns the JSON.
+    #[track_caller]
+    pub(super) fn ok(&self) -> Value {
+        assert_eq!(self.status, 200, "{}", self.body);
+        self.json()
+    }
+
+    /// Checks status and code, as in `409 busy`, and returns the message.
+    #[track_caller]
+    pub(super) fn fails(&self, expected: &str) -> String {
+        assert_eq!(self.error(), expected, "{}", self.body);
+        self.json()["message"].as_str().expect("a message").to_owned()
+    }
+
+    pub(super) fn error(&self) -> String {
+        format!("{} {}", self.status, self.json()["error"].as_str().unwrap_or_default())
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let is_json = self.head.contains("content-type: application/json");
+        serde_json::from_str(&self.body).ok().filter(|_| is_json).unwrap_or_default()
+    }
+}
+
+impl EventStream {
+    /// Returns the next event of the log, or `None` at the end of the stream. A busy machine can
+    /// cause reports about the majority at any time.
+    pub(super) async fn next(&mut self) -> Result<Option<Event>, Failed> {
+        let reading = async {
+            loop {
+                let event = self.next_of_any_kind().await?;
+                if !event.as_ref().is_some_and(|it| it.name.ends_with("available")) {
+                    return Ok(event);
+                }
+            }
+        };
+        timeout(TIMEOUT, reading).await.map_err(|_| "the stream has no line, and no end")?
+    }
+
+    /// Returns the next complete event, or `None` at the end of the stream.
+    pub(super) async fn next_of_any_kind(&mut self) -> Result<Option<Event>, Failed> {
+        let reading = async {
+            let mut event = Event::default();
+            loop {
+                let mut line = String::new();
+                self.0.read_line(&mut line).await.ok()?;
+                match line.strip_suffix('\n')?.split_once(": ") {
+                    Some(("event", name)) => event.name = name.to_owned(),
+                    Some(("id", id)) => event.id = id.to_owned(),
+                    Some(("data", data)) => event.data = serde_json::from_str(data).expect("JSON"),
+                    None if !event.data.is_null() => return Some(event),
+                    _ => {}
+                }
+            }
+        };
+        Ok(timeout(TIMEOUT, reading).await.map_err(|_| "the stream has no event, and no end")?)
+    }
+
+    pub(super) async fn event(&mut self) -> Result<Event, Failed> {
+        Ok(self.next().await?.ok_or("the stream has ended")?)
+    }
+}

@@ -1,0 +1,190 @@
+//! Tests of `indelible local`, which runs a cluster in one folder, as a new user would type it.
+//!
+//! The tests fail if a second start formats the stores again, if a member's exit is not reported,
+//! if a printed command does not work as printed, if a folder is created although the ports are in
+//! use, if a flag is ignored, or if members share a port.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Lines, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{ChildStdout, Command, Stdio};
+
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::{Failed, Trial};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::processes::Process;
+use crate::support::{Child, Run, TIMEOUT, data, http, indelible, test, until};
+
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![
+        test("cli::local_command::a_cluster_in_a_folder", cluster),
+        test("cli::local_command::one_command_serves_the_page_and_the_api", one_command),
+        test("cli::local_command::mistakes_get_a_remedy", mistakes),
+    ]
+}
+
+type Printed = Lines<BufReader<ChildStdout>>;
+
+/// Starts the cluster. Returns its process, what it prints until it runs, and its further output.
+fn start(folder: &Path, port: u16, http: u16) -> Result<(Child, Vec<String>, Printed), Failed> {
+    start_with(folder, &format!("indelible local room --port {port} --http 127.0.0.1:{http}"))
+}
+
+fn start_with(folder: &Path, line: &str) -> Result<(Child, Vec<String>, Printed), Failed> {
+    let mut local = typed(folder, line)?.stdout(Stdio::piped()).start()?;
+    let mut lines = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
+    let mut printed: Vec<String> = Vec::new();
+    while !printed.last().is_some_and(|line| line.starts_with("Ctrl-C")) {
+        printed.push(lines.next().ok_or("it ended")??);
+    }
+    Ok((local, printed, lines))
+}
+
+/// Returns the command at the end of a line, to be run in that folder.
+fn typed(folder: &Path, line: &str) -> Result<Command, Failed> {
+    let mut command = indelible(line.rsplit_once("indelible ").ok_or("a command")?.1);
+    command.current_dir(folder);
+    Ok(command)
+}
+
+async fn cluster() -> Result<(), Failed> {
+    let folder = data()?;
+    let folder = folder.path();
+    let ports = Ports::reserve(9)?;
+    if ports.port(8) != ports.port(0) + 8 {
+        return Err("nine free ports in a row".into());
+    }
+    let http = ports.port(3);
+    let (local, printed, mut lines) = start(folder, ports.port(0), http)?;
+    let client = printed.iter().find(|line| line.contains("indelible chat")).ok_or("a client")?;
+    assert_eq!(typed(folder, client)?.run_with("hello\n")?.out, "0 ann: hello\n");
+    for port in http..http + 3 {
+        http::wait_for(port, "/livez", 200).await?;
+    }
+    let (taken, other, free) = (ports.port(2), ports.port(1), ports.port(6));
+    for (line, status, expected) in [
+        (format!("vault --service lock --port {taken}"), 69, "is in use: choose other ports"),
+        (format!("vault --port {free} --http 127.0.0.1:{free}"), 69, "other ports with --http"),
+        ("room".to_owned(), 69, "is in use: end the program"),
+        (format!("room --port {other}"), 64, "does not fit the cluster that room has"),
+        ("room --members 5".to_owned(), 64, "--members 5 does not fit"),
+        ("room --service lock".to_owned(), 64, "--service lock does not fit"),
+    ] {
+        typed(folder, &format!("indelible local {line}"))?.run()?.fails(status, expected)?;
+    }
+    assert!(!folder.join("vault").exists());
+
+    let first: i32 = printed[0].rsplit(' ').next().unwrap_or_default().parse()?;
+    kill_process(Pid::from_raw(first).ok_or("a process")?, Signal::KILL)?;
+    let ended = lines.next().ok_or("it ended")??;
+    assert!(ended.starts_with("node 0 has ended (signal: 9"), "{ended}");
+    let again = typed(folder, &ended)?.start()?;
+    until("node 0 is back", async || {
+        let status = typed(folder, "indelible status -f room/cluster.toml")?.run()?;
+        Ok(status.status == 0 && !status.out.contains("no answer"))
+    })
+    .await?;
+    http::wait_for(http, "/livez", 200).await?;
+    again.stop(Signal::INT).await?;
+    local.stop(Signal::INT).await?;
+
+    let (local, _, _lines) = start(folder, ports.port(0), http)?;
+    assert_eq!(typed(folder, client)?.run_with("again\n")?.out, "0 ann: hello\n1 ann: again\n");
+    local.stop(Signal::INT).await
+}
+
+/// Fails if flags that contradict each other are accepted, if two replicas of a poll service get no
+/// warning, if any node can be cut off, or if a message has the internal name of a cluster.
+async fn mistakes() -> Result<(), Failed> {
+    let (folder, ports) = (data()?, Ports::reserve(2)?);
+    let (folder, port) = (folder.path(), ports.port(0));
+    let run = |line: &str| typed(folder, &format!("indelible {line}"))?.run();
+    for (flags, expected) in [
+        ("--f 2 --members 3", "--f 2 needs 5 members"),
+        ("--f 40000", "give 0 to 31"),
+        ("--members 2 --witness", "at least 3 members"),
+        ("--election 1ms", "give 50ms to 10m"),
+        ("--service poll --restart-delay 1s", "--witness"),
+    ] {
+        run(&format!("local hall {flags}"))?.fails(64, expected)?;
+    }
+    let line = format!("indelible local hall --service poll --members 2 --port {port} --log warn");
+    let (local, _, _lines) = start_with(folder, &line)?;
+    let log = || fs::read_to_string(folder.join("hall/node-0.log"));
+    until("the warning", async || Ok(log()?.contains("two members cannot fail over"))).await?;
+    let cut = || run("link cut 0 1 -f hall/cluster.toml");
+    until("the refusal", async || Ok(cut()?.err.contains("not started with --allow-faults")))
+        .await?;
+    local.stop(Signal::INT).await?;
+
+    let node = format!("--replicas 127.0.0.1:{port} --id 0 --store store");
+    run(&format!("format {node} --ballast 0"))?.success()?;
+    let report = run(&format!("node {node} --service all"))?.fails(78, "restore the backup")?.err;
+    assert!(
+        report.contains("\"room\" with the all service") && !report.contains("/lock"),
+        "{report}"
+    );
+    Ok(())
+}
+
+/// Sends a GET request with a token to the address in a printed line, and returns the response.
+fn get(printed: &[String], line: &str, path: &str, token: &str) -> Result<String, Failed> {
+    let line = printed.iter().find(|it| it.starts_with(line)).ok_or("no such line")?;
+    let address = line.split('/').nth(2).ok_or("a link")?;
+    let mut socket = TcpStream::connect(address)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    let headers = format!("Host: {address}\r\nAuthorization: Bearer {token}\r\nConnection: close");
+    write!(socket, "GET {path} HTTP/1.1\r\n{headers}\r\n\r\n")?;
+    let mut response = String::new();
+    socket.read_to_string(&mut response)?;
+    Ok(response)
+}
+
+/// Fails if a printed link is dead, if the API ignores its tokens or serves another cluster, if a
+/// refusal leaves a folder, if a member outlives the command, or if a restart loses a line.
+async fn one_command() -> Result<(), Failed> {
+    const SECRET: &str = "0123456789abcdef0123456789abcdef";
+    let (folder, ports) = (data()?, Ports::reserve(3)?);
+    let (folder, port) = (folder.path(), ports.port(0));
+    let busy = TcpListener::bind("127.0.0.1:0")?;
+    let busy = busy.local_addr()?;
+    let new = format!("indelible local data/team --port {port}");
+    for (flags, status, report) in [
+        (format!("--web {busy}"), 69, "is in use: choose another address with --web"),
+        (format!("--web 127.0.0.1:{port}"), 69, "is in use: choose another address with --web"),
+        (format!("--api {busy}"), 69, "is in use: choose another address with --api"),
+        ("--web --service lock".to_owned(), 64, "--service all"),
+        ("--join-code swordfish".to_owned(), 64, "add --web"),
+        ("--web --moderator-secret swordfish".to_owned(), 64, "moderators need"),
+        ("--web 127.0.0.1:0 --api 127.0.0.1:0 --join-code swordfish".to_owned(), 64, "--tokens"),
+    ] {
+        typed(folder, &format!("{new} {flags}"))?.run()?.fails(status, report)?;
+        assert!(!folder.join("data").exists(), "{flags}");
+    }
+
+    fs::write(folder.join("tokens"), format!("bot {SECRET}\n"))?;
+    let line = format!(
+        "{new} --service all --web 127.0.0.1:0 --api 127.0.0.1:0 --tokens tokens --join-code \
+         swordfish --moderator-secret blackboard"
+    );
+    for (text, signal) in [("hello", Signal::INT), ("again", Signal::TERM)] {
+        let (local, printed, _lines) = start_with(folder, &line)?;
+        assert!(!printed.concat().contains("swordfish"), "{printed:?}");
+        let page = get(&printed, "The room is open", "/", "")?;
+        assert!(page.starts_with("HTTP/1.1 200") && page.contains("<script"), "{page}");
+        let client = printed.iter().find(|it| it.contains("indelible chat")).ok_or("a client")?;
+        typed(folder, client)?.run_with(format!("{text}\n"))?.prints(0, " ann: hello\n")?;
+        assert!(get(&printed, "The API", "/v1/lines", "wrong")?.starts_with("HTTP/1.1 401"));
+        let lines = get(&printed, "The API", "/v1/lines", SECRET)?;
+        assert!(lines.contains(&format!("\"{text}\"")), "{lines}");
+        typed(folder, &line)?.run()?.fails(69, "perhaps a member of this cluster")?;
+        local.stop(signal).await?;
+        for node in &printed[..3] {
+            let process = Process::of(node.rsplit(' ').next().unwrap_or_default().parse()?);
+            assert!(!process.is_some_and(Process::is_alive), "{node}");
+        }
+    }
+    Ok(())
+}

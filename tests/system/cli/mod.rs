@@ -1,0 +1,25 @@
+//! Tests of the command line: errors, environment variables, the commands that messages and the
+//! manual print, and `indelible local`.
+
+mod advice;
+mod bad_input;
+mod bench;
+mod demonstrations;
+mod environment;
+mod local_cluster;
+mod local_command;
+
+use libtest_mimic::Trial;
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let parts = [
+        advice::tests(),
+        bad_input::tests(),
+        bench::tests(),
+        demonstrations::tests(),
+        environment::tests(),
+        local_cluster::tests(),
+        local_command::tests(),
+    ];
+    parts.into_iter().flatten().collect()
+}

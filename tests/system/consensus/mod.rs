@@ -1,0 +1,24 @@
+//! Tests of safety and progress while nodes are killed, restarted or diverge.
+
+mod divergence;
+mod handovers;
+mod kills_in_turn;
+mod random_kills;
+mod skipped_slots;
+mod views;
+mod witness;
+
+use libtest_mimic::Trial;
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let parts = [
+        divergence::tests(),
+        handovers::tests(),
+        kills_in_turn::tests(),
+        random_kills::tests(),
+        skipped_slots::tests(),
+        views::tests(),
+        witness::tests(),
+    ];
+    parts.into_iter().flatten().collect()
+}

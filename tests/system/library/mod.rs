@@ -1,0 +1,13 @@
+//! Tests of the library as an application uses it: a state machine of its own, and
+//! `examples/kv.rs`.
+
+mod admin_commands;
+pub(crate) mod kv;
+pub(crate) mod state_machines;
+
+use libtest_mimic::Trial;
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let parts = [admin_commands::tests(), kv::tests(), state_machines::tests()];
+    parts.into_iter().flatten().collect()
+}

@@ -1,0 +1,12 @@
+//! Tests of the master program, which runs scripts of commands on a chat cluster.
+
+mod cases;
+mod process;
+mod random_scripts;
+
+use libtest_mimic::Trial;
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let parts = [cases::tests(), process::tests(), random_scripts::tests()];
+    parts.into_iter().flatten().collect()
+}

@@ -1,0 +1,147 @@
+//! Tests of the commands that show and change the members: what they print and refuse, and whether
+//! other commands find the members although their cluster file is old.
+
+use std::fs;
+use std::time::Duration;
+
+use indelible::paxos::NodeId;
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::{Failed, Trial};
+use tokio::time::sleep;
+
+use crate::support::exit::{CONFIG, UNAVAILABLE, USAGE};
+use crate::support::history::PACE;
+use crate::support::{Run, TestCluster, test, until};
+
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![
+        test("membership::commands::a_leader_is_removed_by_command", remove_leader),
+        test("membership::commands::a_node_joins_by_command_and_goes_on", join),
+        test("membership::commands::what_cannot_be_removed_stays", refusals),
+    ]
+}
+
+/// Runs a command that must succeed, and returns its output.
+pub(super) async fn output(cluster: &TestCluster, line: &str) -> Result<String, Failed> {
+    Ok(cluster.command(line).run_async().await?.success()?.trim_end().to_owned())
+}
+
+/// Runs a command that must fail with this status, and returns the reason.
+async fn refused(cluster: &TestCluster, line: &str, status: i32) -> Result<String, Failed> {
+    let why = cluster.command(line).run_async().await?.fails(status, "")?.err;
+    Ok(why.trim_end().replace("indelible: ", ""))
+}
+
+/// Removes the leader. All commands must still work with the old cluster file afterwards.
+///
+/// Fails if the command names no leader among the remaining members, if the removed node keeps
+/// running, if the rewritten file loses a comment, or if a command uses the members of the old
+/// file.
+async fn remove_leader() -> Result<(), Failed> {
+    let mut cluster = TestCluster::running(3, &PACE).await?;
+    let old = cluster.path("old.toml");
+    cluster.flag = "--cluster-file=old.toml".to_owned();
+    fs::write(&old, format!("# by hand\n{}", fs::read_to_string(cluster.cluster_file())?))?;
+    let table = output(&cluster, "members").await?;
+    assert!(table.ends_with("the members have never changed"), "{table}");
+    let NodeId(leader) = cluster.wait_for_leader().await?;
+    let rest: Vec<u16> = (0..3).filter(|id| *id != leader).collect();
+    let id = leader.to_string();
+
+    let lines = output(&cluster, &format!("remove {id}")).await?;
+    let lines: Vec<&str> = lines.lines().collect();
+    let [removed, leads] = lines[..] else { return Err(format!("{lines:?}").into()) };
+    let (begins, ends) = (
+        format!("node {id} is no member from slot "),
+        format!(" on: members {}, {}", rest[0], rest[1]),
+    );
+    assert!(removed.starts_with(&begins) && removed.ends_with(&ends), "{removed}");
+    let ends = format!(". Machine {id} may be switched off");
+    assert!(leads.contains(" leads in view 1:") && leads.ends_with(&ends), "{leads}");
+    let again = output(&cluster, &format!("remove {id}")).await?;
+    assert!(again.contains("is no member any more") && again.ends_with(&ends), "{again}");
+    let (status, line) = cluster.wait_for_exit(NodeId(leader)).await?;
+    assert_eq!(status, CONFIG, "{line}");
+
+    let table = output(&cluster, "members").await?;
+    assert!(table.contains("configuration 1, from slot ") && table.contains("--write"), "{table}");
+    let status = output(&cluster, "status").await?;
+    assert!(!status.contains("no answer") && status.lines().count() == 3, "{status}");
+    output(&cluster, "handover").await?;
+    output(&cluster, "verify").await?;
+    let written = output(&cluster, "members --write old.toml").await?;
+    assert!(
+        written.ends_with(&format!("has the members {}, {} now", rest[0], rest[1])),
+        "{written}"
+    );
+    let text = fs::read_to_string(&old)?;
+    assert!(text.starts_with("# by hand\n") && text.contains("\nconfiguration = 1\n"), "{text}");
+    let table = output(&cluster, "members").await?;
+    assert!(!table.contains("--write"), "{table}");
+    output(&cluster, "chat --name ann").await?;
+    Ok(())
+}
+
+/// Fails if a join that cannot work leaves a store or a learner behind, if a node does not go on
+/// after it was killed, or if a removed one does.
+async fn join() -> Result<(), Failed> {
+    let cluster = TestCluster::running(3, &PACE).await?;
+    let (new, ports) = (NodeId(3), Ports::reserve(1)?);
+    let (address, taken) = (format!("127.0.0.1:{}", ports.port(0)), cluster.address(NodeId(1)));
+    let cases = [
+        ("4", &*address, USAGE, "the next id is 3, not 4. Ids are never used again"),
+        ("1", &*address, USAGE, "node 1 is a member already. If its disk is lost, "),
+        ("3", taken, UNAVAILABLE, "is in use"),
+    ];
+    for (id, address, status, expected) in cases {
+        let why = refused(&cluster, &format!("join {id} --store new --address {address}"), status)
+            .await?;
+        assert!(why.contains(expected), "{why}");
+    }
+    let why = refused(&cluster, "join 3 --store new", USAGE).await?;
+    assert!(why.ends_with("Give --address HOST:PORT"), "{why}");
+    assert!(
+        !cluster.path("new").exists()
+            && output(&cluster, "members").await?.ends_with("never changed")
+    );
+
+    let join = format!("join 3 --store new --address {address} --ballast=0");
+    let mut node = None;
+    for _ in 0..2 {
+        drop(node.take());
+        node = Some(cluster.spawn(new, &mut cluster.command(&join))?);
+        let joined = until("the node is a member", async || {
+            let table = output(&cluster, "status").await?;
+            let row = table.lines().find(|line| line.contains(&address));
+            Ok(row.is_some_and(|row| row.contains("follower") || row.contains("leader")))
+        });
+        joined.await.map_err(|failed| cluster.with_log(new, &failed))?;
+    }
+    let lines = output(&cluster, "remove 3").await?;
+    assert!(lines.ends_with("Machine 3 may be switched off"), "{lines}");
+    drop(node);
+    let why = refused(&cluster, &join, CONFIG).await?;
+    assert!(why.contains("node 3 was removed in slot "), "{why}");
+    Ok(())
+}
+
+/// Fails if a refused command changes the members, has the wrong exit status, or gives no advice.
+async fn refusals() -> Result<(), Failed> {
+    let mut cluster = TestCluster::running(3, &PACE).await?;
+    assert_eq!(refused(&cluster, "remove 7", USAGE).await?, "node 7 is no member: members 0, 1, 2");
+    let NodeId(leader) = cluster.wait_for_leader().await?;
+    let [dead, other] = [1, 2].map(|step| (leader + step) % 3);
+    cluster.kill(NodeId(dead));
+    sleep(Duration::from_secs(1)).await;
+    let why = refused(&cluster, &format!("remove {other}"), UNAVAILABLE).await?;
+    let expected = format!("node {dead} does not answer. Start it first, or bring it back with");
+    assert!(why.contains(&expected), "{why}");
+    cluster.kill(NodeId(other));
+    sleep(Duration::from_secs(1)).await;
+    let why = refused(&cluster, "members --write new.toml", UNAVAILABLE).await?;
+    assert!(why.starts_with("no quorum: 1 of 3 members answered. "), "{why}");
+    cluster.up().await?;
+    let table = output(&cluster, "members").await?;
+    assert!(table.ends_with("the members have never changed"), "{table}");
+    Ok(())
+}

@@ -1,0 +1,26 @@
+//! Tests of reconfiguration, and of members that start on an empty, lost or damaged store.
+
+mod commands;
+mod init;
+mod joins;
+mod long_lived_clients;
+mod lost_disks;
+mod majorities;
+mod replace;
+mod under_load;
+
+use libtest_mimic::Trial;
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let parts = [
+        commands::tests(),
+        init::tests(),
+        joins::tests(),
+        long_lived_clients::tests(),
+        lost_disks::tests(),
+        majorities::tests(),
+        replace::tests(),
+        under_load::tests(),
+    ];
+    parts.into_iter().flatten().collect()
+}

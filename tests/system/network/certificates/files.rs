@@ -1,0 +1,154 @@
+//! Tests of `indelible certs`, and of certificates that openssl has made.
+
+use std::fs;
+use std::path::Path;
+
+use libtest_mimic::{Failed, Trial};
+
+use crate::support::exit::{CONFIG, MISSING};
+use crate::support::need::Need;
+use crate::support::{Output, Run, command, data, indelible, test, test_if};
+
+const OPENSSL: &[Need] = &[Need::Program("openssl")];
+
+const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+
+pub(super) fn tests() -> Vec<Trial> {
+    vec![
+        test("network::certificates::a_rotation_leaves_nobody_out", rotation),
+        test_if("network::certificates::authorities_of_openssl_sign", OPENSSL, authorities),
+        test_if("network::certificates::a_useless_authority_changes_nothing", OPENSSL, useless),
+        test_if("network::certificates::unsupported_files_are_explained", OPENSSL, unsupported),
+    ]
+}
+
+/// Runs the program in this folder.
+fn run(folder: &Path, line: &str) -> Result<Output, Failed> {
+    indelible(line).current_dir(folder).run()
+}
+
+/// Runs a shell script in this folder. `$root NEWKEY` makes `ca.crt` and `ca.key`.
+fn shell(folder: &Path, script: &str) -> Result<(), Failed> {
+    let root = "openssl req -x509 -nodes -subj /O=Firm/CN=Root -days 999 -keyout ca.key \
+                -out ca.crt -addext keyUsage=keyCertSign -newkey";
+    fs::create_dir_all(folder)?;
+    let mut shell = command("sh", "-ec");
+    shell.arg(script).env("root", root).env("p256", P256).current_dir(folder);
+    shell.run()?.success().map(drop)
+}
+
+fn make(folder: &Path) -> Result<Output, Failed> {
+    run(folder, "certs make --replicas=127.0.0.1:1")
+}
+
+/// Fails if `certs make` skips a folder that the cluster file does not list, is silent about a
+/// client that lacks the new authority, or keeps a certificate whose key does not fit.
+async fn rotation() -> Result<(), Failed> {
+    let data = data()?;
+    let folder = data.path();
+    make(folder)?.success()?;
+    run(folder, "certs node 3")?.success()?;
+    run(folder, "certs client ann")?.success()?;
+    assert_eq!(make(folder)?.err, "", "nobody is out of date");
+    shell(folder, "mv certs/ca certs/old")?;
+    let first = make(folder)?.fails(0, "run `indelible certs client ann --out certs`")?.out;
+    assert_eq!(first.matches("(kept, with a new ca.crt)").count(), 2, "{first}");
+    shell(folder, "rm certs/node-3/node.crt; cp certs/node-3/node.key certs/node-0")?;
+    let second = make(folder)?.prints(0, "not in the cluster file, as node-3.room")?.out;
+    assert_eq!(second.matches("(new)").count(), 2, "{second}");
+    Ok(())
+}
+
+/// Fails if `certs` reads only PKCS #8 keys, assumes the subject of its own authorities, or leaves
+/// out the authority key identifier.
+async fn authorities() -> Result<(), Failed> {
+    let traditional = "openssl pkey -in ca.key -traditional -out key; mv key ca.key";
+    let intermediate = "$root $p256; mv ca.crt root.crt; mv ca.key root.key
+        openssl req -x509 -nodes -subj /CN=Middle -days 200 -keyout ca.key -out middle.crt \
+            -addext keyUsage=keyCertSign -newkey $p256 -CA root.crt -CAkey root.key
+        cat root.crt middle.crt >ca.crt";
+    let scripts = [
+        "true".to_owned(),
+        format!("$root $p256; {traditional}"),
+        format!("$root rsa:2048; {traditional}"),
+        "$root ec -pkeyopt ec_paramgen_curve:P-384".to_owned(),
+        "$root ed25519".to_owned(),
+        intermediate.to_owned(),
+    ];
+    for script in scripts {
+        let data = data()?;
+        let folder = data.path();
+        shell(&folder.join("certs/ca"), &script)?;
+        make(folder)?.success()?;
+        run(folder, "certs node 3")?.prints(0, "as node-3.room")?;
+        run(folder, "certs client ann")?.success()?;
+        let verify = "openssl verify -x509_strict -CAfile ca/ca.crt -purpose";
+        shell(&folder.join("certs"), &format!("{verify} sslserver node-*/node.crt"))?;
+        shell(&folder.join("certs"), &format!("{verify} sslclient */node.crt */client.crt"))?;
+        if script == intermediate {
+            let line = "with its authority \"CN=Middle\" (199 days left)";
+            run(folder, "certs show certs/node-0")?.prints(0, line)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if `certs` writes a certificate before it has verified it, or replaces a `ca.key`.
+async fn useless() -> Result<(), Failed> {
+    let cases = [
+        ("cp ../node-0/node.key ca.key", CONFIG, "ca.key is not the key of"),
+        ("cp ../node-0/node.key ca.key; cp ../node-0/node.crt ca.crt", CONFIG, "needs CA:TRUE"),
+        ("$root $p256 -subj /DC=com/DC=firm/CN=Root", CONFIG, "repeats or combines attributes"),
+        ("$root $p256 -addext 'nameConstraints=permitted;DNS:firm'", CONFIG, "a rule of X.509"),
+        ("rm ca.crt", MISSING, "has a ca.key, but no ca.crt"),
+    ];
+    for (script, status, why) in cases {
+        let data = data()?;
+        let folder = data.path();
+        make(folder)?.success()?;
+        shell(&folder.join("certs/ca"), script)?;
+        shell(folder, "cp -r certs before")?;
+        make(folder)?.fails(status, why)?;
+        run(folder, "certs client ann")?.fails(status, why)?;
+        shell(folder, "diff -r certs before")?;
+    }
+    Ok(())
+}
+
+/// Fails if a message shows a value of rustls in place of the cause, or names the wrong file.
+async fn unsupported() -> Result<(), Failed> {
+    let prelude = "echo subjectAltName=DNS:ann >ext
+        key() { openssl req -new -nodes -subj /CN=ann -keyout tls.key -out csr -newkey \"$@\"; }
+        sign() { openssl x509 -req -in csr -CA ca.crt -CAkey ca.key -out tls.crt \"$@\"; }
+        $root $p256; key $p256; sign -extfile ext";
+    let encrypt = "openssl pkey -in tls.key -aes128 -passout pass:example -out key";
+    let cases = [
+        ("sign -extfile ext -sha512", "tls.crt: the certificate is wrong: its signature algorithm"),
+        ("sign -extfile ext -sha1", "is not supported: have it signed by"),
+        ("echo keyUsage=digitalSignature >ext; sign -extfile ext", "DNS name in subjectAltName"),
+        ("sign", "subjectAltName"),
+        ("echo 1.2.3=critical,DER:0500 >>ext; sign -extfile ext", "critical extension 1.2.3 is"),
+        ("cp ca.crt tls.crt; cp ca.key tls.key", "tls.crt: this is the certificate of an auth"),
+        ("key rsa:1024; sign -extfile ext", "tls.key: the key algorithm (RSA with 1024 bits)"),
+        ("key ed448; sign -extfile ext", "tls.key: the key algorithm (ed448) is not supported"),
+        ("$root ec -pkeyopt ec_paramgen_curve:P-521; sign -extfile ext", "the curve secp521r1"),
+        ("$root $p256 -subj /CN=Other", "append its issuer \"O=Firm, CN=Root\" to this file"),
+        (&format!("{encrypt}; mv key tls.key"), "tls.key: the key is encrypted with a passphrase"),
+        (&format!("{encrypt} -traditional; mv key tls.key"), "encrypted with a passphrase"),
+        ("openssl x509 -in ca.crt -outform der -out der; mv der ca.crt", "it is binary, not PEM"),
+        ("cp csr tls.crt", "tls.crt: this is no certificate: its PEM block has the label"),
+    ];
+    let data = data()?;
+    for (script, why) in cases {
+        shell(data.path(), &format!("{prelude}; {script}"))?;
+        run(data.path(), "status --replicas=127.0.0.1:1 --certs=.")?.fails(CONFIG, why)?;
+    }
+    let warning = "other users can read the key ./tls.key";
+    for (mode, is_public) in [("644", true), ("640", false)] {
+        shell(data.path(), &format!("{prelude}; chmod {mode} tls.key"))?;
+        // The certificate is read, and then refused as that of a member.
+        let node = run(data.path(), "node --id=0 --store=s --replicas=127.0.0.1:1 --certs=.")?;
+        assert_eq!(node.fails(CONFIG, "is for ann")?.err.contains(warning), is_public, "{mode}");
+    }
+    Ok(())
+}

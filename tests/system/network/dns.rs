@@ -1,0 +1,98 @@
+//! Tests of host names: name servers that do not answer, and a machine whose own name resolves
+//! late, or to 127.0.1.1.
+//!
+//! Each test runs in its own network and mount namespaces, with its own `/etc/hosts` and
+//! `/etc/resolv.conf`, so that no query leaves it. The tests fail if a lookup runs on a thread of
+//! the runtime, or if a member listens only at the first address of its name.
+
+use std::fs;
+use std::net::{Ipv4Addr, TcpStream, ToSocketAddrs, UdpSocket};
+use std::path::Path;
+use std::process::ExitCode;
+
+use indelible::paxos::NodeId;
+use indelible::tools::local::{Place, Rig};
+use libtest_mimic::{Failed, Trial};
+
+use crate::support::need::Need;
+use crate::support::{Run, TIMEOUT, TestCluster, block_on, command, exit, options, test_if, until};
+
+/// The tools and rights that the tests need.
+const NEEDS: &[Need] = &[
+    Need::Root,
+    Need::Program("unshare"),
+    Need::Program("ip"),
+    Need::Program("mount"),
+    Need::Network,
+];
+
+pub(crate) const ROLES: &[(&str, crate::Role)] = &[("names", role)];
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let name = "network::dns::processes_end_while_name_servers_are_away_and_own_names_work";
+    vec![test_if(name, NEEDS, async || {
+        let mut unshare = command("unshare", "--net --mount --");
+        unshare.arg(std::env::current_exe()?).args(["--role", "names"]).run()?.success().map(drop)
+    })]
+}
+
+const PORT: u16 = 7000;
+
+fn role(_: &[String]) -> ExitCode {
+    let Err(failed) = block_on(in_namespaces()) else { return ExitCode::SUCCESS };
+    eprintln!("{}", failed.message().unwrap_or("failed"));
+    ExitCode::FAILURE
+}
+
+async fn in_namespaces() -> Result<(), Failed> {
+    let own = format!("/proc/{}/ns/net", std::os::unix::process::parent_id());
+    assert_ne!(fs::read_link("/proc/self/ns/net")?, fs::read_link(own)?, "not below `unshare`");
+    let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
+    command("ip", "link set lo up").env("PATH", &path).run()?.success()?;
+    let place = |host| Place { address: format!("{host}:{PORT}"), enter: Vec::new() };
+    let places = ["anna", "bert.example", "carl.example"].map(place).into();
+    let mut cluster = TestCluster::from(Rig::format_at(options(3), places, |config| config)?);
+    for (name, text) in [
+        ("hosts", "127.0.0.1 localhost\n127.0.1.1 anna\n"),
+        ("resolv.conf", "nameserver 127.0.0.1\noptions timeout:30 attempts:2\n"),
+    ] {
+        fs::write(cluster.path(name), text)?;
+        let mut mount = command("mount", &format!("--bind {name} /etc/{name}"));
+        mount.env("PATH", &path).current_dir(cluster.folder()).run()?.success()?;
+    }
+    late_name(&cluster.path("hosts")).await?;
+    // This name server never answers.
+    let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 53))?;
+    let blocked = std::thread::spawn(|| ("dora.example", 1).to_socket_addrs().map(drop));
+    cluster.start(NodeId(0))?;
+    // Other machines may connect to any address of this machine. A node that listened only at
+    // 127.0.1.1 would refuse this connection.
+    let connects = async || Ok(TcpStream::connect((Ipv4Addr::LOCALHOST, PORT)).is_ok());
+    until("the node listens on all addresses", connects).await?;
+    // The signal must arrive while the node looks up another member.
+    let mut query = [0; 512];
+    silent.set_read_timeout(Some(TIMEOUT))?;
+    while !query.windows(4).any(|label| label == b"bert" || label == b"carl") {
+        silent.recv(&mut query)?;
+    }
+    cluster.shut_down(NodeId(0)).await?;
+    cluster.command("status").run()?.fails(exit::UNAVAILABLE, "")?;
+    // This lookup began before theirs, and lasts a minute.
+    assert!(!blocked.is_finished(), "the node or `status` has waited for its lookups");
+    Ok(())
+}
+
+/// Fails if a node exits because its own name does not resolve yet, or ignores signals meanwhile.
+async fn late_name(hosts: &Path) -> Result<(), Failed> {
+    let places = vec![Place { address: format!("late.example:{PORT}"), enter: Vec::new() }];
+    let mut cluster = TestCluster::from(Rig::format_at(options(1), places, |config| config)?);
+    let waits = |cluster: &TestCluster| cluster.log(NodeId(0)).matches("This node retries").count();
+    cluster.start(NodeId(0))?;
+    until("the node waits", async || Ok(waits(&cluster) == 1)).await?;
+    cluster.shut_down(NodeId(0)).await?;
+    cluster.start(NodeId(0))?;
+    until("the node waits again", async || Ok(waits(&cluster) == 2)).await?;
+    fs::write(hosts, fs::read_to_string(hosts)? + "127.0.0.1 late.example\n")?;
+    cluster.wait_for_vote(NodeId(0)).await?;
+    cluster.shut_down(NodeId(0)).await
+}

@@ -1,0 +1,275 @@
+//! Tests of the executed logs: the files that nodes append to, the comparison by `verify`, and the
+//! views that `status` shows meanwhile. The clusters are configured by flags alone, and each
+//! process is started separately, as by a person.
+//!
+//! The tests fail if a node appends to a file without comparing it, if `status` shows the view of
+//! the node's promise instead of the current leader's view, or if `verify` always ends with status
+//! 0.
+
+use std::cell::Cell;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use indelible::paxos::NodeId;
+use libtest_mimic::{Failed, Trial};
+use serde_json::Value;
+
+use crate::support::exit::{CONFIG, DISK, MISSING, UNAVAILABLE, USAGE};
+use crate::support::need::Need;
+use crate::support::small_disk::SmallDisk;
+use crate::support::{Child, Run, TestCluster, data, indelible, scale, test, test_if, until};
+
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![
+        Trial::test("operations::executed_logs::files_are_compared", files),
+        test("operations::executed_logs::late_and_returning_nodes_report_the_same_view", views),
+        test("operations::executed_logs::killed_nodes_continue_their_files", killed),
+        test("operations::executed_logs::a_file_that_is_not_its_own_ends_a_node", foreign),
+        test("operations::executed_logs::holes_of_a_power_cut_keep_no_node_down", holes),
+        test(
+            "operations::executed_logs::a_released_filter_selects_the_same_lines",
+            released_filter,
+        ),
+        test_if(
+            "operations::executed_logs::a_full_disk_under_the_file_stops_no_node",
+            &[Need::Root],
+            full,
+        ),
+    ]
+}
+
+/// Fails if the transport's log target differs from the released one.
+async fn released_filter() -> Result<(), Failed> {
+    let (cluster, node) = (TestCluster::formatted(3)?, NodeId(0));
+    let _alone =
+        cluster.spawn(node, &mut cluster.node(node, "--log=off,indelible::transport=debug"))?;
+    cluster.wait_for_log(node, "indelible::transport::outgoing: not connected").await
+}
+
+/// Starts a node that appends to its own file: `0.log` for node 0.
+fn start(cluster: &TestCluster, node: u16) -> Result<Child, Failed> {
+    start_over(cluster, node, &cluster.path(&format!("{node}.log")))
+}
+
+/// Starts a node that appends to this file.
+fn start_over(cluster: &TestCluster, node: u16, file: &Path) -> Result<Child, Failed> {
+    cluster.spawn(
+        NodeId(node),
+        cluster.node(NodeId(node), "--f=1 --log=info").arg("--log-file").arg(file),
+    )
+}
+
+/// Returns the status of each node that answers.
+async fn statuses(cluster: &TestCluster) -> Result<Vec<Value>, Failed> {
+    let output = cluster.command("status --json").run_async().await?;
+    let all: Vec<Value> = serde_json::from_str(&output.out)?;
+    Ok(all.into_iter().filter(|node| node.get("error").is_none()).collect())
+}
+
+/// Waits until this number of nodes follows the primary of one view. Returns the primary.
+async fn agreed(cluster: &TestCluster, nodes: usize) -> Result<u16, Failed> {
+    until("all in one view, and led", async || {
+        let all = statuses(cluster).await?;
+        let view = |node: &Value| (node["view"].as_u64(), node["leader"].as_u64());
+        let Some((Some(first), Some(leader))) = all.first().map(view) else { return Ok(None) };
+        let follows = |it| view(it) == (Some(first), Some(leader)) && it["primary"] == leader;
+        let is_agreed = all.len() == nodes && all.iter().all(follows) && first % 3 == leader;
+        Ok(is_agreed.then_some(leader as u16))
+    })
+    .await
+}
+
+/// Waits until these files have the same lines, and this number of them.
+async fn identical(cluster: &TestCluster, files: &[&str], lines: usize) -> Result<(), Failed> {
+    let verdict = format!("identical: {lines} lines");
+    until(&verdict, async || {
+        Ok(cluster.offline("verify").args(files).run()?.out.contains(&verdict))
+    })
+    .await
+}
+
+fn files() -> Result<(), Failed> {
+    let folder = data()?;
+    for (name, text) in [
+        ("whole", "0 a: x\n1 b: y\n3 a: z\n"),
+        ("same", "0 a: x\n1 b: y\n3 a: z\n"),
+        ("short", "0 a: x\n1 b: y\n"),
+        ("torn", "0 a: x\n1 b: y\n3 a"),
+        ("other", "0 a: x\n2 b: y\n3 a: z\n"),
+        ("double", "0 a: x\n1 b: y\n1 b: y\n3 a: z\n"),
+        ("twice", "0 a: x\n1 b: y\n1 b: y\n"),
+    ] {
+        fs::write(folder.path().join(name), text)?;
+    }
+    let verify = |logs| indelible(&format!("verify {logs}")).current_dir(folder.path()).run();
+    for (logs, status, words) in [
+        ("whole same", 0, "identical: 3 lines"),
+        ("whole short same", 0, "short is 1 line behind (2 lines in common, hash "),
+        ("whole torn", 0, "unfinished line of 3 bytes at the end not counted"),
+        ("whole other", 1, "differ: the first line that is not the same is line 2"),
+        ("short other whole", 1, "other: 2 b: y"),
+        ("whole double", 1, "is line 3"),
+        ("twice twice", 1, "no executed log: "),
+        ("whole missing", MISSING, "missing: No such file"),
+        ("whole /", DISK, "Is a directory"),
+        ("whole", USAGE, "give two logs or more"),
+    ] {
+        let done = verify(logs)?;
+        let printed = format!("{}{}", done.out, done.err);
+        assert!(done.status == status && printed.contains(words), "{done:?}");
+    }
+    let report = verify("--json whole other")?.fails(1, "")?.json();
+    assert_eq!(report["verdict"], "differ");
+    assert_eq!(report["difference"]["line"], 2);
+    assert_eq!(report["difference"]["sides"][1]["text"], "2 b: y");
+    assert_eq!(report["logs"][0]["lines"], 3);
+    Ok(())
+}
+
+async fn views() -> Result<(), Failed> {
+    let cluster = TestCluster::by_addresses(3)?;
+    let mut nodes = vec![start(&cluster, 2)?];
+    until("one node answers", async || Ok(statuses(&cluster).await?.len() == 1)).await?;
+    cluster.command("verify").run()?.prints(UNAVAILABLE, "does not answer")?;
+    nodes.insert(0, start(&cluster, 1)?);
+    agreed(&cluster, 2).await?;
+    cluster.send("two are enough\n")?;
+    nodes.insert(0, start(&cluster, 0)?);
+    let primary = agreed(&cluster, 3).await?;
+    nodes.remove(primary.into());
+    let next = agreed(&cluster, 2).await?;
+    assert_ne!(next, primary);
+    for node in (0..3).filter(|node| *node != primary) {
+        cluster.wait_for_log(NodeId(node), &format!("its primary is node {next}")).await?;
+    }
+    cluster.wait_for_log(NodeId(next), "this node leads in view").await?;
+    // No message is sent meanwhile. The node receives messages from the new primary, and makes no
+    // promise to it.
+    nodes.push(start(&cluster, primary)?);
+    agreed(&cluster, 3).await.map(drop)
+}
+
+async fn killed() -> Result<(), Failed> {
+    let cluster = TestCluster::by_addresses(3)?;
+    let mut nodes =
+        [Some(start(&cluster, 0)?), Some(start(&cluster, 1)?), Some(start(&cluster, 2)?)];
+    agreed(&cluster, 3).await?;
+    let mut chat = cluster.command("chat --name=ann --wait=60s");
+    let mut chat =
+        chat.stdin(Stdio::piped()).stdout(File::create(cluster.path("decided"))?).start()?;
+    let (mut input, sent) = (chat.stdin.take().ok_or("a pipe")?, Cell::new(0));
+    let sending = async {
+        while writeln!(input, "line {}", sent.replace(sent.get() + 1)).is_ok() {
+            tokio::time::sleep(Duration::from_micros(500)).await;
+        }
+    };
+    let killing = async {
+        for _ in 0..scale::count(2, 4) {
+            let goal = sent.get() + 250;
+            until("further lines are sent", async || Ok(sent.get() > goal)).await?;
+            let primary = agreed(&cluster, 3).await?;
+            for victim in [primary, (primary + 1) % 3] {
+                nodes[usize::from(victim)] = None;
+                nodes[usize::from(victim)] = Some(start(&cluster, victim)?);
+            }
+            agreed(&cluster, 3).await?;
+        }
+        Ok::<_, Failed>(())
+    };
+    tokio::select! {
+        () = sending => return Err("the client has ended".into()),
+        killed = killing => killed?,
+    }
+    drop(input);
+    assert!(chat.ended().await?.success(), "the client has failed");
+    until("files and replicas are one log", async || {
+        let report = cluster.command("verify 0.log 1.log 2.log").run()?.success()?;
+        Ok(report.contains(&format!("identical: {} lines", sent.get())))
+    })
+    .await?;
+    let read = |name| fs::read_to_string(cluster.path(name));
+    for file in ["0.log", "1.log", "2.log"] {
+        assert_eq!(read(file)?, read("decided")?, "{file}");
+    }
+    nodes[1] = None;
+    cluster.send("only two hear this\n")?;
+    let report = cluster.command("verify 1.log").run()?.prints(0, "1.log is 1 line behind")?.out;
+    let silent: Vec<&str> = report.lines().filter(|it| it.contains("does not answer")).collect();
+    assert!(silent.len() == 1 && silent[0].contains("node 1 at"), "{report}");
+    Ok(())
+}
+
+async fn foreign() -> Result<(), Failed> {
+    let cluster = TestCluster::by_addresses(3)?;
+    // Nothing is executed yet, so the node can refuse the file only after the first message.
+    let other = cluster.path("other.log");
+    fs::write(&other, "0 bob: I was here\n")?;
+    let (_others, node) =
+        ([start(&cluster, 0)?, start(&cluster, 1)?], start_over(&cluster, 2, &other)?);
+    agreed(&cluster, 3).await?;
+    cluster.send("hello\n")?;
+    let words = "line 1 is \"0 bob: I was here\", but this cluster has executed \"0 ann: hello\"";
+    let refuses = async |mut node: Child| {
+        assert_eq!(node.ended().await?.code(), Some(CONFIG));
+        cluster.wait_for_log(NodeId(2), words).await
+    };
+    refuses(node).await?;
+    // This time the node can refuse the file at its start.
+    refuses(start_over(&cluster, 2, &other)?).await?;
+    assert_eq!(fs::read_to_string(&other)?, "0 bob: I was here\n", "left as it was");
+    let _node = start(&cluster, 2)?;
+    identical(&cluster, &["0.log", "1.log", "2.log"], 1).await
+}
+
+/// Fails if the command or the server refuses a log file or a trace with a hole, if the repair is
+/// not logged, or if `audit` refuses the trace or hides its hole.
+async fn holes() -> Result<(), Failed> {
+    let (mut cluster, node) = (TestCluster::formatted(1)?, NodeId(0));
+    let [log, trace] = ["executed", "trace"].map(|name| cluster.path(name));
+    let flags = [format!("--log-file={}", log.display()), format!("--trace={}", trace.display())];
+    cluster.set_flags(&[&flags[0], &flags[1]]);
+    cluster.up().await?;
+    cluster.send(&format!("{}{}\n", "a short line\n".repeat(100), "x".repeat(20_000)))?;
+    for (number, (block, byte)) in [(1, 0), (0, 0xff)].into_iter().enumerate() {
+        cluster.shut_down(node).await?;
+        for (file, bytes) in [(&log, 4096), (&trace, 256)] {
+            File::options()
+                .write(true)
+                .open(file)?
+                .write_all_at(&vec![byte; bytes], block * bytes as u64)?;
+        }
+        cluster.up().await?;
+        let chat = cluster.send("after the power cut\n")?;
+        until("the file is whole", async || Ok(fs::read(&log)? == chat.as_bytes())).await?;
+        cluster.wait_for_log(node, &format!("executed.damaged-{} keeps", number + 1)).await?;
+    }
+    cluster.shut_down(node).await?;
+    cluster.offline("audit --trace trace").run()?.prints(0, "lines after holes not checked")?;
+    Ok(())
+}
+
+async fn full() -> Result<(), Failed> {
+    let (small, cluster) = (SmallDisk::mount(1)?, TestCluster::by_addresses(3)?);
+    let log = small.path().join("0.log");
+    let _nodes = [start_over(&cluster, 0, &log)?, start(&cluster, 1)?, start(&cluster, 2)?];
+    agreed(&cluster, 3).await?;
+    cluster.send(&("x".repeat(100_000) + "\n").repeat(15))?;
+    cluster.wait_for_log(NodeId(0), "this node cannot write its log file").await?;
+    identical(&cluster, &["1.log", "2.log"], 15).await?;
+    assert_eq!(statuses(&cluster).await?.len(), 3, "the node goes on");
+    assert!(fs::metadata(&log)?.len() <= 1 << 20);
+    cluster.offline("verify 1.log").arg(&log).run()?.prints(0, "0.log is ")?;
+    small.grow(4)?;
+    identical(&cluster, &["1.log", &log.to_string_lossy()], 15).await?;
+    cluster.wait_for_log(NodeId(0), "writes its log file again").await?;
+    assert_eq!(
+        cluster.log(NodeId(0)).matches("cannot write its log file").count(),
+        1,
+        "one warning"
+    );
+    Ok(())
+}

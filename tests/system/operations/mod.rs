@@ -1,0 +1,22 @@
+//! Tests of an operator's tools: monitoring, logs, traces, audits and the package.
+
+mod audits;
+mod executed_logs;
+mod monitoring;
+mod packaging;
+mod process_faults;
+mod traces;
+
+use libtest_mimic::Trial;
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let parts = [
+        audits::tests(),
+        executed_logs::tests(),
+        monitoring::tests(),
+        packaging::tests(),
+        process_faults::tests(),
+        traces::tests(),
+    ];
+    parts.into_iter().flatten().collect()
+}

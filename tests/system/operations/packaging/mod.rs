@@ -1,0 +1,134 @@
+//! Tests of the package's other contents: completions, manual pages, the systemd unit, and the
+//! maintainer scripts.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::{Command, Stdio};
+use std::time::{Duration, SystemTime};
+
+use indelible::paxos::NodeId;
+use libtest_mimic::{Failed, Trial};
+
+use crate::support::authority::Authority;
+use crate::support::need::{self, Need};
+use crate::support::{PROGRAM, Run, TestCluster, command, data, entries, indelible, test};
+
+const UNIT: &str = include_str!("../../../../packaging/indelible@.service");
+
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![
+        Trial::test("operations::packaging::bash_reads_its_completions", completions),
+        Trial::test("operations::packaging::the_summary_fits_into_a_line", summary),
+        need::test(
+            "operations::packaging::man_reads_the_manual_pages",
+            &[Need::Program("man")],
+            manual,
+        ),
+        need::test(
+            "operations::packaging::systemd_reads_the_unit",
+            &[Need::Program("systemd-analyze")],
+            unit,
+        ),
+        test("operations::packaging::the_unit_restarts_after_temporary_failures", restarts),
+        need::test(
+            "operations::packaging::removal_stops_the_nodes_and_keeps_the_stores",
+            &[Need::Root, Need::Container, Need::Program("useradd"), Need::Program("systemctl")],
+            removal,
+        ),
+    ]
+}
+
+/// Runs a command that must succeed and log nothing. Returns its output.
+fn quiet(command: &mut Command) -> Result<String, Failed> {
+    let output = command.stdin(Stdio::null()).run()?;
+    assert!(output.err.is_empty(), "{output:?}");
+    output.success()
+}
+
+/// Fails if a shell is missing, or if the script has no flag of a node.
+fn completions() -> Result<(), Failed> {
+    let folder = data()?;
+    for shell in ["bash", "zsh", "fish"] {
+        let script = quiet(indelible("completions").arg(shell))?;
+        assert!(script.contains("snapshot-every"), "{shell}: {script}");
+        fs::write(folder.path().join(shell), script)?;
+    }
+    quiet(Command::new("bash").arg("-n").arg(folder.path().join("bash"))).map(drop)
+}
+
+/// Fails if a package would begin its description with the end of the summary.
+fn summary() -> Result<(), Failed> {
+    let summary = env!("CARGO_PKG_DESCRIPTION");
+    if summary.len() < 80 { Ok(()) } else { Err(format!("too long: {summary}").into()) }
+}
+
+/// Fails if a page has a line that `man` takes for a command, or if a command has no page.
+fn manual() -> Result<(), Failed> {
+    let folder = data()?;
+    quiet(indelible("man").arg(folder.path()))?;
+    let pages = entries(folder.path())?;
+    assert!(pages.len() > 20, "{pages:?}");
+    for page in ["indelible.1", "indelible-node.1", "indelible-lock-ls.1"] {
+        let mut man = Command::new("man");
+        man.args(["--warnings", "-E", "UTF-8", "-l"]).arg(folder.path().join(page));
+        let text = quiet(man.env("MANWIDTH", "100").env_remove("MAN_KEEP_FORMATTING"))?;
+        assert!(text.contains("SYNOPSIS") && text.contains("--log"), "{page}: {text}");
+    }
+    Ok(())
+}
+
+/// Fails if systemd does not know a setting of the unit.
+fn unit() -> Result<(), Failed> {
+    let folder = data()?;
+    // The program of the unit is not installed here.
+    let file = folder.path().join("indelible@0.service");
+    fs::write(&file, UNIT.replace("/usr/bin/indelible", PROGRAM))?;
+    quiet(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(file)).map(drop)
+}
+
+/// Fails if a temporary cause gets a status in `RestartPreventExitStatus`, if the unit has a start
+/// limit, or if it restarts a node that has the store of another one.
+async fn restarts() -> Result<(), Failed> {
+    assert!(
+        UNIT.contains("\nStartLimitIntervalSec=0\n") && UNIT.contains("\nRestart=on-failure\n")
+    );
+    let prevented = UNIT.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
+    let prevented: Vec<&str> = prevented.ok_or("no list of statuses")?.split(' ').collect();
+    let mut cluster = TestCluster::formatted(2)?;
+    cluster.restart(&[NodeId(1)]).await?;
+    fs::create_dir(cluster.path("mount-point"))?;
+    let (day, now) = (Duration::from_hours(24), SystemTime::now());
+    Authority::new()?.issue(&cluster, "early", now + day..now + 2 * day)?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let (taken, own) = (listener.local_addr()?, "-f cluster.toml --id=0 --store=node-0");
+    for (flags, cause, is_temporary) in [
+        // No machine has this address, which is reserved for documentation.
+        (format!("{own} --listen=192.0.2.1:7000"), "cannot listen on", true),
+        (format!("{own} --listen={taken}"), "is in use: another process", true),
+        (format!("{own} --http={taken}"), "--http: address", true),
+        (format!("{own} --certs=early"), "not valid yet", true),
+        (format!("{own} --certs=mount-point"), "has no certificate", true),
+        (format!("{own} --log-file=mount-point/logs/0"), "mount-point/logs/0", true),
+        ("-f cluster.toml --id=1 --store=node-1".to_owned(), "the store is in use", true),
+        ("-f cluster.toml --id=0 --store=mount-point".to_owned(), "mount-point: ", true),
+        ("-f cluster.toml --id=0 --store=mount-point/0".to_owned(), "there is no store", true),
+        ("-f mount-point/cluster.toml --id=0 --store=node-0".to_owned(), "cluster.toml", true),
+        ("-f cluster.toml --id=1 --store=node-0".to_owned(), "the store belongs to", false),
+    ] {
+        let output = cluster.offline(&format!("node {flags}")).run_async().await?;
+        assert!(output.status > 0 && output.err.contains(cause), "{output:?}");
+        assert_eq!(!prevented.contains(&&*output.status.to_string()), is_temporary, "{output:?}");
+    }
+    Ok(())
+}
+
+/// Fails if a removal leaves nodes running or a purge units enabled, if an upgrade stops the nodes,
+/// if any step deletes a store, or if the package lacks the program that the unit's reload calls.
+fn removal() -> Result<(), Failed> {
+    let depends =
+        include_str!("../../../../Cargo.toml").lines().find(|it| it.starts_with("depends ="));
+    assert!(UNIT.contains("=/bin/kill ") && depends.is_some_and(|line| line.contains("procps")));
+    let mut unshare =
+        command("unshare", "--mount -- sh tests/system/operations/packaging/removal.sh");
+    unshare.current_dir(env!("CARGO_MANIFEST_DIR")).run()?.success().map(drop)
+}

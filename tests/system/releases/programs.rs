@@ -1,0 +1,103 @@
+//! Tests that programs written against releases 0.1.0 to 0.3.0 compile and run unchanged.
+//!
+//! The tests fail if a name, an argument or a field that these programs use is removed or changes
+//! its meaning.
+
+use indelible::node::Pace;
+use indelible::tools::local::ports::Ports;
+use indelible::{Client, Cluster, NodeId, StateMachine, Storage, server};
+use libtest_mimic::{Failed, Trial};
+
+use crate::support::{TIMEOUT, data, history, test};
+
+/// Returns one test for each released program.
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![
+        Trial::test("releases::programs::the_released_counter_runs", || finished(&counter::run())),
+        Trial::test("releases::programs::the_released_lock_client_runs", || finished(&lock::run())),
+        Trial::test("releases::programs::the_released_shapes_run", || finished(&shapes::run())),
+        test("releases::programs::the_kv_example_of_0_2_survives_a_restart", || {
+            use kv_0_2::{Kv, read, write};
+            kv(
+                Kv::default,
+                async |it| Ok(read(it, "colour").await?),
+                async |it, key, old, new| Ok(write(it, key, old, new).await?),
+            )
+        }),
+        test("releases::programs::the_kv_example_of_0_3_survives_a_restart", || {
+            use kv_0_3::{Kv, read, write};
+            kv(
+                Kv::default,
+                async |it| Ok(read(it, "colour").await?),
+                async |it, key, old, new| Ok(write(it, key, old, new).await?),
+            )
+        }),
+    ]
+}
+
+fn finished(outcome: &Result<(), String>) -> Result<(), Failed> {
+    outcome.clone().map_err(Failed::from)
+}
+
+/// Includes a released program unchanged, as a module whose `run` calls its `main`.
+macro_rules! program {
+    ($name:ident, $file:literal) => {
+        #[allow(deprecated, clippy::all, clippy::print_stdout, reason = "kept as it was written")]
+        mod $name {
+            include!($file);
+
+            pub(super) fn run() -> Result<(), String> {
+                main().map_err(|error| error.to_string())
+            }
+        }
+    };
+}
+
+program!(counter, "../../released/ceb705f/api/counter.rs");
+program!(lock, "../../released/ceb705f/api/lock.rs");
+program!(shapes, "../../released/2b1fd2b/api/shapes.rs");
+
+#[rustfmt::skip]
+#[path = "../../released/2b1fd2b/api/kv_example.rs"]
+#[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
+mod kv_0_2;
+
+#[rustfmt::skip]
+#[path = "../../released/ed00de3/api/kv_example.rs"]
+#[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
+mod kv_0_3;
+
+/// Runs the service and the client functions of the example. Its `main` has fixed ports, and is
+/// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.
+async fn kv<M: StateMachine + Send + 'static>(
+    machine: fn() -> M,
+    read_colour: impl AsyncFn(&Client) -> Result<String, Failed>,
+    write: impl AsyncFn(&Client, &str, Option<&str>, &str) -> Result<String, Failed>,
+) -> Result<(), Failed> {
+    let (data, ports) = (data()?, Ports::reserve(1)?);
+    let cluster = Cluster::from_addresses("kv", &[format!("127.0.0.1:{}", ports.port(0))])?;
+    let store = data.path().join("0");
+    // Each run compares with the value that the previous run has written.
+    for (old, new) in [("", "blue"), ("blue", "green")] {
+        let storage = Storage::open_or_format(&store, &cluster, NodeId(0))?;
+        let pace = Pace { snapshot_slots: 2, margin_slots: 0, ..Pace::default() };
+        let options = server::Options { pace, ..server::Options::of(&storage) };
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let stopped = async { stopped.await.unwrap_or_default() };
+        let node = server::run(&cluster, options, storage, machine(), stopped);
+        let calls = async {
+            let (client, _stops_the_node) = (Client::connect(&cluster), stop);
+            assert_eq!(write(&client, "colour", Some(old), new).await?, "ok");
+            assert_eq!(read_colour(&client).await?, new);
+            // The next run must find the value in a snapshot.
+            while history::snapshots(&store).len() < 2 {
+                write(&client, "other", None, "key").await?;
+            }
+            Ok::<_, Failed>(())
+        };
+        let (ended, called) = tokio::join!(node, tokio::time::timeout(TIMEOUT, calls));
+        ended?;
+        called??;
+    }
+    Ok(())
+}

@@ -1,0 +1,220 @@
+//! Tests of upgrades from each release, node by node and under load. The continuous integration
+//! builds only the newest release, and `make soak` all of them.
+//!
+//! The released program formats the stores, and clients of both releases use every mix of nodes.
+//! Each release leads once while it is in the minority. One node is upgraded after a SIGKILL.
+//! Another returns to the released program after a clean stop, and is upgraded again. Upgraded
+//! nodes have certificates, and encrypt what the others understand. At the end all replicas must
+//! have executed the same log. The audits of both programs must prove from the disks that no
+//! acknowledged message is missing.
+//!
+//! From release 0.2.0 on, each program also joins a cluster of the other one through a snapshot,
+//! takes a backup of it, and removes a member. The members change in a mixed cluster, too.
+//!
+//! The tests fail if a hello offers only the newest protocol, if a released node or client gets a
+//! message that it does not know, or if a store that was closed cleanly has a record or a tail that
+//! the released program cannot read.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::Instant;
+
+use indelible::apps::demo::proof;
+use indelible::paxos::{NodeId, Slot};
+use indelible::tools::load::storm::Storm;
+use indelible::tools::local::Options;
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::{Failed, Trial};
+
+use crate::support::need::{Need, PROGRAM_0_1, PROGRAM_0_2, PROGRAM_0_3};
+use crate::support::{
+    Output, PROGRAM, Run, TIMEOUT, TestCluster, command, exit, final_checks, history, options,
+    test_if, until,
+};
+
+const NODES: u16 = 3;
+
+/// A pace at which a node that joins needs a snapshot.
+const PACE: [&str; 2] = ["--snapshot-every=200", "--margin-slots=50"];
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let first = &[Need::Released(PROGRAM_0_1)];
+    let (second, third) = (&[Need::Released(PROGRAM_0_2)], &[Need::Released(PROGRAM_0_3)]);
+    vec![
+        test_if("releases::upgrade::from_0_1_node_by_node", first, || {
+            upgrade(PROGRAM_0_1, "0.1.0")
+        }),
+        test_if("releases::upgrade::from_0_2_node_by_node", second, || {
+            upgrade(PROGRAM_0_2, "0.2.0")
+        }),
+        test_if("releases::upgrade::from_0_3_node_by_node", third, || {
+            upgrade(PROGRAM_0_3, "0.3.0")
+        }),
+    ]
+}
+
+/// A cluster under load, with the list of its upgraded nodes.
+struct Upgrade {
+    /// The released program.
+    released: &'static str,
+    cluster: TestCluster,
+    storm: Storm,
+    upgraded: [bool; NODES as usize],
+}
+
+async fn upgrade(released: &'static str, version: &str) -> Result<(), Failed> {
+    let mut it = start(released).await?;
+    let can_reconfigure = released != PROGRAM_0_1;
+    if can_reconfigure {
+        it.works_with(PROGRAM, NODES).await?;
+    }
+    let old_leader = it.cluster.wait_for_leader().await?;
+    let [first, second] = [1, 2].map(|step| NodeId((old_leader.0 + step) % NODES));
+
+    it.replace(first, true).await?;
+    it.shows_versions(version).await?;
+    it.let_lead(true).await?;
+    if can_reconfigure {
+        it.works_with(PROGRAM, NODES + 1).await?;
+    } else {
+        it.refuses_removal(second, old_leader).await?;
+    }
+    it.replace(first, false).await?;
+    it.replace(first, true).await?;
+
+    it.cluster.kill(second);
+    it.replace(second, true).await?;
+    it.let_lead(false).await?;
+    it.replace(old_leader, true).await?;
+    if can_reconfigure {
+        it.works_with(released, NODES + 2).await?;
+    }
+
+    let Upgrade { mut cluster, storm, .. } = it;
+    let acknowledged = final_checks::settle(storm, &mut cluster, TIMEOUT).await?;
+    final_checks::verify(&cluster.cluster_file())?;
+    for node in cluster.alive() {
+        cluster.shut_down(node).await?;
+    }
+    for program in [released, PROGRAM] {
+        proof::prove(Path::new(program), &cluster, &acknowledged)?;
+    }
+    eprintln!("upgrade: {} acknowledged", acknowledged.len());
+    Ok(())
+}
+
+/// Starts a cluster of the released program, on stores that this program has formatted.
+async fn start(released: &'static str) -> Result<Upgrade, Failed> {
+    let mut cluster =
+        TestCluster::new(Options { program: released.into(), ..options(NODES) }, |it| it)?;
+    cluster.command("certs make --out=certs").run()?.success()?;
+    for id in 0..NODES {
+        cluster.wipe(NodeId(id))?;
+        run(&cluster, released, &format!("format --id={id} --store=node-{id}")).await?.success()?;
+    }
+    if released != PROGRAM_0_1 {
+        cluster.set_flags(&PACE);
+    }
+    cluster.up().await?;
+    let storm = Storm::start(cluster.cluster(), 4);
+    let it = Upgrade { released, cluster, storm, upgraded: [false; NODES as usize] };
+    it.serves_both().await?;
+    Ok(it)
+}
+
+impl Upgrade {
+    /// Ends a node if it runs, and starts it with the current or the released program.
+    async fn replace(&mut self, node: NodeId, upgraded: bool) -> Result<(), Failed> {
+        if self.cluster.is_alive(node) {
+            self.cluster.shut_down(node).await?;
+        }
+        self.cluster
+            .set_program_of(node, Path::new(if upgraded { PROGRAM } else { self.released }));
+        let certs = self.cluster.path(&format!("certs/node-{}", node.0));
+        let certs = format!("--certs={}", certs.display());
+        let flags = [certs.as_str(), "--tls=prefer"];
+        self.cluster.set_flags_of(node, if upgraded { &flags } else { &[] });
+        self.upgraded[usize::from(node.0)] = upgraded;
+        self.cluster.restart(&[node]).await?;
+        self.serves_both().await
+    }
+
+    /// Kills the current leader until a node of the wanted release leads. The next node in the ring
+    /// starts a pre-vote first. If the others have not yet noticed the leader's death, they refuse
+    /// it, and the node after it wins. A leader that exits cleanly would hand over to a node of its
+    /// own release.
+    async fn let_lead(&mut self, upgraded: bool) -> Result<(), Failed> {
+        let start = Instant::now();
+        while start.elapsed() < 2 * TIMEOUT {
+            let leader = self.cluster.wait_for_leader().await?;
+            let is_upgraded = self.upgraded[usize::from(leader.0)];
+            if is_upgraded == upgraded {
+                eprintln!("upgrade: {leader} leads, upgraded are {:?}", self.upgraded);
+                return self.serves_both().await;
+            }
+            self.cluster.kill(leader);
+            self.replace(leader, is_upgraded).await?;
+        }
+        Err(format!("no node leads that is upgraded: {upgraded}").into())
+    }
+
+    /// Uses the cluster with this program: a node joins through a snapshot, gets its vote and is
+    /// removed, and a client compares the logs and takes a backup.
+    async fn works_with(&mut self, program: &str, id: u16) -> Result<(), Failed> {
+        history::all_show(&mut self.cluster, NODES.into(), |status| status.trimmed > Slot(0))
+            .await?;
+        let (cluster, node, ports) = (&self.cluster, NodeId(id), Ports::reserve(1)?);
+        let mut join = command(program, &format!("join {id} --ballast=0 --log=info --store"));
+        join.arg(cluster.store(node)).arg(format!("--address=127.0.0.1:{}", ports.port(0)));
+        let mut joiner = cluster.spawn(node, join.arg(&cluster.flag).args(PACE))?;
+        until("the node joins through a snapshot", async || {
+            let log = cluster.log(node);
+            assert!(joiner.is_alive(), "{program} joins: {log}");
+            let has_snapshot = !history::snapshots(&cluster.store(node)).is_empty();
+            Ok(log.contains("this node votes from slot ") && has_snapshot)
+        })
+        .await?;
+        self.serves_both().await?;
+        for line in [&format!("remove {id}"), "verify", &format!("backup --to={id}.backup")] {
+            run(cluster, program, line).await?.success()?;
+        }
+        Ok(())
+    }
+
+    /// Checks that `removed` stays a member, because `earlier` runs the released program.
+    async fn refuses_removal(&self, removed: NodeId, earlier: NodeId) -> Result<(), Failed> {
+        let refused = run(&self.cluster, PROGRAM, &format!("remove {}", removed.0)).await?;
+        let why = format!("node {} runs an earlier release", earlier.0);
+        refused.fails(exit::UNAVAILABLE, &why).map(drop)
+    }
+
+    /// Checks that `status` tells the upgraded nodes from those of the release with this version.
+    async fn shows_versions(&self, version: &str) -> Result<(), Failed> {
+        let expected = self.upgraded.map(|it| if it { env!("CARGO_PKG_VERSION") } else { version });
+        until("`status` shows each version", async || {
+            let json = run(&self.cluster, PROGRAM, "status --json").await?.json();
+            let table = run(&self.cluster, PROGRAM, "status").await?.out;
+            let mut rows = expected.iter().enumerate().zip(table.lines().skip(1));
+            let is_shown =
+                rows.all(|((at, it), row)| json[at]["version"] == *it && row.ends_with(it));
+            Ok(is_shown && table.lines().count() > expected.len())
+        })
+        .await
+    }
+
+    /// Checks that clients of both releases get answers.
+    async fn serves_both(&self) -> Result<(), Failed> {
+        self.storm.next(TIMEOUT).await.ok_or("today's clients are not answered")?;
+        let (input, text) =
+            (self.cluster.path("input"), format!("message at {:?}\n", Instant::now()));
+        fs::write(&input, &text)?;
+        let mut client = command(self.released, "chat --name=released --wait=60s");
+        client.arg(&self.cluster.flag).stdin(File::open(input)?);
+        client.run_async().await?.prints(0, &text).map(drop)
+    }
+}
+
+/// Runs a command of this program on the cluster.
+async fn run(cluster: &TestCluster, program: &str, line: &str) -> Result<Output, Failed> {
+    command(program, line).arg(&cluster.flag).current_dir(cluster.folder()).run_async().await
+}

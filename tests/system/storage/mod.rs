@@ -1,0 +1,24 @@
+//! Tests of durability: power cuts, full, slow and failing disks, and the order of syncs and sends.
+
+mod growth;
+mod long_values;
+mod node_disk;
+pub(crate) mod power;
+mod slow_disks;
+pub(crate) mod store;
+mod sync_order;
+
+use libtest_mimic::Trial;
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let parts = [
+        growth::tests(),
+        long_values::tests(),
+        node_disk::tests(),
+        power::tests(),
+        slow_disks::tests(),
+        store::tests(),
+        sync_order::tests(),
+    ];
+    parts.into_iter().flatten().collect()
+}

@@ -1,0 +1,214 @@
+//! Requirements of tests: tools, privileges, or the full counts.
+//!
+//! A test with an unmet requirement is skipped, and the run ends with a summary of the reasons.
+//! With `INDELIBLE_TESTS=all` the test fails instead. CI sets this variable, because nobody would
+//! notice a skip there.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{LazyLock, Mutex};
+
+use libtest_mimic::{Completion, Failed, Trial};
+
+use super::scale;
+
+/// The program of release 0.1.0, as built by `make released-all`.
+pub(crate) const PROGRAM_0_1: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-ceb705f");
+
+/// The program of release 0.2.0, as built by `make released-all`.
+pub(crate) const PROGRAM_0_2: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-2b1fd2b");
+
+/// The program of release 0.3.0, as built by `make released`.
+pub(crate) const PROGRAM_0_3: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-ed00de3");
+
+/// Flags for Chromium. The resolver rule restricts the browser to the loopback address. File access
+/// lets a test page inspect the page under test.
+pub(crate) const BROWSER_FLAGS: [&str; 10] = [
+    "--headless=new",
+    "--no-sandbox",
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--allow-file-access-from-files",
+];
+
+/// A requirement of a test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// A program on the PATH, or in the folders where Debian keeps programs for root. Programs that
+    /// every Linux has, such as `sh` and `tar`, are not listed.
+    Program(&'static str),
+    /// The program of a release, at this path.
+    Released(&'static str),
+    /// Root privileges.
+    Root,
+    /// Loop devices, to make a file system in a file.
+    Loop,
+    /// A container with its own process ids and its own `/proc`. If none can be created, the tests
+    /// already run in a container.
+    Container,
+    /// Network namespaces with configurable interfaces. In a container even user 0 may lack this
+    /// right.
+    Network,
+    /// Chromium, and the right to start it, which some containers refuse.
+    Browser,
+    /// The full counts. The quick level skips this test, and runs other variants of its scenario.
+    FullCounts,
+}
+
+impl Need {
+    fn is_met(self) -> bool {
+        static BROWSER_STARTS: LazyLock<bool> =
+            LazyLock::new(|| page("data:text/html,here").is_ok_and(|page| page.contains("here")));
+        let succeeds = |command: &mut Command| {
+            command.stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+        };
+        match self {
+            Need::Program(name) => on_path(name),
+            Need::Released(program) => Path::new(program).exists(),
+            Need::Root => rustix::process::geteuid().is_root(),
+            Need::Loop => Path::new("/dev/loop-control").exists(),
+            Need::Container => succeeds(&mut container("true")),
+            Need::Network => {
+                succeeds(Command::new("unshare").args(["--net", "ip", "link", "set", "lo", "up"]))
+            }
+            Need::Browser => *BROWSER_STARTS,
+            Need::FullCounts => scale::is_full(),
+        }
+    }
+
+    /// Names the requirement, and the way to meet it.
+    fn description(self) -> String {
+        const INSTALL: &str = "on Debian, run `.ci/deps` as root";
+        const HOST: &str = "run the tests outside of a container";
+        let (what, remedy) = match self {
+            Need::Program(name) => (name, INSTALL),
+            Need::Released(PROGRAM_0_3) => ("the newest release", "run `make released`"),
+            Need::Released(_) => ("an older release", "run `make released-all` or `make soak`"),
+            Need::Root => ("root", "run the tests as root"),
+            Need::Loop => ("loop devices", HOST),
+            Need::Container => ("process namespaces", HOST),
+            Need::Network => ("network namespaces", HOST),
+            Need::Browser => ("a chromium that starts", INSTALL),
+            Need::FullCounts => ("the full counts", "run `make test COUNTS=full`"),
+        };
+        format!("{what} ({remedy})")
+    }
+
+    /// Whether the test may be skipped even with `INDELIBLE_TESTS=all`. A source tree without its
+    /// history cannot build the released programs, and a container may refuse others within it.
+    fn is_optional(self) -> bool {
+        matches!(self, Need::Released(_) | Need::Container | Need::FullCounts)
+    }
+}
+
+/// Returns a command that runs the program as the first process of a container. The program's
+/// session is outside the container.
+pub(crate) fn container(program: &str) -> Command {
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--pid", "--fork", "--mount-proc", "--", program]);
+    unshare
+}
+
+/// Opens this address in Chromium, and returns the page as it is after its scripts have run.
+pub(crate) fn page(address: &str) -> std::io::Result<String> {
+    let profile = tempfile::tempdir()?;
+    let mut browser = Command::new("timeout");
+    browser.args(["240", "chromium", "--dump-dom"]).args(BROWSER_FLAGS);
+    browser.arg(format!("--user-data-dir={}", profile.path().display()));
+    let output = browser.arg(address).stderr(Stdio::null()).output()?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the requirements of one variant of a scenario. The quick level runs only a sample.
+pub(crate) fn variant(is_in_sample: bool) -> &'static [Need] {
+    if is_in_sample { &[] } else { &[Need::FullCounts] }
+}
+
+/// The first unmet requirement of each test that was skipped.
+static SKIPPED: Mutex<Vec<Need>> = Mutex::new(Vec::new());
+
+/// Returns a test that runs only if all `needs` are met.
+pub(crate) fn test(
+    name: &str,
+    needs: &[Need],
+    runner: impl FnOnce() -> Result<(), Failed> + Send + 'static,
+) -> Trial {
+    let needs = needs.to_vec();
+    Trial::ignorable_test(name, move || {
+        let all = std::env::var_os("INDELIBLE_TESTS").is_some_and(|tests| tests == "all");
+        let Some(need) = reason_to_skip(&needs, all)? else {
+            return runner().map(|()| Completion::Completed);
+        };
+        SKIPPED.lock().expect("no holder panics").push(need);
+        Ok(Completion::ignored_with(format!("needs {}", need.description())))
+    })
+}
+
+/// Returns the first unmet requirement. Fails if `all` tests must run, unless it is optional.
+fn reason_to_skip(needs: &[Need], all: bool) -> Result<Option<Need>, Failed> {
+    match needs.iter().copied().find(|need| !need.is_met()) {
+        Some(need) if all && !need.is_optional() => {
+            Err(format!("INDELIBLE_TESTS=all, but this test needs {}", need.description()).into())
+        }
+        unmet => Ok(unmet),
+    }
+}
+
+/// Returns the number of tests that were skipped so far, and a line for each reason.
+pub(crate) fn skipped() -> String {
+    summary(&SKIPPED.lock().expect("no holder panics"))
+}
+
+fn summary(skipped: &[Need]) -> String {
+    let mut counts = BTreeMap::<String, usize>::new();
+    for need in skipped {
+        *counts.entry(need.description()).or_default() += 1;
+    }
+    let lines = counts.iter().map(|(what, count)| {
+        format!("{count:>4} {} {what}\n", if *count == 1 { "needs" } else { "need" })
+    });
+    format!("skipped tests: {}\n{}", skipped.len(), lines.collect::<String>())
+}
+
+fn on_path(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let for_root = ["/usr/sbin", "/sbin"].map(Into::into);
+    std::env::split_paths(&path).chain(for_root).any(|folder| folder.join(program).is_file())
+}
+
+/// Returns the tests of this module.
+pub(crate) fn tests() -> Vec<Trial> {
+    const ABSENT: Need = Need::Program("no-such-program");
+    vec![
+        Trial::test("support::need::a_missing_tool_is_noticed", || {
+            assert!(Need::Program("sh").is_met() && !ABSENT.is_met());
+            Ok(())
+        }),
+        Trial::test("support::need::a_skip_is_a_failure_where_all_is_asked", || {
+            let (present, optional) = (Need::Program("sh"), Need::Released("/no/such/program"));
+            assert!(reason_to_skip(&[present, ABSENT], true).is_err());
+            assert_eq!(reason_to_skip(&[present, ABSENT], false)?, Some(ABSENT));
+            assert_eq!(reason_to_skip(&[present], true)?, None);
+            assert_eq!(reason_to_skip(&[optional], true)?, Some(optional));
+            Ok(())
+        }),
+        Trial::test("support::need::skips_are_counted_by_reason", || {
+            let expected = "skipped tests: 3
+   2 need root (run the tests as root)
+   1 needs xz (on Debian, run `.ci/deps` as root)
+";
+            assert_eq!(summary(&[Need::Root, Need::Program("xz"), Need::Root]), expected);
+            assert_eq!(summary(&[]), "skipped tests: 0\n");
+            Ok(())
+        }),
+    ]
+}

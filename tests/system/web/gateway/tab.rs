@@ -1,0 +1,222 @@
+//! A gateway as a process, and the WebSocket of a page as a test drives it.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use futures_util::stream::SplitSink;
+use futures_util::{SinkExt, StreamExt};
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::Failed;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async_with_config};
+
+use crate::support::{Child, Run, TIMEOUT, TestCluster, indelible, until};
+
+/// A running `indelible web`. Dropping this value kills it.
+pub(super) struct Web {
+    pub(super) child: Child,
+    pub(super) port: u16,
+    log: NamedTempFile,
+    _ports: Ports,
+}
+
+impl Web {
+    /// Starts a gateway for these clusters, with these flags.
+    pub(super) fn of(clusters: &[&TestCluster], flags: &str) -> Result<Web, Failed> {
+        let files = clusters.iter().map(|cluster| cluster.cluster_file());
+        Web::start(indelible(&format!("web {flags} -f")).args(files))
+    }
+
+    /// Starts a command on a free port, and waits until it listens.
+    pub(super) fn start(command: &mut Command) -> Result<Web, Failed> {
+        let (ports, log) = (Ports::reserve(1)?, NamedTempFile::new()?);
+        let port = ports.port(0);
+        command.arg(format!("--listen=127.0.0.1:{port}"));
+        let mut child = command.stdout(Stdio::piped()).stderr(File::create(&log)?).start()?;
+        let line = BufReader::new(child.stdout.take().ok_or("a pipe")?).lines().next();
+        let web = Web { child, port, log, _ports: ports };
+        line.ok_or_else(|| format!("the gateway ended: {}", web.log()))??;
+        Ok(web)
+    }
+
+    pub(super) fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    pub(super) async fn wait_for_log(&self, text: &str) -> Result<(), Failed> {
+        until(text, async || Ok(self.log().contains(text))).await
+    }
+
+    /// Sends a request with these header lines, and returns the whole response.
+    pub(super) async fn http(&self, request: &str, headers: &str) -> Result<String, Failed> {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await?;
+        let host = format!("Host: 127.0.0.1:{}\r\nConnection: close", self.port);
+        stream
+            .write_all(format!("{request} HTTP/1.1\r\n{headers}{host}\r\n\r\n").as_bytes())
+            .await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok(response)
+    }
+
+    /// Opens a tab whose hello has these fields, beside those of a new session.
+    pub(super) async fn tab(&self, fields: Value) -> Result<Tab, Failed> {
+        self.tab_with(&[], fields).await
+    }
+
+    /// Like [`Web::tab`], with these headers.
+    pub(super) async fn tab_with(
+        &self,
+        headers: &[(&'static str, &str)],
+        fields: Value,
+    ) -> Result<Tab, Failed> {
+        let mut request = format!("ws://127.0.0.1:{}/socket", self.port).into_client_request()?;
+        for (name, value) in headers {
+            request.headers_mut().append(*name, value.parse()?);
+        }
+        // Each read fills the buffer with zeros first.
+        let config = WebSocketConfig::default().read_buffer_size(16 << 10);
+        let (sink, mut frames) =
+            connect_async_with_config(request, Some(config), true).await?.0.split();
+        let (forward, messages) = mpsc::unbounded_channel();
+        // Reading answers the gateway's pings, also while the test is busy with another tab.
+        let reader = tokio::spawn(async move {
+            while let Some(Ok(frame)) = frames.next().await {
+                if let Message::Text(text) = frame {
+                    let _ = forward.send(serde_json::from_str(&text).unwrap_or_default());
+                }
+            }
+        });
+        let mut tab = Tab { sink, messages, reader, unread: Vec::new(), said: 0 };
+        let mut hello = json!({ "page": 1, "session": random_id(), "name": "" });
+        for (field, value) in fields.as_object().into_iter().flatten() {
+            hello[field] = value.clone();
+        }
+        tab.said = hello["after"].as_u64().unwrap_or(0);
+        tab.send(json!({ "hello": hello })).await?;
+        Ok(tab)
+    }
+}
+
+pub(super) fn random_id() -> String {
+    format!("{:032x}", fastrand::u128(..))
+}
+
+/// An open tab. Dropping this value closes its connection.
+pub(super) struct Tab {
+    pub(super) sink: SplitSink<WebSocketStream<MaybeTlsStream<TcpStream>>, Message>,
+    messages: mpsc::UnboundedReceiver<Value>,
+    reader: JoinHandle<()>,
+    /// The received messages that the test has not consumed yet.
+    pub(super) unread: Vec<Value>,
+    said: u64,
+}
+
+impl Tab {
+    pub(super) async fn send(&mut self, message: Value) -> Result<(), Failed> {
+        Ok(self.sink.send(Message::text(message.to_string())).await?)
+    }
+
+    /// Takes the first message for which `find` returns something.
+    async fn take<T>(
+        &mut self,
+        what: &str,
+        find: impl Fn(&Value) -> Option<T>,
+    ) -> Result<T, Failed> {
+        let deadline = Instant::now() + TIMEOUT;
+        for at in 0.. {
+            if at == self.unread.len() {
+                let Ok(Some(message)) = timeout_at(deadline, self.messages.recv()).await else {
+                    break;
+                };
+                self.unread.push(message);
+            }
+            if let Some(found) = find(&self.unread[at]) {
+                self.unread.remove(at);
+                return Ok(found);
+            }
+        }
+        let last = &self.unread[self.unread.len().saturating_sub(12)..];
+        Err(format!("no fitting `{what}` came; the last others: {:.3000}", json!(last).to_string())
+            .into())
+    }
+
+    /// Takes the first message of a kind whose value meets a condition, and returns the value.
+    pub(super) async fn when(
+        &mut self,
+        kind: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Result<Value, Failed> {
+        self.take(kind, |message| {
+            let value = if message == kind { Some(message) } else { message.get(kind) };
+            value.filter(|value| condition(value)).cloned()
+        })
+        .await
+    }
+
+    /// Takes the first message of a kind, and returns its value.
+    pub(super) async fn next(&mut self, kind: &str) -> Result<Value, Failed> {
+        self.when(kind, |_| true).await
+    }
+
+    /// Sends a message, and returns the value of the next one of a kind.
+    pub(super) async fn call(&mut self, message: Value, kind: &str) -> Result<Value, Failed> {
+        self.send(message).await?;
+        self.next(kind).await
+    }
+
+    /// Waits until the gateway closes the connection, and returns the unread messages.
+    pub(super) async fn rest(mut self) -> Result<Vec<Value>, Failed> {
+        let deadline = Instant::now() + TIMEOUT;
+        while let Some(message) = timeout_at(deadline, self.messages.recv()).await? {
+            self.unread.push(message);
+        }
+        Ok(self.unread.drain(..).filter(|message| message != "alive").collect())
+    }
+
+    /// Sends a line, and returns its slot or the reason for its refusal.
+    pub(super) async fn say(&mut self, name: &str, text: &str) -> Result<Value, Failed> {
+        self.said += 1;
+        self.send(json!({ "say": [self.said, name, text] })).await?;
+        self.take("taken", |it| Some(it.get("taken").or(it.get("refused"))?[1].clone())).await
+    }
+
+    /// Sends an action, and returns null or the reason for its refusal.
+    pub(super) async fn act(&mut self, action: Value) -> Result<Value, Failed> {
+        Ok(self.call(json!({ "do": [random_id(), action] }), "done").await?[1].clone())
+    }
+
+    /// Takes the lines up to the one with this text.
+    pub(super) async fn lines_until(&mut self, text: &str) -> Result<Vec<Value>, Failed> {
+        let mut lines: Vec<Value> = Vec::new();
+        while !lines.iter().any(|line| line[2] == text) {
+            lines.extend(self.next("lines").await?[2].as_array().into_iter().flatten().cloned());
+        }
+        Ok(lines)
+    }
+
+    /// Waits for a first open poll that meets a condition, and returns it.
+    pub(super) async fn poll(
+        &mut self,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Result<Value, Failed> {
+        let fits = |polls: &Value| polls["open"].get(0).is_some_and(&condition);
+        Ok(self.when("polls", fits).await?["open"][0].clone())
+    }
+}
+
+impl Drop for Tab {
+    fn drop(&mut self) {
+        self.reader.abort();
+    }
+}

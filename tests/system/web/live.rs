@@ -1,0 +1,274 @@
+//! Tests of `demo live` with real nodes, with and without a browser, and of its nodes' traces.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{ChildStdout, Stdio};
+
+use futures_util::{SinkExt, StreamExt};
+use libtest_mimic::{Failed, Trial};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::time::timeout;
+use tokio_tungstenite::connect_async;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+
+use crate::support::browser::Browser;
+use crate::support::need::Need;
+use crate::support::{Child, Output, Run, TIMEOUT, data, exit, indelible, test, test_if, until};
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let needs = &[Need::Browser, Need::Program("chromedriver")];
+    vec![
+        test_if("web::live::a_person_breaks_nodes_and_checks_their_disks", needs, breaks),
+        test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
+        test("web::live::a_run_is_a_page_and_its_traces_are_too", plays_traces),
+    ]
+}
+
+/// A running `demo live`. Dropping this value ends the process and its nodes.
+struct Live {
+    process: Child,
+    address: String,
+    data: TempDir,
+    /// Holds the pipe open, because the process would exit at a write to a closed pipe.
+    out: BufReader<ChildStdout>,
+}
+
+impl Live {
+    fn start() -> Result<Live, Failed> {
+        let data = data()?;
+        let mut command = indelible("demo live --listen 127.0.0.1:0 --data");
+        command.arg(data.path());
+        let mut process = command.stdout(Stdio::piped()).start()?;
+        let out = BufReader::new(process.stdout.take().ok_or("no output")?);
+        let mut live = Live { process, address: String::new(), data, out };
+        let mut line = String::new();
+        live.out.read_line(&mut line)?;
+        let address = line.split_once("http://").and_then(|(_, rest)| rest.split_once('/'));
+        live.address = address.ok_or(format!("no address: {line}"))?.0.to_owned();
+        Ok(live)
+    }
+
+    /// Returns the folder of the run.
+    fn folder(&self) -> Result<PathBuf, Failed> {
+        Ok(fs::read_dir(self.data.path())?.next().ok_or("no folder")??.path())
+    }
+
+    /// Sends a request, and returns the answer. The server keeps a socket open.
+    fn get(&self, path: &str, headers: &str) -> Result<String, Failed> {
+        let mut stream = TcpStream::connect(&self.address)?;
+        let host = &self.address;
+        let connection = if headers.is_empty() { "Connection: close\r\n" } else { headers };
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\n{connection}\r\n")?;
+        let mut answer = String::new();
+        if headers.is_empty() {
+            stream.read_to_string(&mut answer)?;
+        } else {
+            BufReader::new(stream).read_line(&mut answer)?;
+        }
+        Ok(answer)
+    }
+
+    /// Ends the demonstration as Ctrl-C does, and checks that it leaves nothing behind.
+    async fn end(self) -> Result<(), Failed> {
+        self.process.stop(Signal::INT).await?;
+        assert_eq!(fs::read_dir(self.data.path())?.count(), 0, "files stay");
+        assert!(TcpStream::connect(&self.address).is_err(), "the port stays open");
+        Ok(())
+    }
+}
+
+/// Fails if a button does nothing, if the page shows another disk than the nodes have, if a lost
+/// leader is not replaced, or if the check of the disks finds no proof.
+async fn breaks() -> Result<(), Failed> {
+    let live = Live::start()?;
+    let browser = Browser::start()?;
+    browser.go(&format!("http://{}/", live.address))?;
+    let banner =
+        |text: &str| format!("document.querySelector('#news').textContent.includes('{text}')");
+    browser.wait_for(&banner("leads. 5 of 5"))?;
+    browser.wait_for("document.querySelectorAll('.decided').length > 12")?;
+    let before = browser.run("return document.querySelector('#news').textContent[5]")?;
+    click(&browser, "Kill the leader")?;
+    browser.wait_for(&banner("leads. 4 of 5"))?;
+    let leader = browser.run("return document.querySelector('#news').textContent[5]")?;
+    assert_ne!(leader, before);
+    // The keyboard alone is enough: a number picks the node, and S starts it.
+    browser.press(&format!("{}s", before.as_str().unwrap_or_default()))?;
+    browser.wait_for(&banner("leads. 5 of 5"))?;
+    assert_eq!(browser.spoken(".acts button")?, ("button".to_owned(), "Kill node 0".to_owned()));
+
+    // The window of a browser on a screen of 1366 × 768.
+    let laptop = json!({ "width": 1366, "height": 650, "deviceScaleFactor": 1, "mobile": false });
+    browser.command("Emulation.setDeviceMetricsOverride", &laptop)?;
+    browser
+        .wait_for("(it => it.scrollHeight <= it.clientHeight)(document.querySelector('main'))")?;
+    click(&browser, "Send one line, slowly")?;
+    let current = "document.querySelector('#steps [aria-current]').textContent";
+    browser.wait_for(&format!("{current}.includes('You send one line')"))?;
+    let is_decided =
+        "/You send one line.*majority: slot/s.test(document.querySelector('#steps').textContent)";
+    browser.wait_for(is_decided)?;
+    click(&browser, "1")?;
+
+    let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
+    browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
+    assert_eq!(browser.run("return document.documentElement.scrollWidth")?, json!(320));
+    browser.command("Emulation.clearDeviceMetricsOverride", &json!({}))?;
+
+    click(&browser, "Kill all")?;
+    browser.wait_for(&banner("0 of 5 nodes run. Nothing can be decided until 3 run."))?;
+    browser.wait_for("document.querySelectorAll('#grid tr.down').length === 5")?;
+    let shown = browser.run(include_str!("live.js"))?;
+    for node in 0..5 {
+        let store = live.folder()?.join(format!("node-{node}"));
+        same(&shown[node], &indelible("inspect --json").arg(store).run()?.json())
+            .map_err(|why| format!("node {node}: {why}"))?;
+    }
+    click(&browser, "Start all")?;
+    browser.wait_for(&banner("leads. 5 of 5"))?;
+
+    click(&browser, "Check the disks")?;
+    click(&browser, "Check")?;
+    browser.wait_for("document.querySelector('dialog pre')?.textContent.includes('proved')")?;
+    click(&browser, "Close")?;
+    browser.wait_for(&banner("leads. 5 of 5"))?;
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if a wiped node counts as a voter before it has recovered, or never again; or if a
+/// visitor behind a proxy may press buttons.
+async fn wipes() -> Result<(), Failed> {
+    let live = Live::start()?;
+    let mut request = format!("ws://{}/socket", live.address).into_client_request()?;
+    let (mut tab, _) = connect_async(request.clone()).await?;
+    request.headers_mut().insert("x-forwarded-for", "192.0.2.7".parse()?);
+    let (mut visitor, _) = connect_async(request).await?;
+    let first = visitor.next().await.ok_or("no message")??;
+    assert!(first.to_text()?.contains("\"may_press\":false"));
+    drop(visitor);
+    let mut press = async |presses: &[&str], expected: &str| {
+        for press in presses {
+            tab.send((*press).into()).await?;
+        }
+        let waiting = async {
+            while !tab.next().await.ok_or("closed")??.to_text()?.contains(expected) {}
+            Ok::<_, Failed>(())
+        };
+        timeout(TIMEOUT, waiting).await.map_err(|_| format!("no news: {expected}"))?
+    };
+    press(&[], "leads. 5 of 5").await?;
+    let kills = [r#"{"kill":2}"#, r#"{"kill":3}"#, r#"{"kill":4}"#];
+    let (wipe, starts) = ([r#"{"wipe":2}"#], [r#""start_all""#]);
+    press(&[&kills[..], &wipe].concat(), "3 of 5 nodes run, but a wiped node").await?;
+    press(&starts, "leads. 5 of 5").await?;
+    press(&[], "what the others have reported").await?;
+    press(&kills[1..], "leads. 3 of 5").await?;
+    let wipes = [r#""kill_all""#, r#"{"wipe":0}"#, r#"{"wipe":1}"#, r#"{"wipe":3}"#];
+    press(&wipes, "3 of 5 disks are wiped").await?;
+    live.end().await
+}
+
+fn click(browser: &Browser, text: &str) -> Result<(), Failed> {
+    let script = format!(
+        "[...document.querySelectorAll('button')].find(it => it.textContent === '{text}').click()"
+    );
+    browser.run(&script).map(drop)
+}
+
+/// Compares a node's row on the page with its store. Writes in progress may be missing.
+fn same(shown: &Value, store: &Value) -> Result<(), String> {
+    let ballot = |it: &Value| format!("{}.{}", it["round"], it["owner"]);
+    let promised = format!("promise {}", ballot(&store["promised"]));
+    if !shown["promise"].as_str().is_some_and(|it| it.starts_with(&promised)) {
+        return Err(format!("{promised}, but the page shows {}", shown["promise"]));
+    }
+    let accepted = store["accepted"].as_array().into_iter().flatten();
+    let accepted: BTreeMap<u64, String> =
+        accepted.map(|it| (it["slot"].as_u64().unwrap_or(0), ballot(it))).collect();
+    let decided = store["decided"].as_u64().unwrap_or(0);
+    for cell in shown["cells"].as_array().into_iter().flatten() {
+        let (slot, is) = (cell["slot"].as_u64().unwrap_or(0), cell["is"].as_str().unwrap_or(""));
+        let expected = match accepted.get(&slot) {
+            _ if slot < decided => "decided",
+            Some(ballot) if cell["text"].as_str() == Some(ballot) => "accepted",
+            Some(ballot) => return Err(format!("slot {slot} is from ballot {ballot}: {cell}")),
+            None => "free",
+        };
+        if is != "doubtful" && is.replace("hole", "free") != expected {
+            return Err(format!("slot {slot} is {expected}, but the page shows {is}"));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a foreign page can open a socket, if a port that is in use gets no clear status,
+/// if the traces of real nodes do not play, or if another file gets no clear answer.
+async fn plays_traces() -> Result<(), Failed> {
+    let live = Live::start()?;
+    until("a slot is decided", async || Ok(shows_decision(&live.get("/run.html", "")?))).await?;
+    indelible("demo live --listen").arg(&live.address).run()?.fails(exit::UNAVAILABLE, "")?;
+    let socket = |origin: &str| {
+        let headers = format!(
+            "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+             Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nOrigin: http://{origin}\r\n"
+        );
+        live.get("/socket", &headers)
+    };
+    assert!(socket("evil.example")?.contains(" 403 "));
+    assert!(socket(&live.address)?.contains(" 101 "));
+    let folder = data()?;
+    let mut traces = Vec::new();
+    for node in 0..5 {
+        let path = folder.path().join(format!("{node}.trace"));
+        let trace = live.folder()?.join(format!("{node}-{}.trace", node + 1));
+        // A majority can decide before the last node has started.
+        let is_written = async || Ok(fs::metadata(&trace).is_ok_and(|it| it.len() >= 1000));
+        until("each node writes a trace", is_written).await?;
+        fs::copy(trace, &path)?;
+        traces.push(path);
+    }
+    live.end().await?;
+
+    let paths: Vec<&Path> = traces.iter().map(PathBuf::as_path).collect();
+    let page = replay(&paths)?.success()?;
+    assert!(page.contains("leads in ballot"), "the traces show no election");
+    assert!(shows_decision(&page), "the traces show no decision");
+    // This trace covers only a part of the cluster, is torn, and was saved by an editor.
+    let mut text = fs::read_to_string(&traces[1])?.replace('\n', "\r\n");
+    text.truncate(text.len() - 9);
+    fs::write(&traces[1], text)?;
+    replay(&paths[1..3])?.prints(0, "no trace")?;
+    let other = folder.path().join("other");
+    let old = fs::read_to_string(&traces[0])?;
+    let old: String =
+        old.lines().filter(|it| !it.contains("\"at\"")).map(|it| it.to_owned() + "\n").collect();
+    let cases = [
+        ("", "no trace of a node"),
+        ("hello\n", "no trace of a node"),
+        ("0 ann: hello\n1 bob: hi\n", "line 1 is not a line of a trace"),
+        (old.as_str(), "no times"),
+    ];
+    for (text, expected) in cases {
+        fs::write(&other, text)?;
+        assert_eq!(replay(&[&other])?.fails(exit::DISK, expected)?.out, "");
+    }
+    replay(&[&traces[2], &traces[2]])?.fails(exit::DISK, "another file")?;
+    replay(&[&folder.path().join("missing")])?.fails(exit::MISSING, "")?;
+    Ok(())
+}
+
+/// Whether a page shows a majority of votes. The word "decided" proves nothing: a node that
+/// starts alone asks for "what is decided".
+fn shows_decision(page: &str) -> bool {
+    page.contains("majority: slot")
+}
+
+fn replay(traces: &[&Path]) -> Result<Output, Failed> {
+    indelible("replay --trace").args(traces).run()
+}

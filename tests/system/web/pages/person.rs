@@ -1,0 +1,130 @@
+//! A user's actions on the room's page, in a real browser.
+
+use libtest_mimic::Failed;
+use serde_json::{Value, json};
+
+use crate::support::browser::{Browser, ENTER};
+
+/// A tab. Each host name has its own storage, so tabs at different names stand for different
+/// browsers. Names under `.example` lead to the loopback address, and count as insecure.
+pub(super) struct Person<'b> {
+    browser: &'b Browser,
+    tab: String,
+}
+
+impl<'b> Person<'b> {
+    /// Opens an address in a new tab.
+    pub(super) fn open(browser: &'b Browser, address: &str) -> Result<Person<'b>, Failed> {
+        let person = Person { browser, tab: browser.new_tab()? };
+        person.front()?.go(address)?;
+        Ok(person)
+    }
+
+    /// Switches to this tab.
+    pub(super) fn front(&self) -> Result<&'b Browser, Failed> {
+        self.browser.turn_to(&self.tab)?;
+        Ok(self.browser)
+    }
+}
+
+impl Browser {
+    /// Waits until a visible element of this selector contains the text.
+    pub(super) fn sees(&self, selector: &str, text: &str) -> Result<(), Failed> {
+        let (selector, text) = (json!(selector), json!(text));
+        self.wait_for(&format!(
+            "[...document.querySelectorAll({selector})]
+                .some(it => it.checkVisibility() && it.textContent.includes({text}))"
+        ))
+    }
+
+    /// Waits until no visible element has this selector.
+    pub(super) fn sees_no(&self, selector: &str) -> Result<(), Failed> {
+        let all = format!("[...document.querySelectorAll({})]", json!(selector));
+        self.wait_for(&format!("!{all}.some(it => it.checkVisibility())"))
+    }
+
+    /// Waits until neither the document nor the storage has this text.
+    pub(super) fn forgets(&self, text: &str) -> Result<(), Failed> {
+        let stored = "JSON.stringify([{ ...localStorage }, { ...sessionStorage }])";
+        let all = format!("(document.documentElement.outerHTML + {stored})");
+        self.wait_for(&format!("!{all}.includes({})", json!(text)))
+    }
+
+    /// Replaces the text of a field, as pasting does.
+    pub(super) fn fill(&self, field: &str, text: &str) -> Result<(), Failed> {
+        self.sees(field, "")?;
+        let field = format!("document.querySelector({})", json!(field));
+        self.run(&format!("{field}.focus(); {field}.select()"))?;
+        self.command("Input.insertText", &json!({ "text": text })).map(drop)
+    }
+
+    /// Fills a field, and presses Enter.
+    pub(super) fn submit(&self, field: &str, text: &str) -> Result<(), Failed> {
+        self.fill(field, text)?;
+        self.press(&ENTER.to_string())
+    }
+
+    /// Answers the page's question for a name.
+    pub(super) fn join(&self, name: &str) -> Result<(), Failed> {
+        self.submit("#name", name)?;
+        self.sees("#me", &format!("You are {name}"))?;
+        self.sees_no("#naming")
+    }
+
+    /// Sends a line, waits until the log has it, and returns its slot.
+    pub(super) fn say(&self, text: &str) -> Result<u64, Failed> {
+        self.submit("#text", text)?;
+        self.slot_of(text)
+    }
+
+    /// Waits until the log has a line, and returns its slot.
+    pub(super) fn slot_of(&self, text: &str) -> Result<u64, Failed> {
+        let line = format!(
+            "[...document.querySelectorAll('#lines .text')].find(it => it.textContent === {})",
+            json!(text)
+        );
+        self.wait_for(&line)?;
+        let slot = self.run(&format!("return Number({line}.closest('li').id)"))?;
+        Ok(slot.as_u64().ok_or("a slot")?)
+    }
+
+    /// Opens a poll with these choices, one a line.
+    pub(super) fn ask(&self, question: &str, choices: &str) -> Result<(), Failed> {
+        self.click("#ask")?;
+        if !choices.is_empty() {
+            self.fill("#choices", choices)?;
+        }
+        self.submit("#question", question)
+    }
+
+    /// Closes the only open poll. The button asks once.
+    pub(super) fn close_poll(&self) -> Result<(), Failed> {
+        self.click(".poll .close")?;
+        self.click(".poll .close")
+    }
+
+    pub(super) fn hide(&self, slot: u64) -> Result<(), Failed> {
+        self.click(&format!("[id='{slot}'] .hide"))?;
+        self.click("#hide")
+    }
+
+    /// Loads the page again.
+    pub(super) fn reload(&self) -> Result<(), Failed> {
+        self.run("window.isOld = true; location.reload()")?;
+        self.wait_for("!window.isOld && !document.getElementById('unloaded')")
+    }
+
+    /// Returns the log as the page shows it: slots, names and texts.
+    pub(super) fn lines(&self) -> Result<Value, Failed> {
+        self.run(
+            "return [...document.querySelectorAll('#lines li[id]')].map(it =>
+                [Number(it.id), ...['b', '.text'].map(part => it.querySelector(part).textContent)])",
+        )
+    }
+
+    /// Runs a script that may await, and checks that it returns no faults.
+    pub(super) fn check(&self, script: &str) -> Result<(), Failed> {
+        assert_eq!(self.run(&format!("return (async () => {{ {script} }})()"))?, json!([]));
+        Ok(())
+    }
+}
