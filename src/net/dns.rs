@@ -1,9 +1,9 @@
 //! Lookups of host names that never block the runtime.
 //!
-//! The system's own lookup blocks its thread, for half a minute if no name server answers. A
-//! runtime waits for its blocked threads before it ends. So each name is looked up on a thread that
-//! nobody joins. While the name servers do not answer, the last answer stays valid. Then members
-//! and clients still find each other as long as no machine gets a new address.
+//! The system resolver blocks its thread, for half a minute if no name server answers, and tokio
+//! waits for its blocking threads at shutdown. Each lookup therefore runs on a detached thread.
+//! While name servers do not answer, the last result stays in use, so members and clients still
+//! find each other unless an address changes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// The time after which the last known answer is used instead of a pending lookup.
-const PATIENCE: Duration = Duration::from_millis(500);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The maximum number of remembered names. Beyond it, old answers are forgotten.
 const NAMES_MAX: usize = 1024;
@@ -34,7 +34,7 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
 /// Limits the number of bytes that wait unsent in a socket. Bytes in flight do not count, so a fast
 /// link stays busy.
 pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: u32) {
-    // Without the limit, answers only wait longer.
+    // An error is harmless: without the limit, replies only queue for longer.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes);
 }
@@ -73,10 +73,10 @@ fn names() -> MutexGuard<'static, BTreeMap<String, Lookups>> {
 }
 
 async fn resolve_with(name: &str, system: impl Fn(&str) -> Answer + Send + 'static) -> Answer {
-    let (mut answer, last) = look_up(name, system)?;
+    let (mut answer, last) = start_lookup(name, system)?;
     let answered = answer.wait_for(Option::is_some);
     let answer = match &last {
-        Some(_) => timeout(PATIENCE, answered).await.ok().and_then(Result::ok),
+        Some(_) => timeout(LOOKUP_TIMEOUT, answered).await.ok().and_then(Result::ok),
         None => answered.await.ok(),
     };
     match (answer.as_deref(), last) {
@@ -89,7 +89,7 @@ async fn resolve_with(name: &str, system: impl Fn(&str) -> Answer + Send + 'stat
 
 /// Starts a lookup of this name, unless one is pending. Returns the receiver of the answer, and the
 /// last successful answer.
-fn look_up(
+fn start_lookup(
     name: &str,
     system: impl Fn(&str) -> Answer + Send + 'static,
 ) -> io::Result<(watch::Receiver<Shared>, Option<Vec<SocketAddr>>)> {
@@ -119,7 +119,7 @@ fn look_up(
             lookups.last = Some(found.clone());
         }
         drop(all);
-        // An error means that nobody waits for this answer any more.
+        // A send error means that no task waits for this result any more.
         let _ = sender.send(Some(found));
     })?;
     lookups.current = Some(receiver.clone());

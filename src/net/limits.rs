@@ -21,7 +21,7 @@ pub fn raise_file_limit() -> u64 {
 #[cfg(feature = "cli")]
 #[derive(Clone, Debug)]
 pub(crate) struct RateLimit {
-    /// The time that one token takes to come back.
+    /// The time to refill one token.
     interval: Duration,
     /// The time that an empty bucket takes to fill.
     period: Duration,

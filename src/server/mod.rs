@@ -1,13 +1,13 @@
 //! A node as a process: sockets, threads and the real clock around [`Node`].
 //!
-//! The main thread reads all sockets and does all the waiting. *The node's thread* owns the node,
-//! reads the clock for it, and writes to the sockets. Two threads named `node` take turns in that
-//! role, so that one goes on while the other waits for a slow commit. The bulk sender sends the
-//! answers to many clients at a time. The snapshot writer makes snapshots durable. The threads
-//! share one bounded queue of jobs, a queue to each peer and to each client, and the node's
-//! progress: the applied slot, the leader, and a beat that proves the node's thread alive. Clients
-//! must leave a node whose disk hangs. If a log file or a trace is configured, one more thread
-//! writes it (`output`).
+//! The main thread reads all sockets. The *event loop* owns the node, reads the clock for it, and
+//! writes to the sockets. Two threads named `node` take turns running that loop, so that one
+//! continues while the other waits for a slow commit. Further threads write large batches of
+//! replies, persist snapshots, and write the log file and the trace (`output`).
+//!
+//! The threads share one bounded job queue, a queue to each peer and client, and the node's
+//! progress: the applied slot, the leader, and a liveness counter. That counter lets clients leave
+//! a node whose disk hangs.
 //!
 //! | folder | subject |
 //! |---|---|
@@ -21,9 +21,8 @@
 //!
 //! This file starts and connects the parts. `options` has the settings, and [`Server`].
 //!
-//! **Architecture invariant:** waiting and changing are separate. `select` waits and changes
-//! nothing; the node's thread changes state and waits for nothing but the disk, and for that only
-//! briefly.
+//! **Architecture invariant:** tasks that wait for IO never change the node's state. Only the event
+//! loop changes that state, and it blocks only on the disk, and only briefly.
 
 mod connection;
 mod event_loop;
@@ -92,14 +91,13 @@ pub use crate::compat::server::*;
 /// The maximum number of client connections at a time. Peers need no limit: each has only one.
 pub const CLIENTS_MAX: usize = 4096;
 
-/// The maximum number of connections at a time whose callers have not identified themselves. This
-/// separate limit prevents silent strangers and clients from using up each other's connections.
+/// The maximum number of connections that have not completed their handshake. The limit is separate
+/// from that of clients, so that neither kind can starve the other.
 pub const STRANGERS_MAX: usize = 512;
 
-/// The limits of the time without acknowledgements after which a connection to a member ends.
-/// Within the limits, this time is the election timeout: by then the other members have given up on
-/// that member too.
-const SILENCE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(20));
+/// The bounds of the TCP user timeout for connections to members. Within the bounds, it equals the
+/// election timeout, after which the other members suspect a silent member too.
+const ACK_TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(20));
 
 /// The reason why a server stopped.
 #[derive(Debug, thiserror::Error)]
@@ -139,17 +137,17 @@ struct Shared {
     limits: Arc<ConnectionLimits>,
     refusals: Arc<Refusals>,
     loss: Loss,
-    /// The number of client connections that were greeted.
+    /// The number of client connections so far, which seeds the message loss of the next one.
     greeted: Arc<AtomicU64>,
     /// The connected clients.
     connections: Connections,
-    /// The rule about who may send which command.
+    /// The service's authorization check for commands.
     guard: Guard,
 }
 
 impl Shared {
-    /// Returns the rule that decides which answers of one connection are lost. The rule differs for
-    /// each connection: otherwise a client that reconnects would lose the same answers again.
+    /// Returns the injected message loss for one client connection. Each connection gets its own
+    /// seed: otherwise a client that reconnects would lose the same replies again.
     fn dropper(&self) -> Dropper {
         let connection = self.greeted.fetch_add(1, Ordering::Relaxed);
         let links_of_clients = u64::from(u16::MAX) + 1;
@@ -162,7 +160,7 @@ impl Shared {
 ///
 /// # Errors
 ///
-/// If the store belongs to another cluster, and as [`run`].
+/// If the store belongs to another cluster, and in the same cases as [`run`].
 pub async fn run_member<M>(
     cluster: &Cluster,
     storage: Storage<Store, DiskArchive>,
@@ -177,7 +175,7 @@ where
 }
 
 /// Runs a node until `stop` resolves, or its log fails. If the node leads at the end, it first
-/// hands over to another member. Settles the log.
+/// hands over to another member. Settles the log before it returns.
 ///
 /// # Errors
 ///
@@ -229,7 +227,7 @@ where
     let Server { cluster, options, clients_per_address, log_bytes, reopen_log_file, tls, .. } =
         server;
     let files = storage.found(options.pace)?;
-    let Storage { wal, shelf } = storage;
+    let Storage { wal, shelf: archive } = storage;
     let service = starting(|| Call::of("service").run(|| machine.service()))?;
     let guard = starting(|| Call::of("guard").run(|| machine.guard()))?;
     let mut node = starting(|| Node::open(config, wal, files, machine))??;
@@ -261,9 +259,9 @@ where
     let book = open_book(cluster, &identity, &node).of_service(service).with_tls(tls);
     let book = Arc::new(book.restored_with(node.wal().restored()));
     let (jobs, peer_jobs, inbox) = event_loop::jobs::queue(meter.is_some());
-    let snapshot_writer = event_loop::snapshot_writer::start(shelf, jobs.clone())?;
+    let snapshot_writer = event_loop::snapshot_writer::start(archive, jobs.clone())?;
     let (publisher, progress) = event_loop::progress::channel(node.applied());
-    let present = config.present().seats.into_iter().map(|seat| seat.id);
+    let present = config.present().seats.into_iter().map(|member| member.id);
     let peers = Peers::new(present, identity.clone(), options.loss, Arc::clone(&book));
     let peers = Arc::new(peers);
     let (ended, end) = oneshot::channel();
@@ -274,7 +272,7 @@ where
         let node = (node, snapshot_writer);
         let event_loop = EventLoop::new(node, inbox, network, publisher, pages, election, answers);
         let outcome = event_loop::threads::run(event_loop.with_recorder(recorder), own_jobs)?;
-        // An error means that nobody waits for the end any more: the process is ending.
+        // A send error means that the server is already shutting down.
         let _ = ended.send(outcome);
         std::io::Result::Ok(())
     })?;
@@ -324,7 +322,7 @@ fn panicked(who: &str, payload: &(dyn Any + Send)) -> std::io::Error {
     std::io::Error::other(format!("{who} panicked: {}", panic_message(payload)))
 }
 
-/// Accepts connections until the node's thread ends or must end: its log fails, the log file
+/// Accepts connections until the event loop ends or must end: its log fails, the log file
 /// contradicts the log, a peer knows another store of this node, or `stop` resolves.
 async fn accept_until_end<E: std::error::Error>(
     listener: TcpListener,
@@ -337,14 +335,14 @@ async fn accept_until_end<E: std::error::Error>(
     let refusal = tokio::select! {
         () = accept_all(listener, shared.clone()) => unreachable!("accepting never ends"),
         outcome = &mut end => return Ok(outcome.unwrap_or(Ok(()))?),
-        error = log_writer.refuses() => Some(Error::LogFile(error)),
+        error = log_writer.wait_for_error() => Some(Error::LogFile(error)),
         error = membership::disowned::error(shared, is_first) => Some(Error::Node(error)),
         () = stop => None,
     };
     if refusal.is_none() {
         log_writer.finish().await;
     }
-    // The node's thread settles the log and ends, unless it has already ended. An error of the log
+    // The event loop settles the log and ends, unless it has already ended. An error of the log
     // takes precedence over all other errors.
     let _ = shared.jobs.push_now(Job::Stop);
     end.await.unwrap_or(Ok(()))?;
@@ -357,7 +355,7 @@ fn open_book<W: Wal, M: StateMachine>(
     me: &Identity,
     node: &Node<W, M>,
 ) -> AddressBook {
-    let silence = cluster.election.clamp(SILENCE.0, SILENCE.1);
+    let silence = cluster.election.clamp(ACK_TIMEOUT_RANGE.0, ACK_TIMEOUT_RANGE.1);
     let first = node.wal().first_members().map(Members);
     let book = AddressBook::new(&cluster.nodes).began_with(first).give_up_after(silence);
     let state = node.replica().state();
@@ -390,7 +388,7 @@ fn open_trace<W: Wal, M: StateMachine>(
     Ok(Some(trace))
 }
 
-/// Opens the log file, if one is configured. Before the node serves anybody, the file is compared
+/// Opens the log file, if one is configured. Before the node serves clients, the file is compared
 /// with the entries that the node has executed.
 fn open_log_file<W: Wal, M: StateMachine>(
     options: &Options,

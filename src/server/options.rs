@@ -31,9 +31,9 @@ pub struct Options {
     pub node: NodeId,
     /// The incarnation of the store that the server runs on.
     pub incarnation: Incarnation,
-    /// Whether the server obeys orders that inject faults.
+    /// Whether the server accepts orders that inject faults.
     pub allow_faults: bool,
-    /// The path of the executed log for people, and the function that formats its lines.
+    /// The path of the human-readable log of executed entries, and the formatter of its lines.
     pub log_file: Option<(PathBuf, LineOf)>,
     /// The path of the trace for an audit.
     pub trace: Option<PathBuf>,
@@ -74,7 +74,7 @@ impl Options {
     }
 }
 
-/// A member that is about to run: its [`Options`], and the settings that were added later.
+/// A builder for a server: the member's [`Options`], and further settings.
 #[derive(Clone, Debug)]
 pub struct Server<'c> {
     pub(super) cluster: &'c Cluster,
@@ -112,8 +112,7 @@ impl<'c> Server<'c> {
         }
     }
 
-    /// Accepts at most this number of clients from one address at a time. 127.0.0.1 and ::1 have no
-    /// such limit.
+    /// Limits the number of connected clients per IP address. 127.0.0.1 and ::1 are exempt.
     #[must_use]
     pub fn clients_per_address(self, clients_per_address: usize) -> Server<'c> {
         Server { clients_per_address, ..self }
@@ -154,16 +153,15 @@ impl<'c> Server<'c> {
         Server { reopen_log_file, ..self }
     }
 
-    /// Writes each line of the trace at once, so that a kill loses none. This costs a system call
-    /// for each line.
+    /// Writes each trace line with a system call of its own, so that a kill loses no line.
     #[must_use]
     pub fn trace_at_once(self, trace_at_once: bool) -> Server<'c> {
         Server { trace_at_once, ..self }
     }
 
-    /// Sets the number of the configuration that the cluster file lists: 0, the default, for the
-    /// members with which the cluster began. With a later list, the store keeps its own, and the
-    /// file only helps to find the others.
+    /// Sets the number of the configuration that the cluster file lists. The default, 0, means the
+    /// founding members. With a higher number, the founding members are read from the store, and
+    /// the file only provides addresses.
     #[must_use]
     pub fn configuration(self, configuration: u32) -> Server<'c> {
         Server { configuration, ..self }
@@ -206,7 +204,7 @@ impl<'c> Server<'c> {
         let tls = self.tls.clone();
         let renewing = async {
             match &tls {
-                Some(tls) => tls.keep_fresh().await,
+                Some(tls) => tls.reload_periodically().await,
                 None => std::future::pending().await,
             }
         };
@@ -253,7 +251,7 @@ impl<'c> Server<'c> {
     }
 }
 
-/// Returns a warning if other machines can reach this address, and need no certificate.
+/// Returns a warning if other machines can connect to this address without a certificate.
 fn open_to_all(own: SocketAddr, tls: Option<&Tls>) -> Option<String> {
     let is_open = !own.ip().is_loopback() && !tls.is_some_and(Tls::is_required);
     is_open.then(|| {
@@ -268,7 +266,7 @@ fn open_to_all(own: SocketAddr, tls: Option<&Tls>) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Fails if a node that all can reach starts without a warning, or if each node warns.
+    /// Fails if a node that is open to other machines does not warn, or if every node warns.
     #[test]
     fn a_node_that_others_reach_without_a_certificate_warns() {
         let warning = |own: &str| open_to_all(own.parse().expect("an address"), None);

@@ -41,13 +41,13 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a connection's read buffer, and of its write buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The time that a new connection has for its first request while others wait for its permit.
+/// The time that a new connection has for its first request before it may be evicted.
 const EVICTION_DELAY: Duration = Duration::from_millis(50);
 
 /// The time that a refused client has to read the reason, and others to finish at shutdown.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
-/// The maximum number of connections that are being refused. Further ones just close.
+/// The maximum number of 503 responses in progress. Further connections are closed without one.
 const REFUSALS_MAX: usize = 8;
 
 /// The limits that differ between ports.
@@ -97,7 +97,7 @@ pub(crate) async fn serve(
             }
             continue;
         };
-        // Messages are short, and none may wait for the next one.
+        // Disable Nagle's algorithm, because messages are short and must not be delayed.
         let _ = stream.set_nodelay(true);
         let stream = LimitedStream::new(stream, permit, limits.bytes_per_second);
         let has_request = CancellationToken::new();
@@ -106,7 +106,7 @@ pub(crate) async fn serve(
         permits.fresh.push_back(Fresh { since: Instant::now(), has_request, task });
     }
     drop(listener);
-    // Dropping the set aborts the connections that are late.
+    // Dropping the set aborts the connections that have not finished by then.
     let _ = timeout(GRACE, async { while connections.join_next().await.is_some() {} }).await;
 }
 

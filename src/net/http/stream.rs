@@ -1,4 +1,4 @@
-//! A socket with a read rate and a write timeout. Both stay in force after an upgrade.
+//! A socket with a read rate limit and a write timeout, which also apply after a WebSocket upgrade.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;

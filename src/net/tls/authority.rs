@@ -21,13 +21,13 @@ use super::chain::{Authorities, Expiry, Usage};
 use super::credentials::{AUTHORITIES, Credentials, provider, read_pair};
 use super::{Error, diagnosis, pem, wrong};
 
-/// The time before its making from which a certificate is valid, for clocks that are late.
-const LATE_CLOCKS: Duration = Duration::from_hours(24);
+/// The time by which a new certificate is backdated, to tolerate slow clocks.
+const CLOCK_SKEW_MAX: Duration = Duration::from_hours(24);
 
 /// An authority that can sign.
 pub struct Authority {
     cluster: String,
-    /// The certificate that belongs to the key, and the others of its file.
+    /// The authority's own certificate, followed by the other certificates of its file.
     chain: Certificate,
     key: PrivateKeyDer<'static>,
     pair: Pair,
@@ -45,21 +45,21 @@ pub struct Pair {
 /// The owner of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// A member, which calls others and is called.
+    /// A member, which acts as both TLS client and TLS server.
     Member,
-    /// A client, which only calls.
+    /// A client, which only opens connections.
     Client,
 }
 
 impl Authority {
-    /// Creates the authority of a cluster, until this time.
+    /// Creates the certificate authority of a cluster, valid until `until`.
     ///
     /// # Errors
     ///
     /// If the system has no random numbers, or the name cannot be in a certificate.
     pub fn create(cluster: &str, until: SystemTime) -> Result<Authority, Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
-        let mut params = params(cluster, SystemTime::now() - LATE_CLOCKS, until)?;
+        let mut params = params(cluster, SystemTime::now() - CLOCK_SKEW_MAX, until)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(failed)?;
@@ -111,13 +111,13 @@ impl Authority {
         &self.pair
     }
 
-    /// Makes a certificate for this name, until this time.
+    /// Issues a certificate for this name, valid until `until`.
     ///
     /// # Errors
     ///
     /// If the name cannot be in a certificate.
     pub fn sign(&self, name: &str, owner: Owner, until: SystemTime) -> Result<Pair, Error> {
-        self.sign_between(name, owner, SystemTime::now() - LATE_CLOCKS, until)
+        self.sign_between(name, owner, SystemTime::now() - CLOCK_SKEW_MAX, until)
     }
 
     /// Like [`Authority::sign`], valid from a given time on.
@@ -152,7 +152,7 @@ impl Authority {
         Ok(Pair { certificate: to_pem(&chain), key: key.serialize_pem() })
     }
 
-    /// Checks that those who trust this authority accept a pair that it has signed.
+    /// Checks that a certificate issued by this authority passes verification against it.
     pub(crate) fn verify(&self, pair: &Pair, owner: Owner) -> Result<(), Error> {
         let refused = |why| Error::Wrong(format!("the authority cannot issue certificates: {why}"));
         let (ends, now) = (self.chain.ends(), SystemTime::now());
@@ -183,7 +183,7 @@ impl Authority {
         Ok((trusted.len() > before).then(|| to_pem(&trusted)))
     }
 
-    /// Returns the time at which the authority ends.
+    /// Returns the time at which the authority's certificate expires.
     pub(crate) fn ends(&self) -> SystemTime {
         self.chain.ends()
     }
@@ -246,8 +246,8 @@ impl SigningKey for IssuerKey {
     }
 }
 
-/// Checks a folder as the start of its owner does. Returns the certificate, and the expiry of its
-/// chain.
+/// Runs the startup checks of a node or client on a certificate folder. Returns the certificate,
+/// and the expiry of its chain.
 pub(crate) fn check_folder(folder: &Path, owner: Owner) -> Result<(Certificate, Expiry), Error> {
     let Credentials { own, authorities, expiry, .. } = Credentials::load(folder)?;
     let verify = |usage: &Usage| authorities.verify(&own, *usage, SystemTime::now());

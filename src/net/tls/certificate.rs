@@ -9,7 +9,7 @@ use x509_parser::extensions::GeneralName;
 /// The last second of the year 9999, which is the last one that [`date`] can print.
 const LATEST: i64 = 253_402_300_799;
 
-/// A certificate, and the intermediate ones behind it.
+/// A certificate, followed by its intermediate certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate(pub(super) Vec<CertificateDer<'static>>);
 
@@ -26,20 +26,20 @@ impl Certificate {
         names.value.general_names.iter().filter_map(name).collect()
     }
 
-    /// Returns the name of the owner: the first one.
+    /// Returns the owner's name, which is the first host name in the certificate.
     #[must_use]
     pub fn name(&self) -> Option<String> {
         self.names().into_iter().next()
     }
 
-    /// Returns the time at which the certificate itself ends; 1970 if it is no certificate. An
-    /// issuer may end earlier: see [`Tls::ends`](super::Tls::ends).
+    /// Returns the expiry of the certificate itself, or 1970 if it cannot be parsed. An issuer may
+    /// expire earlier: see [`Tls::ends`](super::Tls::ends).
     #[must_use]
     pub fn ends(&self) -> SystemTime {
         self.parsed().map_or(UNIX_EPOCH, |parsed| ends(&parsed))
     }
 
-    /// Returns each certificate of the file by itself.
+    /// Splits the chain into single certificates.
     #[must_use]
     pub fn each(self) -> Vec<Certificate> {
         self.0.into_iter().map(|one| Certificate(vec![one])).collect()

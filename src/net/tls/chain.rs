@@ -1,6 +1,6 @@
 //! Verifies certificate chains against the trusted authorities, and finds the expiry of a chain.
 //!
-//! rustls trusts an authority for ever. Here it counts until its certificate ends, as in OpenSSL.
+//! rustls ignores the expiry of a trusted authority. This module enforces it, as OpenSSL does.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,8 +38,8 @@ pub(super) struct Authorities {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Expiry {
     pub(crate) at: SystemTime,
-    /// The subject of the intermediate or root certificate that ends then, if it ends before the
-    /// owner's certificate.
+    /// The subject of the intermediate or root certificate that expires at `at`, if it expires
+    /// before the owner's certificate.
     pub(crate) issuer: Option<String>,
 }
 
@@ -76,7 +76,7 @@ impl Authorities {
         Ok(Authorities { certificates, anchors })
     }
 
-    /// Returns the authorities that have not ended before this time.
+    /// Returns the authorities that have not expired at this time.
     pub(super) fn roots(&self, at: SystemTime) -> Arc<RootCertStore> {
         let valid = self.anchors.iter().filter(|(_, ends)| at <= *ends);
         Arc::new(valid.map(|(anchor, _)| anchor.clone()).collect())

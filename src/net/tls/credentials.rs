@@ -25,7 +25,7 @@ use super::certificate::Certificate;
 use super::chain::{Authorities, Expiry, Usage};
 use super::{Error, diagnosis, pem, wrong};
 
-/// The names of the pair, without their endings.
+/// The file stems under which a certificate and its key are looked for.
 const PAIRS: [&str; 3] = ["node", "client", "tls"];
 
 /// The file with the authorities.
@@ -37,11 +37,11 @@ const CHAIN_KIB_MAX: usize = 60;
 /// The maximum number of folders that a message names.
 const SHOWN_MAX: usize = 8;
 
-/// A certificate in use, with the settings for calls and for callers.
+/// A loaded certificate, with the TLS settings for outgoing and incoming connections.
 pub(super) struct Credentials {
     pub(super) own: Certificate,
-    pub(super) calls: Arc<ClientConfig>,
-    pub(super) callers: Arc<ServerConfig>,
+    pub(super) client_config: Arc<ClientConfig>,
+    pub(super) server_config: Arc<ServerConfig>,
     pub(super) authorities: Authorities,
     pub(super) expiry: Expiry,
     /// The file of the certificate, for messages.
@@ -85,14 +85,14 @@ pub(super) fn read_pair(
 }
 
 impl Credentials {
-    /// Reads a folder, and checks its certificate as others will.
+    /// Reads a certificate folder, and verifies the certificate as a peer would.
     pub(super) fn load(folder: &Path) -> Result<Credentials, Error> {
         let credentials = Credentials::read(folder)?;
         credentials.check(SystemTime::now()).map_err(|why| wrong(&credentials.file, &why))?;
         Ok(credentials)
     }
 
-    /// Reads a folder whose certificate others may refuse.
+    /// Reads a certificate folder without verifying the certificate.
     pub(super) fn read(folder: &Path) -> Result<Credentials, Error> {
         let pair = pair_in(folder).ok_or_else(|| without_pair(folder))?;
         let file = folder.join(format!("{pair}.crt"));
@@ -103,7 +103,7 @@ impl Credentials {
         let algorithms = provider.signature_verification_algorithms;
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        // The names of a large bundle do not fit into a handshake.
+        // Send no authority hints: the names of a large CA bundle would not fit into a handshake.
         let verifier = verifier.clear_root_hint_subjects().build();
         let verifier = verifier.map_err(|error| wrong(folder, &error.to_string()))?;
         let unusable = |error: rustls::Error| {
@@ -111,25 +111,26 @@ impl Credentials {
         };
 
         let members = MemberVerifier { roots, algorithms };
-        let mut calls = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        let mut client_config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(members))
             .with_client_auth_cert(own.0.clone(), key.clone_key())
             .map_err(unusable)?;
-        calls.resumption = Resumption::disabled();
-        calls.enable_sni = false;
-        let mut callers = ServerConfig::builder_with_provider(provider)
+        client_config.resumption = Resumption::disabled();
+        client_config.enable_sni = false;
+        let mut server_config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(own.0.clone(), key)
             .map_err(unusable)?;
-        callers.session_storage = Arc::new(NoServerSessionStorage {});
-        callers.send_tls13_tickets = 0;
-        let (calls, callers, expiry) = (calls.into(), callers.into(), authorities.expiry(&own));
-        Ok(Credentials { own, calls, callers, authorities, expiry, file })
+        server_config.session_storage = Arc::new(NoServerSessionStorage {});
+        server_config.send_tls13_tickets = 0;
+        let (client_config, server_config, expiry) =
+            (client_config.into(), server_config.into(), authorities.expiry(&own));
+        Ok(Credentials { own, client_config, server_config, authorities, expiry, file })
     }
 
     fn check(&self, now: SystemTime) -> Result<(), String> {
@@ -153,8 +154,8 @@ impl Credentials {
     }
 }
 
-/// Accepts the certificates of all members. Which member answers is compared after the handshake,
-/// since a client may know nothing but an address.
+/// Accepts the certificate of any member. The member's name is checked after the handshake, because
+/// a client may know only an address.
 #[derive(Debug)]
 struct MemberVerifier {
     roots: Arc<RootCertStore>,
@@ -204,8 +205,7 @@ fn pair_in(folder: &Path) -> Option<&'static str> {
     PAIRS.into_iter().find(|pair| folder.join(format!("{pair}.crt")).exists())
 }
 
-/// Describes what is wrong with a folder without a pair, and names the folders nearby that have
-/// one.
+/// Returns the error for a folder without a certificate. It suggests nearby folders with one.
 fn without_pair(folder: &Path) -> Error {
     let (what, place) = match fs::read_dir(folder) {
         Ok(_) => ("has no certificate itself".to_owned(), folder),

@@ -57,8 +57,7 @@ pub(super) fn fault(error: &Error) -> String {
     }
 }
 
-/// Describes what is wrong with a chain from a file. It is more exact than [`fault`], which lacks
-/// the certificates.
+/// Like [`fault`], but more exact, because the certificates of the chain are available.
 pub(super) fn fault_in(chain: &Certificate, authorities: &Certificate, error: &Error) -> String {
     let own: Vec<_> = chain.all_parsed().collect();
     let authorities: Vec<_> = authorities.all_parsed().collect();
@@ -93,7 +92,7 @@ pub(super) fn key_fault(certificate: &Certificate) -> String {
     unsupported.unwrap_or(format!("the key is damaged, or its algorithm is not supported: {KEYS}"))
 }
 
-/// Describes why rustls accepts this certificate from no node or client, whoever has signed it.
+/// Describes a flaw for which rustls rejects this leaf certificate, regardless of its issuer.
 fn unsupported_form(parsed: &X509Certificate<'_>) -> Option<String> {
     if parsed.version() != X509Version::V3 {
         return Some(

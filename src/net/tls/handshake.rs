@@ -1,7 +1,7 @@
-//! The handshake: both ends show their certificates, or agree to do without.
+//! The TLS handshake, in which both ends present certificates, and the fallback to plain TCP.
 //!
-//! One port takes both kinds of connection. The first byte tells them apart: TLS begins with 22,
-//! and a frame with the highest byte of its length, which is 0.
+//! One port accepts both kinds of connection, and the first byte distinguishes them. TLS begins
+//! with 22, and a plain frame with the highest byte of its length, which is 0.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -24,15 +24,15 @@ use crate::wire::reason::Reason;
 const HANDSHAKE: u8 = 22;
 
 /// The time limit for a refused caller to read the reason.
-const FAREWELL: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
-    /// Nobody answers.
+    /// The TCP connection has failed.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// The other end hangs up on a handshake.
+    /// The other end does not speak TLS: it closed the connection or sent other data.
     #[error("{}", Reason::NoTls.format(&[]))]
     Plain,
     /// The other end does not accept our certificate. Holds the reason as a sentence.
@@ -62,7 +62,7 @@ pub async fn connect(address: &str, tls: Option<&Tls>) -> Result<Stream, Failed>
 impl Tls {
     async fn call(&self, socket: TcpStream) -> Result<Stream, Failed> {
         socket.set_nodelay(true)?;
-        let connector = TlsConnector::from(self.state().credentials.calls.clone());
+        let connector = TlsConnector::from(self.state().credentials.client_config.clone());
         // The name is neither sent nor compared here.
         let name = ServerName::try_from("member.invalid").expect("a name");
         let stream = connector.connect(name, socket).await;
@@ -71,8 +71,8 @@ impl Tls {
         Ok(Stream::encrypted(socket, Connection::Client(connection)))
     }
 
-    /// Takes a call, with TLS if the caller begins so. `is_near` says whether it comes from the
-    /// address of a member. Returns `None` if the caller says nothing.
+    /// Accepts a connection, with TLS if the other end begins a handshake. `is_member_host` is true
+    /// for a member's IP address. Returns `None` if the other end sends nothing.
     ///
     /// # Errors
     ///
@@ -80,7 +80,7 @@ impl Tls {
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,
-        is_near: bool,
+        is_member_host: bool,
     ) -> Result<Option<Stream>, String> {
         let mut first = [0];
         match socket.peek(&mut first).await {
@@ -89,15 +89,15 @@ impl Tls {
             Ok(_) | Err(_) => return Ok(None),
         }
         // The semaphore is never closed.
-        let _place = self.0.handshakes[usize::from(is_near)].acquire().await;
-        let acceptor = TlsAcceptor::from(self.state().credentials.callers.clone());
+        let _permit = self.0.handshakes[usize::from(is_member_host)].acquire().await;
+        let acceptor = TlsAcceptor::from(self.state().credentials.server_config.clone());
         match acceptor.accept(socket).into_fallible().await {
             Ok(stream) => {
                 let (socket, connection) = stream.into_inner();
                 Ok(Some(Stream::encrypted(socket, Connection::Server(connection))))
             }
             Err((error, socket)) => {
-                let _ = timeout(FAREWELL, farewell(socket)).await;
+                let _ = timeout(DRAIN_TIMEOUT, drain(socket)).await;
                 Err(match error.get_ref().and_then(|error| error.downcast_ref::<Error>()) {
                     Some(error) => fault(error),
                     None => error.to_string(),
@@ -107,16 +107,16 @@ impl Tls {
     }
 }
 
-/// Reads what a refused caller still sends. If the connection closed before, the caller would lose
-/// the reason.
-async fn farewell(mut socket: TcpStream) -> io::Result<()> {
+/// Reads and discards a refused caller's remaining data. Closing with unread data would reset the
+/// connection, and the caller would miss the TLS alert.
+async fn drain(mut socket: TcpStream) -> io::Result<()> {
     socket.shutdown().await?;
     let mut rest = [0; 1024];
     while socket.read(&mut rest).await? > 0 {}
     Ok(())
 }
 
-/// Returns the reason why a call has failed. The folder is that of our own certificate.
+/// Classifies the error of an outgoing handshake. `folder` holds this process's certificate.
 fn failed(error: io::Error, folder: &Path) -> Failed {
     if let Some(why) = alert(&error) {
         return Failed::Refused(why);
@@ -147,7 +147,7 @@ pub fn alert(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     let Error::AlertReceived(alert) = error else { return None };
     Some(match alert {
-        // The second comes from another authority of the same name.
+        // `DecryptError` means that the other end trusts a different authority with the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             Reason::OwnUnsigned.format(&[])
         }

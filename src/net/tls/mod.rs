@@ -1,12 +1,12 @@
 //! TLS between nodes and with clients: certificates, names and rights, and encrypted connections.
 //!
 //! Each node and each client has a certificate that an authority of the cluster has signed, and
-//! shows it on every connection. The certificate names its owner: a member by the name in the
-//! cluster file, and a client by the name under which it speaks. Addresses play no part, so members
-//! may move. The names are compared after the handshake, when the other end has said who it is.
+//! presents it on every connection. The certificate names its owner: a member as in the cluster
+//! file, and a client by its user name. Addresses are not checked, so members may move. Names are
+//! checked after the TLS handshake, once the other end has identified itself.
 //!
-//! Only TLS 1.3 is spoken, and no session is resumed: every connection compares certificates anew.
-//! After a reload of the certificate or the rights, so does every open connection.
+//! Only TLS 1.3 is supported, and sessions are never resumed, so every connection verifies
+//! certificates. Open connections are verified again after a reload of the certificate or rights.
 //!
 //! A server gets its certificate from its options. Clients are opened in many places, so a process
 //! installs the certificate for its clients once for each cluster ([`install`]).
@@ -53,20 +53,20 @@ pub(crate) use chain::Expiry;
 pub(crate) use credentials::provider;
 pub(crate) use peer::Peer;
 
-/// The maximum number of simultaneous handshakes with strangers, which cost far more than their
-/// other messages. Callers from members' addresses have as many of their own.
+/// The maximum number of concurrent TLS handshakes, which are expensive. Connections from members'
+/// addresses have a separate pool of the same size.
 const HANDSHAKES_MAX: usize = 64;
 
-/// The time before the end of a certificate from which a node warns.
+/// How long before its certificate expires a node begins to warn.
 pub const NOTICE: Duration = Duration::from_hours(30 * 24);
 
 /// Whether connections without TLS are allowed, for a process that has a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Accepts both, and calls without TLS if the other end does not speak it. For the time in
-    /// which a cluster moves to TLS: an attacker on the way can force such a connection.
+    /// Accepts both, and falls back to plain TCP if the other end has no TLS. Use this mode only
+    /// while a cluster migrates to TLS: a man in the middle can force the fallback.
     Prefer,
-    /// Only with TLS.
+    /// Allows only connections with TLS.
     Require,
 }
 
@@ -76,7 +76,7 @@ pub enum Error {
     /// A file is missing.
     #[error("{0}")]
     Missing(String),
-    /// A file is there, but wrong.
+    /// A file exists, but its content is invalid.
     #[error("{0}")]
     Wrong(String),
     /// The cluster file is wrong.
@@ -89,8 +89,7 @@ fn wrong(path: &Path, why: &str) -> Error {
     Error::Wrong(format!("{}: {why}", path.display()))
 }
 
-/// The certificate of this process, the authorities that it trusts, and the rights of clients.
-/// Clones share them.
+/// This process's certificate, trusted authorities and access rights. Clones share them.
 #[derive(Clone)]
 pub struct Tls(Arc<Shared>);
 
@@ -99,7 +98,7 @@ struct Shared {
     source: Source,
     state: watch::Sender<Arc<State>>,
     reload: Mutex<Reload>,
-    /// The free handshakes for strangers, and for callers from members' addresses.
+    /// The handshake permits: for other addresses, and for members' addresses.
     handshakes: [Semaphore; 2],
 }
 
@@ -110,7 +109,7 @@ struct State {
 }
 
 impl State {
-    /// Checks that the certificate, which is from this folder, is that of this member.
+    /// Checks that this process's certificate belongs to `node`. `folder` is named in the error.
     fn check_own(&self, node: NodeId, folder: &Path) -> Result<(), Error> {
         let checked = self.check_member(&self.credentials.own, node, SystemTime::now());
         checked.map_err(|reason| {
@@ -196,8 +195,8 @@ impl Tls {
         Arc::clone(&self.0.state.borrow())
     }
 
-    /// Checks that a certificate is that of a member. The certificate of a client never is,
-    /// whatever its name, and neither is one with a denied name.
+    /// Checks that a certificate belongs to this member. A client certificate fails regardless of
+    /// its name, and so does a certificate with a denied name.
     ///
     /// # Errors
     ///
@@ -206,8 +205,7 @@ impl Tls {
         self.state().check_member(certificate, node, SystemTime::now())
     }
 
-    /// Checks that this process's own certificate is that of a member. From then on, each reload
-    /// checks the same.
+    /// Checks that this process's certificate belongs to `node`, now and at each later reload.
     ///
     /// # Errors
     ///

@@ -1,10 +1,10 @@
 //! The other end of an open connection, whose certificate is checked again after each reload.
 //!
-//! A change of names, rights or authorities ends the connections that it would have refused, and
-//! those of an admin who has lost that right, which may carry a feed for admins.
+//! A change of names, rights or authorities closes the connections that would now be refused. It
+//! also closes those of a former admin, which may carry an admin-only subscription.
 //!
-//! The expiry of a certificate ends no connection: the checks use the time at which it began. So a
-//! cluster keeps its links while an operator renews certificates that have ended.
+//! Certificate expiry never closes a connection, because the checks use the connection's start
+//! time. A cluster therefore stays connected while an operator renews expired certificates.
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -34,7 +34,7 @@ pub(crate) struct Peer {
 }
 
 impl Tls {
-    /// Checks the certificate of the other end, which claims to be this member, or else a client.
+    /// Checks the certificate of the other end. `claim` is its member id, or `None` for a client.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! Reads certificates and private keys from PEM files, as people save and join them.
+//! Reads certificates and private keys from PEM files, and tolerates common editing damage.
 //!
 //! Only the ASCII characters of a file count, so its parts may differ in encoding, byte order mark
 //! and line ends. Blocks may be indented, and may follow each other without a line end. Other text
@@ -19,7 +19,7 @@ use crate::text;
 
 const LOG_TARGET: &str = "indelible::tls";
 
-/// The maximum size of a file in MiB. The bundle of all public authorities has a quarter of it.
+/// The maximum size of a PEM file in MiB: four times the bundle of all public authorities.
 const FILE_MIB_MAX: u64 = 1;
 
 const BEGIN: &str = "-----BEGIN ";
@@ -33,7 +33,7 @@ struct Block<'t> {
 
 impl Block<'_> {
     fn decode<T: PemObject>(&self) -> Option<T> {
-        // Secret stores print line ends as escapes.
+        // Secret managers often export newlines as backslash escapes.
         let body = self.body?.replace("\\n", "").replace("\\r", "");
         let (label, body) = (self.label, body.split_ascii_whitespace().collect::<String>());
         let block = format!("{BEGIN}{label}-----\n{body}\n-----END {label}-----\n");
@@ -59,8 +59,7 @@ pub(super) fn warn_if_public(path: &Path) {
     }
 }
 
-/// Reads a regular file of at most [`FILE_MIB_MAX`] MiB. A pipe could not be read again at a
-/// reload.
+/// Reads a regular file of at most [`FILE_MIB_MAX`] MiB. A pipe could not be reloaded.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     // Without NONBLOCK, opening a FIFO waits for a writer.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;

@@ -1,7 +1,8 @@
 //! Reloads the certificate and the rights while a process runs, and warns before the expiry.
 //!
-//! The certificate and the rights are reloaded independently: a broken certificate must not delay
-//! a denial, nor a broken cluster file a renewal. A part that fails keeps its old value.
+//! The certificate and the access rights are reloaded independently, so that a broken certificate
+//! does not delay a denial, and a broken cluster file does not delay a renewal. A part that fails
+//! to load keeps its old value.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::path::PathBuf;
@@ -24,10 +25,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between two warnings about the expiry.
 const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
-/// The places of the certificate and of the rights.
+/// The locations from which the certificate and the access rights are loaded.
 pub(super) struct Source {
     pub(super) folder: PathBuf,
-    /// The cluster file, or what the flags said in its place.
+    /// The path of the cluster file, or fixed access rights if there is no file.
     pub(super) cluster: Result<PathBuf, Access>,
 }
 
@@ -57,7 +58,7 @@ impl Source {
         }
     }
 
-    /// Reads the rights that replace these. Those of another cluster would end all connections.
+    /// Reads new access rights. Refuses another cluster's file, which would end all connections.
     fn access_after(&self, old: &Access) -> Result<Access, Error> {
         // The default name of a node holds the name of its cluster.
         let (new, unlisted) = (self.access()?, NodeId(u16::MAX));
@@ -84,11 +85,10 @@ impl Source {
 }
 
 impl Tls {
-    /// Reads the files again if they have changed, or if the last reload has failed. They must pass
-    /// the checks of a start, or else the old certificate or the old rights stay in use.
+    /// Reads the files again if they have changed, or if the last reload has failed. Files that
+    /// fail the startup checks are ignored, and the old certificate or rights stay in use.
     ///
-    /// New connections use the new certificate. Open ones end only if the other end is no longer
-    /// accepted.
+    /// New connections use the new certificate. Open ones end only if they would now be refused.
     pub fn renew(&self) {
         self.reload(true);
     }
@@ -166,9 +166,8 @@ impl Tls {
         (!errors.is_empty()).then(|| errors.join("; "))
     }
 
-    /// Reloads the files each minute, and warns each day before the certificate ends. Never
-    /// returns.
-    pub(crate) async fn keep_fresh(&self) {
+    /// Reloads the files each minute, and warns daily of a near expiry. Never returns.
+    pub(crate) async fn reload_periodically(&self) {
         let mut warned: Option<(Instant, String)> = None;
         loop {
             let next = self.reload_if_due();
@@ -184,7 +183,7 @@ impl Tls {
         }
     }
 
-    /// Returns a warning if the certificate or one of its issuers ends soon.
+    /// Returns a warning if the certificate or one of its issuers expires soon.
     pub(super) fn warning(&self, now: SystemTime) -> Option<String> {
         let (state, folder) = (self.state(), self.0.source.folder.display());
         let expiry = &state.credentials.expiry;

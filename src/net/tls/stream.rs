@@ -1,8 +1,8 @@
 //! Connections, plain or encrypted.
 //!
-//! The node's thread and the client write to their sockets themselves, and a task writes only what
-//! the socket did not take. Encryption keeps that: [`WriteHalf::seal`] turns a frame into the bytes
-//! to send, and everything after that is the same. A plain connection seals nothing.
+//! The event loop and the client write directly to their sockets, and a task writes only the
+//! backlog. TLS works the same way: [`WriteHalf::seal`] encrypts a frame into the bytes to send. On
+//! a plain connection, `seal` returns the frame unchanged.
 //!
 //! The writing half sends close_notify when it is shut down or dropped.
 
@@ -27,8 +27,7 @@ pub struct Stream {
     writing: WriteHalf,
 }
 
-/// The keys of an encrypted connection. Both halves share them, since the other end may ask for new
-/// ones.
+/// The TLS state of a connection. Both halves share it, because a read may trigger a key update.
 #[derive(Clone, Debug)]
 struct Session(Arc<Mutex<Connection>>);
 
@@ -40,7 +39,7 @@ impl From<TcpStream> for Stream {
 
 impl Stream {
     pub(super) fn encrypted(socket: TcpStream, mut connection: Connection) -> Stream {
-        // Whoever writes has limits of their own.
+        // Callers bound their own queues, so rustls needs no buffer limit.
         connection.set_buffer_limit(None);
         Stream::new(socket, Some(Session(Arc::new(Mutex::new(connection)))))
     }
@@ -108,7 +107,7 @@ impl Session {
                 }
                 Err(error) => return Poll::Ready(Err(error)),
             }
-            match connection.read_tls(&mut Now { socket: &mut *socket, cx: &mut *cx }) {
+            match connection.read_tls(&mut NonBlocking { socket: &mut *socket, cx: &mut *cx }) {
                 Ok(_) => (),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,
                 Err(error) => return Poll::Ready(Err(error)),
@@ -119,25 +118,25 @@ impl Session {
     }
 
     fn seal(&self, plain: &[u8]) -> Bytes {
-        /// The bytes that a record adds.
+        /// The overhead of one TLS record in bytes.
         const RECORD: usize = 22;
         let mut connection = self.lock();
         let mut sealed = Vec::with_capacity(plain.len() + (plain.len() / (16 << 10) + 1) * RECORD);
-        // An error means that the other end has sent nonsense. The reading half finds that too, and
-        // ends the connection.
+        // An error means that the other end has sent invalid data. The reading half gets the same
+        // error, and ends the connection.
         let _ = connection.writer().write_all(plain);
         while connection.wants_write() && connection.write_tls(&mut sealed).is_ok() {}
         sealed.into()
     }
 }
 
-/// A socket that is read or written now or not at all, as rustls expects it.
-struct Now<'s, 'c, 'w, S> {
+/// Adapts an async socket to the non-blocking `Read` and `Write` that rustls expects.
+struct NonBlocking<'s, 'c, 'w, S> {
     socket: &'s mut S,
     cx: &'c mut Context<'w>,
 }
 
-impl<S: AsyncRead + Unpin> Read for Now<'_, '_, '_, S> {
+impl<S: AsyncRead + Unpin> Read for NonBlocking<'_, '_, '_, S> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let mut buf = ReadBuf::new(buf);
         match Pin::new(&mut *self.socket).poll_read(self.cx, &mut buf) {
@@ -147,7 +146,7 @@ impl<S: AsyncRead + Unpin> Read for Now<'_, '_, '_, S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> Write for Now<'_, '_, '_, S> {
+impl<S: AsyncWrite + Unpin> Write for NonBlocking<'_, '_, '_, S> {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         match Pin::new(&mut *self.socket).poll_write(self.cx, buf) {
             Poll::Ready(written) => written,
@@ -179,7 +178,7 @@ impl AsyncWrite for Stream {
         let WriteHalf { socket, session, .. } = &mut self.get_mut().writing;
         match session {
             None => Pin::new(socket).poll_write(cx, buf),
-            // `poll_flush` sends it.
+            // The data is only buffered here, and `poll_flush` sends it.
             Some(session) => Poll::Ready(session.lock().writer().write(buf)),
         }
     }
@@ -189,7 +188,8 @@ impl AsyncWrite for Stream {
         if let Some(session) = session {
             let mut connection = session.lock();
             while connection.wants_write() {
-                match connection.write_tls(&mut Now { socket: &mut *socket, cx: &mut *cx }) {
+                match connection.write_tls(&mut NonBlocking { socket: &mut *socket, cx: &mut *cx })
+                {
                     Ok(_) => (),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,
                     Err(error) => return Poll::Ready(Err(error)),
@@ -259,11 +259,11 @@ impl WriteHalf {
         }
     }
 
-    /// Writes sealed bytes that the socket takes at once.
+    /// Writes as many sealed bytes as fit into the socket buffer, without blocking.
     ///
     /// # Errors
     ///
-    /// `WouldBlock` if it takes nothing, and any error of the connection.
+    /// `WouldBlock` if the socket buffer is full, and any error of the connection.
     pub fn try_write(&self, sealed: &[u8]) -> io::Result<usize> {
         self.count(self.socket.try_write(sealed))
     }
@@ -272,12 +272,12 @@ impl WriteHalf {
     ///
     /// # Errors
     ///
-    /// `WouldBlock` if the socket takes nothing, and any error of the connection.
+    /// `WouldBlock` if the socket buffer is full, and any error of the connection.
     pub fn try_write_vectored(&self, sealed: &[IoSlice<'_>]) -> io::Result<usize> {
         self.count(self.socket.try_write_vectored(sealed))
     }
 
-    /// Waits until the socket takes more.
+    /// Waits until the socket is writable.
     ///
     /// # Errors
     ///
@@ -296,7 +296,7 @@ impl WriteHalf {
         self.count(written)
     }
 
-    /// Tells the other end that nothing more will come.
+    /// Shuts down the writing direction, after close_notify on a TLS connection.
     ///
     /// # Errors
     ///
@@ -321,8 +321,8 @@ impl WriteHalf {
         written
     }
 
-    /// Sends close_notify if the socket takes it at once. Behind an incomplete or missing record,
-    /// the other end could not decrypt it, so it is left out.
+    /// Sends close_notify without blocking. Skips it if earlier sealed bytes are unwritten, because
+    /// the other end could not decrypt it then.
     fn send_close_notify(&self) {
         if let Some(session) = &self.session
             && self.unwritten.load(Ordering::Relaxed) == 0

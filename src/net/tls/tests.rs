@@ -211,7 +211,7 @@ async fn a_certificate_that_came_early_is_used_once_it_is_valid() {
     let renewed = state.wait_for(|state| date(state.credentials.expiry.at) == date(until));
     let renewed = tokio::time::timeout(Duration::from_mins(2), renewed);
     tokio::select! {
-        () = tls.keep_fresh() => unreachable!("it never returns"),
+        () = tls.reload_periodically() => unreachable!("it never returns"),
         renewed = renewed => assert!(renewed.is_ok()),
     }
     assert_eq!(tls.reload_error(), None);

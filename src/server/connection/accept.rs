@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::authentication::{self, Speaker};
+use super::authentication::{self, Principal};
 use super::client;
 use super::limits::Permit;
 use crate::node::Event;
@@ -21,8 +21,8 @@ use crate::wire::hello::{Caller, Greeting};
 
 const LOG_TARGET: &str = "indelible::server::calls";
 
-/// The pause after a connection that could not be accepted.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The delay before the next `accept` after a failed one.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 pub(crate) async fn accept_all(listener: TcpListener, shared: Shared) {
     let mut tasks = JoinSet::new();
@@ -41,14 +41,14 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Shared) {
                     );
                 }
                 is_failing = true;
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         is_failing = false;
-        match shared.limits.for_stranger(address, shared.book.has_member_on(address)) {
-            Some(place) => {
-                drop(tasks.spawn(serve_connection(stream, address, shared.clone(), place)))
+        match shared.limits.for_unidentified(address, shared.book.has_member_on(address)) {
+            Some(permit) => {
+                drop(tasks.spawn(serve_connection(stream, address, shared.clone(), permit)))
             }
             None => {
                 shared.refusals.count(None);
@@ -58,43 +58,42 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Shared) {
     }
 }
 
-/// Refuses a caller before reading its hello. The caller may try again.
+/// Refuses a connection without reading its hello. The other end may retry.
 fn refuse(stream: &TcpStream) {
     let reason = "too many callers at a time have not said who they are".to_owned();
     let sealed = frame::seal(&Greeting::Refused(reason));
     let mut bytes = BytesMut::new();
     bytes.put_u32(sealed.len() as u32);
     bytes.put_slice(&sealed);
-    // The send buffer of a new connection has room for this message. If not, the caller only sees
-    // the connection close.
+    // A new send buffer has room for this message. On an error, the caller just sees a close.
     let _ = stream.try_write(&bytes);
 }
 
-async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, stranger: Permit) {
+async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pending: Permit) {
     if prepare(&stream).is_err() {
         return;
     }
     let refusals = shared.refusals.clone();
-    let is_near = shared.book.has_member_on(address);
-    let taking = authentication::take(stream, shared.book.tls(), is_near);
+    let is_member_host = shared.book.has_member_on(address);
+    let taking = authentication::take(stream, shared.book.tls(), is_member_host);
     let stream = match timeout(HELLO_PATIENCE, taking).await {
         Ok(Ok(Some(stream))) => stream,
         Ok(Ok(None)) | Err(_) => return,
         Ok(Err(reason)) => {
             refusals.count(Some(&Refused::Unwelcome(reason.clone())));
-            return refusals.make(address, &reason);
+            return refusals.log(address, &reason);
         }
     };
     let (is_encrypted, certificate) = (stream.is_encrypted(), stream.certificate());
-    let leader = shared.progress.pulse.borrow().leader;
-    let mut speaker = None;
+    let leader = shared.progress.liveness.borrow().leader;
+    let mut principal = None;
     let identify = |caller: &Caller| {
-        speaker = authentication::identify(shared.book.tls(), certificate.as_ref(), caller)?;
+        principal = authentication::identify(shared.book.tls(), certificate.as_ref(), caller)?;
         Ok(())
     };
-    let seat = || shared.limits.for_client(address);
-    let greeted = meet(stream, &shared.identity, &shared.book, leader, identify, seat).await;
-    drop(stranger);
+    let admit = || shared.limits.for_client(address);
+    let greeted = meet(stream, &shared.identity, &shared.book, leader, identify, admit).await;
+    drop(pending);
     let book = Arc::clone(&shared.book);
     if let Err(refused) = &greeted {
         refusals.count(Some(refused));
@@ -109,7 +108,7 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, st
             let over = async {
                 tokio::select! {
                     () = shared.book.replaces(from, store) => (),
-                    why = Speaker::denied(speaker) => revoked = Some(why),
+                    why = Principal::denied(principal) => revoked = Some(why),
                 }
             };
             let reading = hear_peer(
@@ -123,10 +122,10 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, st
             let outcome = reading.await;
             revoked.map_or(outcome, Err).map_err(|reason| format!("{from}: {reason}"))
         }
-        Ok((Incoming::Client(id, frames, _place), introduction)) => {
+        Ok((Incoming::Client(id, frames, _permit), introduction)) => {
             let _counted = book.clients.enter(is_encrypted);
             let protocol = introduction.protocol;
-            let serving = client::serve(id, frames, protocol, leader, speaker, shared);
+            let serving = client::serve(id, frames, protocol, leader, principal, shared);
             serving.await.map_err(|reason| format!("a client: {reason}"))
         }
         // A monitor has connected to check that the port is open.
@@ -134,6 +133,6 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, st
         Err(refused) => Err(refused.to_string()),
     };
     if let Err(reason) = ended {
-        refusals.make(address, &reason);
+        refusals.log(address, &reason);
     }
 }

@@ -1,4 +1,4 @@
-//! The identity of callers: a caller must have the certificate for the name that it gives.
+//! Authenticates incoming connections: the certificate must match the identity in the hello.
 
 use tokio::net::TcpStream;
 
@@ -8,42 +8,34 @@ use crate::rsm::{self, Guard};
 use crate::wire::hello::Caller;
 use crate::wire::reason::Reason;
 
-/// A caller that has shown its certificate.
+/// A node or client that has presented a valid certificate.
 #[derive(Clone, Debug)]
-pub(crate) struct Speaker {
+pub(crate) struct Principal {
     /// The name in the certificate.
     name: String,
     peer: Peer,
     tls: Tls,
 }
 
-/// Takes a call, encrypted if this node has a certificate and the caller wants that. `is_near` says
-/// whether it comes from the address of a member. Returns `None` if the caller says nothing.
-///
-/// # Errors
-///
-/// Returns the reason why the caller was refused.
+/// Accepts a connection, with TLS if both ends use it. `is_member_host` is true for a member's IP
+/// address. Returns `None` if the other end sends nothing, and the reason if it is refused.
 pub(crate) async fn take(
     stream: TcpStream,
     tls: Option<&Tls>,
-    is_near: bool,
+    is_member_host: bool,
 ) -> Result<Option<Stream>, String> {
     match tls {
-        Some(tls) => tls.accept(stream, is_near).await,
+        Some(tls) => tls.accept(stream, is_member_host).await,
         None => Ok(Some(stream.into())),
     }
 }
 
-/// Compares a caller with its certificate. Returns the owner, if it has shown one.
-///
-/// # Errors
-///
-/// Returns the reason why the caller must be refused.
+/// Checks a caller's claimed identity against its certificate. Returns `None` without TLS.
 pub(crate) fn identify(
     tls: Option<&Tls>,
     certificate: Option<&Certificate>,
     caller: &Caller,
-) -> Result<Option<Speaker>, String> {
+) -> Result<Option<Principal>, String> {
     let Some(tls) = tls else { return Ok(None) };
     let Some(certificate) = certificate else {
         return match tls.is_required() {
@@ -62,36 +54,24 @@ pub(crate) fn identify(
     {
         return Err(Reason::OtherSession.format(&[&name]));
     }
-    Ok(Some(Speaker { name, peer, tls: tls.clone() }))
+    Ok(Some(Principal { name, peer, tls: tls.clone() }))
 }
 
-impl Speaker {
-    /// Checks whether this client may send a command.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason for a refusal.
+impl Principal {
+    /// Checks that this client may send a command. The error is the reason for a refusal.
     pub(crate) fn may_send(&self, guard: Guard, command: &[u8]) -> Result<(), String> {
         self.as_caller(|caller| guard(caller, command))
     }
 
-    /// Checks whether this client may do what only operators may do.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason for a refusal.
+    /// Checks that this client is an admin. `what` names the operation in the error.
     pub(crate) fn must_be_admin_to(&self, what: &str) -> Result<(), String> {
         self.as_caller(|caller| caller.must_be_admin_to(what))
     }
 
-    /// Checks whether this client may change the members. A node may join by itself.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason for a refusal.
+    /// Checks that this client may change the members. A node may join by itself.
     pub(crate) fn may_change(&self, change: &Change) -> Result<(), String> {
         let own = match change {
-            Change::Learn(seat) => Some(seat.id),
+            Change::Learn(member) => Some(member.id),
             Change::Vote(node) => Some(*node),
             Change::Remove(_) => None,
         };
@@ -102,7 +82,7 @@ impl Speaker {
     }
 
     fn as_caller<T>(&self, check: impl FnOnce(&rsm::Caller<'_>) -> T) -> T {
-        let (Speaker { name, tls, .. }, node) = (self, self.peer.node());
+        let (Principal { name, tls, .. }, node) = (self, self.peer.node());
         tls.with_access(|access| {
             check(&rsm::Caller { name, is_member: node.is_some(), admins: &access.admins })
         })
@@ -110,7 +90,7 @@ impl Speaker {
 
     /// Waits until this node no longer accepts the caller's certificate, and returns the reason.
     /// Never returns for a caller without a certificate.
-    pub(crate) async fn denied(speaker: Option<Speaker>) -> String {
-        Peer::revoked(speaker.map(|speaker| speaker.peer)).await
+    pub(crate) async fn denied(principal: Option<Principal>) -> String {
+        Peer::revoked(principal.map(|principal| principal.peer)).await
     }
 }

@@ -1,31 +1,26 @@
-//! The bulk sender: a thread that sends the answers to many clients while the node's thread goes on
-//! with the next commit.
+//! A thread that writes replies to many clients, while the event loop begins the next commit.
 //!
-//! Each client has its own socket, so a commit for hundreds of clients ends in hundreds of system
-//! calls. The node's thread sends a few answers itself, because waking a thread costs more.
+//! Each client has its own socket, so a commit for hundreds of clients needs hundreds of system
+//! calls. The event loop writes small batches itself, because waking a thread costs more.
 
 use std::sync::mpsc::{SendError, Sender, channel};
 use std::thread::JoinHandle;
 
 use super::reply_queue::ReplyQueue;
 
-/// The least number of answers that are left to the thread.
-const MANY: usize = 80;
+/// The minimum number of reply queues that are flushed on the bulk sender's thread.
+const BULK_QUEUES_MIN: usize = 80;
 
-/// The handle of the thread. Dropping it waits until all answers are in their sockets, or in the
-/// hands of the tasks that write what a socket did not take.
+/// The handle of the bulk sender's thread. Dropping it waits until each reply is written to its
+/// socket, or handed to the task of its connection.
 pub(crate) struct BulkSender {
-    /// `None` once the thread must end.
+    /// The queue to the thread. `drop` sets it to `None`, which stops the thread.
     queue: Option<Sender<Vec<ReplyQueue>>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl BulkSender {
     /// Starts the thread.
-    ///
-    /// # Errors
-    ///
-    /// If the system has no thread left.
     pub(crate) fn start() -> std::io::Result<BulkSender> {
         let (queue, inbox) = channel::<Vec<ReplyQueue>>();
         let thread = std::thread::Builder::new()
@@ -34,9 +29,9 @@ impl BulkSender {
         Ok(BulkSender { queue: Some(queue), thread: Some(thread) })
     }
 
-    /// Writes the added answers of these queues to their sockets, now or soon.
+    /// Flushes these reply queues: directly if they are few, and otherwise on the thread.
     pub(crate) fn flush(&self, answered: &mut Vec<ReplyQueue>) {
-        if answered.len() >= MANY
+        if answered.len() >= BULK_QUEUES_MIN
             && let Some(queue) = &self.queue
             && let Err(SendError(rest)) = queue.send(std::mem::take(answered))
         {
@@ -49,7 +44,7 @@ impl BulkSender {
 
 fn flush_all(answered: &mut Vec<ReplyQueue>) {
     for replies in answered.drain(..) {
-        // A broken connection ends its own task.
+        // A write error is handled by the task of that connection.
         let _ = replies.flush();
     }
 }
@@ -73,10 +68,10 @@ mod tests {
     use crate::wire::client::FromNode;
     use crate::wire::frame;
 
-    /// Fails if answers stay behind, whoever sends them.
+    /// Fails if replies are not sent, either directly or by the thread.
     #[tokio::test]
     async fn few_and_many_answers_reach_their_clients() {
-        for count in [1, MANY - 1, MANY, 2 * MANY] {
+        for count in [1, BULK_QUEUES_MIN - 1, BULK_QUEUES_MIN, 2 * BULK_QUEUES_MIN] {
             let (mut clients, mut answered) = (Vec::new(), Vec::new());
             for _ in 0..count {
                 let (client, replies) = client().await;

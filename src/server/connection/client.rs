@@ -1,8 +1,7 @@
 //! The connection of one client: it reads requests, and sends new archive entries (`subscription`).
-//! The node's thread and the bulk sender write the answers (`reply_queue`).
+//! The event loop and the bulk sender write the replies (`reply_queue`).
 //!
-//! A pulse is sent only if the node's thread is alive: clients must leave a node whose disk has
-//! stalled, as the other members do.
+//! Pings are sent only while the event loop runs, so that clients leave a node whose disk hangs.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use tokio::io::{AsyncReadExt, Chain};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-use super::authentication::Speaker;
+use super::authentication::Principal;
 use super::reply_queue::ReplyQueue;
 use super::subscription::Subscription;
 use crate::net::dns::limit_unsent;
@@ -23,8 +22,8 @@ use crate::paxos::{ClientId, NodeId, Slot};
 use crate::rsm::call::Call;
 use crate::server::Shared;
 use crate::server::event_loop::PAGE_BYTES;
-use crate::server::event_loop::jobs::{Job, Reading};
-use crate::server::event_loop::progress::Pulse;
+use crate::server::event_loop::jobs::{Job, PageFilter};
+use crate::server::event_loop::progress::Liveness;
 use crate::server::transport::Frames;
 use crate::wire::client::{FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
 use crate::wire::{codec, frame};
@@ -34,17 +33,17 @@ use crate::wire::{codec, frame};
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Serves a client with this protocol version until the connection ends. `leader` is the leader
-/// that the greeting named, and `speaker` the owner of the client's certificate.
+/// that the greeting named, and `principal` the owner of the client's certificate.
 ///
 /// # Errors
 ///
-/// The client's misbehaviour, if that ended the connection.
+/// Describes the client's protocol violation, if that ended the connection.
 pub(crate) async fn serve(
     client: ClientId,
     frames: Frames<Connection>,
     protocol: u16,
     leader: Option<NodeId>,
-    speaker: Option<Speaker>,
+    principal: Option<Principal>,
     shared: Shared,
 ) -> Result<(), String> {
     let _registration = shared.connections.register(client);
@@ -58,7 +57,7 @@ pub(crate) async fn serve(
     let replies = ReplyQueue::new(writing, protocol, shared.dropper());
     let (subscribe, subscribed) = mpsc::channel(4);
     let jobs = shared.jobs.clone();
-    let feeder = Feeder {
+    let updates = UpdateSender {
         shared: shared.clone(),
         replies: replies.clone(),
         subscribed,
@@ -67,18 +66,19 @@ pub(crate) async fn serve(
         configuration: 0,
         beats: 0,
     };
-    let denied = Speaker::denied(speaker.clone());
+    let denied = Principal::denied(principal.clone());
     let snapshot = Bytes::new();
-    let reader = Reader { client, speaker, shared, replies: replies.clone(), subscribe, snapshot };
+    let reader =
+        Reader { client, principal, shared, replies: replies.clone(), subscribe, snapshot };
     let outcome = tokio::select! {
         why = denied => Err(why),
         outcome = reader.run(stream) => outcome,
-        () = feeder.run() => Ok(()),
+        () = updates.run() => Ok(()),
         outcome = replies.write_rest() => outcome,
     };
     replies.close();
     // An error means that the queue is closed, because the node is stopping.
-    let _ = jobs.push_now(Job::Gone(client));
+    let _ = jobs.push_now(Job::Disconnected(client));
     outcome
 }
 
@@ -86,10 +86,10 @@ type Stream = FramedRead<Chain<Cursor<Bytes>, ReadHalf>, LengthDelimitedCodec>;
 
 struct Reader {
     client: ClientId,
-    speaker: Option<Speaker>,
+    principal: Option<Principal>,
     shared: Shared,
     replies: ReplyQueue,
-    subscribe: mpsc::Sender<(Slot, Reading)>,
+    subscribe: mpsc::Sender<(Slot, PageFilter)>,
     /// The encoded snapshot that the client is reading.
     snapshot: Bytes,
 }
@@ -110,12 +110,12 @@ impl Reader {
             if message.request().is_some_and(|request| request.client != self.client) {
                 return Err("it speaks for another client".to_owned());
             }
-            if let (Some(speaker), Some(request)) = (&self.speaker, message.request())
+            if let (Some(principal), Some(request)) = (&self.principal, message.request())
                 && let call = Call::of("guard").by(self.client)
-                && let Err(why) = call.run(|| speaker.may_send(self.shared.guard, &request.body))
+                && let Err(why) = call.run(|| principal.may_send(self.shared.guard, &request.body))
             {
                 let (number, why) = (request.number, Refusal::Denied(why));
-                if !self.replies.tell(&FromNode::Rejected { number, why }) {
+                if !self.replies.send(&FromNode::Rejected { number, why }) {
                     return Ok(());
                 }
                 continue;
@@ -147,12 +147,12 @@ impl Reader {
                 return None;
             }
             ToNode::Subscribe { from } => {
-                return self.subscribe.send((from, Reading::Filtered)).await.ok();
+                return self.subscribe.send((from, PageFilter::Filtered)).await.ok();
             }
             ToNode::SubscribeRaw { from } => {
                 return match self.must_be_admin_to("read the archive with its hidden lines") {
-                    Ok(()) => self.subscribe.send((from, Reading::Raw)).await.ok(),
-                    result => self.replies.tell(&FromNode::Done { id: 0, result }).then_some(()),
+                    Ok(()) => self.subscribe.send((from, PageFilter::Raw)).await.ok(),
+                    result => self.replies.send(&FromNode::Done { id: 0, result }).then_some(()),
                 };
             }
             ToNode::Pulse => return Some(()),
@@ -160,34 +160,34 @@ impl Reader {
                 let (answer, status) = oneshot::channel();
                 self.shared.jobs.push(Job::Status(answer), bytes).await?;
                 let status = status.await.ok()?;
-                return self.replies.tell(&FromNode::Status { id, status }).then_some(());
+                return self.replies.send(&FromNode::Status { id, status }).then_some(());
             }
             ToNode::Guests { id } => {
                 let sessions = self.shared.connections.all();
-                return self.replies.tell(&FromNode::Guests { id, sessions }).then_some(());
+                return self.replies.send(&FromNode::Guests { id, sessions }).then_some(());
             }
             ToNode::Snapshot { id, from } => {
                 let result = match self.must_be_admin_to("make a backup") {
                     Ok(()) => self.snapshot_part(from).await?,
                     Err(why) => Err(Refusal::Denied(why)),
                 };
-                return self.replies.tell(&FromNode::Snapshot { id, result }).then_some(());
+                return self.replies.send(&FromNode::Snapshot { id, result }).then_some(());
             }
             ToNode::Handover { id, to } => {
                 let result = match self.must_be_admin_to("hand over") {
                     Ok(()) => self.shared.hand_over(to).await?,
                     Err(why) => Err(why),
                 };
-                return self.replies.tell(&FromNode::Done { id, result }).then_some(());
+                return self.replies.send(&FromNode::Done { id, result }).then_some(());
             }
             ToNode::Members { id } => {
                 let (answer, members) = oneshot::channel();
                 self.shared.jobs.push(Job::Members(answer), bytes).await?;
                 let result = Ok(members.await.ok()?);
-                return self.replies.tell(&FromNode::Members { id, result }).then_some(());
+                return self.replies.send(&FromNode::Members { id, result }).then_some(());
             }
             ToNode::Change { id, seen, change } => {
-                let may = self.speaker.as_ref().map_or(Ok(()), |it| it.may_change(&change));
+                let may = self.principal.as_ref().map_or(Ok(()), |it| it.may_change(&change));
                 let result = match may {
                     Ok(()) => {
                         let (answer, result) = oneshot::channel();
@@ -196,19 +196,19 @@ impl Reader {
                     }
                     Err(why) => Err(NoChange { why, passes: false }),
                 };
-                return self.replies.tell(&FromNode::Members { id, result }).then_some(());
+                return self.replies.send(&FromNode::Members { id, result }).then_some(());
             }
             ToNode::Order { id, order } => {
                 let result = self.order(order).await?;
-                return self.replies.tell(&FromNode::Done { id, result }).then_some(());
+                return self.replies.send(&FromNode::Done { id, result }).then_some(());
             }
         };
-        self.shared.jobs.push(Job::Ask(event, self.replies.clone()), bytes).await
+        self.shared.jobs.push(Job::Client(event, self.replies.clone()), bytes).await
     }
 
-    /// Checks whether the client may do what only operators may do. Without certificates, all may.
+    /// Checks that the client is an admin. A client without a certificate always passes.
     fn must_be_admin_to(&self, what: &str) -> Result<(), String> {
-        self.speaker.as_ref().map_or(Ok(()), |speaker| speaker.must_be_admin_to(what))
+        self.principal.as_ref().map_or(Ok(()), |principal| principal.must_be_admin_to(what))
     }
 
     /// Returns the part of a snapshot from this byte on. Byte 0 begins a new snapshot. The outer
@@ -246,11 +246,11 @@ impl Reader {
     }
 }
 
-/// Sends what the client did not ask for: new entries, new members, a new leader, and pulses.
-struct Feeder {
+/// Pushes updates to a client: new archive entries, members and leaders, and pings.
+struct UpdateSender {
     shared: Shared,
     replies: ReplyQueue,
-    subscribed: mpsc::Receiver<(Slot, Reading)>,
+    subscribed: mpsc::Receiver<(Slot, PageFilter)>,
     subscription: Subscription,
     /// The leader that was last reported to the client.
     leader: Option<NodeId>,
@@ -259,7 +259,7 @@ struct Feeder {
     beats: u64,
 }
 
-impl Feeder {
+impl UpdateSender {
     /// Runs until the connection or the node ends.
     async fn run(mut self) {
         let mut progress = self.shared.progress.clone();
@@ -274,9 +274,11 @@ impl Feeder {
                 }
                 sent = self.subscription.send_page() => sent.is_some(),
                 changed = progress.applied.changed(), if is_idle => changed.is_ok(),
-                changed = progress.pulse.changed() => {
-                    let now = *progress.pulse.borrow_and_update();
-                    changed.is_ok() && self.tell_members(now).await.is_some() && self.tell(now)
+                changed = progress.liveness.changed() => {
+                    let now = *progress.liveness.borrow_and_update();
+                    changed.is_ok()
+                        && self.send_members(now).await.is_some()
+                        && self.send_liveness(now)
                 }
             };
             if !goes_on {
@@ -285,35 +287,35 @@ impl Feeder {
         }
     }
 
-    /// Reports a change of members, so that an idle client still finds the cluster after all
-    /// members that it knew have left. Returns `None` if the connection must end.
-    async fn tell_members(&mut self, pulse: Pulse) -> Option<()> {
-        if pulse.configuration <= self.configuration {
+    /// Sends a new configuration to the client, so that an idle client still finds the cluster
+    /// after all members are replaced. Returns `None` if the connection must end.
+    async fn send_members(&mut self, liveness: Liveness) -> Option<()> {
+        if liveness.configuration <= self.configuration {
             return Some(());
         }
-        self.configuration = pulse.configuration;
+        self.configuration = liveness.configuration;
         let (answer, members) = oneshot::channel();
         self.shared.jobs.push(Job::Members(answer), 0).await?;
         let result = Ok(members.await.ok()?);
-        self.replies.tell(&FromNode::Members { id: 0, result }).then_some(())
+        self.replies.send(&FromNode::Members { id: 0, result }).then_some(())
     }
 
-    /// Reports a new leader to the client. Sends a pulse if nothing else was written since the
-    /// node's last beat.
-    fn tell(&mut self, pulse: Pulse) -> bool {
-        if pulse.leader != self.leader {
-            self.leader = pulse.leader;
-            if !self.replies.tell(&FromNode::Leader(pulse.leader)) {
+    /// Reports a new leader to the client. Sends a ping if nothing else was sent since the event
+    /// loop's last liveness signal.
+    fn send_liveness(&mut self, liveness: Liveness) -> bool {
+        if liveness.leader != self.leader {
+            self.leader = liveness.leader;
+            if !self.replies.send(&FromNode::Leader(liveness.leader)) {
                 return false;
             }
         }
-        if pulse.beats == self.beats {
+        if liveness.beats == self.beats {
             return true;
         }
-        self.beats = pulse.beats;
-        let goes_on = self.replies.take_spoken() || self.replies.tell(&FromNode::Pulse);
-        // The pulse itself does not replace the next one.
-        self.replies.take_spoken();
+        self.beats = liveness.beats;
+        let goes_on = self.replies.take_has_sent() || self.replies.send(&FromNode::Pulse);
+        // Clear the flag again, so that this ping does not suppress the next ping.
+        self.replies.take_has_sent();
         goes_on
     }
 }

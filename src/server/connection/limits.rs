@@ -1,9 +1,9 @@
 //! The limits on simultaneous connections, in total and from one address.
 //!
-//! There are separate pools for three kinds of callers, so that none uses up that of another:
-//! unidentified callers, unidentified callers from a member's address, and clients. All places
-//! together leave enough file descriptors for the node's own files. Otherwise the node could not
-//! open its archive and would end, and its clients would overload the next node.
+//! Three kinds of connections have separate pools, so that no kind can starve another: unidentified
+//! ones, unidentified ones from a member's address, and clients. The pools together leave enough
+//! file descriptors for the node's own files. Otherwise the node would fail to open its archive and
+//! exit, and its clients would overload the next node.
 //!
 //! Callers from the same machine have no limit per address, because benches, demonstrations and
 //! whole clusters run there.
@@ -20,49 +20,49 @@ use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::places";
 
-/// The maximum number of extra places for unidentified callers from members' addresses.
+/// The maximum number of extra permits for unidentified connections from members' addresses.
 const MEMBERS_MAX: usize = 64;
 
 /// The maximum number of unidentified callers from one address.
-const STRANGERS_PER_ADDRESS: usize = 32;
+const UNIDENTIFIED_PER_ADDRESS: usize = 32;
 
 /// The number of file descriptors for store, archive, logs, standard streams and runtime.
 const OWN_FILES: usize = 64;
 
-/// The number of file descriptors for each peer: one connection each way, and its successor.
+/// The number of file descriptors per peer: one connection each way, and a replacement for each.
 const FILES_PER_PEER: usize = 4;
 
 /// The number of connections that a node accepts even if the process has too few descriptors.
-const CONNECTIONS_LEAST: usize = 16;
+const CONNECTIONS_MIN: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct ConnectionLimits {
-    strangers: Arc<Pool>,
+    unidentified: Arc<Pool>,
     members: Arc<Pool>,
     clients: Arc<Pool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Sizes {
-    strangers: usize,
+    unidentified: usize,
     members: usize,
     clients: usize,
 }
 
 #[derive(Debug)]
 struct Pool {
-    places: usize,
+    permits: usize,
     per_address: usize,
     taken: Mutex<Taken>,
 }
 
 #[derive(Debug, Default)]
 struct Taken {
-    places: usize,
+    permits: usize,
     by_address: BTreeMap<IpAddr, usize>,
 }
 
-/// A permit for one connection. Dropping it frees its place in the pool.
+/// A permit for one connection. Dropping it returns it to its pool.
 #[derive(Debug)]
 pub(crate) struct Permit {
     pool: Arc<Pool>,
@@ -70,7 +70,7 @@ pub(crate) struct Permit {
 }
 
 impl ConnectionLimits {
-    /// Creates the places of a node with this number of peers, within the process's file limit.
+    /// Sizes the pools for a node with this many peers, within the process's open file limit.
     pub(crate) fn new(peers: usize, clients_per_address: usize) -> ConnectionLimits {
         let descriptors = raise_file_limit();
         let sizes = Sizes::within(descriptors, peers);
@@ -89,28 +89,28 @@ impl ConnectionLimits {
 
     fn of(sizes: Sizes, clients_per_address: usize) -> ConnectionLimits {
         ConnectionLimits {
-            strangers: Pool::new(sizes.strangers, STRANGERS_PER_ADDRESS),
-            members: Pool::new(sizes.members, STRANGERS_PER_ADDRESS),
+            unidentified: Pool::new(sizes.unidentified, UNIDENTIFIED_PER_ADDRESS),
+            members: Pool::new(sizes.members, UNIDENTIFIED_PER_ADDRESS),
             clients: Pool::new(sizes.clients, clients_per_address),
         }
     }
 
     /// Returns the number of clients and the number of unidentified callers.
     pub(crate) fn taken(&self) -> (usize, usize) {
-        let strangers = self.strangers.taken().places + self.members.taken().places;
-        (self.clients.taken().places, strangers)
+        let unidentified = self.unidentified.taken().permits + self.members.taken().permits;
+        (self.clients.taken().permits, unidentified)
     }
 
-    /// Returns a place for an unidentified caller, if there is one.
-    pub(crate) fn for_stranger(&self, address: IpAddr, is_member: bool) -> Option<Permit> {
-        let place = Pool::enter(&self.strangers, address);
-        place.or_else(|| is_member.then(|| Pool::enter(&self.members, address)).flatten())
+    /// Returns a permit for an unidentified connection, if one is free.
+    pub(crate) fn for_unidentified(&self, address: IpAddr, is_member: bool) -> Option<Permit> {
+        let permit = Pool::enter(&self.unidentified, address);
+        permit.or_else(|| is_member.then(|| Pool::enter(&self.members, address)).flatten())
     }
 
-    /// Returns a place for a client, or the reason why there is none.
+    /// Returns a permit for a client, or the reason why there is none.
     pub(crate) fn for_client(&self, address: IpAddr) -> Result<Permit, String> {
         Pool::enter(&self.clients, address).ok_or_else(|| {
-            let all = self.clients.places;
+            let all = self.clients.permits;
             let here = self.clients.taken().by_address.get(&address.to_canonical()).copied();
             let limit = match here {
                 Some(here) if here >= self.clients.per_address && !is_this_machine(address) => {
@@ -127,17 +127,17 @@ impl Sizes {
     fn within(descriptors: u64, peers: usize) -> Sizes {
         let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
         let reserved = OWN_FILES + FILES_PER_PEER * peers;
-        let connections = descriptors.saturating_sub(reserved).max(CONNECTIONS_LEAST);
-        let strangers = (connections / 4).min(STRANGERS_MAX);
+        let connections = descriptors.saturating_sub(reserved).max(CONNECTIONS_MIN);
+        let unidentified = (connections / 4).min(STRANGERS_MAX);
         let members = (connections / 8).min(MEMBERS_MAX);
-        let clients = (connections - strangers - members).min(CLIENTS_MAX);
-        Sizes { strangers, members, clients }
+        let clients = (connections - unidentified - members).min(CLIENTS_MAX);
+        Sizes { unidentified, members, clients }
     }
 }
 
 impl Pool {
-    fn new(places: usize, per_address: usize) -> Arc<Pool> {
-        Arc::new(Pool { places, per_address, taken: Mutex::default() })
+    fn new(permits: usize, per_address: usize) -> Arc<Pool> {
+        Arc::new(Pool { permits, per_address, taken: Mutex::default() })
     }
 
     fn enter(pool: &Arc<Pool>, address: IpAddr) -> Option<Permit> {
@@ -145,8 +145,8 @@ impl Pool {
         let mut taken = pool.taken();
         let here = taken.by_address.get(&address).copied().unwrap_or_default();
         let is_welcome = here < pool.per_address || is_this_machine(address);
-        (is_welcome && taken.places < pool.places).then(|| {
-            taken.places += 1;
+        (is_welcome && taken.permits < pool.permits).then(|| {
+            taken.permits += 1;
             taken.by_address.insert(address, here + 1);
             Permit { pool: Arc::clone(pool), address }
         })
@@ -160,7 +160,7 @@ impl Pool {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut taken = self.pool.taken();
-        taken.places -= 1;
+        taken.permits -= 1;
         if let Entry::Occupied(mut here) = taken.by_address.entry(self.address) {
             *here.get_mut() -= 1;
             if *here.get() == 0 {
@@ -185,8 +185,8 @@ mod tests {
     const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    fn places() -> ConnectionLimits {
-        ConnectionLimits::of(Sizes { strangers: 100, members: 40, clients: 10 }, 3)
+    fn permits() -> ConnectionLimits {
+        ConnectionLimits::of(Sizes { unidentified: 100, members: 40, clients: 10 }, 3)
     }
 
     /// Takes places until one is refused.
@@ -194,44 +194,47 @@ mod tests {
         std::iter::from_fn(enter).collect()
     }
 
-    /// Fails if single addresses have no limit of their own, or if a place is not freed.
+    /// Fails if there is no limit per address, or if a permit is not freed.
     #[test]
     fn one_address_leaves_places_for_others() {
-        let places = places();
-        let clients = fill(|| places.for_client(FAR).ok());
+        let permits = permits();
+        let clients = fill(|| permits.for_client(FAR).ok());
         assert_eq!(clients.len(), 3);
-        assert_eq!(fill(|| places.for_client(OTHER).ok()).len(), 3, "given back at once");
-        assert_eq!(fill(|| places.for_client(HERE).ok()).len(), 7, "all that are left");
+        assert_eq!(fill(|| permits.for_client(OTHER).ok()).len(), 3, "given back at once");
+        assert_eq!(fill(|| permits.for_client(HERE).ok()).len(), 7, "all that are left");
         drop(clients);
-        assert_eq!(fill(|| places.for_client(HERE).ok()).len(), 10);
+        assert_eq!(fill(|| permits.for_client(HERE).ok()).len(), 10);
         let mapped = Ipv4Addr::new(10, 0, 0, 1).to_ipv6_mapped().into();
-        let _three = fill(|| places.for_client(mapped).ok());
-        let why = places.for_client(FAR).expect_err("the same machine by another name");
+        let _three = fill(|| permits.for_client(mapped).ok());
+        let why = permits.for_client(FAR).expect_err("the same machine by another name");
         assert!(why.contains("3 from 10.0.0.1 alone"), "{why}");
     }
 
-    /// Fails if members and strangers share their places, or if strangers can take the members'.
+    /// Fails if connections from other addresses can use up the permits reserved for members.
     #[test]
     fn members_find_a_place_when_strangers_have_taken_all() {
-        let places = places();
-        let strangers = fill(|| places.for_stranger(HERE, false));
-        assert_eq!(strangers.len(), 100);
-        assert!(places.for_stranger(FAR, false).is_none());
-        let of_one = fill(|| places.for_stranger(FAR, true));
-        assert_eq!(of_one.len(), STRANGERS_PER_ADDRESS);
-        assert!(places.for_stranger(OTHER, true).is_some(), "one member leaves some for another");
+        let permits = permits();
+        let unidentified = fill(|| permits.for_unidentified(HERE, false));
+        assert_eq!(unidentified.len(), 100);
+        assert!(permits.for_unidentified(FAR, false).is_none());
+        let of_one = fill(|| permits.for_unidentified(FAR, true));
+        assert_eq!(of_one.len(), UNIDENTIFIED_PER_ADDRESS);
+        assert!(
+            permits.for_unidentified(OTHER, true).is_some(),
+            "one member leaves some for another"
+        );
     }
 
-    /// Fails if the places use up the node's own descriptors, or if the number of places shrinks
-    /// although there are enough descriptors.
+    /// Fails if connections can use up the node's own descriptors, or if the pools shrink although
+    /// there are enough descriptors.
     #[test]
     fn places_leave_descriptors_for_the_nodes_own_files() {
         for (descriptors, peers) in [(128, 2), (256, 6), (1024, 2), (4096, 2), (u64::MAX, 2)] {
-            let Sizes { strangers, members, clients } = Sizes::within(descriptors, peers);
-            let open = strangers + members + clients + OWN_FILES + FILES_PER_PEER * peers;
+            let Sizes { unidentified, members, clients } = Sizes::within(descriptors, peers);
+            let open = unidentified + members + clients + OWN_FILES + FILES_PER_PEER * peers;
             assert!(open as u64 <= descriptors && clients > 30, "{descriptors}: {clients}");
         }
-        let enough = Sizes { strangers: 512, members: 64, clients: 4096 };
+        let enough = Sizes { unidentified: 512, members: 64, clients: 4096 };
         assert_eq!(Sizes::within(1 << 20, 2), enough);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! `accept` takes each connection within the `limits`, `authentication` checks its certificate, and
 //! `refusals` counts and logs those that fail. `client` serves one client, which `registry` lists.
-//! Answers leave through a `reply_queue`, with the help of the `bulk_sender`, and `subscription`
-//! streams the archive, in the `shared_pages` of all readers.
+//! Replies are sent through a `reply_queue`, in large batches by the `bulk_sender`. `subscription`
+//! streams the archive to one client, and `shared_pages` caches pages for all subscribers.
 
 pub(super) mod accept;
 pub(super) mod authentication;

@@ -1,7 +1,7 @@
-//! Refused callers: their number, and log lines with a limit on repetition.
+//! Counts refused connections, and logs them with a limit on repetition.
 //!
-//! A monitor of the port, or a client of another cluster, calls again and again. The first call is
-//! worth a warning, but a warning for each call would hide all others.
+//! A port monitor, or a client of another cluster, reconnects constantly. Only its first refusal is
+//! a warning, because a warning for each attempt would flood the log.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,16 +13,16 @@ use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::complaints";
 
-/// The time after which the same refusal of the same address is a warning again.
-const AGAIN: Duration = Duration::from_secs(3600);
+/// The minimum interval between two warnings about the same address and reason.
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The maximum number of remembered refusals. Beyond it all are forgotten, and may be repeated.
+/// The maximum number of remembered refusals. When it is reached, the whole record is cleared.
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     /// The refusals that were logged, with the time of each.
-    made: Mutex<BTreeMap<(IpAddr, String), Instant>>,
+    logged: Mutex<BTreeMap<(IpAddr, String), Instant>>,
     /// The number of refused callers by reason.
     refused: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -30,15 +30,15 @@ pub(crate) struct Refusals {
 impl Refusals {
     /// Logs why a caller was refused, or why its connection ended. A new refusal is a warning,
     /// and a repeated one a debug message.
-    pub(crate) fn make(&self, address: IpAddr, reason: &str) {
-        if self.is_news(address, reason, Instant::now()) {
+    pub(crate) fn log(&self, address: IpAddr, reason: &str) {
+        if self.should_warn(address, reason, Instant::now()) {
             tracing::warn!(target: LOG_TARGET, %address, "connection ended: {reason}");
         } else {
             tracing::debug!(target: LOG_TARGET, %address, "connection ended: {reason}");
         }
     }
 
-    /// Counts a refused caller. `None` stands for a caller without a place, who was not heard.
+    /// Counts a refused connection. `None` means that no permit was free to read its hello.
     pub(crate) fn count(&self, refused: Option<&Refused>) {
         let reason = match refused {
             None => "crowded",
@@ -57,16 +57,16 @@ impl Refusals {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn is_news(&self, address: IpAddr, reason: &str, now: Instant) -> bool {
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+    fn should_warn(&self, address: IpAddr, reason: &str, now: Instant) -> bool {
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let refusal = (address, reason.to_owned());
-        if made.get(&refusal).is_some_and(|at| now.duration_since(*at) < AGAIN) {
+        if logged.get(&refusal).is_some_and(|at| now.duration_since(*at) < WARNING_INTERVAL) {
             return false;
         }
-        if made.len() >= REMEMBERED_MAX {
-            made.clear();
+        if logged.len() >= REMEMBERED_MAX {
+            logged.clear();
         }
-        made.insert(refusal, now);
+        logged.insert(refusal, now);
         true
     }
 }
@@ -77,18 +77,18 @@ mod tests {
 
     use super::*;
 
-    /// Fails if each call causes a warning, or if a refusal silences others or other callers.
+    /// Fails if each repeat is a warning, or if a refusal suppresses other reasons or addresses.
     #[test]
     fn a_refusal_is_logged_once_in_a_while() {
         let (refusals, now) = (Refusals::default(), Instant::now());
         let (one, two) = (Ipv4Addr::new(10, 0, 0, 1).into(), Ipv4Addr::new(10, 0, 0, 2).into());
-        assert!(refusals.is_news(one, "a", now));
-        assert!(!refusals.is_news(one, "a", now + AGAIN / 2));
-        assert!(refusals.is_news(one, "b", now) && refusals.is_news(two, "a", now));
-        assert!(refusals.is_news(one, "a", now + AGAIN));
+        assert!(refusals.should_warn(one, "a", now));
+        assert!(!refusals.should_warn(one, "a", now + WARNING_INTERVAL / 2));
+        assert!(refusals.should_warn(one, "b", now) && refusals.should_warn(two, "a", now));
+        assert!(refusals.should_warn(one, "a", now + WARNING_INTERVAL));
         for port in 0..2 * REMEMBERED_MAX {
-            refusals.is_news(one, &port.to_string(), now);
+            refusals.should_warn(one, &port.to_string(), now);
         }
-        assert!(refusals.made.lock().expect("whole").len() <= REMEMBERED_MAX);
+        assert!(refusals.logged.lock().expect("whole").len() <= REMEMBERED_MAX);
     }
 }

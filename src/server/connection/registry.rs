@@ -9,7 +9,7 @@ use crate::paxos::ClientId;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Connections(Arc<Mutex<BTreeMap<ClientId, usize>>>);
 
-/// One connection of a client. The connection counts until this value is dropped.
+/// Keeps one connection of a client registered, until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Registration {
     connections: Connections,

@@ -1,15 +1,15 @@
-//! The answers to one client, and the backpressure on a client whose answers wait.
+//! The queue of replies to one client, with backpressure on a client that reads slowly.
 //!
-//! The node's thread adds answers and writes them to the socket (`FrameQueue`). It never waits: the
-//! task of the connection writes what the socket does not take at once.
+//! The event loop adds replies and writes them to the socket (`FrameQueue`) without blocking. If
+//! the socket buffer is full, the connection's task writes the rest.
 //!
-//! The connection reads no further message while its answers fill a window. A query counts from
-//! when it is read, with the size of recent answers. If answers are much longer than expected,
-//! those past a hard limit are dropped, and the client retries. A connection ends only if its
-//! socket takes nothing for a long time.
+//! The connection stops reading while queued and expected replies exceed a byte window. Each
+//! unanswered query counts with the size of recent answers. If answers are much longer than
+//! expected, those past a hard limit are dropped, and the client retries. A connection is closed
+//! only if its socket stays unwritable for `WRITE_TIMEOUT`.
 //!
-//! A message that does not fit into a frame is replaced here, on its way out (`substitutes`). The
-//! replicated state keeps the whole reply, so it is the same on nodes of all releases.
+//! A message that exceeds the frame limit is replaced just before sending (`substitutes`). The
+//! replicated state keeps the whole reply, so that state is the same on nodes of all releases.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -36,13 +36,13 @@ const ANSWERS_BYTES_MAX: usize = 4 * WINDOW_BYTES;
 /// The expected size of the first answer to a query: a full page.
 const EXPECTED_BYTES_FIRST: usize = 256 << 10;
 
-/// The least expected size of an answer, with which 256 queries fill the window.
+/// The lower bound of an answer's expected size. At this size, 256 queries fill the window.
 const EXPECTED_BYTES_MIN: usize = WINDOW_BYTES / 256;
 
-/// The time for which a socket may take nothing before its connection ends.
+/// The time for which a client's socket may stay unwritable before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The queue. Clones share it.
+/// The queue of replies to one client. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplyQueue(Arc<Shared>);
 
@@ -53,9 +53,9 @@ struct Shared {
     socket: Arc<WriteHalf>,
     /// `None` after the connection has ended.
     outbox: Mutex<Option<Outbox>>,
-    /// Wakes the task: the socket did not take everything, or the connection must end.
-    left: Notify,
-    /// Reports that the task has written the rest.
+    /// Wakes the writer task when the socket buffer is full, or the connection must end.
+    wake_writer: Notify,
+    /// Signals that the writer task has written the whole backlog.
     drained: Notify,
     /// Wakes the reader of the connection: the window may have opened.
     written: Notify,
@@ -65,13 +65,13 @@ struct Shared {
 struct Outbox {
     frames: FrameQueue,
     dropper: Dropper,
-    /// Whether an answer was added since the last call of `take_spoken`.
-    has_spoken: bool,
-    /// The size of the last message that was too long. A retry of it is not logged again.
+    /// Whether an answer was added since the last call of `take_has_sent`.
+    has_sent: bool,
+    /// The size of the last oversized message, so that a retry of it is not logged again.
     too_long: usize,
     /// The number of queries that the node has not answered yet.
     queries: usize,
-    /// The expected size of an answer: the maximum of the recent ones, which decays.
+    /// The expected size of an answer: a decaying maximum of recent answer sizes.
     expected_bytes: usize,
 }
 
@@ -80,7 +80,7 @@ impl Outbox {
         self.frames.bytes() + self.queries * self.expected_bytes > WINDOW_BYTES
     }
 
-    /// Records the node's answer to a query, which has `bytes` unless it is a refusal.
+    /// Records that a query was answered. `bytes` is the answer's size, or `None` for a refusal.
     fn on_answer(&mut self, bytes: Option<usize>) {
         self.queries = self.queries.saturating_sub(1);
         if let Some(bytes) = bytes {
@@ -98,21 +98,20 @@ impl Outbox {
 }
 
 impl ReplyQueue {
-    /// Creates the queue for a client with this protocol. The `dropper` chooses answers to lose, as
-    /// fault injection.
+    /// Creates the queue for a client with this protocol version. `dropper` injects message loss.
     pub(crate) fn new(socket: WriteHalf, protocol: u16, dropper: Dropper) -> ReplyQueue {
         let socket = Arc::new(socket);
         let frames = FrameQueue::new(Arc::clone(&socket));
         let outbox = Mutex::new(Some(Outbox {
             frames,
             dropper,
-            has_spoken: false,
+            has_sent: false,
             too_long: 0,
             queries: 0,
             expected_bytes: EXPECTED_BYTES_FIRST,
         }));
-        let (left, drained, written) = (Notify::new(), Notify::new(), Notify::new());
-        ReplyQueue(Arc::new(Shared { protocol, socket, outbox, left, drained, written }))
+        let (wake_writer, drained, written) = (Notify::new(), Notify::new(), Notify::new());
+        ReplyQueue(Arc::new(Shared { protocol, socket, outbox, wake_writer, drained, written }))
     }
 
     pub(crate) fn is_same(&self, other: &ReplyQueue) -> bool {
@@ -124,11 +123,11 @@ impl ReplyQueue {
     }
 
     /// Adds an answer, and writes it. Returns false if the client is gone.
-    pub(crate) fn tell(&self, message: &FromNode) -> bool {
+    pub(crate) fn send(&self, message: &FromNode) -> bool {
         self.add(message) && self.flush()
     }
 
-    /// Adds an answer, which `flush` writes later. Returns false like `tell`.
+    /// Queues a message for the next `flush`. Returns false if the client is gone.
     pub(crate) fn add(&self, message: &FromNode) -> bool {
         self.add_framed(message, frame::framed(message))
     }
@@ -137,7 +136,7 @@ impl ReplyQueue {
     pub(crate) fn add_framed(&self, message: &FromNode, framed: Bytes) -> bool {
         let mut open = self.outbox();
         let Some(outbox) = open.as_mut() else { return false };
-        outbox.has_spoken = true;
+        outbox.has_sent = true;
         if let FromNode::Answer { result, .. } = message {
             outbox.on_answer(result.is_ok().then_some(framed.len()));
         }
@@ -161,25 +160,25 @@ impl ReplyQueue {
         true
     }
 
-    /// Writes the added answers. Returns false if the connection is broken.
+    /// Writes the queued messages to the socket. Returns false if the connection is broken.
     pub(crate) fn flush(&self) -> bool {
         let mut open = self.outbox();
         let Some(outbox) = open.as_mut() else { return false };
         match outbox.frames.flush() {
             Ok(false) => (),
-            Ok(true) => self.0.left.notify_one(),
+            Ok(true) => self.0.wake_writer.notify_one(),
             Err(_) => {
                 *open = None;
-                self.0.left.notify_one();
+                self.0.wake_writer.notify_one();
             }
         }
         self.0.written.notify_one();
         open.is_some()
     }
 
-    /// Whether anything was added since the last call.
-    pub(crate) fn take_spoken(&self) -> bool {
-        self.outbox().as_mut().is_some_and(|outbox| std::mem::take(&mut outbox.has_spoken))
+    /// Returns whether any message was queued since the last call, and clears that flag.
+    pub(crate) fn take_has_sent(&self) -> bool {
+        self.outbox().as_mut().is_some_and(|outbox| std::mem::take(&mut outbox.has_sent))
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -205,26 +204,26 @@ impl ReplyQueue {
         }
     }
 
-    /// Waits until the client reads its answers.
-    pub(crate) async fn has_room(&self) {
-        while self.outbox().as_ref().is_some_and(|outbox| outbox.frames.is_left()) {
+    /// Waits until the backlog of unwritten replies is empty.
+    pub(crate) async fn wait_until_drained(&self) {
+        while self.outbox().as_ref().is_some_and(|outbox| outbox.frames.has_backlog()) {
             self.0.drained.notified().await;
         }
     }
 
-    /// Writes what the socket did not take at once, until the connection must end.
+    /// Writes the backlog whenever the socket is writable, until the connection ends.
     ///
     /// # Errors
     ///
     /// If the client does not read its answers.
     pub(crate) async fn write_rest(&self) -> Result<(), String> {
         loop {
-            let Some(is_left) = self.outbox().as_ref().map(|it| it.frames.is_left()) else {
+            let Some(has_backlog) = self.outbox().as_ref().map(|it| it.frames.has_backlog()) else {
                 return Ok(());
             };
             tokio::select! {
-                () = self.0.left.notified() => (),
-                ready = timeout(WRITE_TIMEOUT, self.0.socket.writable()), if is_left => {
+                () = self.0.wake_writer.notified() => (),
+                ready = timeout(WRITE_TIMEOUT, self.0.socket.writable()), if has_backlog => {
                     let mut open = self.outbox();
                     let outbox = match (open.as_mut(), ready) {
                         (Some(outbox), Ok(Ok(()))) => outbox,
@@ -245,17 +244,16 @@ impl ReplyQueue {
     }
 
     fn outbox(&self) -> MutexGuard<'_, Option<Outbox>> {
-        // The frames are complete even after a panic.
+        // A panic never leaves a partial frame, so lock poisoning is ignored.
         self.0.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Returns a description of a message that does not fit into a frame, and the messages that replace
-/// it.
+/// Returns a description of an oversized message, and the messages to send in its place.
 ///
-/// Clients before protocol 5 learn that their request is applied, without its reply. They have no
-/// message that fails a query or a subscription alone, so those stay unanswered. A notice is
-/// dropped, which its contract allows.
+/// Clients before protocol 5 are sent `Forgotten`: the request was applied, but its reply is
+/// unavailable. Those protocols cannot fail a single query or subscription, so these stay
+/// unanswered. An oversized notice is dropped, because notices are best-effort.
 fn substitutes(message: &FromNode, protocol: u16) -> (String, Vec<FromNode>) {
     match *message {
         FromNode::Reply { number, slot, .. } => {
@@ -267,7 +265,8 @@ fn substitutes(message: &FromNode, protocol: u16) -> (String, Vec<FromNode>) {
         FromNode::Answer { id, .. } => {
             ("the answer to a query".to_owned(), vec![FromNode::AnswerTooLong { id }])
         }
-        // Only a page with a single entry can be this long. The empty page leads up to that entry.
+        // Only a page with a single entry can be oversized. An empty page first advances the client
+        // to that entry's slot.
         FromNode::Entries { first, ref entries, .. } => {
             let slot = entries.first().map_or(first, |entry| entry.slot);
             let before = FromNode::Entries { first, next: slot, entries: Vec::new() };
@@ -310,8 +309,8 @@ pub(crate) mod tests {
         (0..1000).take_while(is_open).map(|_| replies.expect_answer()).count()
     }
 
-    /// Fails if the queue has no limit, if a full queue ends the connection or lets more messages
-    /// in, or if the task does not write what the socket did not take at once.
+    /// Fails if the queue is unbounded, if a full queue closes the connection or admits more
+    /// messages, or if the writer task does not write the backlog.
     #[tokio::test]
     async fn a_client_that_reads_late_keeps_its_connection_in_bounded_memory() {
         let (mut client, replies) = client().await;
@@ -327,7 +326,7 @@ pub(crate) mod tests {
             async { tokio::join!(client.read_exact(&mut received), replies.wait_for_window()) };
         timeout(2 * WRITE_TIMEOUT, both).await.expect("in time").0.expect("everything arrives");
         replies.close();
-        assert!(!replies.tell(&long) && replies.is_closed());
+        assert!(!replies.send(&long) && replies.is_closed());
     }
 
     /// Fails if unanswered queries do not count, if a refused one counts for ever, or if queries
@@ -337,9 +336,9 @@ pub(crate) mod tests {
         let (_client, replies) = client().await;
         let refusal = FromNode::Answer { id: 1, result: Err(crate::wire::client::Refusal::Busy) };
         assert_eq!(fill_window(&replies), 17);
-        assert!((0..17).all(|_| replies.tell(&refusal)));
+        assert!((0..17).all(|_| replies.send(&refusal)));
         assert_eq!(fill_window(&replies), 17);
-        assert!((0..30).all(|_| replies.tell(&answer(1))));
+        assert!((0..30).all(|_| replies.send(&answer(1))));
         assert!((256..=257).contains(&fill_window(&replies)));
         assert!((0..256).all(|_| replies.add(&refusal)) && replies.add(&answer(900 << 10)));
         assert_eq!(fill_window(&replies), 4);

@@ -1,9 +1,9 @@
 //! The pages of new archive entries, which all subscribers of a node share.
 //!
-//! Pages are sent in *rounds*. A round ends at the slot that was applied when it began, so readers
-//! that keep up need the same pages, and each is read and encoded once. The more readers a round
-//! has served, the later the next one may begin. Under load, each reader is therefore woken for
-//! fewer, larger pages. After a quiet moment, a new entry is sent at once.
+//! Pages are sent in *rounds*. A round ends at the slot that was applied when the round began, so
+//! up-to-date readers need the same pages, and each page is read and encoded once. The delay before
+//! the next round grows with the number of readers. Under load, each reader is therefore woken for
+//! fewer, larger pages. On an idle node, a new entry is sent at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,39 +14,39 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::paxos::Slot;
-use crate::server::event_loop::jobs::{JobQueue, Reading};
+use crate::server::event_loop::jobs::{JobQueue, PageFilter};
 use crate::wire::client::{Entry, FromNode};
 use crate::wire::frame;
 
-/// The minimum length of a round for each reader: several times the cost of waking that reader.
+/// The round time that each reader adds: several times the cost of waking that reader.
 const ROUND_PER_READER: Duration = Duration::from_micros(750);
 
-/// The limit of that minimum.
+/// The maximum delay between the starts of two rounds, however many readers there are.
 const ROUND_MAX: Duration = Duration::from_millis(100);
 
 /// The number of readers that are served without any delay.
 const FEW_READERS: u32 = 3;
 
-/// The number of pages that a round keeps for other readers.
-const PAGES_KEPT: usize = 8;
+/// The maximum number of pages that a round caches.
+const CACHED_PAGES_MAX: usize = 8;
 
-/// A page as a message, and encoded.
+/// An archive page, both as a message and as an encoded frame.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub(crate) struct EncodedPage {
     first: Slot,
     pub(crate) next: Slot,
     pub(crate) message: FromNode,
     pub(crate) framed: Bytes,
 }
 
-impl Page {
-    pub(crate) fn new(first: Slot, next: Slot, entries: Vec<Entry>) -> Arc<Page> {
+impl EncodedPage {
+    pub(crate) fn new(first: Slot, next: Slot, entries: Vec<Entry>) -> Arc<EncodedPage> {
         let message = FromNode::Entries { first, next, entries };
-        Arc::new(Page { first, next, framed: frame::framed(&message), message })
+        Arc::new(EncodedPage { first, next, framed: frame::framed(&message), message })
     }
 }
 
-/// The present round of a node.
+/// The cache of recent archive pages that all subscribers of a node share.
 #[derive(Debug)]
 pub(crate) struct SharedPages {
     jobs: JobQueue,
@@ -58,9 +58,9 @@ pub(crate) struct SharedPages {
 struct Round {
     began: Instant,
     end: Slot,
-    /// The number of readers that have reached the end.
+    /// The number of readers that have fetched the last page of this round.
     readers: u32,
-    pages: VecDeque<Arc<Page>>,
+    pages: VecDeque<Arc<EncodedPage>>,
 }
 
 impl Round {
@@ -80,7 +80,7 @@ impl SharedPages {
     }
 
     /// Returns the filtered page that begins at this applied slot; `None` if the node is stopping.
-    pub(crate) async fn page(&self, first: Slot) -> Option<Arc<Page>> {
+    pub(crate) async fn page(&self, first: Slot) -> Option<Arc<EncodedPage>> {
         let mut round = self.round.lock().await;
         while first >= round.end && Instant::now() < round.over_at() {
             let over_at = round.over_at();
@@ -88,7 +88,7 @@ impl SharedPages {
             sleep_until(over_at).await;
             round = self.round.lock().await;
         }
-        // A later command may hide an entry, so an outdated round serves nobody for long.
+        // A later command may hide an entry, so cached pages expire soon after the next command.
         let applied = *self.applied.borrow();
         if applied > round.end && (first >= round.end || round.began.elapsed() >= 2 * ROUND_MAX) {
             *round = Round::new(applied);
@@ -96,10 +96,10 @@ impl SharedPages {
         let page = match round.pages.iter().find(|page| page.first == first) {
             Some(page) => Arc::clone(page),
             None => {
-                let (next, mut entries) = self.jobs.page(first, Reading::Filtered).await?;
+                let (next, mut entries) = self.jobs.page(first, PageFilter::Filtered).await?;
                 entries.retain(|entry| entry.slot < round.end);
-                let page = Page::new(first, next.min(round.end), entries);
-                round.pages.truncate(PAGES_KEPT - 1);
+                let page = EncodedPage::new(first, next.min(round.end), entries);
+                round.pages.truncate(CACHED_PAGES_MAX - 1);
                 round.pages.push_front(Arc::clone(&page));
                 page
             }

@@ -1,15 +1,15 @@
 //! The subscription of one client to the archive.
 //!
-//! The subscription remembers the client's position, and fetches a page only when the client has
-//! read the last one. So a slow reader delays nobody, and no entries pile up for it.
+//! The subscription remembers the client's position, and fetches a page only when the previous page
+//! is written. A slow reader therefore delays no other client, and builds up no backlog.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use super::reply_queue::ReplyQueue;
-use super::shared_pages::{Page, SharedPages};
+use super::shared_pages::{EncodedPage, SharedPages};
 use crate::paxos::Slot;
-use crate::server::event_loop::jobs::{JobQueue, Reading};
+use crate::server::event_loop::jobs::{JobQueue, PageFilter};
 use crate::wire::frame;
 
 /// The position of a client in the archive, and the fetch of its next page.
@@ -19,15 +19,15 @@ pub(crate) struct Subscription {
     replies: ReplyQueue,
     /// The first slot of the next page, if the client has subscribed.
     next: Option<Slot>,
-    reading: Reading,
-    /// Whether the client has asked for `next`. That page is up to date, and shared with nobody.
+    filter: PageFilter,
+    /// Whether the next page is the first after a subscribe request. That page bypasses the cache.
     is_first: bool,
     /// The pending fetch of the page that begins at `next`.
     fetch: Option<Fetch>,
 }
 
 /// The fetch of a page. `None` means that the node is stopping.
-type Fetch = Pin<Box<dyn Future<Output = Option<Arc<Page>>> + Send>>;
+type Fetch = Pin<Box<dyn Future<Output = Option<Arc<EncodedPage>>> + Send>>;
 
 impl Subscription {
     pub(crate) fn new(
@@ -35,16 +35,16 @@ impl Subscription {
         pages: Arc<SharedPages>,
         replies: ReplyQueue,
     ) -> Subscription {
-        let reading = Reading::Filtered;
-        Subscription { jobs, pages, replies, next: None, reading, is_first: true, fetch: None }
+        let filter = PageFilter::Filtered;
+        Subscription { jobs, pages, replies, next: None, filter, is_first: true, fetch: None }
     }
 
-    /// Moves to the page that begins at this slot. Clients repeat their request when a page is
-    /// late. The pending fetch of that page then goes on: on a busy node, a new one would be late
-    /// again.
-    pub(crate) fn seek(&mut self, (from, reading): (Slot, Reading)) {
-        if (self.next, self.reading) != (Some(from), reading) {
-            (self.next, self.reading) = (Some(from), reading);
+    /// Moves to the page that begins at this slot. A repeated request for the same page keeps the
+    /// pending fetch: clients repeat late requests, and on a busy node a new fetch would be late
+    /// too.
+    pub(crate) fn seek(&mut self, (from, filter): (Slot, PageFilter)) {
+        if (self.next, self.filter) != (Some(from), filter) {
+            (self.next, self.filter) = (Some(from), filter);
             (self.is_first, self.fetch) = (true, None);
         }
     }
@@ -58,16 +58,16 @@ impl Subscription {
     pub(crate) fn fetch_next(&mut self, applied: Slot) {
         let Some(next) = self.next.filter(|next| *next < applied) else { return };
         if self.fetch.is_none() {
-            let (jobs, replies, reading) = (self.jobs.clone(), self.replies.clone(), self.reading);
-            let is_shared = !self.is_first && reading == Reading::Filtered;
+            let (jobs, replies, filter) = (self.jobs.clone(), self.replies.clone(), self.filter);
+            let is_shared = !self.is_first && filter == PageFilter::Filtered;
             let shared = is_shared.then(|| Arc::clone(&self.pages));
             self.fetch = Some(Box::pin(async move {
-                replies.has_room().await;
+                replies.wait_until_drained().await;
                 if let Some(shared) = shared {
                     return shared.page(next).await;
                 }
-                let (end, entries) = jobs.page(next, reading).await?;
-                Some(Page::new(next, end, entries))
+                let (end, entries) = jobs.page(next, filter).await?;
+                Some(EncodedPage::new(next, end, entries))
             }));
         }
     }
@@ -79,10 +79,10 @@ impl Subscription {
         let page = fetch.await;
         (self.is_first, self.fetch) = (false, None);
         let page = page?;
-        // The stream ends at an entry that fits no frame. The client could use no later page.
+        // An entry that exceeds the frame limit ends the stream, because the client cannot skip it.
         self.next = (page.framed.len() <= frame::ANSWER_BYTES_MAX).then_some(page.next);
-        let is_there = self.replies.add_framed(&page.message, page.framed.clone());
-        (is_there && self.replies.flush()).then_some(())
+        let is_connected = self.replies.add_framed(&page.message, page.framed.clone());
+        (is_connected && self.replies.flush()).then_some(())
     }
 }
 
@@ -105,7 +105,7 @@ mod tests {
         let pages = SharedPages::new(jobs.clone(), tokio::sync::watch::channel(END).1);
         let mut subscription = Subscription::new(jobs, Arc::new(pages), replies);
         for _ in 0..3 {
-            subscription.seek((Slot(0), Reading::Filtered));
+            subscription.seek((Slot(0), PageFilter::Filtered));
             subscription.fetch_next(END);
             let sending = timeout(Duration::from_millis(1), subscription.send_page());
             sending.await.expect_err("the node has not answered");
@@ -116,7 +116,7 @@ mod tests {
         answer.send((END, Vec::new())).expect("the fetch still waits");
         subscription.send_page().await.expect("sent");
         assert!(subscription.is_idle());
-        subscription.seek((Slot(0), Reading::Filtered));
+        subscription.seek((Slot(0), PageFilter::Filtered));
         subscription.fetch_next(END);
         assert!(!subscription.is_idle(), "a page that got lost is fetched again");
     }

@@ -1,51 +1,51 @@
-//! The events of clients that wait for the next commit.
+//! Group commit: holds back client events, so that many of them share one commit.
 //!
-//! A commit takes as long for a hundred requests as for one, and each disk does one at a time. So
-//! new requests wait until the earlier ones are decided, unless the votes come from far away.
+//! A commit takes as long for a hundred requests as for one, and a disk runs one commit at a time.
+//! New requests therefore wait, up to a time limit, until earlier requests are decided.
 //!
-//! Clients that were just answered often ask again at once. The thread makes a few short pauses for
-//! them, as long as each pause brings more. Otherwise half of the clients would always miss a
-//! commit, and there would be twice as many.
+//! Clients often send their next request right after a reply. The event loop pauses briefly for
+//! these requests, and pauses again while each pause adds events. Without pauses, half of the
+//! clients would miss each commit, which would double the number of commits.
 //!
-//! Both waits grow with the *cost* of a commit: its duration here, or the time until a decision if
-//! that is shorter. Long requests fill a commit by themselves, and do not wait.
+//! Both waits grow with the *cost* of a commit: its local duration, or the decision latency if that
+//! is shorter. A batch of `FULL_BYTES` does not wait.
 
 use std::time::{Duration, Instant};
 
 use crate::node::Event;
 
-/// The longest wait for votes on a fast disk.
+/// The maximum time that new requests wait for the votes on earlier ones, on a fast disk.
 const VOTES_DELAY: Duration = Duration::from_millis(1);
 
-/// The shortest pause. The system makes it longer, to 60 us or so.
-const PAUSE: Duration = Duration::from_micros(1);
+/// The shortest pause before a commit. The kernel rounds the sleep up to about 60 us.
+const PAUSE_MIN: Duration = Duration::from_micros(1);
 
-/// The longest pause, whatever a commit costs.
+/// The longest pause before a commit, however slow the disk is.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 
 /// The maximum number of pauses before a commit, on a fast disk and on a slow one.
 const PAUSES_MAX: (usize, usize) = (3, 8);
 
-/// The cost of a commit from which on the disks count as slow.
-const SLOW: Duration = Duration::from_millis(2);
+/// Disks count as slow if a commit costs at least this long.
+const SLOW_COMMIT_COST: Duration = Duration::from_millis(2);
 
-/// The size of requests that are worth a commit of their own, in bytes.
+/// The batch size in bytes at which requests are committed without further waiting.
 const FULL_BYTES: usize = 256 << 10;
 
-/// The events, and what decides when the node handles them.
+/// Buffers client events, and decides when to release them as a batch.
 #[derive(Debug)]
 pub(crate) struct Batcher {
     events: Vec<Event>,
     bytes: usize,
-    /// The time at which the node last handled such events.
-    handled: Instant,
-    /// Whether those events were undecided at the last look.
-    is_open: bool,
+    /// The time at which the last batch was released.
+    released_at: Instant,
+    /// Whether the last batch was still undecided at the previous call of `take`.
+    is_undecided: bool,
     /// The time that the last decision took, or a lower bound of it.
     decision: Duration,
     /// The durations of the last commits.
     commits: [Duration; 4],
-    /// The number of answered clients that have not asked again.
+    /// The number of clients that got a reply and have not sent their next request yet.
     expected: usize,
     /// The number of events at the start of each pause.
     pauses: Vec<usize>,
@@ -56,8 +56,8 @@ impl Batcher {
         Batcher {
             events: Vec::new(),
             bytes: 0,
-            handled: Instant::now(),
-            is_open: false,
+            released_at: Instant::now(),
+            is_undecided: false,
             decision: Duration::ZERO,
             commits: [Duration::ZERO; 4],
             expected: 0,
@@ -65,57 +65,57 @@ impl Batcher {
         }
     }
 
-    /// Adds an event that came in a message of this size.
+    /// Adds an event to the batch. `bytes` is the size of its message.
     pub(crate) fn add(&mut self, event: Event, bytes: usize) {
         self.expected = self.expected.saturating_sub(1);
         self.bytes += bytes;
         self.events.push(event);
     }
 
-    /// Notes that a client was answered, and may ask again soon.
-    pub(crate) fn expect_one(&mut self) {
+    /// Records that a client got a reply, and may send its next request soon.
+    pub(crate) fn expect_request(&mut self) {
         self.expected += 1;
     }
 
-    /// Notes the duration of a commit.
-    pub(crate) fn note_commit(&mut self, took: Duration) {
+    /// Records the duration of a commit.
+    pub(crate) fn record_commit(&mut self, took: Duration) {
         self.commits.rotate_right(1);
         self.commits[0] = took;
     }
 
-    /// The duration of a commit: the shortest of the last ones, which leaves out single stalls.
+    /// Estimates the commit duration as the minimum of the last four, which ignores single stalls.
     pub(crate) fn commit_time(&self) -> Duration {
         self.commits.into_iter().min().unwrap_or_default()
     }
 
     /// The cost of a commit, if the disks are slow.
     fn slow_cost(&self) -> Option<Duration> {
-        Some(self.commit_time().min(self.decision)).filter(|cost| *cost >= SLOW)
+        Some(self.commit_time().min(self.decision)).filter(|cost| *cost >= SLOW_COMMIT_COST)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.events.is_empty()
     }
 
-    /// Waits for a moment if answered clients are about to ask again. Returns whether it did.
+    /// Sleeps briefly if more client requests are expected. Returns whether it slept.
     pub(crate) fn pause(&self) -> bool {
         let pauses = !self.pauses.is_empty();
         if pauses {
-            std::thread::sleep(self.slow_cost().map_or(PAUSE, |cost| PAUSE_MAX.min(cost / 16)));
+            std::thread::sleep(self.slow_cost().map_or(PAUSE_MIN, |cost| PAUSE_MAX.min(cost / 16)));
         }
         pauses
     }
 
-    /// Returns the events, unless they should wait for votes or for more events.
+    /// Returns the batch, or nothing while the batch should wait for votes or for more events.
     pub(crate) fn take(&mut self, is_deciding: bool) -> Vec<Event> {
-        let waited = self.handled.elapsed();
+        let waited = self.released_at.elapsed();
         if is_deciding {
-            // Requests that overlap would hide slow decisions, so the wait begins as for those.
-            self.decision = self.decision.max(waited).max(SLOW);
-        } else if self.is_open {
+            // Assume a slow decision until one is measured: overlapping batches would hide it.
+            self.decision = self.decision.max(waited).max(SLOW_COMMIT_COST);
+        } else if self.is_undecided {
             self.decision = waited;
         }
-        self.is_open = is_deciding;
+        self.is_undecided = is_deciding;
         if self.bytes >= FULL_BYTES {
             return self.take_all();
         }
@@ -133,11 +133,11 @@ impl Batcher {
         self.take_all()
     }
 
-    /// Returns all events.
+    /// Returns the whole batch without waiting.
     pub(crate) fn take_all(&mut self) -> Vec<Event> {
         self.pauses.clear();
-        (self.expected, self.bytes, self.is_open) = (0, 0, true);
-        self.handled = Instant::now();
+        (self.expected, self.bytes, self.is_undecided) = (0, 0, true);
+        self.released_at = Instant::now();
         std::mem::take(&mut self.events)
     }
 }
@@ -150,23 +150,23 @@ mod tests {
     #[test]
     fn new_requests_wait_for_the_votes_on_earlier_ones() {
         let mut batcher = Batcher::new();
-        batcher.handled += Duration::from_secs(1);
+        batcher.released_at += Duration::from_secs(1);
         batcher.add(Event::Heal, 0);
         assert!(batcher.take(true).is_empty());
         assert_eq!(batcher.take(false).len(), 1, "all earlier ones are decided");
         batcher.add(Event::Heal, 0);
-        batcher.handled -= VOTES_DELAY;
+        batcher.released_at -= VOTES_DELAY;
         assert_eq!(batcher.take(true).len(), 1, "the votes take too long");
     }
 
-    /// Fails if requests overlap on slow disks, where each would then wait for two commits; or if
-    /// they wait for votes that are slow for another reason, or although they fill a commit.
+    /// Fails if batches overlap on slow disks, so that each request waits for two commits. Also
+    /// fails if a batch waits long on a fast disk, or although it is full.
     #[test]
     fn the_wait_for_votes_grows_with_the_cost_of_a_commit() {
         let waits = |commit_s, bytes| {
             let mut batcher = Batcher::new();
-            (0..4).for_each(|_| batcher.note_commit(Duration::from_secs(commit_s)));
-            batcher.handled -= 40 * VOTES_DELAY;
+            (0..4).for_each(|_| batcher.record_commit(Duration::from_secs(commit_s)));
+            batcher.released_at -= 40 * VOTES_DELAY;
             batcher.add(Event::Heal, bytes);
             batcher.take(true).is_empty()
         };
@@ -180,7 +180,7 @@ mod tests {
     fn pauses_last_as_long_as_they_bring_more() {
         let mut batcher = Batcher::new();
         let mut pauses_of = |arrivals: &[usize]| {
-            (0..9).for_each(|_| batcher.expect_one());
+            (0..9).for_each(|_| batcher.expect_request());
             for (pause, count) in arrivals.iter().enumerate() {
                 (0..*count).for_each(|_| batcher.add(Event::Heal, 0));
                 if !batcher.take(false).is_empty() {

@@ -1,23 +1,23 @@
-//! Log lines about the slots of `--leave-slot-empty`: each is left empty, or the log says why not.
+//! Logs, for each slot of `--leave-slot-empty`, that the node left it empty or why it did not.
 
 use std::collections::BTreeSet;
 
 use super::LOG_TARGET;
 use crate::paxos::{Replica, Slot};
 
-/// The slots about which nothing was logged yet.
+/// The slots of `--leave-slot-empty` whose outcome is not logged yet.
 #[derive(Debug)]
 pub(super) struct EmptySlots(BTreeSet<Slot>);
 
 impl EmptySlots {
-    /// Reports the slots that were decided before this start.
+    /// Reads the configured slots, and warns of those that were decided before the node started.
     pub(super) fn new(replica: &Replica) -> EmptySlots {
         let mut slots = EmptySlots(replica.config().skip_slots.clone());
         slots.log_passed(replica, "it was decided before this node started");
         slots
     }
 
-    /// Reports the slots that the node has left empty, or has passed, since the last call.
+    /// Logs the configured slots that were left empty or decided since the last call.
     pub(super) fn log(&mut self, replica: &Replica) {
         if self.0.is_empty() {
             return;

@@ -1,8 +1,8 @@
-//! The jobs for the node's thread, and the limits on waiting jobs.
+//! The event loop's job queue, and its backpressure.
 //!
-//! All jobs share one queue, so no job waits for a later one. Clients and peers have separate
-//! budgets, so that many clients cannot block the peers. When a budget is spent, its sockets are
-//! not read any more, which slows down the senders.
+//! All jobs share one FIFO queue. Clients and peers have separate byte budgets, so that many
+//! clients cannot block the peers. While a budget is used up, the server stops reading the sockets
+//! that use it, which slows down the senders.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,81 +25,81 @@ const PEERS_BYTES_MAX: usize = 16 << 20;
 /// The minimum number of bytes that each job takes from its budget.
 const JOB_BYTES: usize = 1 << 10;
 
-/// A job for the node's thread.
+/// A job for the event loop.
 #[derive(Debug)]
 pub(crate) enum Job {
     /// An event from a peer or from this node.
     Event(Event),
-    /// A part of a message from this peer has arrived.
+    /// Part of a message from this peer has arrived, which shows that the peer is alive.
     Receiving(NodeId),
-    /// An event from a client, whose answers go to this queue.
-    Ask(Event, ReplyQueue),
+    /// An event from a client, with the queue for the replies to that client.
+    Client(Event, ReplyQueue),
     /// A request for a page of the archive from this slot on.
-    Page(Slot, Reading, oneshot::Sender<(Slot, Vec<Entry>)>),
+    Page(Slot, PageFilter, oneshot::Sender<(Slot, Vec<Entry>)>),
     /// A request for the node's status.
     Status(oneshot::Sender<NodeStatus>),
     /// A request for a snapshot of everything that is applied, for a backup.
     Snapshot(oneshot::Sender<Result<Snapshot, Refusal>>),
-    /// An order that injects a fault. The node was started with permission for such orders.
+    /// An order to inject a fault. The connection has already checked `--allow-faults`.
     Order(Order, oneshot::Sender<Result<(), String>>),
-    /// An order to hand over: to this member, or by default to the next one that can lead. The
-    /// answer comes when the leadership transfer has ended.
+    /// A request to transfer leadership to the given member, or by default to the next eligible
+    /// one. The result is sent when the transfer has ended.
     Handover(Option<NodeId>, oneshot::Sender<Result<(), String>>),
-    /// A request for the members, with the first slot that they decide.
+    /// A request for the current members, and the first slot of their configuration.
     Members(oneshot::Sender<(Slot, Members)>),
-    /// An order to change the members, from somebody who knows this configuration. The answer comes
-    /// when the change is decided, or when nothing changes.
+    /// A reconfiguration request, with the configuration number that the requester last saw. The
+    /// result is sent when the change is decided or has failed.
     Change(u32, Change, oneshot::Sender<Result<(Slot, Members), NoChange>>),
     /// This client's connection ended.
-    Gone(ClientId),
+    Disconnected(ClientId),
     /// The snapshot writer failed. The node must stop.
     Fail(Arc<ArchiveError>),
-    /// A commit has ended on the other thread. The job only wakes the loop.
+    /// A commit has finished on the other `node` thread. The job only wakes the loop.
     Committed,
-    /// An order to settle the log and end.
+    /// A request to settle the log and stop the event loop.
     Stop,
 }
 
-/// The entries that a page of the archive has.
+/// Selects which entries an archive page contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
-    /// Those that the state machine shows to readers.
+pub(crate) enum PageFilter {
+    /// Only the entries that the state machine shows to readers.
     Filtered,
-    /// All, as they are stored.
+    /// All entries, as they are stored.
     Raw,
 }
 
 /// A queued job with its share of the budget, which is released when the job is handled.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct QueuedJob {
     pub(crate) job: Job,
     /// The size of the message that the job came with, in bytes.
     pub(crate) bytes: usize,
-    /// The time of the job's arrival, if somebody measures.
+    /// The job's arrival time, if statistics are enabled.
     pub(crate) arrived: Option<Instant>,
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// A sender into the job queue. Clones share its budget.
 #[derive(Clone, Debug)]
 pub(crate) struct JobQueue {
-    queue: mpsc::UnboundedSender<Waiting>,
-    room: Arc<Semaphore>,
+    queue: mpsc::UnboundedSender<QueuedJob>,
+    budget: Arc<Semaphore>,
     bytes_max: usize,
     is_timed: bool,
 }
 
 /// Creates the queue. Returns the sender for clients, the sender for peers, and the receiver. A
 /// timed queue records when each job arrives.
-pub(crate) fn queue(is_timed: bool) -> (JobQueue, JobQueue, mpsc::UnboundedReceiver<Waiting>) {
+pub(crate) fn queue(is_timed: bool) -> (JobQueue, JobQueue, mpsc::UnboundedReceiver<QueuedJob>) {
     let (queue, inbox) = mpsc::unbounded_channel();
-    let lane = |bytes_max| JobQueue {
+    let sender = |bytes_max| JobQueue {
         queue: queue.clone(),
-        room: Arc::new(Semaphore::new(bytes_max)),
+        budget: Arc::new(Semaphore::new(bytes_max)),
         bytes_max,
         is_timed,
     };
-    (lane(CLIENTS_BYTES_MAX), lane(PEERS_BYTES_MAX), inbox)
+    (sender(CLIENTS_BYTES_MAX), sender(PEERS_BYTES_MAX), inbox)
 }
 
 impl JobQueue {
@@ -107,21 +107,21 @@ impl JobQueue {
     pub(crate) async fn push(&self, job: Job, bytes: usize) -> Option<()> {
         let arrived = self.is_timed.then(Instant::now);
         let share = bytes.clamp(JOB_BYTES, self.bytes_max) as u32;
-        let room = Arc::clone(&self.room).acquire_many_owned(share).await.ok()?;
-        self.queue.send(Waiting { job, bytes, arrived, _room: Some(room) }).ok()
+        let budget = Arc::clone(&self.budget).acquire_many_owned(share).await.ok()?;
+        self.queue.send(QueuedJob { job, bytes, arrived, _permit: Some(budget) }).ok()
     }
 
     /// Fetches a page of the archive from this slot on. Returns the first slot of the next page,
     /// and the entries. Returns `None` if the node has stopped.
-    pub(crate) async fn page(&self, first: Slot, reading: Reading) -> Option<(Slot, Vec<Entry>)> {
+    pub(crate) async fn page(&self, first: Slot, filter: PageFilter) -> Option<(Slot, Vec<Entry>)> {
         let (answer, page) = oneshot::channel();
-        self.push(Job::Page(first, reading, answer), 0).await?;
+        self.push(Job::Page(first, filter, answer), 0).await?;
         page.await.ok()
     }
 
     /// Queues a job without waiting for the budget. Returns `None` if the node has stopped.
     pub(crate) fn push_now(&self, job: Job) -> Option<()> {
-        self.queue.send(Waiting { job, bytes: 0, arrived: None, _room: None }).ok()
+        self.queue.send(QueuedJob { job, bytes: 0, arrived: None, _permit: None }).ok()
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
 
     /// Fails if clients and peers share one budget.
     #[tokio::test]
-    async fn clients_that_fill_their_lane_keep_no_peer_out() {
+    async fn a_full_client_budget_blocks_no_peer() {
         let (clients, peers, mut inbox) = queue(false);
         let mut queued = 0;
         let is_queued = |push: Option<Option<()>>| push == Some(Some(()));

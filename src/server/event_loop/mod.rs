@@ -1,20 +1,21 @@
-//! The loop of the node's thread: waits for a job, drains the queue, and handles all jobs at once.
+//! The event loop: waits for jobs, passes them to the [`Node`], and sends the node's outputs.
 //!
-//! A turn first handles what the peers sent, and then what clients sent. So the votes on earlier
-//! requests give their answers before the commit of new requests begins. The loop returns whenever
-//! a commit is due, and `threads` resumes it: after that commit, or beside a slow one.
+//! A *turn* is one iteration of the loop. It handles peer messages before client requests, so that
+//! replies to earlier requests are sent before the next commit begins. The loop returns to
+//! `threads` whenever a commit is due, and is resumed after the commit, or during a slow one.
 //!
-//! Only this loop reads the clock for the node. Each turn reports the elapsed time to the node
-//! first. So a node that was blocked learns of its own silence before it sees any new message, and
-//! a leader with a dead disk has stopped leading when it wakes.
+//! Only this loop reads the clock for the node, and each turn reports the elapsed time first. After
+//! a stall, the node's timeouts therefore fire before it sees new messages: a leader whose disk
+//! hung steps down as soon as it runs again.
 //!
-//! `jobs` is the queue into the loop, and `batching` groups client requests for one commit.
-//! Messages leave through `peer_network`, over the connections in `peers`. `progress` reports to
-//! the tasks of clients, and `snapshot_writer` takes snapshots to the disk. `empty_slots` logs
-//! what becomes of the slots that the node was told to leave empty.
+//! `jobs` is the input queue, and `batching` groups client requests into commits. `peer_network`
+//! sends messages over the connections in `peers`. `progress` publishes the node's state to client
+//! tasks, and `snapshot_writer` persists snapshots. `fault_injection` executes the orders of
+//! `--allow-faults`, and `empty_slots` logs the effect of `--leave-slot-empty`.
 
 pub(super) mod batching;
 mod empty_slots;
+mod fault_injection;
 pub(super) mod jobs;
 pub(super) mod peer_network;
 pub(super) mod peers;
@@ -43,40 +44,40 @@ use crate::paxos::{
 };
 use crate::rsm::StateMachine;
 use crate::server::transport::address_book::AddressBook;
-use crate::wire::client::{FromNode, Order, Role};
+use crate::wire::client::FromNode;
 use crate::wire::protocol;
 use batching::Batcher;
 use empty_slots::EmptySlots;
-use jobs::{Job, Reading, Waiting};
+use jobs::{Job, PageFilter, QueuedJob};
 use peer_network::{DECIDE_DELAY, PeerNetwork};
 use peers::Peers;
 use progress::Publisher;
 use snapshot_writer::SnapshotWriter;
-use threads::Ended;
+use threads::FinishedCommit;
 
 const LOG_TARGET: &str = "indelible::server::drive";
 
-const TURN_MAX: usize = 1024;
+const TURN_JOBS_MAX: usize = 1024;
 
 /// The longest interval between two ticks of the node. A short election timeout makes it shorter.
 const TICK_MAX: Duration = Duration::from_millis(10);
 
 /// The minimum number of ticks in an election timeout.
-const TICKS: u32 = 40;
+const ELECTION_TICKS_MIN: u32 = 40;
 
-/// The interval between two signs of life from this thread, which clients receive as pulses.
-const BEAT: Duration = Duration::from_millis(100);
+/// The interval between two liveness signals of the loop, which idle clients receive as pings.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The delay before a client is told that its request is queued. Most replies come sooner, and each
-/// message costs as much as a reply.
-const QUEUED_AFTER: Duration = Duration::from_millis(100);
+/// The delay before a client is sent `Queued` for a pending request. Most replies are ready sooner,
+/// which saves the extra message.
+const QUEUED_NOTICE_DELAY: Duration = Duration::from_millis(100);
 
 /// The size of one archive page in bytes.
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
 type Outcome<T, W> = Result<T, node::Error<<W as Wal>::Error>>;
 
-/// The next part of a turn. A commit may come between any two.
+/// The phases of one loop iteration. A commit may run between any two phases.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     Peers,
@@ -85,41 +86,41 @@ enum Phase {
     Stop,
 }
 
-/// The node, its clock, and the queues for its jobs and answers.
+/// The event loop's state: the node, its clock, and its input and output queues.
 pub(super) struct EventLoop<W: Wal, M> {
     node: Node<W, M>,
     phase: Phase,
-    inbox: mpsc::UnboundedReceiver<Waiting>,
-    /// Limits the wait for the inbox.
+    inbox: mpsc::UnboundedReceiver<QueuedJob>,
+    /// A runtime that only provides the timeout for waiting on `inbox`.
     timer: Runtime,
-    /// The buffer for the jobs of a turn.
-    turn: Vec<Waiting>,
-    /// The jobs for the end of this turn.
-    later: Vec<Job>,
-    /// Whether this turn is the last one.
-    stops: bool,
-    /// Brings the commit that has ended on the other thread.
-    ended: (Sender<Ended<W>>, Receiver<Ended<W>>),
+    /// A reusable buffer for the jobs of one loop iteration.
+    turn: Vec<QueuedJob>,
+    /// The jobs that are deferred to the end of this loop iteration.
+    deferred: Vec<Job>,
+    /// Whether the loop stops after this iteration.
+    is_stopping: bool,
+    /// The channel on which the other `node` thread delivers the result of a slow commit.
+    ended: (Sender<FinishedCommit<W>>, Receiver<FinishedCommit<W>>),
     snapshot_writer: SnapshotWriter,
     network: PeerNetwork,
     peers: Arc<Peers>,
     publisher: Publisher,
     book: Arc<AddressBook>,
-    /// The newest store of each peer that this loop has reported to the address book.
+    /// The newest store incarnation of each peer that was passed to the address book.
     stores: Vec<(NodeId, Option<Incarnation>)>,
     recovery_log: RecoveryLog,
     routes: BTreeMap<ClientId, ReplyQueue>,
-    /// The queues with added answers. All answers to one client leave in one write.
-    answered: Vec<ReplyQueue>,
+    /// The reply queues with unflushed replies. All replies to one client are sent in one write.
+    unflushed: Vec<ReplyQueue>,
     bulk_sender: BulkSender,
     batcher: Batcher,
-    /// The queued requests whose clients were not told yet, with the time of their arrival.
+    /// The pending requests for which `Queued` is not sent yet, with their arrival times.
     queued: VecDeque<(Instant, ClientId, RequestNumber)>,
     queries: BTreeMap<u64, (u64, ReplyQueue)>,
-    queries_asked: u64,
+    last_query_id: u64,
     tick: Duration,
-    ticked: Instant,
-    beat: Instant,
+    last_tick: Instant,
+    last_beat: Instant,
     is_settled: bool,
     status_log: StatusLog,
     empty_slots: EmptySlots,
@@ -131,7 +132,7 @@ pub(super) struct EventLoop<W: Wal, M> {
 impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     pub(super) fn new(
         (node, snapshot_writer): (Node<W, M>, SnapshotWriter),
-        inbox: mpsc::UnboundedReceiver<Waiting>,
+        inbox: mpsc::UnboundedReceiver<QueuedJob>,
         peers: Arc<Peers>,
         publisher: Publisher,
         book: Arc<AddressBook>,
@@ -146,9 +147,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             phase: Phase::Peers,
             inbox,
             timer: timer.expect("a timer needs nothing that can be refused"),
-            turn: Vec::with_capacity(TURN_MAX),
-            later: Vec::new(),
-            stops: false,
+            turn: Vec::with_capacity(TURN_JOBS_MAX),
+            deferred: Vec::new(),
+            is_stopping: false,
             ended: channel(),
             snapshot_writer,
             network: PeerNetwork::new(Arc::clone(&peers)),
@@ -158,15 +159,15 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             stores,
             recovery_log: RecoveryLog::default(),
             routes: BTreeMap::new(),
-            answered: Vec::new(),
+            unflushed: Vec::new(),
             bulk_sender,
             batcher: Batcher::new(),
             queued: VecDeque::new(),
             queries: BTreeMap::new(),
-            queries_asked: 0,
-            tick: (election / TICKS).clamp(Duration::from_millis(1), TICK_MAX),
-            ticked: Instant::now(),
-            beat: Instant::now(),
+            last_query_id: 0,
+            tick: (election / ELECTION_TICKS_MIN).clamp(Duration::from_millis(1), TICK_MAX),
+            last_tick: Instant::now(),
+            last_beat: Instant::now(),
             is_settled: false,
             status_log: StatusLog::default(),
             leadership_transfers: LeadershipTransfers::default(),
@@ -175,16 +176,16 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         }
     }
 
-    /// Publishes the statistics of the node, now and from now on.
+    /// Installs the statistics recorder, and publishes the first statistics.
     pub(super) fn with_recorder(mut self, recorder: StatsRecorder) -> EventLoop<W, M> {
         self.recorder = recorder;
         self.recorder.publish(&self.node, &self.network);
         self
     }
 
-    /// Goes on after a commit, or else beside the one in flight. Runs until the next commit is due,
-    /// and returns it. Returns `None` after the order to stop.
-    fn resume(&mut self, ended: Option<Ended<W>>) -> Outcome<Option<Commit<W>>, W> {
+    /// Runs the loop until the next commit is due, and returns that commit; `None` on shutdown.
+    /// `ended` is the result of the previous commit, or `None` if that commit is still running.
+    fn resume(&mut self, ended: Option<FinishedCommit<W>>) -> Outcome<Option<Commit<W>>, W> {
         if let Some(ended) = ended {
             self.finish(ended)?;
         } else if self.node.is_committing() {
@@ -195,65 +196,65 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             if let Some(commit) = self.node.take_commit() {
                 return Ok(Some(commit));
             }
-            if let Some(ended) = self.ended_commit() {
+            if let Some(ended) = self.poll_commit() {
                 self.finish(ended)?;
                 continue;
             }
             self.phase = match self.phase {
                 Phase::Peers => {
-                    self.hear_peers()?;
+                    self.handle_peer_events()?;
                     Phase::Clients
                 }
                 Phase::Clients => {
-                    self.hear_clients()?;
+                    self.handle_client_events()?;
                     Phase::Report
                 }
                 Phase::Report => {
                     self.report();
-                    if self.stops { Phase::Stop } else { Phase::Peers }
+                    if self.is_stopping { Phase::Stop } else { Phase::Peers }
                 }
                 Phase::Stop => return self.node.settle().map(|()| None).map_err(node::Error::Log),
             };
         }
     }
 
-    /// Returns the commit in flight if it has ended. Waits for it if the loop cannot go on.
-    fn ended_commit(&mut self) -> Option<Ended<W>> {
+    /// Returns the running commit's result if it is ready. Waits if the node is blocked or stops.
+    fn poll_commit(&mut self) -> Option<FinishedCommit<W>> {
         if !self.node.is_committing() {
             return None;
         }
-        if !self.node.is_blocked() && !self.stops {
+        if !self.node.is_blocked() && !self.is_stopping {
             return self.ended.1.try_recv().ok();
         }
-        // A leader that has handed over sends its clients to the next one.
+        // Publish the leader before blocking, so that clients are redirected after a handover.
         self.publisher.publish(self.node.applied(), self.leader(), false);
         self.ended.1.recv().ok()
     }
 
-    fn finish(&mut self, (committed, took): Ended<W>) -> Outcome<(), W> {
+    fn finish(&mut self, (committed, took): FinishedCommit<W>) -> Outcome<(), W> {
         let committed = committed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        took.into_iter().for_each(|took| self.batcher.note_commit(took));
+        took.into_iter().for_each(|took| self.batcher.record_commit(took));
         let outputs = self.node.finish(committed, &mut self.network)?;
         self.deliver(outputs);
         Ok(())
     }
 
-    /// Waits for jobs, up to a tick. Returns false if the node is idle.
-    fn collect(&mut self, turn: &mut Vec<Waiting>) -> bool {
+    /// Fills `turn` with queued jobs, waiting at most one tick. Returns false if the node is idle.
+    fn collect(&mut self, turn: &mut Vec<QueuedJob>) -> bool {
         if self.batcher.pause() {
-            turn.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(TURN_MAX));
+            turn.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(TURN_JOBS_MAX));
             return true;
         }
-        let is_waiting = self.network.is_waiting() || !self.batcher.is_empty();
+        let is_waiting = self.network.has_delayed_decide() || !self.batcher.is_empty();
         let timeout = if is_waiting { DECIDE_DELAY } else { self.tick };
-        let jobs = self.inbox.recv_many(turn, TURN_MAX);
+        let jobs = self.inbox.recv_many(turn, TURN_JOBS_MAX);
         let waited = self.timer.block_on(async { tokio::time::timeout(timeout, jobs).await });
-        self.stops |= waited == Ok(0);
+        self.is_stopping |= waited == Ok(0);
         is_waiting || waited.is_ok()
     }
 
     /// Collects the next jobs, and handles the events of the peers.
-    fn hear_peers(&mut self) -> Outcome<(), W> {
+    fn handle_peer_events(&mut self) -> Outcome<(), W> {
         let mut turn = std::mem::take(&mut self.turn);
         if !self.collect(&mut turn) && !self.is_settled && !self.node.is_committing() {
             self.node.stage_settle();
@@ -268,22 +269,15 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             self.recorder.take(&waiting);
             match waiting.job {
                 Job::Event(event) => {
-                    self.recovery_log.note(&event, self.node.replica().config());
+                    self.recovery_log.record_response(&event, self.node.replica().config());
                     events.push(event);
                 }
                 Job::Receiving(from) => self.node.note_receiving(from),
-                Job::Ask(event, reply) => {
+                Job::Client(event, reply) => {
                     let event = self.route(event, reply);
                     self.batcher.add(event, waiting.bytes);
                 }
-                Job::Order(Order::Skip(count), done) if self.leads() => {
-                    self.batcher.add(Event::Skip(count), 0);
-                    self.later.push(Job::Order(Order::Skip(count), done));
-                }
-                Job::Order(Order::Heal, done) if self.leads() => {
-                    self.batcher.add(Event::Heal, 0);
-                    self.later.push(Job::Order(Order::Heal, done));
-                }
+                Job::Order(order, done) => self.queue_fault(order, done),
                 Job::Fail(error) => return Err(error.into()),
                 Job::Handover(to, done) => {
                     events.extend(self.leadership_transfers.begin(&self.node, to, done))
@@ -293,44 +287,44 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                         self.reconfigurations.begin(&self.node, &self.book, seen, &change, done);
                     events.extend(begun);
                 }
-                Job::Stop => self.stops = true,
+                Job::Stop => self.is_stopping = true,
                 Job::Committed => (),
-                job @ (Job::Order(..)
-                | Job::Page(..)
+                job @ (Job::Page(..)
                 | Job::Status(_)
                 | Job::Snapshot(_)
                 | Job::Members(_)
-                | Job::Gone(_)) => self.later.push(job),
+                | Job::Disconnected(_)) => self.deferred.push(job),
             }
         }
         self.turn = turn;
-        self.is_settled &= self.batcher.is_empty() && events.iter().all(is_time);
+        self.is_settled &= self.batcher.is_empty() && events.iter().all(is_time_event);
         self.handle(events)
     }
 
-    /// Handles the events of the clients, unless they should wait for more.
-    fn hear_clients(&mut self) -> Outcome<(), W> {
-        let asked = match self.stops {
+    /// Passes the batched client events to the node, unless the batch should wait for more.
+    fn handle_client_events(&mut self) -> Outcome<(), W> {
+        let batch = match self.is_stopping {
             true => self.batcher.take_all(),
             false => self.batcher.take(self.node.replica().is_deciding()),
         };
-        self.handle(asked)
+        self.handle(batch)
     }
 
-    /// Ends a turn: publishes the node's state, and handles the jobs that ask for it.
+    /// Ends a loop iteration: publishes the node's state, and runs the deferred jobs.
     fn report(&mut self) {
-        self.tell_queued();
+        self.send_queued_notices();
         self.flush();
         self.publish();
         self.leadership_transfers.answer(&self.node);
         self.reconfigurations.answer(&self.node);
-        for job in std::mem::take(&mut self.later) {
-            self.after(job);
+        for job in std::mem::take(&mut self.deferred) {
+            self.run_deferred_job(job);
         }
-        self.network.send_waiting(if self.stops { Duration::ZERO } else { DECIDE_DELAY });
+        let delay = if self.is_stopping { Duration::ZERO } else { DECIDE_DELAY };
+        self.network.send_delayed_decides(delay);
     }
 
-    /// Handles these events, whose records share a commit.
+    /// Passes events to the node. The log records that they produce share one commit.
     fn handle(&mut self, events: Vec<Event>) -> Outcome<(), W> {
         if !events.is_empty() {
             let outputs = self.node.begin(events, &mut self.network)?;
@@ -339,21 +333,21 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         Ok(())
     }
 
-    /// Sends the answers, and reports changes of the node's state.
+    /// Sends the node's outputs to clients, and logs changes of the node's state.
     fn deliver(&mut self, outputs: Vec<Output>) {
         self.answer(outputs);
         self.flush();
         if !self.node.is_blocked() {
-            self.note_stores();
-            self.recovery_log.tell(&self.node, &self.book);
-            self.status_log.tell(&self.node);
+            self.record_peer_stores();
+            self.recovery_log.log(&self.node, &self.book);
+            self.status_log.log(&self.node);
             self.empty_slots.log(self.node.replica());
         }
     }
 
-    /// Writes the added answers to their sockets.
+    /// Writes the queued replies to the clients' sockets.
     fn flush(&mut self) {
-        self.bulk_sender.flush(&mut self.answered);
+        self.bulk_sender.flush(&mut self.unflushed);
     }
 
     /// Records the reply queue for a client's event, and returns the event for the node.
@@ -361,49 +355,45 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         let client = match &event {
             Event::Request(request) | Event::Post(request) => request.client,
             Event::KeepAlive { client, .. } | Event::End(client) => *client,
-            // Two clients may use the same id, so the node gets a unique one.
+            // Query ids are unique only per client, so the node gets a server-wide id instead.
             Event::Lease { id, session } => {
-                return Event::Lease { id: self.note_question(*id, reply), session: *session };
+                return Event::Lease { id: self.register_query(*id, reply), session: *session };
             }
             Event::Query { id, body } => {
-                return Event::Query { id: self.note_question(*id, reply), body: body.clone() };
+                return Event::Query { id: self.register_query(*id, reply), body: body.clone() };
             }
             _ => return event,
         };
         self.routes.insert(client, reply);
         match event {
-            Event::Request(request) => Event::Request(timed(request)),
-            Event::Post(request) => Event::Post(timed(request)),
+            Event::Request(request) => Event::Request(with_timestamp(request)),
+            Event::Post(request) => Event::Post(with_timestamp(request)),
             event => event,
         }
     }
 
-    /// Records a query, and returns the id under which the node will answer it.
-    fn note_question(&mut self, id: u64, reply: ReplyQueue) -> u64 {
-        self.queries_asked += 1;
-        self.queries.insert(self.queries_asked, (id, reply));
-        self.queries_asked
+    /// Records a client's query id and reply queue, and returns a server-wide id for the query.
+    fn register_query(&mut self, id: u64, reply: ReplyQueue) -> u64 {
+        self.last_query_id += 1;
+        self.queries.insert(self.last_query_id, (id, reply));
+        self.last_query_id
     }
 
     /// Returns the time since the last tick in whole milliseconds, as an event.
     fn tick(&mut self) -> Option<Event> {
-        let elapsed = self.ticked.elapsed().as_millis() as u64;
-        self.ticked += Duration::from_millis(elapsed);
+        let elapsed = self.last_tick.elapsed().as_millis() as u64;
+        self.last_tick += Duration::from_millis(elapsed);
         (elapsed > 0).then_some(Event::Tick { elapsed })
     }
 
-    fn leads(&self) -> bool {
-        self.node.status().role == Role::Leader
-    }
-
-    /// Handles a job that needs the state after this turn.
-    fn after(&mut self, job: Job) {
-        // Send errors are ignored: the asker is gone, and needs no answer.
+    /// Runs a job that was deferred until the node had handled this iteration's events.
+    fn run_deferred_job(&mut self, job: Job) {
+        // Send errors are ignored: they mean that the requester is gone.
         match job {
-            Job::Page(from, Reading::Filtered, page) => {
+            Job::Page(from, PageFilter::Filtered, page) => {
                 let _ = page.send(self.node.shown_entries(from, PAGE_BYTES));
             }
-            Job::Page(from, Reading::Raw, page) => {
+            Job::Page(from, PageFilter::Raw, page) => {
                 let _ = page.send(self.node.entries(from, PAGE_BYTES));
             }
             Job::Status(status) => {
@@ -417,47 +407,30 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 let _ = snapshot.send(self.node.backup());
             }
             Job::Order(order, done) => {
-                let _ = done.send(self.obey(&order));
+                let _ = done.send(self.inject_fault(&order));
             }
-            Job::Gone(client) if self.routes.get(&client).is_some_and(ReplyQueue::is_closed) => {
-                self.routes.remove(&client);
+            Job::Disconnected(id) if self.routes.get(&id).is_some_and(ReplyQueue::is_closed) => {
+                self.routes.remove(&id);
             }
             _ => (),
-        }
-    }
-
-    fn obey(&mut self, order: &Order) -> Result<(), String> {
-        match order {
-            Order::Heal => Ok(()),
-            Order::Bomb(_) | Order::Skip(_) if !self.leads() => {
-                Err(format!("node {} does not lead", self.node.status().node.0))
-            }
-            Order::Skip(_) => Ok(()),
-            Order::Lose { to, percent } => {
-                self.network.lose(*to, *percent);
-                Ok(())
-            }
-            Order::Bomb(fuse) => {
-                self.network.arm(*fuse);
-                Ok(())
-            }
         }
     }
 
     fn answer(&mut self, outputs: Vec<Output>) {
         let mut last_answered = None;
         for output in outputs {
-            self.recorder.note(&output);
+            self.recorder.record_output(&output);
             let (client, answer) = match output {
-                Output::Queued(client, number) if self.may_wait(client) => {
-                    self.queued.push_back((self.ticked, client, number));
+                Output::Queued(client, number) if self.may_delay_queued(client) => {
+                    self.queued.push_back((self.last_tick, client, number));
                     continue;
                 }
                 Output::Queued(client, number) => (client, FromNode::Queued(number)),
                 Output::Reply { client, number, slot, outcome } => {
-                    // A client with many requests in flight should not hold back those that came.
+                    // Expect one next request per client, not per reply: otherwise a pipelining
+                    // client would delay the batch.
                     if last_answered.replace(client) != Some(client) {
-                        self.batcher.expect_one();
+                        self.batcher.expect_request();
                     }
                     (client, FromNode::Reply { number, slot, outcome })
                 }
@@ -473,8 +446,8 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                     }
                     continue;
                 }
-                Output::Draft(draft) => {
-                    self.snapshot_writer.submit(draft);
+                Output::Draft(snapshot) => {
+                    self.snapshot_writer.submit(snapshot);
                     continue;
                 }
                 Output::Moved(node, address) => {
@@ -494,7 +467,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                     continue;
                 }
                 Output::Differs(difference) => {
-                    status_log::tell_difference(&difference);
+                    status_log::log_difference(&difference);
                     continue;
                 }
                 Output::Members(since, members) => {
@@ -508,23 +481,23 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                     continue;
                 }
             };
-            self.tell(client, &answer);
+            self.queue_reply(client, &answer);
         }
     }
 
-    /// Goes over to new members.
+    /// Applies a new configuration to the address book, the peer connections and the logs.
     fn enter(&mut self, since: Slot, members: &Members) {
         let number = members.number;
         let config = self.node.replica().config();
         tracing::info!(target: LOG_TARGET, number, "members from slot {since} on: {members}");
         self.book.enter(members);
         self.publisher.enter(number);
-        self.peers.enter(members.seats.iter().map(|seat| seat.id));
+        self.peers.enter(members.seats.iter().map(|member| member.id));
         self.stores = config.peers().map(|peer| (peer, None)).collect();
         self.recovery_log.enter(config, since);
     }
 
-    fn tell(&mut self, client: ClientId, answer: &FromNode) {
+    fn queue_reply(&mut self, client: ClientId, answer: &FromNode) {
         if let Some(replies) = self.routes.get(&client).cloned()
             && !self.add(replies, answer)
         {
@@ -532,36 +505,35 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         }
     }
 
-    /// Adds an answer, which `flush` sends. Returns false if the client is gone.
+    /// Queues a reply for the next `flush`. Returns false if the client has disconnected.
     fn add(&mut self, replies: ReplyQueue, answer: &FromNode) -> bool {
-        let is_there = replies.add(answer);
-        if !self.answered.last().is_some_and(|last| last.is_same(&replies)) {
-            self.answered.push(replies);
+        let is_connected = replies.add(answer);
+        if !self.unflushed.last().is_some_and(|last| last.is_same(&replies)) {
+            self.unflushed.push(replies);
         }
-        is_there
+        is_connected
     }
 
-    /// Whether the message that a request is queued may be delayed. Clients of release 0.1.0 always
-    /// get it at once.
-    fn may_wait(&self, client: ClientId) -> bool {
+    /// Whether `Queued` may be delayed for this client. Release 0.1.0 always gets it at once.
+    fn may_delay_queued(&self, client: ClientId) -> bool {
         self.routes.get(&client).is_some_and(|it| it.protocol() > protocol::OLDEST)
     }
 
-    /// Tells clients whose requests have been in the queue for a long time.
-    fn tell_queued(&mut self) {
-        let is_due = |queued: &mut (Instant, _, _)| queued.0.elapsed() >= QUEUED_AFTER;
+    /// Sends `Queued` for each request that has been pending for `QUEUED_NOTICE_DELAY`.
+    fn send_queued_notices(&mut self) {
+        let is_due = |queued: &mut (Instant, _, _)| queued.0.elapsed() >= QUEUED_NOTICE_DELAY;
         while let Some((_, client, number)) = self.queued.pop_front_if(is_due) {
             let is_answered = self.node.executor().sessions().last(client) >= Some(number);
             // If this node no longer leads, the next leader answers.
             if !is_answered && self.node.replica().has_request_of(client) {
-                self.tell(client, &FromNode::Queued(number));
+                self.queue_reply(client, &FromNode::Queued(number));
             }
         }
     }
 
-    /// Reports newly recorded stores of the peers to the address book. After that the book refuses
-    /// older ones.
-    fn note_stores(&mut self) {
+    /// Copies each peer's newest store incarnation to the address book, which then refuses
+    /// connections from older stores.
+    fn record_peer_stores(&mut self) {
         let state = self.node.replica().state();
         for (peer, known) in &mut self.stores {
             let newest = state.incarnation(*peer);
@@ -575,22 +547,22 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     }
 
     fn publish(&mut self) {
-        let is_beat = self.beat.elapsed() >= BEAT;
+        let is_beat = self.last_beat.elapsed() >= LIVENESS_INTERVAL;
         if is_beat {
-            self.beat = Instant::now();
+            self.last_beat = Instant::now();
             self.recorder.publish(&self.node, &self.network);
         }
         self.publisher.publish(self.node.applied(), self.leader(), is_beat);
     }
 
-    /// The leader that clients should call.
+    /// The node to which clients are redirected.
     fn leader(&self) -> Option<NodeId> {
-        self.node.leader().or_else(|| self.successor())
+        self.node.leader().or_else(|| self.fallback_leader())
     }
 
-    /// Returns a member that can lead, if this node has left. Nobody informs it of the leader any
-    /// more, and its clients must not wait for that.
-    fn successor(&self) -> Option<NodeId> {
+    /// Returns a member that can lead, if this node was removed from the cluster. A removed node no
+    /// longer learns who leads, so its clients must ask another member.
+    fn fallback_leader(&self) -> Option<NodeId> {
         let config = self.node.replica().config();
         let mut replicas = config.nodes().filter(|node| !config.witnesses.contains(node));
         if config.has_removed(config.node) { replicas.next() } else { None }
@@ -598,12 +570,12 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
 }
 
 /// Returns whether the event only reports the time.
-fn is_time(event: &Event) -> bool {
+fn is_time_event(event: &Event) -> bool {
     matches!(event, Event::Tick { .. } | Event::Clock(_))
 }
 
-/// Adds the current time to a request. The protocol never relies on this time.
-fn timed(request: Request) -> Request {
+/// Stamps a request with the wall-clock time. The consensus protocol never relies on that time.
+fn with_timestamp(request: Request) -> Request {
     Request { time_ms: now_ms(), ..request }
 }
 

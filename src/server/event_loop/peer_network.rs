@@ -1,11 +1,11 @@
-//! The network of the node's thread, and the bomb that a harness can arm in it.
+//! The event loop's [`Network`]: sends protocol messages to peers, with optional injected faults.
 //!
-//! A Decide waits for the next message to the same peer, up to [`DECIDE_DELAY`]. Most often that is
-//! an Accept, which also reports the decided slots. So the peer wakes once and not twice.
+//! A Decide is held back for up to [`DECIDE_DELAY`]. The next message to the same peer is usually
+//! an Accept, which also reports the decided slots, so the peer wakes once instead of twice.
 //!
-//! A leader with a bomb kills itself right after its Nth Prepare or Accept to another node. That
-//! message still reaches its socket, and no later one does. The bomb is in this module because only
-//! the network knows which messages leave, and in which order.
+//! The *bomb* fault kills the leader right after its Nth Prepare or Accept to another node. That
+//! message still reaches its socket, and no later one does. The bomb is implemented here because
+//! only the network knows which messages are sent, and in which order.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,87 +15,88 @@ use crate::paxos::{Envelope, Message, Network, NodeId, Released};
 use crate::server::transport::outgoing::{Outgoing, Traffic};
 use crate::wire::drop::{Dropper, Loss};
 
-/// The connections to the peers, and the fuse of an armed bomb.
+/// Sends messages to peers, and counts down to an injected crash if one is armed.
 pub(crate) struct PeerNetwork {
-    /// The present connections, of which `peers` is a copy.
+    /// The shared set of connections. The field `peers` is a local copy of it.
     source: Arc<Peers>,
     seen: u64,
-    peers: Vec<Peer>,
-    /// The time since which a Decide waits.
+    peers: Vec<PeerSender>,
+    /// The time at which the oldest held-back Decide was produced.
     waiting_since: Option<Instant>,
     fuse: Option<u64>,
 }
 
-struct Peer {
+struct PeerSender {
     id: NodeId,
-    way: Outgoing,
-    /// The Decide that waits for the next message.
+    outgoing: Outgoing,
+    /// The Decide that is held back until the next message to this peer.
     decide: Option<Envelope>,
-    /// Chooses the messages to lose, if an order says so.
+    /// Chooses the messages to drop, if message loss is injected.
     dropper: Option<Dropper>,
 }
 
 /// The maximum delay of a Decide.
 pub(crate) const DECIDE_DELAY: Duration = Duration::from_millis(1);
 
-/// The time limit for the last messages to reach their sockets.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+/// The time limit for flushing the sockets before an injected crash.
+const CRASH_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl PeerNetwork {
     pub(crate) fn new(source: Arc<Peers>) -> PeerNetwork {
         let (seen, peers, waiting_since, fuse) = (0, Vec::new(), None, None);
         let mut network = PeerNetwork { source, seen, peers, waiting_since, fuse };
-        network.look_around();
+        network.refresh_peers();
         network
     }
 
-    /// Takes over the connections that were added, and drops those that are gone.
-    fn look_around(&mut self) {
-        let Some(ways) = self.source.changed_since(&mut self.seen) else { return };
+    /// Updates the local copy of the connections if peers were added or removed.
+    fn refresh_peers(&mut self) {
+        let Some(connections) = self.source.changed_since(&mut self.seen) else { return };
         let mut before = std::mem::take(&mut self.peers);
-        for (id, way) in ways {
-            let known = before.iter().position(|peer| peer.id == id && peer.way.is_same(&way));
+        for (id, outgoing) in connections {
+            let known =
+                before.iter().position(|peer| peer.id == id && peer.outgoing.is_same(&outgoing));
             self.peers.push(match known {
                 Some(at) => before.swap_remove(at),
-                None => Peer { id, way, decide: None, dropper: None },
+                None => PeerSender { id, outgoing, decide: None, dropper: None },
             });
         }
-        for Peer { way, decide, .. } in before {
-            decide.iter().for_each(|decide| way.queue(decide));
-            way.flush();
+        for PeerSender { outgoing, decide, .. } in before {
+            decide.iter().for_each(|decide| outgoing.queue(decide));
+            outgoing.flush();
         }
     }
 
     /// Returns the traffic to each peer since the start.
     pub(crate) fn traffic(&self) -> impl Iterator<Item = (NodeId, Traffic)> {
-        self.peers.iter().map(|peer| (peer.id, peer.way.traffic()))
+        self.peers.iter().map(|peer| (peer.id, peer.outgoing.traffic()))
     }
 
-    /// Whether a Decide waits for the next message.
-    pub(crate) fn is_waiting(&self) -> bool {
+    /// Whether a Decide is being held back for any peer.
+    pub(crate) fn has_delayed_decide(&self) -> bool {
         self.waiting_since.is_some()
     }
 
-    /// Sends each waiting Decide if the first has waited for this long.
-    pub(crate) fn send_waiting(&mut self, delay: Duration) {
+    /// Sends all held-back Decides if the oldest has waited for at least `delay`.
+    pub(crate) fn send_delayed_decides(&mut self, delay: Duration) {
         if self.waiting_since.take_if(|since| since.elapsed() >= delay).is_some() {
-            for Peer { way, decide, .. } in &mut self.peers {
-                decide.take().iter().for_each(|decide| way.queue(decide));
-                way.flush();
+            for PeerSender { outgoing, decide, .. } in &mut self.peers {
+                decide.take().iter().for_each(|decide| outgoing.queue(decide));
+                outgoing.flush();
             }
         }
     }
 
     /// Kills the process after this number of Prepares and Accepts to other nodes. 0 means now.
-    pub(crate) fn arm(&mut self, fuse: u64) {
+    pub(crate) fn arm_crash(&mut self, fuse: u64) {
         if fuse == 0 {
-            self.explode();
+            self.crash();
         }
         self.fuse = Some(fuse);
     }
 
-    /// Loses this share of the messages to a peer from now on.
-    pub(crate) fn lose(&mut self, to: NodeId, percent: u8) {
+    /// Drops this percentage of all further messages to a peer.
+    pub(crate) fn set_loss(&mut self, to: NodeId, percent: u8) {
         let loss = Loss::new(f64::from(percent) / 100.0, fastrand::u64(..));
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == to) {
             let dropper = loss.map(|loss| loss.dropper(0, u64::from(to.0)));
@@ -104,15 +105,14 @@ impl PeerNetwork {
     }
 
     /// Waits until all sent messages are in their sockets, then kills this process.
-    fn explode(&self) {
-        self.peers.iter().for_each(|peer| peer.way.flush());
-        let until = Instant::now() + LAST_WORDS;
-        while self.peers.iter().any(|peer| peer.way.pending() > 0) && Instant::now() < until {
+    fn crash(&self) {
+        self.peers.iter().for_each(|peer| peer.outgoing.flush());
+        let until = Instant::now() + CRASH_FLUSH_TIMEOUT;
+        while self.peers.iter().any(|peer| peer.outgoing.pending() > 0) && Instant::now() < until {
             std::thread::sleep(Duration::from_micros(100));
         }
         loop {
-            // SIGKILL ends this process. If the system refuses it, trying again is all that is
-            // left.
+            // SIGKILL ends this process. If sending the signal fails, retry.
             let _ = rustix::process::kill_process(
                 rustix::process::getpid(),
                 rustix::process::Signal::KILL,
@@ -129,7 +129,7 @@ impl Network for PeerNetwork {
     }
 
     fn send(&mut self, released: Released) {
-        self.look_around();
+        self.refresh_peers();
         for envelope in released.into_messages() {
             let counts = matches!(envelope.message, Message::Prepare(_) | Message::Accept(_));
             if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == envelope.to) {
@@ -138,11 +138,11 @@ impl Network for PeerNetwork {
             if counts && let Some(left) = self.fuse.as_mut() {
                 *left -= 1;
                 if *left == 0 {
-                    self.explode();
+                    self.crash();
                 }
             }
         }
-        self.peers.iter().for_each(|peer| peer.way.flush());
+        self.peers.iter().for_each(|peer| peer.outgoing.flush());
         if self.peers.iter().all(|peer| peer.decide.is_none()) {
             self.waiting_since = None;
         } else {
@@ -151,18 +151,18 @@ impl Network for PeerNetwork {
     }
 }
 
-impl Peer {
+impl PeerSender {
     fn send(&mut self, envelope: Envelope) {
         match envelope.message {
             Message::Decide(_) => self.decide = Some(envelope),
             // These messages report the decided slots themselves.
             Message::Accept(_) | Message::Heartbeat(_) => {
                 self.decide = None;
-                self.way.queue(&envelope);
+                self.outgoing.queue(&envelope);
             }
             _ => {
-                self.decide.take().iter().for_each(|decide| self.way.queue(decide));
-                self.way.queue(&envelope);
+                self.decide.take().iter().for_each(|decide| self.outgoing.queue(decide));
+                self.outgoing.queue(&envelope);
             }
         }
     }

@@ -1,8 +1,8 @@
 //! The connections to and from the other nodes.
 //!
-//! A member has its connections for as long as it is a member. Any other node that connects is
-//! answered while its connection is open: it has left and must learn so, or it has joined and this
-//! node does not know yet.
+//! The connection to a member is kept until that member is removed. A non-member gets an outgoing
+//! connection only while its own connection to this node is open. Such a node was either removed
+//! and must learn of it, or has joined in a configuration that this node has not seen yet.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -22,7 +22,7 @@ use crate::wire::drop::Loss;
 #[derive(Debug)]
 pub(crate) struct Peers {
     all: Mutex<BTreeMap<NodeId, Peer>>,
-    /// The number of times that a node came or went.
+    /// A version counter that grows whenever the set of peers may have changed.
     changes: AtomicU64,
     me: Identity,
     loss: Loss,
@@ -40,7 +40,7 @@ struct Peer {
     inbound: usize,
 }
 
-/// A connection from another node, which counts until this value is dropped.
+/// An open incoming connection from another node. Dropping the value unregisters it.
 pub(crate) struct Inbound {
     peers: Arc<Peers>,
     from: NodeId,
@@ -49,7 +49,7 @@ pub(crate) struct Inbound {
 }
 
 impl Peers {
-    /// Opens the connections to all members. Call it on the runtime that shall keep them.
+    /// Opens connections to all members. Their tasks run on the current tokio runtime.
     pub(crate) fn new(
         members: impl IntoIterator<Item = NodeId>,
         me: Identity,
@@ -62,8 +62,8 @@ impl Peers {
         peers
     }
 
-    /// Takes these nodes for the members from now on. Those that have left keep their connections
-    /// while they stay connected.
+    /// Sets the current members. A removed member keeps its outgoing connection while it still has
+    /// an incoming one.
     pub(crate) fn enter(&self, members: impl IntoIterator<Item = NodeId>) {
         let mut all = self.all();
         all.values_mut().for_each(|peer| peer.is_member = false);
@@ -77,14 +77,14 @@ impl Peers {
             }
             stays
         });
-        self.note_change();
+        self.bump_version();
     }
 
     /// Registers a connection from a node whose address is in the book.
     pub(crate) fn register_inbound(self: &Arc<Peers>, from: NodeId) -> Inbound {
         let mut all = self.all();
         let peer = all.entry(from).or_insert_with(|| {
-            self.note_change();
+            self.bump_version();
             self.connect(from)
         });
         peer.inbound += 1;
@@ -92,7 +92,7 @@ impl Peers {
         Inbound { peers: Arc::clone(self), from, outgoing, incoming }
     }
 
-    /// Returns all nodes to which there are connections, if these have changed since `seen`.
+    /// Returns all outgoing connections if they changed after version `seen`, and updates `seen`.
     pub(crate) fn changed_since(&self, seen: &mut u64) -> Option<Vec<(NodeId, Outgoing)>> {
         let changes = self.changes.load(Ordering::Acquire);
         if std::mem::replace(seen, changes) == changes {
@@ -110,12 +110,12 @@ impl Peers {
         Peer { outgoing, incoming: Arc::default(), is_member: false, inbound: 0 }
     }
 
-    fn note_change(&self) {
+    fn bump_version(&self) {
         self.changes.fetch_add(1, Ordering::Release);
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
-        // Each change is complete, even after a panic.
+        // A panic never leaves the map half updated, so lock poisoning is ignored.
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -128,7 +128,7 @@ impl Drop for Inbound {
         if peer.inbound == 0 && !peer.is_member {
             all.remove(&self.from);
             self.peers.book.forget(self.from);
-            self.peers.note_change();
+            self.peers.bump_version();
         }
     }
 }
@@ -138,10 +138,10 @@ mod tests {
     use super::*;
     use crate::paxos::Incarnation;
 
-    /// Fails if a node that has left cannot be informed while connected, or if its connection stays
-    /// for ever. Also fails if a member loses its connection when an inbound one ends.
+    /// Fails if a removed node gets no replies while it is connected, or keeps its connection for
+    /// ever. Also fails if a member loses its outgoing connection when an incoming one ends.
     #[tokio::test]
-    async fn who_has_left_is_answered_while_it_calls() {
+    async fn a_removed_node_is_answered_while_connected() {
         let member = |id| Member { id: NodeId(id), address: "127.0.0.1:1".into(), witness: false };
         let book = Arc::new(AddressBook::new(&[0, 1, 2].map(member)));
         let (node, incarnation) = (NodeId(0), Incarnation(1));

@@ -1,66 +1,70 @@
-//! The node's progress, for tasks that wait for it.
+//! Publishes the node's applied slot, leader and liveness to other tasks.
 //!
-//! There are two channels, because the applied slot changes with nearly every turn. Only tasks that
-//! fetch new entries wait for that slot.
+//! The applied slot has a watch channel of its own, because it changes very often, and only the
+//! tasks that fetch new entries need it.
 
 use tokio::sync::watch;
 
 use crate::paxos::{NodeId, Slot};
 
-/// The current leader and configuration, and a sign of life from the node's thread.
+/// The current leader and configuration, and the event loop's liveness counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pulse {
+pub(crate) struct Liveness {
     pub(crate) leader: Option<NodeId>,
-    /// The number of the last change of members.
+    /// The number of the current configuration.
     pub(crate) configuration: u32,
-    /// A counter that grows as long as the node's thread is alive.
+    /// A counter that grows periodically while the event loop runs.
     pub(crate) beats: u64,
 }
 
-/// The receivers of the progress.
+/// The receiving ends of the channels that publish the node's progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) applied: watch::Receiver<Slot>,
-    pub(crate) pulse: watch::Receiver<Pulse>,
+    pub(crate) liveness: watch::Receiver<Liveness>,
 }
 
-/// The senders of the progress.
+/// The sending ends of the channels that publish the node's progress.
 #[derive(Debug)]
 pub(crate) struct Publisher {
     applied: watch::Sender<Slot>,
-    pulse: watch::Sender<Pulse>,
+    liveness: watch::Sender<Liveness>,
 }
 
 /// Creates the channels of a node that has applied everything below this slot.
 pub(crate) fn channel(applied: Slot) -> (Publisher, Progress) {
-    let (applied, of_applied) = watch::channel(applied);
-    let (pulse, of_pulse) = watch::channel(Pulse::default());
-    (Publisher { applied, pulse }, Progress { applied: of_applied, pulse: relayed(of_pulse) })
+    let (applied, applied_rx) = watch::channel(applied);
+    let (liveness, liveness_rx) = watch::channel(Liveness::default());
+    (
+        Publisher { applied, liveness },
+        Progress { applied: applied_rx, liveness: relayed(liveness_rx) },
+    )
 }
 
-/// Passes each pulse on to the tasks of all clients. The node's thread then wakes one task, with
-/// one system call, and not a thousand.
-fn relayed(mut pulse: watch::Receiver<Pulse>) -> watch::Receiver<Pulse> {
-    let (relay, relayed) = watch::channel(Pulse::default());
+/// Forwards each update to all client tasks through a relay task. The event loop then wakes one
+/// task with one system call, instead of one task per client.
+fn relayed(mut liveness: watch::Receiver<Liveness>) -> watch::Receiver<Liveness> {
+    let (relay, relayed) = watch::channel(Liveness::default());
     tokio::spawn(async move {
-        while pulse.changed().await.is_ok() {
-            relay.send_replace(*pulse.borrow_and_update());
+        while liveness.changed().await.is_ok() {
+            relay.send_replace(*liveness.borrow_and_update());
         }
     });
     relayed
 }
 
 impl Publisher {
-    /// Reports the state of the node, and a sign of life if one is due.
+    /// Publishes the applied slot and the leader. `is_beat` also advances the liveness counter.
     pub(crate) fn publish(&self, applied: Slot, leader: Option<NodeId>, is_beat: bool) {
         replace(&self.applied, applied);
-        let last = *self.pulse.borrow();
-        replace(&self.pulse, Pulse { leader, beats: last.beats + u64::from(is_beat), ..last });
+        let last = *self.liveness.borrow();
+        let beats = last.beats + u64::from(is_beat);
+        replace(&self.liveness, Liveness { leader, beats, ..last });
     }
 
     /// Reports that the node has entered the configuration with this number.
     pub(crate) fn enter(&self, configuration: u32) {
-        self.pulse.send_modify(|pulse| pulse.configuration = configuration);
+        self.liveness.send_modify(|liveness| liveness.configuration = configuration);
     }
 }
 

@@ -1,9 +1,8 @@
-//! The snapshot writer: a thread that makes snapshots durable while the node's thread goes on.
+//! The snapshot writer: a thread that persists snapshots, so that the event loop need not wait.
 //!
-//! The writer has its own handle of the archive store. The writer syncs each draft, the archive
-//! first, and then reports this to the node's thread. Then the node's thread trims the slots that
-//! the log need not hold any more. An error is final: the node stops, as after any failed write or
-//! sync.
+//! The writer has its own handle of the archive store. It syncs the archive, then the snapshot, and
+//! then notifies the event loop, which trims the log. Any error stops the node, like every failed
+//! write or sync.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -14,14 +13,14 @@ use crate::rsm::SnapshotStore;
 
 const LOG_TARGET: &str = "indelible::server::snapshot_writer";
 
-/// The queue of drafts to the snapshot writer.
+/// The handle through which pending snapshots are sent to the writer thread.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotWriter(Sender<Draft>);
 
 impl SnapshotWriter {
-    /// Passes on a draft. A failed writer has already reported its error to the node's thread.
-    pub(crate) fn submit(&self, draft: Draft) {
-        let _ = self.0.send(draft);
+    /// Queues a snapshot. If the writer has failed, it has already reported that to the event loop.
+    pub(crate) fn submit(&self, snapshot: Draft) {
+        let _ = self.0.send(snapshot);
     }
 }
 
@@ -30,15 +29,15 @@ pub(crate) fn start<K: SnapshotStore + Send + 'static>(
     store: K,
     jobs: JobQueue,
 ) -> std::io::Result<SnapshotWriter> {
-    let (drafts, inbox) = channel();
+    let (snapshots, inbox) = channel();
     std::thread::Builder::new()
         .name("keeper".to_owned())
         .spawn(move || write_all(store, &inbox, &jobs))?;
-    Ok(SnapshotWriter(drafts))
+    Ok(SnapshotWriter(snapshots))
 }
 
-fn write_all(mut store: impl SnapshotStore, drafts: &Receiver<Draft>, jobs: &JobQueue) {
-    for Draft { slot, archive, bytes } in drafts {
+fn write_all(mut store: impl SnapshotStore, snapshots: &Receiver<Draft>, jobs: &JobQueue) {
+    for Draft { slot, archive, bytes } in snapshots {
         let job = match store.keep(slot, archive, &bytes) {
             Ok(older) => {
                 tracing::debug!(target: LOG_TARGET, %slot, %archive, "snapshot");
@@ -46,7 +45,7 @@ fn write_all(mut store: impl SnapshotStore, drafts: &Receiver<Draft>, jobs: &Job
             }
             Err(error) => Job::Fail(Arc::new(error)),
         };
-        // The node's thread has ended, so the process is ending too.
+        // The event loop has stopped, so the process is exiting.
         if jobs.push_now(job).is_none() {
             return;
         }

@@ -1,9 +1,9 @@
-//! The two threads that take turns at the event loop, so that it never waits long for the disk.
+//! Runs the event loop on two threads in turn, so that a slow commit does not block it.
 //!
-//! The thread that has the loop also runs its commits: on a fast disk, waking another thread would
-//! cost a tenth of the rate. It parks the loop meanwhile. If the commit lasts, the other thread
-//! takes the loop and goes on, and the first one stands by after its commit. While commits are
-//! slow, the standby is woken at once.
+//! The active thread parks the loop and runs each commit itself, because waking another thread
+//! would cost a tenth of the throughput on a fast disk. If the commit is slow, the standby thread
+//! takes over the parked loop, and the two threads swap roles. While commits stay slow, the standby
+//! is woken as soon as a commit begins.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::Sender;
@@ -17,41 +17,41 @@ use crate::node;
 use crate::paxos::{Committed, Wal};
 use crate::rsm::StateMachine;
 
-/// The duration from which on a commit is worth a change of threads.
-const SLOW: Duration = Duration::from_millis(2);
+/// The commit duration after which the standby thread may take over the loop.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(2);
 
-/// The interval at which the standby looks for a slow commit, as long as there are commits.
-const WATCH: Duration = Duration::from_millis(10);
+/// The interval at which the standby thread checks for a slow commit, unless the node is idle.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A commit that has ended, or its panic; and its duration, if it wrote records.
-pub(super) type Ended<W> = (thread::Result<Committed<W>>, Option<Duration>);
+/// The result or panic of a finished commit, and its duration if it wrote records.
+pub(super) type FinishedCommit<W> = (thread::Result<Committed<W>>, Option<Duration>);
 
 type Outcome<W> = Result<(), node::Error<<W as Wal>::Error>>;
 
 struct Threads<W: Wal, M> {
     state: Mutex<State<W, M>>,
     wake: Condvar,
-    /// Takes a commit to the loop after the other thread has taken that over.
-    ended: Sender<Ended<W>>,
+    /// Sends a commit's result to the loop after the other thread has taken the loop over.
+    ended: Sender<FinishedCommit<W>>,
     jobs: JobQueue,
 }
 
 struct State<W: Wal, M> {
-    /// The loop during a commit, and the time from which on the standby may take it.
+    /// The loop while a commit runs, and the time after which the standby thread may take it.
     parked: Option<(Box<EventLoop<W, M>>, Instant)>,
-    /// Whether a commit has begun since the standby last looked.
+    /// Whether a commit has begun since the standby thread last checked.
     has_committed: bool,
     /// Whether the standby waits without a timeout.
     is_asleep: bool,
-    /// The end of the loop.
+    /// The result or panic with which the loop has ended.
     outcome: Option<thread::Result<Outcome<W>>>,
 }
 
-/// Runs the loop on this thread and another one, until it ends. `jobs` is its queue.
+/// Runs the event loop on this thread and a standby thread until it ends. `jobs` is its queue.
 ///
 /// # Errors
 ///
-/// The outer error, if the system has no thread left.
+/// The outer error means that the standby thread cannot be started.
 pub(crate) fn run<W, M>(event_loop: EventLoop<W, M>, jobs: JobQueue) -> std::io::Result<Outcome<W>>
 where
     W: Wal + Send,
@@ -71,7 +71,7 @@ where
 }
 
 impl<W: Wal, M: StateMachine> Threads<W, M> {
-    /// Has the loop or stands by, in turn, until the loop ends in either thread.
+    /// Alternates between running the loop and standing by, until the loop ends on either thread.
     fn work(&self, mut first: Option<Box<EventLoop<W, M>>>) {
         while let Some(event_loop) = first.take().or_else(|| self.stand_by()) {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.drive(event_loop)));
@@ -97,7 +97,7 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
             let end = (committed, has_records.then(|| began.elapsed()));
             let parked = self.state().parked.take();
             let Some((parked, _)) = parked else {
-                // Errors mean that the loop has ended.
+                // Send errors are ignored: they mean that the loop has ended.
                 let _ = self.ended.send(end);
                 let _ = self.jobs.push_now(Job::Committed);
                 return None;
@@ -107,9 +107,9 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
     }
 
     fn park(&self, event_loop: Box<EventLoop<W, M>>, now: Instant) {
-        let is_slow = event_loop.batcher.commit_time() >= SLOW;
+        let is_slow = event_loop.batcher.commit_time() >= TAKEOVER_DELAY;
         let mut state = self.state();
-        state.parked = Some((event_loop, if is_slow { now } else { now + SLOW }));
+        state.parked = Some((event_loop, if is_slow { now } else { now + TAKEOVER_DELAY }));
         state.has_committed = true;
         let wakes = std::mem::take(&mut state.is_asleep) || is_slow;
         drop(state);
@@ -129,14 +129,17 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
             state = if state.is_asleep {
                 self.wake.wait(state).unwrap_or_else(PoisonError::into_inner)
             } else {
-                self.wake.wait_timeout(state, WATCH).unwrap_or_else(PoisonError::into_inner).0
+                self.wake
+                    .wait_timeout(state, POLL_INTERVAL)
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .0
             };
         }
         None
     }
 
     fn state(&self) -> MutexGuard<'_, State<W, M>> {
-        // Nothing panics while it has the lock.
+        // No code panics while it holds this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,8 +1,8 @@
-//! Ends a node whose peers refuse its connections and know another store of it.
+//! Stops a node whose peers refuse its connections and have another store on record for its id.
 //!
-//! Usually the protocol tells an empty store that it has a predecessor. But no message passes if
-//! the handshake fails: an empty store lacks the beginning of a restored cluster, and its
-//! incarnation comes from the clock, so it may be below that of the lost store.
+//! Normally an empty store learns through the protocol that its member had an earlier store. A
+//! failed handshake prevents that, for two possible reasons. An empty store lacks the initial state
+//! of a restored cluster; or its incarnation, taken from the clock, is below the lost store's.
 
 use tokio::sync::oneshot;
 
@@ -11,14 +11,14 @@ use crate::paxos::Slot;
 use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
 
-/// Returns the error with which the node must end, once a peer has shown one. `is_first` is false
-/// for the store of a replacement or a learner, whose peers know an earlier store anyway.
+/// Waits until a peer reports another store of this node, and returns the fatal error. `is_first`
+/// is false for a replacement or a learner, for which peers may know an earlier store.
 pub(in crate::server) async fn error<E>(shared: &Shared, is_first: bool) -> node::Error<E> {
     let (node, by) = (shared.identity.node, shared.book.knows_other_store().await);
     if is_first && let Some(members) = members_if_empty(shared).await {
         return node::Error::Unadmitted { node, by, members };
     }
-    // A store with a history never stops for a peer that began differently: that peer may be wrong.
+    // A non-empty store stops only if it was replaced, because the refusing peer may be wrong.
     shared.book.is_replaced().await;
     node::Error::Replaced(node)
 }

@@ -1,11 +1,11 @@
-//! Changes of members from outside, and the way of a new node into a running cluster.
+//! Requests reconfigurations as a client, and adds a new node to a running cluster.
 //!
-//! A new node gets its place as a learner before its store is made. So a finished store knows the
-//! members, and the node can start on it at any time. The server of a learner asks for its vote
-//! until it has one. The leader refuses until the learner has caught up, however long that takes.
+//! A new node is added as a learner before its store is created. A complete store therefore always
+//! knows the members, and the node can start on it at any time. A learner's server keeps requesting
+//! promotion to voter, which the leader refuses until the learner has caught up.
 //!
-//! All functions ask the members in the cluster file first, and then those whom these name. One
-//! member that still answers is enough.
+//! All functions ask the members in the cluster file first, and then the members that those report.
+//! One reachable member is enough.
 
 #[cfg(feature = "cli")]
 pub(crate) mod callback;
@@ -30,19 +30,19 @@ use crate::storage::wal::{self, ClusterFacts, Identity, Store};
 
 const LOG_TARGET: &str = "indelible::server::joining";
 
-/// The time for one member to answer.
-const ANSWER: Duration = Duration::from_secs(2);
+/// The time limit for one member to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time for a cluster to give a new node its place.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The time limit for each of the two steps of a join: finding the cluster, and adding the learner.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The first and the longest pause before the same question is asked again.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// The initial and the maximum delay before a request is retried.
+const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
-/// The reason why the members stay as they are.
+/// The reason why a reconfiguration has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// No leader has answered in time. An earlier order may be carried out nevertheless.
+    /// No leader answered in time. The change may still take effect.
     #[error("no leader answers: {0}")]
     NoAnswer(String),
     /// The leader refuses the change.
@@ -53,7 +53,7 @@ pub enum ChangeError {
 /// The reason why a node has not joined.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The cluster gives it no place.
+    /// The cluster did not add the node as a learner.
     #[error(transparent)]
     Change(#[from] ChangeError),
     /// The store cannot be made or opened.
@@ -64,11 +64,11 @@ pub enum JoinError {
 /// A node that joins a running cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Newcomer {
-    /// The id of the node: the lowest that no node ever had.
+    /// The id of the node: the lowest id that the cluster has never used.
     pub node: NodeId,
     /// The host and the port at which the others reach the node.
     pub address: String,
-    /// Whether the node is to vote without ever leading.
+    /// Whether the node joins as a witness, which votes but never leads.
     pub is_witness: bool,
 }
 
@@ -79,23 +79,23 @@ struct Answer {
     members: Members,
 }
 
-/// Asks the leader for a change of members, and the next leader if the first one falls. A change
-/// that was made before counts as success. Returns the new members, with the first slot that they
-/// decide.
+/// Asks the leader for a reconfiguration, and retries if the leader changes. A change that is
+/// already in effect counts as success. Returns the new members, and the first slot of their
+/// configuration.
 ///
 /// # Errors
 ///
-/// If the leader refuses, or if none answers within `patience`.
+/// If the leader refuses, or if none answers within `timeout`.
 pub async fn change_members(
     cluster: &Cluster,
     change: &Change,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(Slot, Members), ChangeError> {
-    let until = Instant::now() + patience;
-    let mut pause = PAUSE.0;
+    let until = Instant::now() + timeout;
+    let mut pause = RETRY_DELAY.0;
     loop {
-        let error = match ask_around(cluster).await {
-            Ok(answer) if is_made(&answer.members, change) => {
+        let error = match query_members(cluster).await {
+            Ok(answer) if is_in_effect(&answer.members, change) => {
                 return Ok((answer.since, answer.members));
             }
             Ok(mut answer) if answer.probe.led() => {
@@ -116,29 +116,28 @@ pub async fn change_members(
             return Err(error);
         }
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
+        pause = (pause * 2).min(RETRY_DELAY.1);
     }
 }
 
-/// Whether these members are the result of a change.
-fn is_made(members: &Members, change: &Change) -> bool {
+/// Whether `change` is already in effect in these members.
+fn is_in_effect(members: &Members, change: &Change) -> bool {
     match change {
-        Change::Learn(new) => members.seat(new.id).is_some_and(|seat| seat.store == new.store),
-        Change::Vote(node) => members.seat(*node).is_some_and(|seat| seat.votes),
+        Change::Learn(new) => members.seat(new.id).is_some_and(|member| member.store == new.store),
+        Change::Vote(node) => members.seat(*node).is_some_and(|member| member.votes),
         Change::Remove(node) => members.has_removed(*node),
     }
 }
 
-/// Gives a new node its place as a learner, and makes its store. After that the node runs on its
-/// store like any other, and its server asks for its vote. If the store exists already, because an
-/// earlier call has made it, nothing else happens. Returns the open store, and the first slot of
-/// the newest members that it knows.
+/// Adds a new node to the cluster as a learner, and creates its store. The node's server later
+/// requests promotion to voter by itself. If an earlier call has created the store, only opens it.
+/// Returns the open store, and the first slot of the newest configuration that the store knows.
 ///
 /// # Errors
 ///
 /// If the address is a wildcard, if the cluster refuses the node, or if the store cannot be made.
-/// The folder is checked before the members change. If the disk fails after that, the node keeps
-/// its place, and can join again.
+/// The folder is checked before the members change. If the disk fails after that, the node stays a
+/// learner, and the call can be repeated.
 pub async fn join(
     path: &Path,
     cluster: &Cluster,
@@ -161,18 +160,18 @@ pub async fn join(
     }
     check_address(&newcomer.address).map_err(ChangeError::Refused)?;
     folder::check(path, options)?;
-    let mut facts = facts(cluster, PATIENCE).await?;
+    let mut facts = facts(cluster, JOIN_TIMEOUT).await?;
     let earlier = facts.present.as_ref().and_then(|(_, members)| members.seat(id));
     let first = Identity::of_first_store(&name, id).incarnation;
-    let incarnation = first.max(above(earlier.map_or(Incarnation::NONE, |seat| seat.store)));
-    let seat = Seat {
+    let incarnation = first.max(above(earlier.map_or(Incarnation::NONE, |member| member.store)));
+    let member = Seat {
         id,
         address: newcomer.address.clone().into(),
         is_witness: newcomer.is_witness,
         votes: false,
         store: incarnation,
     };
-    let (since, members) = change_members(cluster, &Change::Learn(seat), PATIENCE).await?;
+    let (since, members) = change_members(cluster, &Change::Learn(member), JOIN_TIMEOUT).await?;
     facts.present = Some((since, members));
     let store = Store::format_into(&facts, path, &Identity::new(&name, id, incarnation), options);
     let store = store.inspect_err(|_| {
@@ -186,7 +185,7 @@ pub async fn join(
     Ok((store, since))
 }
 
-/// Refuses a wildcard as the address at which others shall reach a node. It works only among the
+/// Refuses a wildcard such as 0.0.0.0 as a node's advertised address. A wildcard works between the
 /// processes of one machine, so a test connection may not reveal the mistake.
 pub(crate) fn check_address(address: &str) -> Result<(), String> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
@@ -201,21 +200,21 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
 }
 
 /// Returns everything that a new store must know about a running cluster.
-async fn facts(cluster: &Cluster, patience: Duration) -> Result<ClusterFacts, ChangeError> {
-    let until = Instant::now() + patience;
+async fn facts(cluster: &Cluster, timeout: Duration) -> Result<ClusterFacts, ChangeError> {
+    let until = Instant::now() + timeout;
     loop {
-        match ask_around(cluster).await {
+        match query_members(cluster).await {
             Ok(answer) => return Ok(answer.facts()),
             Err(error) if Instant::now() >= until => return Err(error),
-            Err(_) => sleep(PAUSE.1).await,
+            Err(_) => sleep(RETRY_DELAY.1).await,
         }
     }
 }
 
-/// Returns the cluster with its present members in place of those of the cluster file, and the
-/// facts for a new store. Without an answer, the file counts.
+/// Returns the cluster with its current members, and the facts for a new store. If no member
+/// answers, returns the members of the cluster file.
 pub(crate) async fn present(cluster: &Cluster) -> (Cluster, ClusterFacts) {
-    let facts = match ask_around(cluster).await {
+    let facts = match query_members(cluster).await {
         Ok(answer) => answer.facts(),
         Err(_) => ClusterFacts::default(),
     };
@@ -235,10 +234,10 @@ impl Answer {
 
 /// Asks all members that can be found, until the leader answers. If none leads, returns the answer
 /// with the newest members.
-async fn ask_around(cluster: &Cluster) -> Result<Answer, ChangeError> {
+async fn query_members(cluster: &Cluster) -> Result<Answer, ChangeError> {
     let (mut newest, mut error): (Option<Answer>, _) = (None, None);
     let mut present = Present::in_log(cluster, None);
-    let leader = present.ask_until(ANSWER, |_, answer| {
+    let leader = present.ask_until(ANSWER_TIMEOUT, |_, answer| {
         match answer.map(|MemberAnswer { probe, log }| (probe, log)) {
             Ok((probe, Ok((since, members)))) => {
                 let answer = Answer { probe, since, members };
@@ -249,7 +248,7 @@ async fn ask_around(cluster: &Cluster) -> Result<Answer, ChangeError> {
                     newest = Some(answer);
                 }
             }
-            // A refusal says more than silence.
+            // A refusal is a more useful error than a timeout, so it takes precedence.
             Ok((_, Err(no))) => error = Some(ChangeError::Refused(no.why)),
             Err(silent) => {
                 error.get_or_insert_with(|| ChangeError::NoAnswer(silent.to_string()));
@@ -262,32 +261,32 @@ async fn ask_around(cluster: &Cluster) -> Result<Answer, ChangeError> {
     leader.or(newest).ok_or(error)
 }
 
-/// Asks for the vote of this node, which is a learner, until it is a member.
+/// Requests the promotion of this learner to voter, and retries until it is promoted or removed.
 pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
     let me = shared.identity.node;
-    let (mut pause, mut told) = (PAUSE.0, None);
+    let (mut pause, mut logged) = (RETRY_DELAY.0, None);
     while let Some((since, members)) = shared.members().await {
-        if members.seat(me).is_none_or(|seat| seat.votes) {
+        if members.seat(me).is_none_or(|member| member.votes) {
             return;
         }
         let cluster = Present::in_log(&cluster, Some((since, members))).cluster;
         match change_members(&cluster, &Change::Vote(me), Duration::ZERO).await {
             Ok(_) => return,
             Err(error) => {
-                if told.as_ref() != Some(&error) {
+                if logged.as_ref() != Some(&error) {
                     tracing::info!(target: LOG_TARGET, "this learner has no vote yet: {error}");
                 }
-                told = Some(error);
+                logged = Some(error);
             }
         }
         sleep(pause).await;
-        pause = (pause * 3 / 2).min(PAUSE.1);
+        pause = (pause * 3 / 2).min(RETRY_DELAY.1);
     }
 }
 
 impl Shared {
-    /// Returns the members that this node knows, with the first slot that they decide. `None` if it
-    /// has stopped.
+    /// Returns the members that this node knows, and the first slot of their configuration. Returns
+    /// `None` if the node has stopped.
     async fn members(&self) -> Option<(Slot, Members)> {
         let (answer, members) = oneshot::channel();
         self.jobs.push_now(Job::Members(answer))?;
@@ -300,10 +299,10 @@ mod tests {
     use super::*;
     use crate::paxos::{Config, Timing};
 
-    /// Fails if a repeated order is refused, or if the place of a lost store counts as one's own.
+    /// Fails if a repeated request is refused, or if a new store passes for a lost one.
     #[test]
     fn a_change_that_was_made_is_known_again() {
-        let seat = |id, votes, store| Seat {
+        let member = |id, votes, store| Seat {
             id: NodeId(id),
             address: "a:1".into(),
             is_witness: false,
@@ -312,14 +311,15 @@ mod tests {
         };
         let timing = Timing::from_election(400);
         let first = Members::first(&Config::new(NodeId(0), Incarnation(1), 3, timing));
-        let changes = [Change::Learn(seat(3, false, 7)), Change::Remove(NodeId(0))];
+        let changes = [Change::Learn(member(3, false, 7)), Change::Remove(NodeId(0))];
         let members = changes.iter().try_fold(first, |members, change| members.after(change));
         let members = members.expect("one after the other");
-        let is_made = |change| is_made(&members, &change);
+        let is_done = |change| is_in_effect(&members, &change);
         assert!(
-            is_made(Change::Learn(seat(3, false, 7))) && !is_made(Change::Learn(seat(3, false, 8)))
+            is_done(Change::Learn(member(3, false, 7)))
+                && !is_done(Change::Learn(member(3, false, 8)))
         );
-        assert!(is_made(Change::Vote(NodeId(1))) && !is_made(Change::Vote(NodeId(3))));
-        assert!(is_made(Change::Remove(NodeId(0))) && !is_made(Change::Remove(NodeId(4))));
+        assert!(is_done(Change::Vote(NodeId(1))) && !is_done(Change::Vote(NodeId(3))));
+        assert!(is_done(Change::Remove(NodeId(0))) && !is_done(Change::Remove(NodeId(4))));
     }
 }

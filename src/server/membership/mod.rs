@@ -1,8 +1,8 @@
 //! Changes of the cluster: reconfiguration, leadership transfer, joining, and replaced stores.
 //!
 //! `reconfiguration` and `leadership_transfer` run in the leader's event loop. `joining` and
-//! `replacement` create the store of a new node, before its server starts. `disowned` ends a node
-//! whose peers know another store of it.
+//! `replacement` create the store of a new node, before its server starts. `disowned` stops a node
+//! if its peers have another store on record for its id.
 
 pub(super) mod disowned;
 pub(crate) mod joining;

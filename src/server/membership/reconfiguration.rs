@@ -1,4 +1,4 @@
-//! Changes of members at a server, by order.
+//! Handles reconfiguration requests in the leader's event loop.
 
 use tokio::sync::oneshot;
 
@@ -9,11 +9,10 @@ use crate::rsm::StateMachine;
 use crate::server::transport::address_book::AddressBook;
 use crate::wire::client::NoChange;
 
-/// Receives the new members with the first slot that they decide, or the reason why nothing
-/// changes.
+/// Receives the new members and the first slot of their configuration, or the reason for failure.
 type Done = oneshot::Sender<Result<(Slot, Members), NoChange>>;
 
-/// The change that is under way: the new members, and who waits for them.
+/// The reconfiguration in progress: the proposed members, and the channel for the result.
 #[derive(Debug, Default)]
 pub(crate) struct Reconfigurations(Option<(Members, Done)>);
 
@@ -29,7 +28,7 @@ impl Reconfigurations {
     ) -> Option<Event> {
         let present = node.replica().config().configuration();
         let members = match node.members_after(change) {
-            _ if present != seen => Err(passes(format!(
+            _ if present != seen => Err(transient_error(format!(
                 "configuration {present} is in force, and you saw {seen}: look again"
             ))),
             Ok(_) if self.0.is_some() => Err(Unchanged::Busy.into()),
@@ -42,15 +41,15 @@ impl Reconfigurations {
                 Some(Event::Change(members))
             }
             Err(why) => {
-                // Send errors are ignored: the asker is gone, and needs no answer.
+                // Send errors are ignored: they mean that the requester is gone.
                 let _ = done.send(Err(why));
                 None
             }
         }
     }
 
-    /// Answers who waits, if the change has been decided, or if this node no longer leads and so
-    /// cannot know whether it will be.
+    /// Answers the waiting request once the change is decided, or once this node stops leading and
+    /// can no longer know the outcome.
     pub(crate) fn answer<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
         let (replica, config) = (node.replica(), node.replica().config());
         let Some((members, _)) = &self.0 else { return };
@@ -63,12 +62,12 @@ impl Reconfigurations {
             Err("the leader changed meanwhile: see `indelible members` for the outcome")
         };
         if let Some((_, done)) = self.0.take() {
-            let _ = done.send(result.map_err(|why| passes(why.to_owned())));
+            let _ = done.send(result.map_err(|why| transient_error(why.to_owned())));
         }
     }
 }
 
-fn passes(why: String) -> NoChange {
+fn transient_error(why: String) -> NoChange {
     NoChange { why, passes: true }
 }
 
@@ -88,18 +87,18 @@ fn with_addresses(
     change: &Change,
     book: &AddressBook,
 ) -> Result<Members, NoChange> {
-    for seat in &mut members.seats {
+    for member in &mut members.seats {
         match change {
-            Change::Learn(new) if new.id == seat.id => {
-                let address = String::from_utf8_lossy(&seat.address);
+            Change::Learn(new) if new.id == member.id => {
+                let address = String::from_utf8_lossy(&member.address);
                 if !is_address(&address) {
-                    let why = format!("node {}: {address:?} is not HOST:PORT", seat.id.0);
+                    let why = format!("node {}: {address:?} is not HOST:PORT", member.id.0);
                     return Err(NoChange { why, passes: false });
                 }
             }
             _ => {
-                if let Some(address) = book.address(seat.id) {
-                    seat.address = address.into();
+                if let Some(address) = book.address(member.id) {
+                    member.address = address.into();
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! A new store for a member whose own is lost: its number is above those that the others know.
+//! Creates the replacement for a member's lost store, with an incarnation above all known ones.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,20 +13,20 @@ use crate::wire::client::NodeStatus;
 const LOG_TARGET: &str = "indelible::server::replacement";
 
 /// Time that another member may take to report which stores it knows.
-const PATIENCE: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause before the others are asked again.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The new store gets a random number, at most this far above the highest known one. So two stores
-/// that are created at the same time get different numbers.
-const DRAW: u64 = 1 << 32;
+/// The range of the random increment above the highest known incarnation. The randomness gives
+/// different incarnations to two stores that are created at the same time.
+const INCREMENT_RANGE: u64 = 1 << 32;
 
-/// Creates and opens the store that replaces a member's lost one. The member runs on it like on any
-/// other store, and votes as soon as it can break no promise of the lost one.
+/// Creates and opens the store that replaces a member's lost one. The member starts on it as usual,
+/// and votes as soon as it cannot break any promise of the lost store.
 ///
-/// Waits until as many of the other members as are a majority run and vote. So this function never
-/// returns in a cluster of one or two members, where no member can be replaced.
+/// Waits until a majority of the cluster, without this member, is running and voting. The function
+/// therefore never returns in a cluster of one or two members.
 ///
 /// # Errors
 ///
@@ -55,21 +55,20 @@ pub(crate) async fn format_checked<E: From<wal::Error>>(
         return Err(wal::Error::Exists(path.to_owned()).into());
     }
     let (newest, facts) = newest(cluster, node, check).await?;
-    // The others take a member's address from the newest store that has called them.
+    // Peers take a member's address from its highest incarnation, so exceed the empty store's too.
     let newest = founding.map_or(newest, |it| it.incarnation.max(newest));
     let identity = Identity::new(&cluster.identity(), node, above(newest));
     Ok(Store::format_in_place_of_lost(&facts, path, &identity, options)?)
 }
 
-/// Returns a number for a store that replaces this one. It does not depend on the clock, which may
-/// be wrong on a new machine.
+/// Returns a random incarnation above `known`. A new machine's clock cannot be trusted.
 pub(crate) fn above(known: Incarnation) -> Incarnation {
-    Incarnation(known.0 + 1 + fastrand::u64(0..DRAW))
+    Incarnation(known.0 + 1 + fastrand::u64(0..INCREMENT_RANGE))
 }
 
-/// Returns the newest known store of a member, and the facts for its next store, once as many of
-/// the other voting members have answered as are a majority. At least that many members know every
-/// store that has replaced another, so one of these does.
+/// Returns a member's newest known incarnation, and the facts for its next store, once a majority
+/// of other voters has answered. Every earlier replacement is known to a majority, so at least one
+/// answer includes it.
 async fn newest<E>(
     listed: &Cluster,
     node: NodeId,
@@ -81,7 +80,7 @@ async fn newest<E>(
         let (cluster, facts) = joining::present(listed).await;
         let others: Vec<_> = cluster.nodes.iter().filter(|it| it.id != node).cloned().collect();
         let needed = cluster.quorum();
-        let answers = admin::ask_all(&cluster, &others, PATIENCE, admin::status).await;
+        let answers = admin::ask_all(&cluster, &others, STATUS_TIMEOUT, admin::status).await;
         let answers: Vec<_> = answers.into_iter().flatten().collect();
         let witnesses = cluster.witnesses();
         if !witnesses.contains(&node) {
@@ -94,7 +93,7 @@ async fn newest<E>(
         if voters.len() >= needed {
             let stores = voters.into_iter().flat_map(|status| status.stores);
             let known = stores.filter(|(of, _)| *of == node).map(|(_, store)| store).max();
-            // Members that began differently refuse each other, so all of these report the same.
+            // All voters report the same initial state: otherwise they would refuse each other.
             let restored = restored.into_iter().flatten().next();
             return Ok((known.unwrap_or(Incarnation::NONE), ClusterFacts { restored, ..facts }));
         }
@@ -109,7 +108,7 @@ async fn newest<E>(
                 silent.join(", ")
             );
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -117,8 +116,7 @@ async fn newest<E>(
 mod tests {
     use super::*;
 
-    /// Fails if the number is the next one, which two operators would both draw, or if it comes
-    /// from a clock.
+    /// Fails if the incarnation comes from a counter or a clock, so that two stores can share it.
     #[test]
     fn two_stores_for_the_same_member_have_different_numbers() {
         let known = Incarnation(1_795_260_498_620);

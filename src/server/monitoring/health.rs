@@ -1,8 +1,8 @@
-//! The health of a node.
+//! The liveness and readiness checks of a node.
 //!
-//! Probes restart a node that does not live, and send no clients to a node that is not ready. So
-//! life never depends on other nodes: after the loss of a majority, a restart of the rest would
-//! help nobody.
+//! An orchestrator restarts a node that is not live, and sends no clients to one that is not ready.
+//! Liveness therefore never depends on other nodes: after the loss of a majority, restarting the
+//! remaining nodes would not help.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -11,13 +11,12 @@ use crate::net::tls::date;
 use crate::paxos::Limits;
 use crate::server::Stats;
 
-/// The time without new statistics after which the node's thread counts as dead. A slow disk may
-/// take seconds for a sync.
-const DEAD: Duration = Duration::from_secs(30);
+/// The age of the statistics at which the liveness check fails. The limit is generous, because a
+/// slow disk may take seconds for a sync.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time without new statistics after which a node cannot serve clients. It is twenty times the
-/// interval of the statistics.
-const STALLED: Duration = Duration::from_secs(2);
+/// The age of the statistics at which the readiness check fails: twenty publication intervals.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,24 +37,23 @@ impl fmt::Display for Check {
     }
 }
 
-/// Checks whether the node's thread runs. A node that reads its log has no statistics yet, and
-/// lives.
-pub(super) fn life(figures: Option<&Stats>) -> Check {
-    moves(figures, DEAD)
+/// Checks that the event loop runs. A node that is still loading its log counts as live.
+pub(super) fn liveness(stats: Option<&Stats>) -> Check {
+    progress(stats, LIVENESS_TIMEOUT)
 }
 
-fn moves(figures: Option<&Stats>, patience: Duration) -> Check {
-    let silence = figures.map_or(Duration::ZERO, |figures| figures.at.elapsed());
-    let is_ok = silence < patience;
+fn progress(stats: Option<&Stats>, timeout: Duration) -> Check {
+    let silence = stats.map_or(Duration::ZERO, |stats| stats.at.elapsed());
+    let is_ok = silence < timeout;
     let seconds = silence.as_secs();
     let what = if is_ok { "runs".into() } else { format!("runs: stands still for {seconds} s") };
     Check::new(is_ok, what)
 }
 
 /// Checks whether the node can serve clients.
-pub(super) fn readiness(figures: Option<&Stats>, is_stopping: bool) -> Vec<Check> {
-    let Some(figures) = figures else { return vec![Check::new(false, "has read its log")] };
-    let (status, missing) = (&figures.status, figures.missing_slots);
+pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> {
+    let Some(stats) = stats else { return vec![Check::new(false, "has read its log")] };
+    let (status, missing) = (&stats.status, stats.missing_slots);
     let leader = match (status.leader, status.leaderless) {
         (Some(leader), _) => format!("hears a leader (node {})", leader.0),
         (None, millis) => {
@@ -69,7 +67,7 @@ pub(super) fn readiness(figures: Option<&Stats>, is_stopping: bool) -> Vec<Check
         format!("caught up: {missing} slots behind")
     };
     let mut checks = vec![
-        moves(Some(figures), STALLED),
+        progress(Some(stats), READINESS_TIMEOUT),
         Check::new(status.votes, "votes"),
         Check::new(status.leader.is_some(), leader),
         Check::new(is_caught_up, caught_up),
@@ -80,7 +78,7 @@ pub(super) fn readiness(figures: Option<&Stats>, is_stopping: bool) -> Vec<Check
     checks
 }
 
-/// Checks whether others accept a certificate chain that expires at this time.
+/// Checks that the node's certificate chain has not expired.
 pub(super) fn certificate(expiry: SystemTime) -> Check {
     let is_ok = SystemTime::now() < expiry;
     let when = if is_ok { ", until" } else { ": it expired on" };
@@ -96,7 +94,7 @@ pub(super) mod tests {
     use crate::server::{Commits, Counts};
     use crate::wire::client::{NodeStatus, Role};
 
-    pub(in crate::server::monitoring) fn figures() -> Stats {
+    pub(in crate::server::monitoring) fn stats() -> Stats {
         let status = NodeStatus {
             node: NodeId(0),
             incarnation: Incarnation(1),
@@ -134,24 +132,24 @@ pub(super) mod tests {
         }
     }
 
-    /// Fails if one of the checks always passes, or if the loss of a leader ends a node's life.
+    /// Fails if a check always passes, or if the loss of a leader fails the liveness check.
     #[test]
     fn a_node_is_ready_when_it_can_serve_and_lives_as_long_as_it_moves() {
-        let failed = |figures: &Stats, is_stopping| {
-            let checks = readiness(Some(figures), is_stopping);
+        let failed = |stats: &Stats, is_stopping| {
+            let checks = readiness(Some(stats), is_stopping);
             let failed = checks.iter().filter(|check| !check.is_ok);
             failed.map(|check| check.what.clone()).collect::<Vec<_>>()
         };
-        let mut figures = figures();
-        assert_eq!(failed(&figures, false), [""; 0]);
-        assert_eq!(failed(&figures, true), ["goes on: somebody stops it"]);
-        (figures.status.votes, figures.missing_slots) = (false, 4096);
-        (figures.status.leader, figures.status.leaderless) = (None, Some(3100));
+        let mut stats = stats();
+        assert_eq!(failed(&stats, false), [""; 0]);
+        assert_eq!(failed(&stats, true), ["goes on: somebody stops it"]);
+        (stats.status.votes, stats.missing_slots) = (false, 4096);
+        (stats.status.leader, stats.status.leaderless) = (None, Some(3100));
         let all = ["votes", "hears a leader: none for 3 s", "caught up: 4096 slots behind"];
-        assert_eq!(failed(&figures, false), all);
-        assert!(life(Some(&figures)).is_ok && life(None).is_ok);
-        figures.at = Instant::now().checked_sub(Duration::from_secs(31)).expect("a later time");
-        assert_eq!(life(Some(&figures)).to_string(), "NOT YET  runs: stands still for 31 s\n");
+        assert_eq!(failed(&stats, false), all);
+        assert!(liveness(Some(&stats)).is_ok && liveness(None).is_ok);
+        stats.at = Instant::now().checked_sub(Duration::from_secs(31)).expect("a later time");
+        assert_eq!(liveness(Some(&stats)).to_string(), "NOT YET  runs: stands still for 31 s\n");
         assert!(!readiness(None, false)[0].is_ok, "it still reads its log");
     }
 }

@@ -1,7 +1,7 @@
 //! The metrics of a node in the text format of Prometheus.
 //!
-//! No label names a client, a room, a lock or a poll: each value of a label is a series that
-//! Prometheus keeps, and names of users do not belong into a monitor.
+//! No label names a client, a room, a lock or a poll: each label value creates a time series in
+//! Prometheus, and user names do not belong in monitoring data.
 
 use std::fmt;
 use std::path::Path;
@@ -25,7 +25,7 @@ use crate::net::tls::Tls;
 use crate::server::{Callers, Histogram, Stats};
 use crate::wire::client::Role;
 
-/// The time after which a scrape does without the free space, because the file system hangs.
+/// The time limit for reading the free disk space. After it, a scrape omits that metric.
 const STATVFS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the free space on the disk of a store, or `None` if the file system does not answer.
@@ -40,7 +40,7 @@ pub(super) async fn free_bytes(store: &Path, pending: &Arc<Mutex<()>>) -> Option
 
 /// Returns the current metrics of a node.
 pub(super) fn text(monitor: &Monitor, free_bytes: Option<u64>) -> String {
-    let reading = Reading {
+    let scrape = Scrape {
         labels: [
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("cluster", monitor.cluster.clone()),
@@ -49,41 +49,41 @@ pub(super) fn text(monitor: &Monitor, free_bytes: Option<u64>) -> String {
         ],
         certificate_ends: monitor.tls.as_ref().map(Tls::ends),
         has_reload_failed: monitor.tls.as_ref().and_then(Tls::reload_error).is_some(),
-        figures: monitor.meter.noticed_figures(),
+        stats: monitor.meter.observed_stats(),
         callers: monitor.meter.callers(),
         free_bytes,
         process: Process::own(),
     };
-    reading.text()
+    scrape.text()
 }
 
-/// Everything that the metrics show.
+/// The values of all metrics for one scrape.
 #[derive(Debug)]
-struct Reading {
+struct Scrape {
     labels: [(&'static str, String); 4],
     certificate_ends: Option<SystemTime>,
     has_reload_failed: bool,
     /// `None` while the node reads its log.
-    figures: Option<Stats>,
+    stats: Option<Stats>,
     callers: Callers,
     free_bytes: Option<u64>,
     process: Process,
 }
 
-impl Reading {
+impl Scrape {
     fn text(self) -> String {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
         let mut text = String::new();
-        // Text in memory takes everything.
+        // Writing to a `String` cannot fail.
         let _ = encode_registry(&mut text, &registry);
         text
     }
 }
 
-impl Collector for Reading {
+impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = Page(encoder);
+        let mut page = MetricsPage(encoder);
         page.group("indelible_info", "The program and its node.", MetricType::Gauge)?
             .value(&self.labels, 1u64)?;
         if let Some(ends) = self.certificate_ends {
@@ -98,34 +98,34 @@ impl Collector for Reading {
                 u64::from(self.has_reload_failed),
             )?;
         }
-        if let Some(figures) = &self.figures {
+        if let Some(stats) = &self.stats {
             page.gauge(
                 "indelible_event_loop_lag_seconds",
                 "Time since both the event loop and the thread of the sockets have run.",
-                figures.at.elapsed().as_secs_f64(),
+                stats.at.elapsed().as_secs_f64(),
             )?;
-            leading(&mut page, figures)?;
-            log(&mut page, figures)?;
-            requests(&mut page, figures)?;
-            peers(&mut page, figures)?;
-            store(&mut page, figures)?;
+            leading(&mut page, stats)?;
+            log(&mut page, stats)?;
+            requests(&mut page, stats)?;
+            peers(&mut page, stats)?;
+            store(&mut page, stats)?;
         }
         if let Some(bytes) = self.free_bytes {
             let help = "Free space on the disk of the store.";
             page.gauge("indelible_store_free_bytes", help, bytes)?;
         }
-        callers(&mut page, &self.callers, self.figures.as_ref())?;
+        callers(&mut page, &self.callers, self.stats.as_ref())?;
         process(&mut page, &self.process)
     }
 }
 
-fn leading(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
-    let status = &figures.status;
-    let known = figures.view;
+fn leading(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
+    let status = &stats.status;
+    let known = stats.view;
     let (configuration, view) = known.map_or((0, 0), |view| (view.configuration, view.number));
     let is_leader = u64::from(status.role == Role::Leader);
     let has_leader = u64::from(status.leader.is_some());
-    let changes = figures.counts.leader_changes;
+    let changes = stats.counts.leader_changes;
     page.gauge("indelible_votes", "1 if the votes of this node count.", u64::from(status.votes))?;
     page.gauge("indelible_is_leader", "1 if this node leads.", is_leader)?;
     page.gauge("indelible_has_leader", "1 if this node knows a leader.", has_leader)?;
@@ -135,22 +135,18 @@ fn leading(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
         "Number of the last change of members, after which views count anew.",
         u64::from(configuration),
     )?;
-    page.counter(
-        "indelible_leader_changes_total",
-        "Reconfigurations from one leader to another.",
-        changes,
-    )?;
+    page.counter("indelible_leader_changes_total", "Changes from one leader to another.", changes)?;
     page.gauge("indelible_members", "Members of the cluster.", u64::from(status.members))
 }
 
-fn log(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
-    let (status, commits) = (&figures.status, &figures.commits);
+fn log(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
+    let (status, commits) = (&stats.status, &stats.commits);
     page.gauge("indelible_decided_slot", "All slots below are decided.", status.decided.0)?;
     page.gauge("indelible_applied_slot", "All slots below are executed.", status.applied.0)?;
     page.gauge(
         "indelible_missing_slots",
         "Slots that others have decided and this node has not executed.",
-        figures.missing_slots,
+        stats.missing_slots,
     )?;
     page.gauge("indelible_trimmed_slot", "First slot that the log still has.", status.trimmed.0)?;
     page.histogram(
@@ -166,8 +162,8 @@ fn log(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     )
 }
 
-fn requests(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
-    let counts = &figures.counts;
+fn requests(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
+    let counts = &stats.counts;
     let results =
         [("applied", counts.applied), ("busy", counts.busy), ("rejected", counts.rejected)];
     page.group("indelible_requests_total", "Answered requests.", MetricType::Counter)?
@@ -179,21 +175,21 @@ fn requests(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     )?;
     page.counter("indelible_reads_total", "Linearizable reads.", counts.reads)?;
     let help = "Requests that this leader has taken and not yet applied.";
-    page.gauge("indelible_pending_requests", help, figures.status.outstanding)?;
-    let (requests, bytes) = figures.waiting;
+    page.gauge("indelible_pending_requests", help, stats.status.outstanding)?;
+    let (requests, bytes) = stats.waiting;
     page.gauge("indelible_queue_requests", "Requests that wait for a free slot.", requests as u64)?;
     page.gauge("indelible_queue_bytes", "Size of the requests that wait.", bytes as u64)?;
-    page.gauge("indelible_sessions", "Sessions of clients.", figures.sessions as u64)
+    page.gauge("indelible_sessions", "Sessions of clients.", stats.sessions as u64)
 }
 
-fn peers(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
-    let silences = figures.status.silences.iter();
+fn peers(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
+    let silences = stats.status.silences.iter();
     let silences = silences.map(|(peer, millis)| (peer.0.to_string(), *millis as f64 / 1000.0));
     let sent = |count: fn(&_) -> u64| {
-        figures.sent.iter().map(move |(peer, traffic)| (peer.0.to_string(), count(traffic)))
+        stats.sent.iter().map(move |(peer, traffic)| (peer.0.to_string(), count(traffic)))
     };
-    let received = figures.sent.iter().map(|(peer, _)| {
-        let bytes = figures.counts.received.get(peer).copied().unwrap_or_default();
+    let received = stats.sent.iter().map(|(peer, _)| {
+        let bytes = stats.counts.received.get(peer).copied().unwrap_or_default();
         (peer.0.to_string(), bytes)
     });
     let help = "Time since the last message from another member.";
@@ -216,10 +212,10 @@ fn peers(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
         .values("peer", sent(|traffic| u64::from(traffic.is_encrypted)))
 }
 
-fn store(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
-    let counts = &figures.counts;
-    let remaining = figures.status.transfer.map_or(0, |transfer| transfer.to_come);
-    page.gauge("indelible_snapshot_slot", "Slot of the newest snapshot.", figures.snapshot.0)?;
+fn store(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
+    let counts = &stats.counts;
+    let remaining = stats.status.transfer.map_or(0, |transfer| transfer.to_come);
+    page.gauge("indelible_snapshot_slot", "Slot of the newest snapshot.", stats.snapshot.0)?;
     page.histogram(
         "indelible_snapshot_duration_seconds",
         "Time until a snapshot is on the disk.",
@@ -228,9 +224,9 @@ fn store(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     page.gauge(
         "indelible_snapshot_pending_seconds",
         "Age of the oldest snapshot that is not on the disk yet.",
-        figures.snapshot_pending.map_or(0.0, |taken| taken.elapsed().as_secs_f64()),
+        stats.snapshot_pending.map_or(0.0, |taken| taken.elapsed().as_secs_f64()),
     )?;
-    page.gauge("indelible_archive_bytes", "Size of the executed history.", figures.archive_bytes)?;
+    page.gauge("indelible_archive_bytes", "Size of the executed history.", stats.archive_bytes)?;
     page.gauge(
         "indelible_transfer_remaining_entries",
         "Entries that another member still has to send to this node.",
@@ -243,8 +239,8 @@ fn store(page: &mut Page<'_>, figures: &Stats) -> fmt::Result {
     )
 }
 
-fn callers(page: &mut Page<'_>, callers: &Callers, figures: Option<&Stats>) -> fmt::Result {
-    let sent = figures.map_or(&[][..], |figures| &figures.sent);
+fn callers(page: &mut MetricsPage<'_>, callers: &Callers, stats: Option<&Stats>) -> fmt::Result {
+    let sent = stats.map_or(&[][..], |stats| &stats.sent);
     let peers = sent.iter().filter(|(_, traffic)| traffic.is_connected).count();
     let kinds = [("client", callers.clients), ("peer", peers), ("unknown", callers.unidentified)];
     page.group("indelible_connections", "Open connections.", MetricType::Gauge)?
@@ -255,7 +251,7 @@ fn callers(page: &mut Page<'_>, callers: &Callers, figures: Option<&Stats>) -> f
 }
 
 /// Writes the metrics that Prometheus expects of every process, under its own names.
-fn process(page: &mut Page<'_>, process: &Process) -> fmt::Result {
+fn process(page: &mut MetricsPage<'_>, process: &Process) -> fmt::Result {
     let Process { cpu_seconds, memory_bytes, open_files, started } = *process;
     page.counter("process_cpu_seconds_total", "Processor time of the process.", cpu_seconds)?;
     page.gauge("process_resident_memory_bytes", "Memory of the process.", memory_bytes)?;
@@ -265,15 +261,15 @@ fn process(page: &mut Page<'_>, process: &Process) -> fmt::Result {
 
 /// The page of metrics that is being written.
 ///
-/// The encoder writes the newer format OpenMetrics, in which the name of a counter lacks `_total`.
-/// Older readers would take such a counter for something unknown. So counters are written with
-/// their whole names, like gauges, and only their type differs.
-struct Page<'a>(DescriptorEncoder<'a>);
+/// The encoder writes OpenMetrics, in which a counter's declared name lacks `_total`. Older
+/// Prometheus parsers would treat such a counter as untyped. Counters are therefore encoded like
+/// gauges, with their full names, and only their declared type differs.
+struct MetricsPage<'a>(DescriptorEncoder<'a>);
 
 /// A metric with labels.
 struct Group<'a>(MetricEncoder<'a>);
 
-impl Page<'_> {
+impl MetricsPage<'_> {
     fn group<'s>(
         &'s mut self,
         name: &'s str,
@@ -318,24 +314,24 @@ impl Group<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::health::tests::figures;
+    use super::super::health::tests::stats;
     use super::*;
     use crate::client::View;
 
-    /// Fails if the metrics have another view than `indelible status`, which shows `3:4` here.
+    /// Fails if the metrics report another view than `indelible status`, which shows `3:4` here.
     #[test]
     fn views_count_anew_after_a_change_of_members() {
         let view = Some(View { configuration: 3, number: 4 });
-        let reading = Reading {
+        let scrape = Scrape {
             labels: ["version", "cluster", "service", "node"].map(|name| (name, String::new())),
             certificate_ends: None,
             has_reload_failed: false,
-            figures: Some(Stats { view, ..figures() }),
+            stats: Some(Stats { view, ..stats() }),
             callers: Callers::default(),
             free_bytes: None,
             process: Process::own(),
         };
-        let text = reading.text();
+        let text = scrape.text();
         assert!(text.contains("\nindelible_view 4\n"), "{text}");
         assert!(text.contains("\nindelible_configuration 3\n"), "{text}");
     }

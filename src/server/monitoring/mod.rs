@@ -1,9 +1,8 @@
-//! Reports of a running node to those who watch it: metrics for Prometheus, health for probes, and
-//! its state for systemd.
+//! Monitoring of a node: Prometheus metrics, health checks, and systemd notifications.
 //!
-//! All of it comes from the statistics that the server publishes ([`Meter`]). So a reader never
-//! waits for the node's thread, and the thread never waits for a reader. The port speaks plain HTTP
-//! and answers without a password, because probes have none. It changes nothing.
+//! All data comes from the statistics that the server publishes ([`Meter`]), so scrapes and the
+//! event loop never block each other. The port is read-only, and serves plain HTTP without
+//! authentication, because health probes have no credentials.
 //!
 //! The program serves the port on a thread of its own, which never touches the disk. So probes get
 //! an answer while the store opens, and while the disk hangs.
@@ -38,15 +37,15 @@ use crate::server::Meter;
 
 const LOG_TARGET: &str = "indelible::monitoring";
 
-/// The type of the text format that all readers of metrics understand.
+/// The content type of the Prometheus text format.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Few connections, because a node without free file descriptors cannot open its archive.
+/// The monitoring port allows few connections, to leave file descriptors for the node's archive.
 const LIMITS: Limits = Limits { connections: 16, bytes_per_second: Some(16 << 10) };
 
 const HELP: &str = "There are /metrics, /livez, /readyz and /readyz?verbose.\n";
 
-/// The watched node.
+/// The node that is monitored.
 #[derive(Clone, Debug)]
 pub struct Monitor {
     /// The id of the node.
@@ -61,13 +60,12 @@ pub struct Monitor {
     pub tls: Option<Tls>,
     /// The statistics of its server.
     pub meter: Meter,
-    /// Cancelled when somebody stops the node.
+    /// Cancelled when the node begins to shut down.
     pub stopping: CancellationToken,
 }
 
 impl Monitor {
-    /// Answers on this port, if there is one, and reports to systemd, if that has started the node.
-    /// Never returns.
+    /// Serves HTTP on `listener`, if given, and notifies systemd, if present. Never returns.
     pub async fn run(self, listener: Option<TcpListener>) -> Infallible {
         let meter = self.meter.clone();
         let stopping = self.stopping.clone();
@@ -104,7 +102,7 @@ impl Monitor {
 /// Whether systemd waits for reports of this process.
 #[must_use]
 pub fn is_under_systemd() -> bool {
-    systemd::is_there()
+    systemd::is_enabled()
 }
 
 fn routes(monitor: Monitor) -> Router {
@@ -118,7 +116,7 @@ fn routes(monitor: Monitor) -> Router {
         .with_state(Arc::new(monitor))
 }
 
-/// Ends the connection after the answer, because each open one takes a permit.
+/// Closes the connection after the response, because the port allows only few connections.
 async fn close(mut response: Response) -> Response {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
@@ -130,7 +128,7 @@ async fn metrics(monitor: Arc<Monitor>, statvfs: Arc<Mutex<()>>) -> impl IntoRes
 }
 
 async fn livez(State(monitor): State<Arc<Monitor>>) -> impl IntoResponse {
-    answer(&[health::life(monitor.meter.noticed_figures().as_ref())], false)
+    answer(&[health::liveness(monitor.meter.observed_stats().as_ref())], false)
 }
 
 async fn readyz(
@@ -138,14 +136,13 @@ async fn readyz(
     RawQuery(query): RawQuery,
 ) -> impl IntoResponse {
     let is_verbose = query.is_some_and(|query| query.split('&').any(|it| it == "verbose"));
-    let figures = monitor.meter.noticed_figures();
-    let mut checks = health::readiness(figures.as_ref(), monitor.stopping.is_cancelled());
+    let stats = monitor.meter.observed_stats();
+    let mut checks = health::readiness(stats.as_ref(), monitor.stopping.is_cancelled());
     checks.extend(monitor.tls.as_ref().map(|tls| health::certificate(tls.ends())));
     answer(&checks, is_verbose)
 }
 
-/// Returns the status and the text for these checks. Checks that have passed stand in verbose
-/// answers only.
+/// Returns the HTTP status and body for these checks. Only a verbose body lists passed checks.
 fn answer(checks: &[health::Check], is_verbose: bool) -> (StatusCode, String) {
     let is_ok = checks.iter().all(|check| check.is_ok);
     let shown = checks.iter().filter(|check| is_verbose || !check.is_ok);

@@ -29,9 +29,9 @@ impl Process {
     }
 }
 
-/// Parses the state of a process, and the state of the system, which has the time of its start.
+/// Parses `/proc/self/stat`, and `/proc/stat` for the boot time.
 fn parse(process: &str, system: &str, ticks: u64, page: u64) -> Option<Process> {
-    // The name of the program stands in parentheses, and may have blanks.
+    // The program name is in parentheses, and may contain spaces.
     let fields: Vec<&str> = process.rsplit_once(") ")?.1.split(' ').collect();
     // The first of these fields has the number 3 in proc(5).
     let field = |number: usize| fields.get(number - 3)?.trim().parse::<u64>().ok();

@@ -1,7 +1,7 @@
 //! Reports to systemd, which has started the node as a service of `Type=notify`.
 //!
-//! A node is ready when it has read its log and listens. It must not wait for a majority:
-//! otherwise, the start of the first member would not end before that of the second.
+//! A node reports readiness when it has read its log and listens. It must not wait for a majority:
+//! otherwise starting the first member would block until the second is started.
 
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
@@ -18,7 +18,7 @@ use crate::wire::client::Role;
 const LOG_TARGET: &str = "indelible::monitoring::systemd";
 
 /// Whether systemd waits for reports of this process.
-pub(super) fn is_there() -> bool {
+pub(super) fn is_enabled() -> bool {
     socket_name().is_some()
 }
 
@@ -26,21 +26,21 @@ fn socket_name() -> Option<OsString> {
     std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
 }
 
-/// Reports that the node is ready, each change of its role or view, and that it stops.
+/// Notifies systemd when the node is ready, when its role or view changes, and when it stops.
 pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infallible {
     let Some(socket) = socket_name() else { return std::future::pending().await };
-    let mut figures = meter.subscribe();
+    let mut stats = meter.subscribe();
     let mut reported = None;
     loop {
-        let line = figures.borrow_and_update().as_deref().map(line);
+        let line = stats.borrow_and_update().as_deref().map(line);
         if let Some(line) = line.filter(|line| reported.as_ref() != Some(line)) {
             let ready = if reported.is_none() { "READY=1\n" } else { "" };
             notify(&socket, &format!("{ready}STATUS={line}\n")).await;
             reported = Some(line);
         }
         tokio::select! {
-            // The meter has the sender, so there is no error.
-            _ = figures.changed() => (),
+            // The meter owns the sender, so `changed` cannot fail.
+            _ = stats.changed() => (),
             () = stopping.cancelled() => break,
         }
     }
@@ -65,7 +65,7 @@ async fn send(name: &OsStr, message: &str) -> io::Result<usize> {
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&address)?;
     socket.set_nonblocking(true)?;
-    // The first attempt needs no turn of the runtime, which a stopping node may not take.
+    // Try a direct send first: a stopping node may never poll the runtime again.
     match socket.send(message.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             tokio::net::UnixDatagram::from_std(socket)?.send(message.as_bytes()).await
@@ -75,9 +75,9 @@ async fn send(name: &OsStr, message: &str) -> io::Result<usize> {
 }
 
 /// Describes the role of a node and its view.
-fn line(figures: &Stats) -> String {
-    let status = &figures.status;
-    let view = figures.view.map_or_else(|| "0".to_owned(), |view| view.to_string());
+fn line(stats: &Stats) -> String {
+    let status = &stats.status;
+    let view = stats.view.map_or_else(|| "0".to_owned(), |view| view.to_string());
     let role = match (status.role, status.leader) {
         (Role::Leader, _) => "leads".to_owned(),
         (Role::Witness, Some(leader)) => format!("is a witness, node {} leads", leader.0),

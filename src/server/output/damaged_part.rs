@@ -16,13 +16,13 @@ pub(super) const COPIES_MAX: u32 = 9;
 /// The maximum size of a copy in bytes.
 const COPY_BYTES_MAX: u64 = 64 << 20;
 
-/// Copies `file`, which has this path, from a position on. Returns the path and the size of the
-/// copy once it is durable.
+/// Copies `file` from byte `from` on into a new file beside `path`. Returns the copy's path and
+/// size once the copy is durable.
 ///
 /// # Errors
 ///
 /// If all names are taken, or the copy cannot be written. Then there is no new file.
-pub(super) fn keep(mut file: &File, path: &Path, from: u64) -> io::Result<(PathBuf, u64)> {
+pub(super) fn save_copy(mut file: &File, path: &Path, from: u64) -> io::Result<(PathBuf, u64)> {
     let mut names = (1..=COPIES_MAX).map(|it| path.with_added_extension(format!("damaged-{it}")));
     let name = names.find(|name| name.symlink_metadata().is_err());
     let name = name.ok_or_else(|| io::Error::other(format!("{COPIES_MAX} copies exist")))?;

@@ -1,10 +1,10 @@
-//! The executed log as a text file for people. Each line is `SLOT SENDER: text`.
+//! The executed log as a human-readable text file. Each line is `SLOT SENDER: text`.
 //!
-//! The file is only a copy of the store. No node reads the file to find out what was decided, so
-//! the file is never synced. At each start its lines are compared with the log, and only the
-//! missing lines are appended. So no line is missing or doubled. A file that contradicts the log
-//! belongs to another cluster, or was edited: it is refused and stays unchanged. The file is never
-//! changed before it is recognised, because a mistyped path may name any file of the user.
+//! The file is only a copy of the store, and recovery never depends on it, so it is never synced.
+//! At each start, its lines are compared with the log, and only the missing lines are appended. A
+//! file that contradicts the log belongs to another cluster, or was edited: it is refused and stays
+//! unchanged. The file is never changed before it is recognised as this node's, because a mistyped
+//! path may name any file of the user.
 //!
 //! The file may have changed between two starts. The node handles these cases:
 //!
@@ -33,7 +33,7 @@ use crate::wire::client::Entry;
 
 const LOG_TARGET: &str = "indelible::server::log_writer";
 
-/// Formats an archive entry as a line without its end. Returns `None` if there is no such line.
+/// Formats an archive entry as a line without a newline. Returns `None` to omit the entry.
 pub type LineOf = fn(&Entry) -> Option<String>;
 
 /// The reason why a log file cannot be used.
@@ -74,41 +74,41 @@ pub(crate) struct LogFile {
     file: File,
     line_of: LineOf,
     /// The lines that the file held at the start and that are not compared yet.
-    held: Option<Held>,
-    /// The part of the file behind its last line end, which is neither compared nor cut off yet.
+    held: Option<UncheckedLines>,
+    /// The bytes after the file's last newline, until they are checked and truncated.
     torn: Option<Range<u64>>,
-    /// What follows a hole in the first line, until the file is written again.
+    /// The content after a hole in the file's first line, until the file is rewritten.
     lost_start: Option<LostStart>,
-    /// The number of lines that were compared or taken.
+    /// The number of lines that were compared or queued for writing.
     lines: u64,
     /// The first slot of the next archive page.
     next: Slot,
     /// The lines that are not written yet.
     unwritten: Vec<u8>,
     /// The part of the first unwritten line that a failed write left in the file.
-    begun: Option<Begun>,
+    begun: Option<PartialLine>,
 }
 
 /// The whole lines of the file that are not compared yet, from byte `at` to byte `end`.
 #[derive(Debug)]
-struct Held {
+struct UncheckedLines {
     reader: BufReader<File>,
     at: u64,
     end: u64,
 }
 
-/// The beginning of a line in the file.
+/// A partly written line at the end of the file.
 #[derive(Debug)]
-struct Begun {
+struct PartialLine {
     bytes: usize,
-    /// The length of the file including this beginning.
+    /// The length of the file, including the partial line.
     end: u64,
 }
 
 /// The maximum number of bytes that an error quotes from a line.
 const SHOWN_BYTES: usize = 160;
 
-/// More bytes than the number of any slot has.
+/// An upper bound for the number of digits in a slot number.
 const SLOT_BYTES: usize = 24;
 
 /// The size of the pieces in which a file is searched backwards for its last line end.
@@ -136,7 +136,7 @@ impl LogFile {
             path: path.to_owned(),
             file,
             line_of,
-            held: (at < whole).then_some(Held { reader, at, end: whole }),
+            held: (at < whole).then_some(UncheckedLines { reader, at, end: whole }),
             torn: (whole < length).then_some(whole..length),
             lost_start,
             lines: 0,
@@ -156,8 +156,8 @@ impl LogFile {
         self.held.is_some()
     }
 
-    /// Takes a page of the archive with all entries below `next`. Compares the entries with the
-    /// lines in the file, and keeps the rest for the next write. After a hole in the first line,
+    /// Processes an archive page that ends before slot `next`. Compares its entries with the lines
+    /// in the file, and queues the remaining ones for writing. After a hole in the first line,
     /// [`next`](LogFile::next) goes back to slot 0.
     ///
     /// # Errors
@@ -209,13 +209,12 @@ impl LogFile {
         self.unwritten.drain(..whole);
         let Some(error) = failed else { return Ok(()) };
         if written > whole {
-            self.begun = Some(Begun { bytes: written - whole, end: length(&self.file)? });
+            self.begun = Some(PartialLine { bytes: written - whole, end: length(&self.file)? });
         }
         Err(error)
     }
 
-    /// Continues in a new file if this one was moved away or removed. Returns false if the file is
-    /// still in its place.
+    /// Opens a new file if the current one was moved or removed. Returns whether it did.
     ///
     /// # Errors
     ///
@@ -249,7 +248,7 @@ impl LogFile {
         match held.reader.read_exact(&mut found) {
             Ok(()) => (),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                // Somebody has just truncated the file. The log continues from here.
+                // Another process has just truncated the file, so nothing is left to compare.
                 (self.held, self.torn, self.lost_start) = (None, None, None);
                 return Ok(false);
             }
@@ -266,8 +265,7 @@ impl LogFile {
         Ok(true)
     }
 
-    /// Cuts off the torn end of the file. The torn part must be the beginning of this line, which
-    /// is the first one to write.
+    /// Truncates the file's incomplete last line, which must be a prefix of `line`.
     fn cut_torn_end(&mut self, line: &str) -> Result<(), Error> {
         let Some(torn) = self.torn.take() else { return Ok(()) };
         let failed = |error| Error::Io { path: self.path.clone(), error };
@@ -277,8 +275,8 @@ impl LogFile {
         self.file.set_len(torn.start).map_err(failed)
     }
 
-    /// Handles the line at this position, which is not the executed one. Cuts it off with all later
-    /// lines if the difference is a hole in a file of this node, and refuses the file otherwise.
+    /// Handles a line at byte `at` that differs from the executed entry. Truncates the file there
+    /// if the difference is a hole left by a power cut, and refuses the file otherwise.
     fn repair(&mut self, at: u64, executed: &str) -> Result<(), Error> {
         let failed = |error| Error::Io { path: self.path.clone(), error };
         let mut found = vec![0; executed.len() + SHOWN_BYTES.max(holes::PROBE_BYTES)];
@@ -298,14 +296,14 @@ impl LogFile {
         })
     }
 
-    /// Keeps the file from this position on aside, and cuts that part off. The archive has all of
-    /// its lines, so a copy that fails does not keep the node down.
+    /// Saves a copy of the file from byte `from` on, and truncates the file there. A failed copy
+    /// does not stop the node, because the archive has all of these lines.
     fn cut_damaged_part(&mut self, from: u64) -> Result<(), Error> {
         let failed = |error| Error::Io { path: self.path.clone(), error };
         let damaged = length(&self.file).map_err(failed)?.saturating_sub(from);
-        let kept = match damaged_part::keep(&self.file, &self.path, from) {
+        let saved = match damaged_part::save_copy(&self.file, &self.path, from) {
             Ok((copy, bytes)) => format!("{} keeps {bytes} of them", copy.display()),
-            // No line has shown that this file is a copy of the archive.
+            // The file may not be this node's, so it must not be truncated without a copy.
             Err(error) if self.lost_start == Some(LostStart::Fragment) => {
                 let why = format!("its damaged start cannot be kept ({error}): move the file away");
                 return Err(failed(io::Error::other(why)));
@@ -316,7 +314,7 @@ impl LogFile {
         tracing::warn!(
             target: LOG_TARGET,
             "the log file {} has a hole, as after a power cut. This node writes the {damaged} \
-             bytes from position {from} on again from its store; {kept}",
+             bytes from position {from} on again from its store; {saved}",
             self.path.display()
         );
         (self.held, self.torn, self.lost_start) = (None, None, None);

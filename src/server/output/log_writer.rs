@@ -1,13 +1,13 @@
 //! The log writer: a thread that appends the node's executed entries to the log file.
 //!
-//! The writer pulls, as a client does. The writer waits until the node has applied more entries,
-//! fetches the next page of the archive, and writes it. So the node's thread never waits for this
-//! file, nothing piles up while the file's disk is slow, and nothing is lost when a write fails.
+//! The writer pulls entries like a client: it waits for new applied entries, fetches the next
+//! archive page, and writes it. The event loop therefore never waits for this file, a slow disk
+//! builds up no backlog, and a failed write loses nothing.
 //!
-//! If the file cannot be written, because its disk is full for example, the writer logs this once
-//! and tries again every second. The node goes on: the file is a copy for people, and availability
-//! matters more. But a file that contradicts the log does stop the node. Then the node got the
-//! wrong file or the wrong store, and an operator must look.
+//! If the file cannot be written, for example on a full disk, the writer logs this once and retries
+//! every second. The node keeps running, because availability matters more than this copy. But a
+//! file that contradicts the log stops the node: the node has the wrong file or the wrong store,
+//! and an operator must decide which.
 //!
 //! After a rotation the log writer can be asked to reopen the file, and continues in a new one.
 
@@ -20,19 +20,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::log_file::{Error, LogFile};
 use crate::paxos::Slot;
-use crate::server::event_loop::jobs::{JobQueue, Reading};
+use crate::server::event_loop::jobs::{JobQueue, PageFilter};
 
 const LOG_TARGET: &str = "indelible::server::log_writer";
 
-/// The minimum time between two checks for new entries, so that a busy node is asked for many
-/// entries at once.
-const PACE: Duration = Duration::from_millis(10);
+/// The minimum interval between two checks for new entries, which batches them on a busy node.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pause after a failed write.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The time for which a stopping node waits for the last lines.
-const LAST_LINES: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The handle of the log writer. The handle does nothing if no log file is configured.
 pub(crate) struct LogWriter {
@@ -42,10 +41,6 @@ pub(crate) struct LogWriter {
 
 impl LogWriter {
     /// Starts the log writer, if there is a log file.
-    ///
-    /// # Errors
-    ///
-    /// If the thread cannot be started.
     pub(crate) fn start(
         log: Option<LogFile>,
         jobs: JobQueue,
@@ -58,14 +53,14 @@ impl LogWriter {
         let writer = Writer { log, jobs, applied, last: last.clone(), reopen, is_failing: false };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         std::thread::Builder::new().name("log-file".to_owned()).spawn(move || {
-            // An error means that nobody waits for the end any more: the process is ending.
+            // A send error means that the server is already shutting down.
             let _ = end.send(runtime.block_on(writer.run()));
         })?;
         Ok(LogWriter { last, ended: Some(ended) })
     }
 
     /// Returns the error when the file contradicts the log. Otherwise never returns.
-    pub(crate) async fn refuses(&mut self) -> Error {
+    pub(crate) async fn wait_for_error(&mut self) -> Error {
         if let Some(ended) = self.ended.as_mut() {
             let outcome = ended.await;
             self.ended = None;
@@ -81,7 +76,7 @@ impl LogWriter {
         self.last.cancel();
         if let Some(ended) = self.ended.take() {
             // The next start writes the lines that are missing after a timeout.
-            let _ = timeout(LAST_LINES, ended).await;
+            let _ = timeout(DRAIN_TIMEOUT, ended).await;
         }
     }
 }
@@ -112,7 +107,7 @@ impl Writer {
                 () = self.last.cancelled() => continue,
                 () = self.reopen.notified() => self.reopen(),
             }
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -120,13 +115,14 @@ impl Writer {
     async fn catch_up(&mut self) -> Result<bool, Error> {
         let applied = *self.applied.borrow_and_update();
         while self.log.next() < applied {
-            let Some((next, entries)) = self.jobs.page(self.log.next(), Reading::Raw).await else {
+            let Some((next, entries)) = self.jobs.page(self.log.next(), PageFilter::Raw).await
+            else {
                 return Ok(false);
             };
             self.log.take(next, &entries)?;
             while !self.write() {
                 tokio::select! {
-                    () = sleep(RETRY) => (),
+                    () = sleep(RETRY_DELAY) => (),
                     () = self.last.cancelled() => return Ok(false),
                     () = self.reopen.notified() => self.reopen(),
                 }

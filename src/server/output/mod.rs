@@ -2,7 +2,7 @@
 //!
 //! `log_file` is the executed log, which the thread in `log_writer` appends to. `trace_file` is the
 //! trace for an audit. `status_log`, `recovery_log` and `slow_snapshots` write log lines.
-//! `damaged_part` keeps what a power cut has left of the executed log.
+//! `damaged_part` saves a copy of the part of the log file that a power cut has damaged.
 
 mod damaged_part;
 pub(super) mod log_file;

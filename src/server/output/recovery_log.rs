@@ -16,36 +16,36 @@ use crate::server::transport::address_book::AddressBook;
 const LOG_TARGET: &str = "indelible::server::recovery_log";
 
 /// The interval at which an unchanged state is logged again.
-const AGAIN: Duration = Duration::from_secs(5);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time for which a founding store waits without a line: the others usually start with it.
-const QUIET: Duration = Duration::from_secs(1);
+/// The time before a founding node first logs that it waits. Its peers usually start within it.
+const FOUNDING_LOG_DELAY: Duration = Duration::from_secs(1);
 
-/// The state of this log.
+/// Logs the progress of a node that cannot vote yet.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryLog {
-    /// The peers that have reported their state to this store.
-    heard: BTreeSet<NodeId>,
+    /// The peers that have sent a recovery response to this store.
+    responders: BTreeSet<NodeId>,
     /// The number of reports when the last line was logged, and the time of that line.
-    told: Option<(usize, Instant)>,
-    /// Whether this node was a learner when it last looked.
+    logged: Option<(usize, Instant)>,
+    /// Whether this node was a learner at the last check.
     is_learner: bool,
-    /// The time of the next line of a founding store, while it waits.
+    /// The time at which a founding node next logs that it waits for its peers.
     founding_due: Option<Instant>,
 }
 
 impl RecoveryLog {
-    /// Records a peer's report, if the event is one.
-    pub(crate) fn note(&mut self, event: &Event, config: &Config) {
+    /// Records the sender if the event is a recovery response for this store.
+    pub(crate) fn record_response(&mut self, event: &Event, config: &Config) {
         if let Event::Message(envelope) = event
-            && let Message::Testimony(testimony) = &envelope.message
-            && testimony.to == config.incarnation
+            && let Message::Testimony(response) = &envelope.message
+            && response.to == config.incarnation
         {
-            self.heard.insert(envelope.from);
+            self.responders.insert(envelope.from);
         }
     }
 
-    /// Logs that this node has become a member. `config` has the new members.
+    /// Logs the promotion of this node from learner to voter, if the new configuration makes it.
     pub(crate) fn enter(&mut self, config: &Config, since: Slot) {
         let was_learner = std::mem::replace(&mut self.is_learner, config.is_learner(config.node));
         if was_learner && config.is_member(config.node) {
@@ -58,12 +58,12 @@ impl RecoveryLog {
     }
 
     /// Logs the progress of a node that cannot vote yet, if it is new or was not logged recently.
-    pub(crate) fn tell<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>, book: &AddressBook) {
+    pub(crate) fn log<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>, book: &AddressBook) {
         let config = node.replica().config();
         if let Some(awaited) = node.replica().awaited_founders() {
-            return self.tell_founding(config.node, awaited, book);
+            return self.log_founding(config.node, awaited, book);
         }
-        if self.founding_due.take().is_some() && self.told.take().is_some() {
+        if self.founding_due.take().is_some() && self.logged.take().is_some() {
             tracing::warn!(target: LOG_TARGET, "all members have answered: this node votes");
         }
         self.is_learner = config.is_learner(config.node);
@@ -71,20 +71,21 @@ impl RecoveryLog {
         if !(node.replica().is_rejoining() || is_unled_learner) || config.has_removed(config.node) {
             return;
         }
-        let heard = self.heard.len();
-        let is_old = self.told.is_none_or(|(of, at)| of != heard || at.elapsed() >= AGAIN);
+        let responders = self.responders.len();
+        let is_old =
+            self.logged.is_none_or(|(of, at)| of != responders || at.elapsed() >= REPEAT_INTERVAL);
         if is_old {
-            self.told = Some((heard, Instant::now()));
+            self.logged = Some((responders, Instant::now()));
             tracing::warn!(target: LOG_TARGET, "{}", self.line(node, book));
         }
     }
 
-    fn tell_founding(&mut self, own: NodeId, awaited: &BTreeSet<NodeId>, book: &AddressBook) {
+    fn log_founding(&mut self, own: NodeId, awaited: &BTreeSet<NodeId>, book: &AddressBook) {
         let now = Instant::now();
-        if now < *self.founding_due.get_or_insert(now + QUIET) {
+        if now < *self.founding_due.get_or_insert(now + FOUNDING_LOG_DELAY) {
             return;
         }
-        (self.founding_due, self.told) = (Some(now + AGAIN), Some((0, now)));
+        (self.founding_due, self.logged) = (Some(now + REPEAT_INTERVAL), Some((0, now)));
         let awaited: Vec<String> = awaited.iter().map(|peer| place(*peer, book)).collect();
         tracing::warn!(
             target: LOG_TARGET,
@@ -101,8 +102,8 @@ impl RecoveryLog {
         let config = node.replica().config();
         let (status, own) = (node.status(), book.address(config.node).unwrap_or_default());
         let (seconds, is_alone) = (status.leaderless.unwrap_or(0) / 1000, book.links.get().0 == 0);
-        // A shorter time may be the start of this node, or an election. On a slow link, heartbeats
-        // wait behind the chunks of a snapshot.
+        // A shorter time without a leader is normal at startup and in an election. On a slow link,
+        // snapshot chunks can also delay heartbeats.
         let is_unreached = seconds >= 3 && (is_alone || status.transfer.is_none());
         let unreached = format!(
             "no leader has reached this node at {own} for {seconds} s. If the cluster has one, \
@@ -121,18 +122,18 @@ impl RecoveryLog {
         }
         let needed = config.testimonies();
         let no_vote = "this store replaces a lost one and does not vote yet";
-        let has = match self.heard.len() {
+        let has = match self.responders.len() {
             0 => "none has reported yet".to_owned(),
-            1 => format!("{} has reported", names(&self.heard)),
-            _ => format!("{} have reported", names(&self.heard)),
+            1 => format!("{} has reported", names(&self.responders)),
+            _ => format!("{} have reported", names(&self.responders)),
         };
-        if self.heard.len() < needed {
+        if self.responders.len() < needed {
             let rest: Vec<String> = config
                 .peers()
-                .filter(|peer| !self.heard.contains(peer))
+                .filter(|peer| !self.responders.contains(peer))
                 .map(|peer| place(peer, book))
                 .collect();
-            let missing = needed - self.heard.len();
+            let missing = needed - self.responders.len();
             let any = if rest.len() > missing { format!("{missing} of ") } else { String::new() };
             let rest = rest.join(", ");
             let cause = match is_unreached && is_alone {
@@ -151,7 +152,7 @@ impl RecoveryLog {
     }
 }
 
-/// Describes how the missing slots come.
+/// Describes how the node catches up: by a snapshot, or by fetching slots.
 fn fetching<W: Wal, M: StateMachine>(node: &Node<W, M>) -> String {
     match node.status().transfer {
         Some(it) => format!(

@@ -1,7 +1,7 @@
 //! The warning about slow snapshots.
 //!
-//! A snapshot blocks the node's thread, which also sends the heartbeats. A state that keeps growing
-//! ends in needless elections, so the warning comes well before that.
+//! Taking a snapshot blocks the event loop, which also sends the heartbeats. A growing state would
+//! eventually cause needless elections, so the warning comes well before that.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

@@ -17,7 +17,7 @@ pub(crate) struct StatusLog {
     view: Option<Ballot>,
     /// The node's own leadership.
     tenure: Option<Tenure>,
-    /// The observations during that leadership.
+    /// The observations that explain why the node's current leadership ends.
     evidence: Evidence,
     /// The source of the snapshot transfer.
     transfer: Option<NodeId>,
@@ -27,28 +27,27 @@ pub(crate) struct StatusLog {
 
 impl StatusLog {
     /// Logs all changes since the last call.
-    pub(crate) fn tell<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
+    pub(crate) fn log<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
         let replica = node.replica();
-        self.tell_view(replica.view(), replica.config());
+        self.log_view(replica.view(), replica.config());
         if std::mem::replace(&mut self.handovers, node.slow_disk_handovers()) < self.handovers {
             tracing::warn!(
                 target: LOG_TARGET,
                 "this node hands over: its disk is much slower than those of the other members"
             );
         }
-        self.tell_tenure(replica);
-        self.tell_transfer(node);
+        self.log_tenure(replica);
+        self.log_transfer(node);
     }
 
     /// Logs that this node has entered a view: it has promised to the view's primary, or has
     /// received messages from it as leader.
-    fn tell_view(&mut self, ballot: Option<Ballot>, config: &Config) {
+    fn log_view(&mut self, ballot: Option<Ballot>, config: &Config) {
         if ballot == self.view {
             return;
         }
         self.view = ballot;
-        // Nobody leads in the lowest ballot of a configuration, which a node promises when it
-        // enters.
+        // Skip the placeholder ballot with which a configuration begins: it has no leader.
         if let Some(ballot) = ballot.filter(|ballot| ballot.incarnation != Incarnation::NONE) {
             let (name, primary) = (View::known(ballot, config), ballot.node.0);
             let view = name.number;
@@ -60,7 +59,7 @@ impl StatusLog {
     }
 
     /// Logs that this node begins to lead, or why it steps down.
-    fn tell_tenure(&mut self, replica: &Replica) {
+    fn log_tenure(&mut self, replica: &Replica) {
         let tenure = replica.tenure();
         if self.tenure.is_some() {
             self.evidence.observe(replica);
@@ -89,7 +88,7 @@ impl StatusLog {
     }
 
     /// Logs that a snapshot transfer from another node begins or ends.
-    fn tell_transfer<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
+    fn log_transfer<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
         let source = node.transfer().map(|transfer| transfer.from);
         if source == self.transfer {
             return;
@@ -124,7 +123,7 @@ impl StatusLog {
 }
 
 /// Warns that another node's state has diverged.
-pub(crate) fn tell_difference(difference: &Difference) {
+pub(crate) fn log_difference(difference: &Difference) {
     for (NodeId(node), _) in &difference.others {
         tracing::warn!(
             target: LOG_TARGET,

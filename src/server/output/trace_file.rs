@@ -1,17 +1,17 @@
 //! The trace file: a record of the node's actions as JSON lines, for `indelible audit`.
 //!
-//! The node's thread only appends to a buffer in memory. Another thread writes the buffer to the
-//! file when it is large, ten times a second, and at a clean stop. So the file's disk delays no
-//! commit. A kill may lose the last tenth of a second of the trace, and a power cut more, because
-//! the file is never synced. The next start cuts off a torn end, and continues the file with a line
-//! that marks the start. A [hole](holes) stays in the file, because nothing can write its lines
-//! again. A file that does not begin like a trace is refused and stays unchanged.
+//! The event loop only appends to a buffer in memory, so the trace's disk delays no commit. Another
+//! thread writes the buffer to the file when it is large, ten times a second, and at a clean stop.
+//! A kill may lose the last tenth of a second, and a power cut more, because the file is never
+//! synced. The next start truncates an incomplete last line, and appends a start marker. A
+//! [hole](holes) stays in the file, because its lines cannot be reconstructed. A file that does not
+//! begin like a trace is refused and stays unchanged.
 //!
 //! If the trace cannot be written, it ends there: the node logs this once and goes on. The same
 //! happens if the trace's disk is too slow, because a trace with a gap would prove nothing.
 //!
-//! `demo live` kills its nodes and shows what they did last. So its nodes write each line at once
-//! ([`write_at_once`]), on the node's thread. What is written survives a kill without a sync.
+//! `demo live` kills its nodes and shows their last actions, so those nodes write each line
+//! unbuffered ([`write_at_once`]). Written lines survive a kill without a sync.
 
 mod formatter;
 
@@ -35,7 +35,7 @@ const LOG_TARGET: &str = "indelible::server::trace_file";
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The longest time before the buffer is written.
-const PAUSE: Duration = Duration::from_millis(100);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum size of the buffer in bytes. Only a hanging disk fills the buffer.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -46,12 +46,12 @@ pub(crate) struct TraceFile {
     writer: Option<JoinHandle<()>>,
 }
 
-/// The observer of the node's thread, which fills the buffer.
+/// The observer that appends trace lines to the shared buffer, from the event loop.
 struct BufferedObserver(Arc<Shared>);
 
 /// The observer that writes each line itself.
 struct UnbufferedObserver {
-    /// The file, until it fails.
+    /// The trace file, or `None` after a write has failed.
     file: Option<File>,
     path: PathBuf,
     formatter: Formatter,
@@ -59,12 +59,12 @@ struct UnbufferedObserver {
 
 #[derive(Default)]
 struct Shared {
-    waiting: Mutex<Waiting>,
-    is_time: Condvar,
+    waiting: Mutex<TraceBuffer>,
+    flush_due: Condvar,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct TraceBuffer {
     formatter: Formatter,
     lines: Vec<u8>,
     state: State,
@@ -76,7 +76,7 @@ enum State {
     /// More lines may follow.
     #[default]
     Open,
-    /// The waiting lines are the last.
+    /// The trace is closed, and only the buffered lines remain to be written.
     Finished,
     /// The file could not be written.
     Failed,
@@ -139,9 +139,9 @@ fn open_own(path: &Path) -> Result<File, Error> {
     Ok(file)
 }
 
-/// Returns whether the first line belongs to a trace, or the first one after a hole in it. Without
-/// a whole line, the file must hold a part of the usual first line. A trace that was rotated may
-/// begin with any line.
+/// Returns whether the file begins like a trace, ignoring a hole in its first line. A file without
+/// a complete line must be a prefix of the start marker. A rotated trace may begin with any trace
+/// line.
 fn is_trace(file: &File, whole: u64) -> io::Result<bool> {
     let mut start = BufReader::new(file);
     start.rewind()?;
@@ -156,11 +156,11 @@ fn is_trace(file: &File, whole: u64) -> io::Result<bool> {
         || holes::lost_start(file, is_line)?.is_some())
 }
 
-/// The node adds no more lines, so the waiting ones are written.
+/// Writes the buffered lines, and stops the writer thread.
 impl Drop for TraceFile {
     fn drop(&mut self) {
         self.shared.waiting().finish();
-        self.shared.is_time.notify_one();
+        self.shared.flush_due.notify_one();
         if let Some(writer) = self.writer.take() {
             // A panic of the writer is already logged.
             let _ = writer.join();
@@ -171,7 +171,7 @@ impl Drop for TraceFile {
 impl BufferedObserver {
     fn write(&self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
         let mut waiting = self.0.waiting();
-        let Waiting { formatter, lines, state } = &mut *waiting;
+        let TraceBuffer { formatter, lines, state } = &mut *waiting;
         if *state != State::Open {
             return;
         }
@@ -186,14 +186,14 @@ impl BufferedObserver {
         }
         drop(waiting);
         if bytes >= CHUNK_BYTES {
-            self.0.is_time.notify_one();
+            self.0.flush_due.notify_one();
         }
     }
 }
 
 impl Observer for BufferedObserver {
-    fn hear(&mut self, heard: Observed<'_>) {
-        self.write(|formatter, lines| formatter.write(heard, lines));
+    fn hear(&mut self, observed: Observed<'_>) {
+        self.write(|formatter, lines| formatter.write(observed, lines));
     }
 
     fn lose(&mut self, lost: &Envelope) {
@@ -215,8 +215,8 @@ impl UnbufferedObserver {
 }
 
 impl Observer for UnbufferedObserver {
-    fn hear(&mut self, heard: Observed<'_>) {
-        self.write(|formatter, lines| formatter.write(heard, lines));
+    fn hear(&mut self, observed: Observed<'_>) {
+        self.write(|formatter, lines| formatter.write(observed, lines));
     }
 
     fn lose(&mut self, lost: &Envelope) {
@@ -231,7 +231,7 @@ fn warn_of_end(path: &Path, error: &io::Error) {
     );
 }
 
-impl Waiting {
+impl TraceBuffer {
     fn finish(&mut self) {
         if self.state == State::Open {
             self.state = State::Finished;
@@ -240,7 +240,7 @@ impl Waiting {
 }
 
 impl Shared {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, TraceBuffer> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -249,12 +249,13 @@ impl Shared {
         let mut chunk = Vec::new();
         loop {
             let state = {
-                let is_early = |waiting: &mut Waiting| {
+                let is_early = |waiting: &mut TraceBuffer| {
                     waiting.state == State::Open && waiting.lines.len() < CHUNK_BYTES
                 };
-                let waited = self.is_time.wait_timeout_while(self.waiting(), PAUSE, is_early);
+                let waited =
+                    self.flush_due.wait_timeout_while(self.waiting(), FLUSH_INTERVAL, is_early);
                 let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
-                let Waiting { formatter, lines, state } = &mut *waiting;
+                let TraceBuffer { formatter, lines, state } = &mut *waiting;
                 formatter.finish(lines);
                 mem::swap(&mut chunk, lines);
                 *state

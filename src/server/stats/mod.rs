@@ -1,8 +1,7 @@
-//! The statistics of a running server, for those who watch it.
+//! The statistics of a running server, for monitoring.
 //!
-//! The node's thread counts in variables of its own, and publishes all statistics together ten
-//! times a second. So the thread waits for no reader, and the statistics of one reading fit
-//! together.
+//! The event loop counts in private variables, and publishes all statistics together ten times a
+//! second. The loop therefore never waits for a reader, and each reading is consistent.
 //!
 //! This file has the published types, and `recorder` counts.
 
@@ -25,7 +24,7 @@ use crate::wire::client::NodeStatus;
 #[derive(Clone, Debug, Default)]
 pub struct Meter {
     stats: Arc<watch::Sender<Option<Arc<Stats>>>>,
-    /// The time at which the runtime that reads the sockets last noticed new statistics.
+    /// The time at which the runtime that reads the sockets last received new statistics.
     #[cfg(feature = "cli")]
     noticed: Arc<watch::Sender<Option<Instant>>>,
     callers: Arc<OnceLock<(Arc<ConnectionLimits>, Arc<Refusals>)>>,
@@ -35,13 +34,13 @@ pub struct Meter {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Stats {
-    /// The time of these statistics. If it is long ago, the node's thread hangs.
+    /// The time of publication. An old time means that the event loop hangs.
     pub at: Instant,
     /// The status of the node, as its clients see it.
     pub status: NodeStatus,
     /// The view that the node knows.
     pub view: Option<View>,
-    /// The number of slots that are decided, as far as the node knows, and that it lacks.
+    /// The number of slots that the node knows to be decided, but has not applied.
     pub missing_slots: u64,
     /// The slot of the newest durable snapshot.
     pub snapshot: Slot,
@@ -52,7 +51,7 @@ pub struct Stats {
     pub archive_bytes: u64,
     /// The number of sessions of clients.
     pub sessions: usize,
-    /// The number of requests that wait for a place in the window, and their size in bytes.
+    /// The number and total bytes of the requests that wait for room in the proposal window.
     pub waiting: (usize, usize),
     /// The traffic to each other member.
     pub sent: Vec<(NodeId, Traffic)>,
@@ -62,7 +61,7 @@ pub struct Stats {
     pub commits: Commits,
 }
 
-/// Counts of a node's thread since the start.
+/// The event loop's counters since the server started.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Counts {
@@ -90,7 +89,7 @@ pub struct Counts {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Commits {
-    /// The times of the commits, each with its sync.
+    /// The durations of the commits, including their syncs.
     pub durations: Histogram,
     /// The number of records in the commits.
     pub records: u64,
@@ -98,7 +97,7 @@ pub struct Commits {
     pub bytes: u64,
 }
 
-/// The callers of a server.
+/// The numbers of open and refused incoming connections of a server.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Callers {
@@ -110,7 +109,7 @@ pub struct Callers {
     pub refused: BTreeMap<&'static str, u64>,
 }
 
-/// A histogram of times.
+/// A histogram of durations.
 #[derive(Clone, Debug, Default)]
 pub struct Histogram {
     counts: [u64; Histogram::BOUNDS.len() + 1],
@@ -138,21 +137,21 @@ impl Meter {
         Callers { clients, unidentified, refused: refusals.refused() }
     }
 
-    /// Proves that the calling runtime is alive, at each publication.
+    /// Records a timestamp at each publication, to show that the calling runtime is not blocked.
     #[cfg(feature = "cli")]
     pub(super) async fn watch_runtime(&self) -> std::convert::Infallible {
         let mut stats = self.subscribe();
         loop {
-            // This value has the sender, so there is no error.
+            // `self` owns the sender, so `changed` cannot fail.
             let _ = stats.changed().await;
             self.noticed.send_replace(Some(Instant::now()));
         }
     }
 
-    /// Like [`Meter::figures`], but no younger than the last sign of life of the watched runtime.
-    /// A node whose runtime is blocked is as stalled as one whose own thread is.
+    /// Returns the newest statistics, backdated to when the socket runtime last ran. Health checks
+    /// thus detect a blocked runtime as well as a blocked event loop.
     #[cfg(feature = "cli")]
-    pub(super) fn noticed_figures(&self) -> Option<Stats> {
+    pub(super) fn observed_stats(&self) -> Option<Stats> {
         let stats = Stats::clone(&*self.figures()?);
         let at = self.noticed.borrow().map_or(stats.at, |noticed| noticed.min(stats.at));
         Some(Stats { at, ..stats })
@@ -163,7 +162,7 @@ impl Meter {
     }
 
     pub(super) fn watch_callers(&self, limits: &Arc<ConnectionLimits>, refusals: &Arc<Refusals>) {
-        // Another server may use the same meter later. Then the callers of the first one count.
+        // If several servers use one meter, only the first server's connections are reported.
         let _ = self.callers.set((Arc::clone(limits), Arc::clone(refusals)));
     }
 }
@@ -175,7 +174,7 @@ impl Histogram {
         30.0,
     ];
 
-    /// Adds a time.
+    /// Adds a duration.
     pub fn add(&mut self, time: Duration) {
         let seconds = time.as_secs_f64();
         self.counts[Histogram::BOUNDS.partition_point(|bound| *bound < seconds)] += 1;

@@ -1,4 +1,4 @@
-//! The counting on the node's thread. Without a meter, nothing is counted.
+//! Collects statistics in the event loop. Without a [`Meter`], nothing is counted.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -12,11 +12,11 @@ use crate::paxos::{
     ClientId, Command, NodeId, Observed, Observer, Record, RequestNumber, Slot, Wal,
 };
 use crate::rsm::StateMachine;
-use crate::server::event_loop::jobs::{Job, Waiting};
+use crate::server::event_loop::jobs::{Job, QueuedJob};
 use crate::server::event_loop::peer_network::PeerNetwork;
 use crate::wire::client::{Outcome, Refusal, Role};
 
-/// The counters of the node's thread, if there is a meter.
+/// The event loop's counters, or nothing if the server has no meter.
 #[derive(Default)]
 pub(crate) struct StatsRecorder(Option<Box<Counters>>);
 
@@ -27,13 +27,13 @@ struct Counters {
     /// The requests that arrived here and have no reply yet, with the time of their arrival.
     open: BTreeMap<(ClientId, RequestNumber), Instant>,
     /// The snapshots that are not durable yet, with the time when they were taken.
-    drafts: BTreeMap<Slot, Instant>,
+    snapshots: BTreeMap<Slot, Instant>,
     /// The last known leader.
     leader: Option<NodeId>,
 }
 
 impl StatsRecorder {
-    /// Counts for this meter, if there is one. Call it before the first event of the node.
+    /// Starts counting for this meter, if there is one. Call it before the node's first event.
     pub(crate) fn start<W, M>(meter: Option<&Meter>, node: &mut Node<W, M>) -> StatsRecorder
     where
         W: Wal,
@@ -41,40 +41,40 @@ impl StatsRecorder {
     {
         let Some(meter) = meter.cloned() else { return StatsRecorder(None) };
         let commits = Arc::default();
-        node.listen(Box::new(Commit {
+        node.listen(Box::new(CommitObserver {
             all: Arc::clone(&commits),
             next: Commits::default(),
             began: None,
         }));
-        let (counts, open, drafts) = (Counts::default(), BTreeMap::new(), BTreeMap::new());
+        let (counts, open, snapshots) = (Counts::default(), BTreeMap::new(), BTreeMap::new());
         StatsRecorder(Some(Box::new(Counters {
             meter,
             counts,
             commits,
             open,
-            drafts,
+            snapshots,
             leader: None,
         })))
     }
 
     /// Counts a job before the node handles it.
-    pub(crate) fn take(&mut self, waiting: &Waiting) {
+    pub(crate) fn take(&mut self, waiting: &QueuedJob) {
         let Some(counters) = &mut self.0 else { return };
         match &waiting.job {
             Job::Event(Event::Message(envelope)) => {
                 *counters.counts.received.entry(envelope.from).or_default() += waiting.bytes as u64;
             }
             Job::Event(Event::Kept(slot, _)) => {
-                if let Some(began) = counters.drafts.remove(slot) {
+                if let Some(began) = counters.snapshots.remove(slot) {
                     counters.counts.snapshots.add(began.elapsed());
                 }
             }
-            Job::Ask(Event::Request(request) | Event::Post(request), _) => {
+            Job::Client(Event::Request(request) | Event::Post(request), _) => {
                 let arrived = waiting.arrived.unwrap_or_else(Instant::now);
                 counters.open.entry((request.client, request.number)).or_insert(arrived);
             }
-            Job::Ask(Event::Query { .. }, _) => counters.counts.reads += 1,
-            Job::Gone(client) => {
+            Job::Client(Event::Query { .. }, _) => counters.counts.reads += 1,
+            Job::Disconnected(client) => {
                 let all = (*client, RequestNumber(0))..=(*client, RequestNumber(u64::MAX));
                 counters.open.extract_if(all, |_, _| true).for_each(drop);
             }
@@ -83,11 +83,13 @@ impl StatsRecorder {
     }
 
     /// Counts an output of the node.
-    pub(crate) fn note(&mut self, output: &Output) {
-        let Some(Counters { counts, open, drafts, .. }) = self.0.as_deref_mut() else { return };
+    pub(crate) fn record_output(&mut self, output: &Output) {
+        let Some(Counters { counts, open, snapshots, .. }) = self.0.as_deref_mut() else {
+            return;
+        };
         match output {
             Output::Reply { client, number, outcome, .. } => {
-                // Every node has a reply for each request, but only one has the client's.
+                // All nodes produce each reply, but only the request's receiver counts it.
                 let Some(arrived) = open.remove(&(*client, *number)) else { return };
                 if *outcome == Outcome::UnknownSession {
                     counts.rejected += 1;
@@ -96,15 +98,15 @@ impl StatsRecorder {
                     counts.requests.add(arrived.elapsed());
                 }
             }
-            // The node keeps this request for a while, and takes it when the earlier one has come.
+            // The node buffers a request after a gap until the earlier request arrives.
             Output::Rejected(_, _, Refusal::Gap(_)) => (),
             Output::Rejected(client, number, why) => {
                 let is_busy = *why == Refusal::Busy;
                 let count = if is_busy { &mut counts.busy } else { &mut counts.rejected };
                 *count += u64::from(open.remove(&(*client, *number)).is_some());
             }
-            Output::Draft(draft) => {
-                drafts.insert(draft.slot, Instant::now());
+            Output::Draft(snapshot) => {
+                snapshots.insert(snapshot.slot, Instant::now());
             }
             Output::Differs(_) => counts.differences += 1,
             _ => (),
@@ -130,7 +132,7 @@ impl StatsRecorder {
             view: status.ballot.map(|ballot| View::known(ballot, replica.config())),
             missing_slots: replica.lag() + unapplied,
             snapshot: node.snapshot_slot(),
-            snapshot_pending: counters.drafts.values().min().copied(),
+            snapshot_pending: counters.snapshots.values().min().copied(),
             archive_bytes: node.executor().archive().extent().bytes,
             sessions: node.executor().sessions().len(),
             waiting: replica.waiting(),
@@ -143,16 +145,16 @@ impl StatsRecorder {
 }
 
 /// Measures the commits of a log.
-struct Commit {
+struct CommitObserver {
     all: Arc<Mutex<Commits>>,
     /// The records of the next commit.
     next: Commits,
     began: Option<Instant>,
 }
 
-impl Observer for Commit {
-    fn hear(&mut self, heard: Observed<'_>) {
-        match heard {
+impl Observer for CommitObserver {
+    fn hear(&mut self, observed: Observed<'_>) {
+        match observed {
             Observed::Recorded(record) => {
                 self.began.get_or_insert_with(Instant::now);
                 self.next.records += 1;

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use super::{PATIENCE, Rig};
+use super::{TEST_TIMEOUT, TestServers};
 use crate::client::Client;
 use crate::paxos::{AcceptorState, ClientId, NodeId, Record, Request, RequestNumber, Slot, Wal};
 use crate::storage::wal::MemoryWal;
@@ -23,40 +23,44 @@ use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, OLDEST};
 
 /// A caller that can send anything.
-pub(super) struct Stranger(Framed<TcpStream, LengthDelimitedCodec>);
+pub(super) struct RawClient(Framed<TcpStream, LengthDelimitedCodec>);
 
-impl Stranger {
-    async fn call(rig: &Rig) -> Stranger {
-        Stranger::call_node(rig, NodeId(0)).await
+impl RawClient {
+    async fn call(servers: &TestServers) -> RawClient {
+        RawClient::call_node(servers, NodeId(0)).await
     }
 
-    async fn call_node(rig: &Rig, node: NodeId) -> Stranger {
-        let address = &rig.cluster.member(node).expect("a member").address;
+    async fn call_node(servers: &TestServers, node: NodeId) -> RawClient {
+        let address = &servers.cluster.member(node).expect("a member").address;
         let stream = TcpStream::connect(address).await.expect("listens");
-        Stranger(Framed::new(stream, frame::codec(64 << 20)))
+        RawClient(Framed::new(stream, frame::codec(64 << 20)))
     }
 
-    async fn greeted(rig: &Rig, client: ClientId) -> Stranger {
-        let mut stranger = Stranger::call(rig).await;
-        stranger.say(&Hello::new("room", Caller::Client { client })).await;
-        let greeting = stranger.hear::<Greeting>().await;
+    async fn greeted(servers: &TestServers, client: ClientId) -> RawClient {
+        let mut stranger = RawClient::call(servers).await;
+        stranger.send(&Hello::new("room", Caller::Client { client })).await;
+        let greeting = stranger.receive::<Greeting>().await;
         assert!(matches!(greeting, Some(Greeting::Welcome { .. })), "{greeting:?}");
         stranger
     }
 
     /// Connects as a client of this protocol, which has introductions.
-    pub(super) async fn speaking(rig: &Rig, client: ClientId, protocol: u16) -> Stranger {
-        let mut stranger = Stranger::call(rig).await;
-        stranger.say(&Hello::new("room", Caller::Client { client }).speaking(protocol)).await;
-        assert!(matches!(stranger.hear().await, Some(Greeting::Welcome { .. })));
-        stranger.hear::<Introduction>().await.expect("introduces itself");
+    pub(super) async fn speaking(
+        servers: &TestServers,
+        client: ClientId,
+        protocol: u16,
+    ) -> RawClient {
+        let mut stranger = RawClient::call(servers).await;
+        stranger.send(&Hello::new("room", Caller::Client { client }).speaking(protocol)).await;
+        assert!(matches!(stranger.receive().await, Some(Greeting::Welcome { .. })));
+        stranger.receive::<Introduction>().await.expect("introduces itself");
         let mut introduction = Introduction::own(None);
         introduction.protocol = protocol;
-        stranger.say(&introduction).await;
+        stranger.send(&introduction).await;
         stranger
     }
 
-    pub(super) async fn say<T: Serialize>(&mut self, value: &T) {
+    pub(super) async fn send<T: Serialize>(&mut self, value: &T) {
         self.0.send(frame::seal(value)).await.expect("connected");
     }
 
@@ -65,14 +69,14 @@ impl Stranger {
     }
 
     /// Receives the next message. Returns `None` if the server closed the connection.
-    pub(super) async fn hear<T: DeserializeOwned>(&mut self) -> Option<T> {
-        let heard = timeout(PATIENCE, self.0.next()).await.expect("in time");
-        heard?.ok().map(|bytes| frame::open(&bytes).expect("a whole frame"))
+    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
+        let received = timeout(TEST_TIMEOUT, self.0.next()).await.expect("in time");
+        received?.ok().map(|bytes| frame::open(&bytes).expect("a whole frame"))
     }
 
     async fn is_hung_up_on(&mut self) {
-        let hearing = async { while self.hear::<FromNode>().await.is_some() {} };
-        timeout(PATIENCE, hearing).await.expect("in time");
+        let hearing = async { while self.receive::<FromNode>().await.is_some() {} };
+        timeout(TEST_TIMEOUT, hearing).await.expect("in time");
     }
 }
 
@@ -81,44 +85,44 @@ pub(super) fn request(client: u128, number: u64, body: Bytes) -> ToNode {
     ToNode::Request(Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body })
 }
 
-async fn is_well(rig: &Rig) {
-    let client = Client::open(&rig.cluster, ClientId(u128::from(fastrand::u64(..))));
+async fn is_well(servers: &TestServers) {
+    let client = Client::open(&servers.cluster, ClientId(u128::from(fastrand::u64(..))));
     let ticket = client.submit(Bytes::from_static(b"still there?")).await.expect("open");
-    timeout(PATIENCE, ticket.reply()).await.expect("in time").expect("applied");
+    timeout(TEST_TIMEOUT, ticket.reply()).await.expect("in time").expect("applied");
 }
 
 /// Fails if any of these inputs causes a panic, or ends more than its own connection.
 #[tokio::test]
 async fn bad_manners_end_a_connection_and_nothing_else() {
-    let rig = Rig::start(1);
+    let servers = TestServers::start(1);
     for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &u32::MAX.to_be_bytes(), &[0, 0, 0, 1, 9]] {
-        let mut stranger = Stranger::call(&rig).await;
+        let mut stranger = RawClient::call(&servers).await;
         stranger.raw(bytes).await;
         stranger.is_hung_up_on().await;
-        let mut client = Stranger::greeted(&rig, ClientId(1)).await;
+        let mut client = RawClient::greeted(&servers, ClientId(1)).await;
         client.raw(bytes).await;
         client.is_hung_up_on().await;
     }
-    let mut early = Stranger::call(&rig).await;
-    early.say(&request(1, 1, Bytes::new())).await;
+    let mut early = RawClient::call(&servers).await;
+    early.send(&request(1, 1, Bytes::new())).await;
     early.is_hung_up_on().await;
-    let mut long = Stranger::greeted(&rig, ClientId(1)).await;
+    let mut long = RawClient::greeted(&servers, ClientId(1)).await;
     long.raw(&((frame::REQUEST_BYTES_MAX as u32 + 1).to_be_bytes())).await;
     long.is_hung_up_on().await;
     // Sends a part of a frame, and then nothing.
-    let mut half = Stranger::greeted(&rig, ClientId(1)).await;
+    let mut half = RawClient::greeted(&servers, ClientId(1)).await;
     half.raw(&[0, 0, 1]).await;
     drop(half);
-    is_well(&rig).await;
-    rig.stop().await;
+    is_well(&servers).await;
+    servers.stop().await;
 }
 
 /// Fails if a request waits in a buffer until the client sends more, if an unknown message ends the
 /// connection, or if a client of release 0.1.0 is not told that its request is queued.
 #[tokio::test]
 async fn what_a_client_sends_right_behind_its_hello_is_answered() {
-    let rig = Rig::start(1);
-    is_well(&rig).await;
+    let servers = TestServers::start(1);
+    is_well(&servers).await;
     for protocol in [OLDEST, NEWEST] {
         let client = ClientId(protocol.into());
         let hello = Hello::new("room", Caller::Client { client }).speaking(protocol);
@@ -134,34 +138,34 @@ async fn what_a_client_sends_right_behind_its_hello_is_answered() {
             .iter()
             .flat_map(|frame| [&(frame.len() as u32).to_be_bytes(), &frame[..]].concat());
         let all: Vec<u8> = framed.collect();
-        let mut stranger = Stranger::call(&rig).await;
+        let mut stranger = RawClient::call(&servers).await;
         stranger.raw(&all).await;
-        assert!(matches!(stranger.hear().await, Some(Greeting::Welcome { .. })));
+        assert!(matches!(stranger.receive().await, Some(Greeting::Welcome { .. })));
         if protocol >= INTRODUCED {
-            let introduction: Introduction = stranger.hear().await.expect("introduces itself");
+            let introduction: Introduction = stranger.receive().await.expect("introduces itself");
             assert_eq!(introduction.members.expect("a node").to_string(), "0");
             assert_eq!((introduction.service.as_str(), introduction.stores.0.len()), ("echo", 1));
         }
         let mut is_queued = false;
         let answering = async {
-            let mut heard: FromNode = stranger.hear().await.expect("connected");
-            while !matches!(heard, FromNode::Reply { .. }) {
-                is_queued |= matches!(heard, FromNode::Queued(_));
-                heard = stranger.hear().await.expect("connected");
+            let mut received: FromNode = stranger.receive().await.expect("connected");
+            while !matches!(received, FromNode::Reply { .. }) {
+                is_queued |= matches!(received, FromNode::Queued(_));
+                received = stranger.receive().await.expect("connected");
             }
         };
-        timeout(PATIENCE, answering).await.expect("in time");
+        timeout(TEST_TIMEOUT, answering).await.expect("in time");
         assert!(is_queued || protocol > OLDEST, "release 0.1.0 waits for this message");
     }
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if a busy client also gets messages that its answered requests are queued.
 #[tokio::test]
-async fn a_client_hears_no_more_of_an_answered_request() {
-    let rig = Rig::start(3);
-    is_well(&rig).await;
-    let mut probe = rig.probe(NodeId(0)).await;
+async fn an_answered_request_gets_no_queued_message() {
+    let servers = TestServers::start(3);
+    is_well(&servers).await;
+    let mut probe = servers.probe(NodeId(0)).await;
     // A follower may learn a moment later who leads.
     let finding = async {
         loop {
@@ -170,67 +174,67 @@ async fn a_client_hears_no_more_of_an_answered_request() {
             }
         }
     };
-    let leader = timeout(PATIENCE, finding).await.expect("in time");
-    let mut stranger = Stranger::call_node(&rig, leader).await;
+    let leader = timeout(TEST_TIMEOUT, finding).await.expect("in time");
+    let mut stranger = RawClient::call_node(&servers, leader).await;
     let hello = Hello::new("room", Caller::Client { client: ClientId(1) });
-    stranger.say(&hello.speaking(NEWEST)).await;
-    stranger.say(&Introduction::own(None)).await;
-    assert!(matches!(stranger.hear().await, Some(Greeting::Welcome { .. })));
-    stranger.hear::<Introduction>().await.expect("introduces itself");
+    stranger.send(&hello.speaking(NEWEST)).await;
+    stranger.send(&Introduction::own(None)).await;
+    assert!(matches!(stranger.receive().await, Some(Greeting::Welcome { .. })));
+    stranger.receive::<Introduction>().await.expect("introduces itself");
     let began = Instant::now();
     let mut numbers = 1..;
     // The message would come after 100 ms.
     while began.elapsed() < Duration::from_millis(400) || numbers.start < 20 {
         let sent = numbers.next().expect("endless");
-        stranger.say(&request(1, sent, Bytes::new())).await;
+        stranger.send(&request(1, sent, Bytes::new())).await;
         loop {
-            match stranger.hear().await.expect("connected") {
+            match stranger.receive().await.expect("connected") {
                 FromNode::Reply { .. } => break,
                 FromNode::Queued(number) => assert_eq!(number.0, sent, "it was answered"),
                 _ => (),
             }
         }
     }
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if a client can send requests in the name of another client.
 #[tokio::test]
 async fn a_client_speaks_for_itself_only() {
-    let rig = Rig::start(1);
-    let mut stranger = Stranger::greeted(&rig, ClientId(1)).await;
-    stranger.say(&request(2, 1, Bytes::new())).await;
+    let servers = TestServers::start(1);
+    let mut stranger = RawClient::greeted(&servers, ClientId(1)).await;
+    stranger.send(&request(2, 1, Bytes::new())).await;
     stranger.is_hung_up_on().await;
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if the server waits for ever until a caller identifies itself.
 #[tokio::test]
 async fn a_caller_that_does_not_say_who_it_is_is_hung_up_on() {
-    let rig = Rig::start(1);
-    let mut silent = Stranger::call(&rig).await;
+    let servers = TestServers::start(1);
+    let mut silent = RawClient::call(&servers).await;
     silent.is_hung_up_on().await;
-    rig.stop().await;
+    servers.stop().await;
 }
 
-/// Fails if the server obeys orders that inject faults without permission.
+/// Fails if the server accepts orders that inject faults without permission.
 #[tokio::test]
 async fn orders_to_fail_are_refused_unless_they_were_allowed() {
-    let rig = Rig::with(1, false, |_| MemoryWal::default());
-    let mut probe = rig.probe(NodeId(0)).await;
+    let servers = TestServers::with(1, false, |_| MemoryWal::default());
+    let mut probe = servers.probe(NodeId(0)).await;
     for order in [Order::Bomb(0), Order::Skip(1), Order::Heal] {
         let refused = probe.order(order).await.expect("answers").expect_err("refuses");
         assert!(refused.contains("--allow-faults"), "{refused}");
     }
-    is_well(&rig).await;
-    rig.stop().await;
+    is_well(&servers).await;
+    servers.stop().await;
 }
 
 /// Fails if the server goes on reading from a client that does not read, or keeps it for ever.
 #[tokio::test]
 async fn a_client_that_asks_and_does_not_read_is_hung_up_on() {
-    let rig = Rig::start(1);
-    let mut deaf = Stranger::greeted(&rig, ClientId(1)).await;
+    let servers = TestServers::start(1);
+    let mut deaf = RawClient::greeted(&servers, ClientId(1)).await;
     let body = Bytes::from(vec![7; 64 << 10]);
     let asking = async {
         // The session repeats its stored answer, which soon exceeds all buffers on the way.
@@ -242,9 +246,9 @@ async fn a_client_that_asks_and_does_not_read_is_hung_up_on() {
         panic!("256 MiB of answers wait for somebody who does not read");
     };
     // The server waits for its write timeout first.
-    timeout(3 * PATIENCE, asking).await.expect("in time");
-    is_well(&rig).await;
-    rig.stop().await;
+    timeout(3 * TEST_TIMEOUT, asking).await.expect("in time");
+    is_well(&servers).await;
+    servers.stop().await;
 }
 
 /// A log whose commits wait while its gate is shut.
@@ -281,61 +285,61 @@ impl Wal for Stalling {
     }
 }
 
-/// Fails if a leader whose commit hangs neither hands over nor falls silent.
+/// Fails if a leader whose commit hangs neither hands over nor stops pinging its clients.
 #[tokio::test]
 async fn clients_leave_a_leader_whose_disk_has_stalled() {
     let gates: [Gate; 3] = Default::default();
-    let rig = Rig::with(3, true, |node| {
+    let servers = TestServers::with(3, true, |node| {
         let gate = gates[usize::from(node.0)].clone();
         Stalling { log: MemoryWal::default(), gate }
     });
-    let client = Client::open(&rig.cluster, ClientId(7));
+    let client = Client::open(&servers.cluster, ClientId(7));
     let send = async |text: &'static str| {
         let ticket = client.submit(Bytes::from_static(text.as_bytes())).await.expect("open");
-        timeout(PATIENCE, ticket.reply()).await.expect("in time").expect("applied").slot
+        timeout(TEST_TIMEOUT, ticket.reply()).await.expect("in time").expect("applied").slot
     };
     assert_eq!(send("a").await, Slot(0));
-    let mut standing = client.standing();
-    let leads = standing.wait_for(|standing| standing.connected == standing.leader).await;
+    let mut status = client.standing();
+    let leads = status.wait_for(|status| status.connected == status.leader).await;
     let leader = leads.expect("lives").leader.expect("somebody leads");
-    assert_eq!(rig.probe(leader).await.status().await.expect("answers").role, Role::Leader);
+    assert_eq!(servers.probe(leader).await.status().await.expect("answers").role, Role::Leader);
     gates[usize::from(leader.0)].shut(true);
     assert_eq!(send("b").await, Slot(1));
-    let has_left = standing.wait_for(|it| it.connected.is_some_and(|node| node != leader));
-    drop(timeout(PATIENCE, has_left).await.expect("in time").expect("lives"));
+    let has_left = status.wait_for(|it| it.connected.is_some_and(|node| node != leader));
+    drop(timeout(TEST_TIMEOUT, has_left).await.expect("in time").expect("lives"));
     assert_eq!(send("c").await, Slot(2));
     gates[usize::from(leader.0)].shut(false);
-    rig.stop().await;
+    servers.stop().await;
 }
 
-/// Fails if the server sends a pulse only after some other event.
+/// Fails if the server sends a ping only after some other event.
 #[tokio::test]
-async fn a_silent_server_pulses() {
-    let rig = Rig::start(1);
-    let mut client = Stranger::greeted(&rig, ClientId(1)).await;
+async fn an_idle_server_sends_pings() {
+    let servers = TestServers::start(1);
+    let mut client = RawClient::greeted(&servers, ClientId(1)).await;
     for _ in 0..3 {
-        let heard = client.hear::<FromNode>().await.expect("connected");
-        assert!(matches!(heard, FromNode::Pulse | FromNode::Leader(_)), "{heard:?}");
+        let received = client.receive::<FromNode>().await.expect("connected");
+        assert!(matches!(received, FromNode::Pulse | FromNode::Leader(_)), "{received:?}");
     }
-    rig.stop().await;
+    servers.stop().await;
 }
 
-/// Fails if one address can take all places, or if a caller is refused without a reason.
+/// Fails if one address can take all permits, or if a caller is refused without a reason.
 #[tokio::test]
 async fn silent_callers_of_one_address_leave_places_for_others() {
-    let rig = Rig::start(1);
+    let servers = TestServers::start(1);
     let mut silent = Vec::new();
     // One more than the limit for an address. The server accepts them in this order.
     for _ in 0..33 {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket.bind(([127, 0, 0, 2], 0).into()).expect("an address of this machine");
-        let node = rig.cluster.nodes[0].address.parse().expect("an address");
+        let node = servers.cluster.nodes[0].address.parse().expect("an address");
         let stream = socket.connect(node).await.expect("listens");
-        silent.push(Stranger(Framed::new(stream, frame::codec(64 << 20))));
+        silent.push(RawClient(Framed::new(stream, frame::codec(64 << 20))));
     }
-    let refused = silent[32].hear::<Greeting>().await;
+    let refused = silent[32].receive::<Greeting>().await;
     let Some(Greeting::Refused(why)) = refused else { panic!("{refused:?}") };
     assert!(why.contains("too many callers"), "{why}");
-    is_well(&rig).await;
-    rig.stop().await;
+    is_well(&servers).await;
+    servers.stop().await;
 }

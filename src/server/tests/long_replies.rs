@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::bad_clients::{Stranger, request};
-use super::{PATIENCE, Rig};
+use super::bad_clients::{RawClient, request};
+use super::{TEST_TIMEOUT, TestServers};
 use crate::client::{Client, Error, Options, Reply, Way, new_id};
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
@@ -51,7 +51,7 @@ impl StateMachine for Inflating {
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("in time")
+    timeout(TEST_TIMEOUT, future).await.expect("in time")
 }
 
 async fn send(client: &Client, kind: &str, size: usize) -> Result<Reply, Error> {
@@ -62,9 +62,9 @@ async fn send(client: &Client, kind: &str, size: usize) -> Result<Reply, Error> 
 /// ends, or if a reply that fits is refused.
 #[tokio::test]
 async fn a_long_reply_is_an_error_and_the_session_goes_on() {
-    let rig = Rig::of(3, Inflating::default);
+    let servers = TestServers::of(3, Inflating::default);
     let options = Options { way: Way::Random, ..Options::default() };
-    let client = Client::open_with(&rig.cluster, new_id(), options);
+    let client = Client::open_with(&servers.cluster, new_id(), options);
     let error = send(&client, "reply", LONGEST + 1).await.expect_err("too long");
     assert!(matches!(error, Error::REPLY_TOO_LONG));
     assert!(error.to_string().contains("has executed the request"), "{error}");
@@ -72,15 +72,15 @@ async fn a_long_reply_is_an_error_and_the_session_goes_on() {
     let longest = send(&client, "reply", LONGEST).await.expect("fits").body.expect("kept");
     assert_eq!((longest.len(), longest[0]), (LONGEST, 2));
     assert_eq!(within(client.query("count".into())).await, Ok(Bytes::from_static(&[2])));
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if a subscriber waits for ever or misses an entry without noticing, or if a backup hangs
 /// at the entry or at the answer to its empty query.
 #[tokio::test]
 async fn a_long_entry_ends_a_subscription_right_before_it() {
-    let rig = Rig::of(1, Inflating::default);
-    let client = Client::connect(&rig.cluster);
+    let servers = TestServers::of(1, Inflating::default);
+    let client = Client::connect(&servers.cluster);
     let first = send(&client, "entry", 1).await.expect("applied").slot;
     send(&client, "reply", 0).await.expect("applied");
     let long = send(&client, "entry", ANSWER_BYTES_MAX).await.expect("applied").slot;
@@ -94,29 +94,29 @@ async fn a_long_entry_ends_a_subscription_right_before_it() {
     assert_eq!((slots, next), (vec![first], long));
     let mut pages = client.subscribe(long.next()).await.expect("open");
     assert_eq!(within(pages.recv()).await.expect("goes on").entries[0].slot, last);
-    let mut probe = rig.probe(NodeId(0)).await;
+    let mut probe = servers.probe(NodeId(0)).await;
     assert_eq!(probe.frontier().await, Ok(Some(last.next())));
     let error = probe.page(long).await.expect_err("too long").to_string();
     assert!(error.contains(&format!("entry of slot {long} does not fit")), "{error}");
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if a long message of any kind ends the connection, or if a client of release 0.2.0 gets a
 /// message that it does not know or does not learn that its request is applied.
 #[tokio::test]
 async fn a_client_of_protocol_4_keeps_its_connection() {
-    let rig = Rig::of(1, Inflating::default);
-    let client = Client::connect(&rig.cluster);
+    let servers = TestServers::of(1, Inflating::default);
+    let client = Client::connect(&servers.cluster);
     let long = send(&client, "entry", ANSWER_BYTES_MAX).await.expect("applied").slot;
     send(&client, "entry", 1).await.expect("applied");
-    let mut old = Stranger::speaking(&rig, ClientId(7), 4).await;
-    old.say(&ToNode::Subscribe { from: Slot(0) }).await;
-    old.say(&ToNode::Query { id: 1, body: "all".into() }).await;
+    let mut old = RawClient::speaking(&servers, ClientId(7), 4).await;
+    old.send(&ToNode::Subscribe { from: Slot(0) }).await;
+    old.send(&ToNode::Query { id: 1, body: "all".into() }).await;
     let mut outcomes = Vec::new();
     for (number, kind) in [(1, "reply"), (2, "notice")] {
-        old.say(&request(7, number, format!("{kind} {ANSWER_BYTES_MAX}").into())).await;
+        old.send(&request(7, number, format!("{kind} {ANSWER_BYTES_MAX}").into())).await;
         outcomes.push(loop {
-            match old.hear().await.expect("connected") {
+            match old.receive().await.expect("connected") {
                 FromNode::Reply { number: RequestNumber(n), outcome, .. } if n == number => {
                     break outcome;
                 }
@@ -127,7 +127,7 @@ async fn a_client_of_protocol_4_keeps_its_connection() {
         });
     }
     assert_eq!(outcomes, [Outcome::Forgotten, Outcome::Applied(Bytes::new())]);
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if the node closes the connection, or answers more queries at once than its queue holds.
@@ -135,32 +135,32 @@ async fn a_client_of_protocol_4_keeps_its_connection() {
 #[tokio::test]
 async fn queries_that_arrive_together_are_all_answered() {
     const QUERIES: u64 = 160;
-    let rig = Rig::of(1, Inflating::default);
-    send(&Client::connect(&rig.cluster), "reply", 1).await.expect("a node leads");
-    let mut reader = Stranger::speaking(&rig, ClientId(7), 5).await;
+    let servers = TestServers::of(1, Inflating::default);
+    send(&Client::connect(&servers.cluster), "reply", 1).await.expect("a node leads");
+    let mut reader = RawClient::speaking(&servers, ClientId(7), 5).await;
     for id in 0..QUERIES {
-        reader.say(&ToNode::Query { id, body: "page".into() }).await;
+        reader.send(&ToNode::Query { id, body: "page".into() }).await;
     }
     // A node without backpressure overflows its queue in this time.
     tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     let reading = async {
         let mut next = 0;
         while next < QUERIES {
-            if let FromNode::Answer { id, result } = reader.hear().await.expect("connected") {
+            if let FromNode::Answer { id, result } = reader.receive().await.expect("connected") {
                 assert_eq!((id, result.is_ok()), (next, true));
                 next += 1;
             }
         }
     };
     within(reading).await;
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if a reply that the full queue has dropped never comes, or if a retry is applied again.
 #[tokio::test]
 async fn long_replies_that_exceed_the_queue_together_all_arrive() {
-    let rig = Rig::of(1, Inflating::default);
-    let (client, mut tickets) = (Client::connect(&rig.cluster), Vec::new());
+    let servers = TestServers::of(1, Inflating::default);
+    let (client, mut tickets) = (Client::connect(&servers.cluster), Vec::new());
     for _ in 0..24 {
         tickets.push(client.submit(format!("reply {LONGEST}").into()).await.expect("open"));
     }
@@ -168,5 +168,5 @@ async fn long_replies_that_exceed_the_queue_together_all_arrive() {
         let reply = within(ticket.reply()).await.expect("applied").body.expect("kept");
         assert_eq!((reply.len(), reply[0]), (LONGEST, count));
     }
-    rig.stop().await;
+    servers.stop().await;
 }

@@ -24,8 +24,8 @@ use crate::server::transport::listener::listen;
 use crate::storage::wal::MemoryWal;
 use crate::wire::client::Order;
 
-/// A time limit that only a missing event can exceed.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+/// A time limit so generous that only a real hang exceeds it.
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A state machine that archives every command, and returns it as the answer.
 struct Echo;
@@ -51,7 +51,7 @@ impl StateMachine for Echo {
     fn restore(&mut self, _snapshot: &[u8]) {}
 }
 
-pub(super) struct Rig {
+pub(super) struct TestServers {
     pub(super) cluster: Cluster,
     /// The certificate of each node.
     pub(super) tls: Vec<Option<Tls>>,
@@ -59,31 +59,30 @@ pub(super) struct Rig {
     servers: Vec<JoinHandle<()>>,
 }
 
-impl Rig {
-    pub(super) fn start(members: u16) -> Rig {
-        Rig::with(members, true, |_| MemoryWal::default())
+impl TestServers {
+    pub(super) fn start(members: u16) -> Self {
+        Self::with(members, true, |_| MemoryWal::default())
     }
 
-    pub(super) fn with<W>(members: u16, allow_faults: bool, wal: impl Fn(NodeId) -> W) -> Rig
+    pub(super) fn with<W>(members: u16, allow_faults: bool, wal: impl Fn(NodeId) -> W) -> Self
     where
         W: Wal<Error: Sync> + Send + 'static,
     {
-        Rig::named("room", members, allow_faults, wal, |_, _| None)
+        Self::named("room", members, allow_faults, wal, |_, _| None)
     }
 
-    /// Starts a cluster whose ports are open from the beginning. `tls` returns the certificate of
-    /// each node.
+    /// Starts a cluster whose ports are already open. `tls` returns each node's certificate.
     pub(super) fn named<W>(
         name: &str,
         members: u16,
         allow_faults: bool,
         wal: impl Fn(NodeId) -> W,
         tls: impl Fn(&Cluster, NodeId) -> Option<Tls>,
-    ) -> Rig
+    ) -> Self
     where
         W: Wal<Error: Sync> + Send + 'static,
     {
-        Rig::launch(name, members, allow_faults, wal, tls, || Echo)
+        Self::launch(name, members, allow_faults, wal, tls, || Echo)
     }
 
     fn launch<W, M>(
@@ -93,7 +92,7 @@ impl Rig {
         wal: impl Fn(NodeId) -> W,
         tls: impl Fn(&Cluster, NodeId) -> Option<Tls>,
         machine: impl Fn() -> M,
-    ) -> Rig
+    ) -> Self
     where
         W: Wal<Error: Sync> + Send + 'static,
         M: StateMachine + Send + 'static,
@@ -109,15 +108,15 @@ impl Rig {
         let election = Duration::from_millis(400);
         let (name, service) = (name.to_owned(), Service::Chat);
         let cluster = Cluster { name, service, election, nodes };
-        let mut rig = Rig { cluster, tls: Vec::new(), stops: Vec::new(), servers: Vec::new() };
+        let mut running = Self { cluster, tls: Vec::new(), stops: Vec::new(), servers: Vec::new() };
         for (node, listener) in (0..).map(NodeId).zip(listeners) {
             let (stop, stopped) = oneshot::channel();
-            let (cluster, wal, machine) = (rig.cluster.clone(), wal(node), machine());
+            let (cluster, wal, machine) = (running.cluster.clone(), wal(node), machine());
             let tls = tls(&cluster, node);
-            rig.tls.push(tls.clone());
+            running.tls.push(tls.clone());
             let options =
                 Options { allow_faults, pace: Pace::NEVER, ..Options::new(node, Incarnation(1)) };
-            rig.servers.push(tokio::spawn(async move {
+            running.servers.push(tokio::spawn(async move {
                 let stopped = async {
                     let _ = stopped.await;
                 };
@@ -126,19 +125,19 @@ impl Rig {
                 let run = serve(listener, server, storage, machine, stopped).await;
                 run.expect("runs until it is stopped");
             }));
-            rig.stops.push(stop);
+            running.stops.push(stop);
         }
-        rig
+        running
     }
 
     /// Starts a cluster of this state machine.
-    fn of<M: StateMachine + Send + 'static>(members: u16, machine: impl Fn() -> M) -> Rig {
-        Rig::launch("room", members, false, |_| MemoryWal::default(), |_, _| None, machine)
+    fn of<M: StateMachine + Send + 'static>(members: u16, machine: impl Fn() -> M) -> Self {
+        Self::launch("room", members, false, |_| MemoryWal::default(), |_, _| None, machine)
     }
 
     pub(super) async fn probe(&self, node: NodeId) -> Probe {
         let address = &self.cluster.member(node).expect("a member").address;
-        Probe::dial(address, &self.cluster.name, PATIENCE).await.expect("greets")
+        Probe::dial(address, &self.cluster.name, TEST_TIMEOUT).await.expect("greets")
     }
 
     pub(super) async fn stop(self) {
@@ -153,8 +152,8 @@ impl Rig {
 
 #[tokio::test]
 async fn requests_are_applied_once_and_in_order_on_every_node() {
-    let rig = Rig::start(3);
-    let client = Client::open(&rig.cluster, ClientId(7));
+    let running = TestServers::start(3);
+    let client = Client::open(&running.cluster, ClientId(7));
     let mut pages = client.subscribe(Slot(0)).await.expect("open");
     let mut tickets = Vec::new();
     for number in 0..200 {
@@ -178,19 +177,19 @@ async fn requests_are_applied_once_and_in_order_on_every_node() {
     }
     let count = client.query(Bytes::new()).await.expect("answered");
     assert_eq!(count[..], 200u64.to_le_bytes());
-    rig.stop().await;
+    running.stop().await;
 }
 
 #[tokio::test]
 async fn a_hole_that_was_ordered_shows_and_is_healed_when_asked() {
-    let rig = Rig::start(1);
-    let client = Client::open(&rig.cluster, ClientId(7));
+    let running = TestServers::start(1);
+    let client = Client::open(&running.cluster, ClientId(7));
     let send = async |text: &'static str| {
         let ticket = client.submit(Bytes::from_static(text.as_bytes())).await.expect("open");
         ticket.reply().await.expect("answered").slot
     };
     assert_eq!(send("a").await, Slot(0));
-    let mut probe = rig.probe(NodeId(0)).await;
+    let mut probe = running.probe(NodeId(0)).await;
     probe.order(Order::Skip(2)).await.expect("answers").expect("obeys");
     let status = probe.status().await.expect("answers");
     assert_eq!(status.holes, [(Slot(1), Slot(3))]);
@@ -198,14 +197,14 @@ async fn a_hole_that_was_ordered_shows_and_is_healed_when_asked() {
     assert_eq!(send("b").await, Slot(3));
     let status = probe.status().await.expect("answers");
     assert_eq!((status.holes, status.applied), (vec![], Slot(4)));
-    rig.stop().await;
+    running.stop().await;
 }
 
 /// Fails if a server that leads just stops, so that the others must elect a leader.
 #[tokio::test]
 async fn a_leader_that_stops_hands_over_first() {
-    let mut rig = Rig::start(3);
-    let client = Client::open(&rig.cluster, ClientId(7));
+    let mut running = TestServers::start(3);
+    let client = Client::open(&running.cluster, ClientId(7));
     let send = async || {
         let ticket = client.submit(Bytes::from_static(b"a")).await.expect("open");
         ticket.reply().await.expect("answered")
@@ -214,15 +213,16 @@ async fn a_leader_that_stops_hands_over_first() {
     // By then all have answered a heartbeat.
     tokio::time::sleep(Duration::from_millis(150)).await;
     let leader = client.standing().borrow().leader.expect("it has answered");
-    let before = rig.probe(leader).await.status().await.expect("answers").ballot.expect("leads");
+    let before =
+        running.probe(leader).await.status().await.expect("answers").ballot.expect("leads");
     let at = usize::from(leader.0);
-    rig.stops.remove(at).send(()).expect("it runs");
-    rig.servers.remove(at).await.expect("stops cleanly");
+    running.stops.remove(at).send(()).expect("it runs");
+    running.servers.remove(at).await.expect("stops cleanly");
     let next = NodeId((leader.0 + 1) % 3);
-    let after = rig.probe(next).await.status().await.expect("answers").ballot.expect("a view");
+    let after = running.probe(next).await.status().await.expect("answers").ballot.expect("a view");
     assert_eq!(after.view(3), before.view(3) + 1, "node {} takes over from {leader}", next.0);
     send().await;
-    rig.stop().await;
+    running.stop().await;
 }
 
 /// Fails if the server trusts the options and not the store, or if it does not compare the cluster.

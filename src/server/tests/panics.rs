@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::PATIENCE;
+use super::TEST_TIMEOUT;
 use super::bad_clients::request;
 use crate::client::{self, Client};
 use crate::cluster::Cluster;
@@ -97,7 +97,7 @@ async fn failure(storage: Storage<MemoryWal, MemoryArchive>, panics_in: &'static
     let address = listener.local_addr().expect("bound").to_string();
     let cluster = Cluster::from_addresses("room", &[address]).expect("a cluster");
     let work = async {
-        let options = client::Options { ttl: PATIENCE * 3, ..client::Options::default() };
+        let options = client::Options { ttl: TEST_TIMEOUT * 3, ..client::Options::default() };
         let client = Client::open_with(&cluster, CLIENT, options);
         client.submit(Bytes::new()).await.expect("open").reply().await.expect("applied");
         client.query(Bytes::new()).await.expect("answered");
@@ -107,7 +107,7 @@ async fn failure(storage: Storage<MemoryWal, MemoryArchive>, panics_in: &'static
     let pace = Pace { checkpoint_slots: 1, ..Pace::NEVER };
     let server = Server::new(&cluster, Options { pace, ..Options::new(NodeId(0), Incarnation(1)) });
     let machine = Fragile { panics_in, ..Fragile::default() };
-    let served = timeout(PATIENCE, serve(listener, server, storage, machine, work)).await;
+    let served = timeout(TEST_TIMEOUT, serve(listener, server, storage, machine, work)).await;
     served.expect(panics_in).expect_err(panics_in).to_string()
 }
 
@@ -115,8 +115,7 @@ fn empty() -> Storage<MemoryWal, MemoryArchive> {
     Storage { wal: MemoryWal::default(), shelf: MemoryArchive::default() }
 }
 
-/// Fails if a node survives a panic, or if its error lacks the method, the slot, the session or the
-/// message.
+/// Fails if a node survives a panic, or if its error lacks the method, slot, session or message.
 #[tokio::test]
 async fn a_panic_stops_the_node_and_names_the_call() {
     let cases = [

@@ -18,7 +18,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::{PATIENCE, Rig};
+use super::{TEST_TIMEOUT, TestServers};
 use crate::client::{Client, LinkError, Probe};
 use crate::cluster::Cluster;
 use crate::net::tls::authority::{Authority, Owner, Pair, read_certificate};
@@ -32,16 +32,16 @@ use crate::wire::hello::{Caller, Greeting, Hello};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// An authority with the folders that it has filled.
-struct Office {
+/// A test certificate authority, with the certificate folders that it has issued.
+struct TestAuthority {
     authority: Authority,
     folder: TempDir,
 }
 
-impl Office {
-    fn of(cluster: &str) -> Office {
+impl TestAuthority {
+    fn of(cluster: &str) -> TestAuthority {
         let authority = Authority::create(cluster, SystemTime::now() + DAY).expect("an authority");
-        Office { authority, folder: tempfile::tempdir().expect("a folder") }
+        TestAuthority { authority, folder: tempfile::tempdir().expect("a folder") }
     }
 
     /// Returns a folder with a certificate for this name.
@@ -61,9 +61,9 @@ impl Office {
     }
 
     /// Starts a cluster whose members have certificates. The cluster file has this table `[tls]`.
-    fn rig(&self, members: u16, mode: Mode, table: &str) -> Rig {
+    fn servers(&self, members: u16, mode: Mode, table: &str) -> TestServers {
         let name = self.authority.cluster();
-        Rig::named(
+        TestServers::named(
             name,
             members,
             true,
@@ -99,7 +99,7 @@ async fn refusal(stream: impl AsyncRead + AsyncWrite + Unpin, caller: Caller) ->
     // The server may have closed the connection already.
     let _ = frames.feed(frame::seal(&Hello::new("hall", caller))).await;
     let _ = frames.send(frame::seal(&request(1))).await;
-    match timeout(PATIENCE, frames.next()).await.expect("in time") {
+    match timeout(TEST_TIMEOUT, frames.next()).await.expect("in time") {
         Some(Ok(bytes)) => match frame::open(&bytes).expect("a greeting") {
             Greeting::Refused(why) => why,
             other => panic!("accepted: {other:?}"),
@@ -119,47 +119,47 @@ fn request(client: u128) -> ToNode {
 /// reaches the log.
 #[tokio::test]
 async fn callers_without_the_right_certificate_are_refused() {
-    let office = Office::of("hall");
-    let rig = office.rig(3, Mode::Require, "[tls]\ndenied = [\"bob\"]\n");
-    let address = &rig.cluster.nodes[0].address;
+    let ca = TestAuthority::of("hall");
+    let servers = ca.servers(3, Mode::Require, "[tls]\ndenied = [\"bob\"]\n");
+    let address = &servers.cluster.nodes[0].address;
     let now = SystemTime::now();
     let between = |name: &str, from, until| {
-        let pair = office.authority.sign_between("ann", Owner::Client, from, until);
-        office.fill(name, &pair.expect("a pair"))
+        let pair = ca.authority.sign_between("ann", Owner::Client, from, until);
+        ca.fill(name, &pair.expect("a pair"))
     };
-    let stranger = Office::of("hall").authority;
+    let stranger = TestAuthority::of("hall").authority;
     let of_stranger = stranger.sign("ann", Owner::Client, now + DAY).expect("a pair");
-    let ann = office.issue("ann", Owner::Client);
-    let node_1 = office.issue("node-1.hall", Owner::Member);
+    let ann = ca.issue("ann", Owner::Client);
+    let node_1 = ca.issue("node-1.hall", Owner::Member);
     let cases = [
-        (office.fill("other", &of_stranger), client(1), "none of the authorities that it trusts"),
+        (ca.fill("other", &of_stranger), client(1), "none of the authorities that it trusts"),
         (between("late", now - 2 * DAY, now - DAY), client(1), "has ended, or is not valid yet"),
         (between("early", now + DAY, now + 2 * DAY), client(1), "has ended, or is not valid yet"),
-        (office.issue("node-2.hall", Owner::Client), peer(2), "only that of a client"),
+        (ca.issue("node-2.hall", Owner::Client), peer(2), "only that of a client"),
         (ann.clone(), peer(1), "node 1 is for ann, not for node-1.hall"),
         (node_1, peer(2), "node 2 is for node-1.hall, not for node-2.hall"),
-        (office.issue("node-1.room", Owner::Member), peer(1), "is for node-1.room, not for"),
-        (office.issue("bob", Owner::Client), client(1), "bob is denied"),
+        (ca.issue("node-1.room", Owner::Member), peer(1), "is for node-1.room, not for"),
+        (ca.issue("bob", Owner::Client), client(1), "bob is denied"),
         (ann, client(1), "ann did not begin this session"),
     ];
     for (folder, caller, expected) in cases {
-        let tls = Tls::unchecked(&folder, &rig.cluster);
+        let tls = Tls::unchecked(&folder, &servers.cluster);
         let stream = tls::connect(address, Some(&tls)).await.expect("a handshake");
         let why = refusal(stream, caller).await;
         assert!(why.contains(expected), "{}: {why}", folder.display());
     }
     let plain = TcpStream::connect(address).await.expect("listens");
     assert_eq!(refusal(plain, client(1)).await, "this node requires TLS: give --certs");
-    let nameless = without_certificate(&office, address).await;
+    let nameless = without_certificate(&ca, address).await;
     assert_eq!(refusal(nameless, client(1)).await, "it requires a certificate");
 
-    let eve = office.issue("eve", Owner::Client);
-    tls::install(&rig.cluster, read(&eve, &rig.cluster));
-    let eve = Client::open(&rig.cluster, ClientId(7));
+    let eve = ca.issue("eve", Owner::Client);
+    tls::install(&servers.cluster, read(&eve, &servers.cluster));
+    let eve = Client::open(&servers.cluster, ClientId(7));
     let ticket = eve.submit(Bytes::from_static(b"first")).await.expect("open");
-    let reply = timeout(PATIENCE, ticket.reply()).await.expect("in time").expect("applied");
+    let reply = timeout(TEST_TIMEOUT, ticket.reply()).await.expect("in time").expect("applied");
     assert_eq!(reply.slot, Slot(0), "nothing of the others is in the log");
-    rig.stop().await;
+    servers.stop().await;
 }
 
 fn read(folder: &Path, cluster: &Cluster) -> Tls {
@@ -168,10 +168,10 @@ fn read(folder: &Path, cluster: &Cluster) -> Tls {
 
 /// Connects with TLS, but shows no certificate.
 async fn without_certificate(
-    office: &Office,
+    ca: &TestAuthority,
     address: &str,
 ) -> impl AsyncRead + AsyncWrite + Unpin {
-    let config = trusting(&office.folder.path().join("node-0.hall")).with_no_client_auth();
+    let config = trusting(&ca.folder.path().join("node-0.hall")).with_no_client_auth();
     let name = ServerName::try_from("node-0.hall").expect("a name");
     let socket = TcpStream::connect(address).await.expect("listens");
     TlsConnector::from(Arc::new(config)).connect(name, socket).await.expect("a handshake")
@@ -194,41 +194,41 @@ fn trusting(folder: &Path) -> ConfigBuilder<ClientConfig, WantsClientCert> {
 /// an old `ca.crt` reports that the node refuses it.
 #[tokio::test]
 async fn a_client_refuses_those_who_are_no_members() {
-    let office = Office::of("vault");
+    let ca = TestAuthority::of("vault");
     let names = [("node-1.vault", Owner::Member), ("node-0.vault", Owner::Client)];
     for ((name, owner), expected) in names.into_iter().zip(["not for node-0.vault", "another use"])
     {
-        let wrong =
-            |cluster: &Cluster, _| Some(Tls::unchecked(&office.issue(name, owner), cluster));
-        let rig = Rig::named("vault", 1, true, |_| MemoryWal::default(), wrong);
-        tls::install(&rig.cluster, read(&office.issue("ann", Owner::Client), &rig.cluster));
-        let address = &rig.cluster.nodes[0].address;
-        let refused = Probe::dial(address, "vault", PATIENCE).await.expect_err("refused");
+        let wrong = |cluster: &Cluster, _| Some(Tls::unchecked(&ca.issue(name, owner), cluster));
+        let servers = TestServers::named("vault", 1, true, |_| MemoryWal::default(), wrong);
+        tls::install(&servers.cluster, read(&ca.issue("ann", Owner::Client), &servers.cluster));
+        let address = &servers.cluster.nodes[0].address;
+        let refused = Probe::dial(address, "vault", TEST_TIMEOUT).await.expect_err("refused");
         let LinkError::Refused(_, why) = refused else { panic!("{name}: {refused}") };
         assert!(why.contains(expected) && why.contains("certificate"), "{name}: {why}");
-        rig.stop().await;
+        servers.stop().await;
     }
-    let rig = office.rig(1, Mode::Require, "");
-    let before = Office::of("vault");
+    let servers = ca.servers(1, Mode::Require, "");
+    let before = TestAuthority::of("vault");
     let old = before.issue("ann", Owner::Client);
-    tls::install(&rig.cluster, Tls::unchecked(&old, &rig.cluster));
-    let address = &rig.cluster.nodes[0].address;
-    let refused = Probe::dial(address, "vault", PATIENCE).await.expect_err("refused").to_string();
+    tls::install(&servers.cluster, Tls::unchecked(&old, &servers.cluster));
+    let address = &servers.cluster.nodes[0].address;
+    let refused =
+        Probe::dial(address, "vault", TEST_TIMEOUT).await.expect_err("refused").to_string();
     let file = old.join("ca.crt");
     let expected = format!("{address}: this client refuses the node: {} does not", file.display());
     assert!(refused.starts_with(&expected), "{refused}");
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if a client without the right can give orders or make a backup, if the file is read only
 /// once, or if a client that loses its right or is denied later may stay.
 #[tokio::test]
 async fn rights_follow_the_cluster_file() {
-    let office = Office::of("court");
-    let rig = office.rig(1, Mode::Prefer, "");
-    let folder = office.issue("ann", Owner::Client);
-    tls::install(&rig.cluster, read(&folder, &rig.cluster));
-    let mut probe = rig.probe(NodeId(0)).await;
+    let ca = TestAuthority::of("court");
+    let servers = ca.servers(1, Mode::Prefer, "");
+    let folder = ca.issue("ann", Owner::Client);
+    tls::install(&servers.cluster, read(&folder, &servers.cluster));
+    let mut probe = servers.probe(NodeId(0)).await;
     let refused = probe.order(Order::Skip(1)).await.expect("answers").expect_err("refuses");
     assert_eq!(refused, "only admins may give orders; \"ann\" is none (admins: none)");
     let refused = probe.hand_over(None).await.expect("answers").expect_err("refuses");
@@ -236,10 +236,10 @@ async fn rights_follow_the_cluster_file() {
     let refused = probe.snapshot().await.expect("answers").expect_err("refuses");
     let Refusal::Denied(why) = refused else { panic!("{refused:?}") };
     assert!(why.starts_with("only admins may make a backup"), "{why}");
-    let text = fs::read_to_string(office.cluster_file()).expect("reads");
+    let text = fs::read_to_string(ca.cluster_file()).expect("reads");
     let change = |table: &str| {
-        fs::write(office.cluster_file(), format!("{text}[tls]\n{table}")).expect("writes");
-        rig.tls[0].as_ref().expect("a certificate").renew();
+        fs::write(ca.cluster_file(), format!("{text}[tls]\n{table}")).expect("writes");
+        servers.tls[0].as_ref().expect("a certificate").renew();
     };
     change("admins = [\"ann\"]\n");
     // The node may not lead yet.
@@ -249,40 +249,40 @@ async fn rights_follow_the_cluster_file() {
     probe.snapshot().await.expect("answers").expect("an admin gets it");
     change("");
     until_closed(&mut probe).await;
-    let mut probe = rig.probe(NodeId(0)).await;
+    let mut probe = servers.probe(NodeId(0)).await;
     probe.snapshot().await.expect("answers").expect_err("no admin any more");
     change("denied = [\"ann\"]\n");
     until_closed(&mut probe).await;
-    rig.stop().await;
+    servers.stop().await;
 }
 
 async fn until_closed(probe: &mut Probe) {
     let ended = async { while probe.status().await.is_ok() {} };
-    timeout(PATIENCE, ended).await.expect("the connection ends");
+    timeout(TEST_TIMEOUT, ended).await.expect("the connection ends");
 }
 
 /// Fails if a node or a client keeps a connection after it has dropped the authority of the other
 /// end, or ends one after a reload that changes nothing for it.
 #[tokio::test]
 async fn a_dropped_authority_ends_open_connections() {
-    let (office, second) = (Office::of("guild"), Office::of("guild"));
-    let rig = office.rig(1, Mode::Require, "");
-    let [first_ca, second_ca] = [&office, &second].map(|it| &*it.authority.pair().certificate);
+    let (ca, second) = (TestAuthority::of("guild"), TestAuthority::of("guild"));
+    let servers = ca.servers(1, Mode::Require, "");
+    let [first_ca, second_ca] = [&ca, &second].map(|it| &*it.authority.pair().certificate);
     let both = format!("{first_ca}{second_ca}");
     let trust = |tls: &Tls, folder: &Path, authorities: &str| {
         fs::write(folder.join("ca.crt"), authorities).expect("writes");
         tls.renew();
         assert_eq!(tls.reload_error(), None);
     };
-    let node = rig.tls[0].as_ref().expect("a certificate");
-    let of_node = office.folder.path().join("node-0.guild");
+    let node = servers.tls[0].as_ref().expect("a certificate");
+    let of_node = ca.folder.path().join("node-0.guild");
     let of_ann = second.issue("ann", Owner::Client);
-    let ann = read(&of_ann, &rig.cluster);
-    tls::install(&rig.cluster, ann.clone());
+    let ann = read(&of_ann, &servers.cluster);
+    tls::install(&servers.cluster, ann.clone());
     for (tls, folder, own) in [(node, &of_node, first_ca), (&ann, &of_ann, second_ca)] {
         trust(node, &of_node, &both);
         trust(&ann, &of_ann, &both);
-        let mut probe = rig.probe(NodeId(0)).await;
+        let mut probe = servers.probe(NodeId(0)).await;
         trust(tls, folder, &format!("{second_ca}{first_ca}"));
         for _ in 0..3 {
             probe.status().await.expect("the connection stays");
@@ -290,18 +290,18 @@ async fn a_dropped_authority_ends_open_connections() {
         trust(tls, folder, own);
         until_closed(&mut probe).await;
     }
-    rig.stop().await;
+    servers.stop().await;
 }
 
 /// Fails if a half that is dropped or shut down sends no close_notify: rustls then reports an
 /// unexpected end.
 #[tokio::test]
 async fn connections_end_with_close_notify() {
-    let office = Office::of("farewell");
+    let ca = TestAuthority::of("farewell");
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let cluster = Cluster::from_addresses("farewell", &[address.to_string()]).expect("a cluster");
-    let folder = office.issue("node-0.farewell", Owner::Member);
+    let folder = ca.issue("node-0.farewell", Owner::Member);
     let node = read(&folder, &cluster);
     let chain = read_certificate(&folder.join("tls.crt")).expect("a chain").into_chain();
     let key = PrivateKeyDer::from_pem_file(folder.join("tls.key")).expect("a key");
@@ -332,28 +332,28 @@ async fn connections_end_with_close_notify() {
 /// Fails if plain and encrypted members cannot work together, or if connections are counted wrong.
 #[tokio::test]
 async fn members_with_and_without_certificates_work_together() {
-    let office = Office::of("mixed");
-    let rig = Rig::named(
+    let ca = TestAuthority::of("mixed");
+    let servers = TestServers::named(
         "mixed",
         3,
         true,
         |_| MemoryWal::default(),
         |cluster, node| {
-            let folder = office.issue(&format!("node-{}.mixed", node.0), Owner::Member);
+            let folder = ca.issue(&format!("node-{}.mixed", node.0), Owner::Member);
             let tls = || Tls::read(Mode::Prefer, &folder, cluster, None).expect("a certificate");
             (node != NodeId(2)).then(tls)
         },
     );
-    let client = Client::open(&rig.cluster, ClientId(7));
+    let client = Client::open(&servers.cluster, ClientId(7));
     for _ in 0..20 {
         let ticket = client.submit(Bytes::from(vec![7; 100 << 10])).await.expect("open");
-        timeout(PATIENCE, ticket.reply()).await.expect("in time").expect("applied");
+        timeout(TEST_TIMEOUT, ticket.reply()).await.expect("in time").expect("applied");
     }
     let all_links = async {
         loop {
             let mut links = (0, 0);
             for node in (0..3).map(NodeId) {
-                let found = rig.probe(node).await.connections().expect("reported").links;
+                let found = servers.probe(node).await.connections().expect("reported").links;
                 links = (links.0 + found.0, links.1 + found.1);
             }
             if links == (6, 2) {
@@ -362,18 +362,18 @@ async fn members_with_and_without_certificates_work_together() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, all_links).await.expect("of six links, two are encrypted");
-    rig.stop().await;
+    timeout(TEST_TIMEOUT, all_links).await.expect("of six links, two are encrypted");
+    servers.stop().await;
 }
 
-/// Answers of the node's thread and questions of a client share one session of TLS. Fails if they
-/// are sealed out of order, or if a long frame is cut.
+/// The event loop's replies and a client's requests share one TLS session. Fails if they are sealed
+/// out of order, or if a long frame is cut.
 #[tokio::test]
 async fn long_and_short_messages_arrive_in_order() {
-    let office = Office::of("long");
-    let rig = office.rig(3, Mode::Require, "");
-    tls::install(&rig.cluster, read(&office.issue("ann", Owner::Client), &rig.cluster));
-    let client = Client::open(&rig.cluster, ClientId(7));
+    let ca = TestAuthority::of("long");
+    let servers = ca.servers(3, Mode::Require, "");
+    tls::install(&servers.cluster, read(&ca.issue("ann", Owner::Client), &servers.cluster));
+    let client = Client::open(&servers.cluster, ClientId(7));
     let mut tickets = Vec::new();
     for number in 0..100u32 {
         let length = if number % 10 == 0 { 150_000 } else { 10 };
@@ -381,22 +381,21 @@ async fn long_and_short_messages_arrive_in_order() {
         tickets.push((body.clone(), client.submit(body).await.expect("open")));
     }
     for (body, ticket) in tickets {
-        let reply = timeout(PATIENCE, ticket.reply()).await.expect("in time").expect("applied");
+        let reply = timeout(TEST_TIMEOUT, ticket.reply()).await.expect("in time").expect("applied");
         assert_eq!(reply.body, Some(body));
     }
-    let mut probe = rig.probe(NodeId(0)).await;
+    let mut probe = servers.probe(NodeId(0)).await;
     assert!(probe.status().await.is_ok());
-    rig.stop().await;
+    servers.stop().await;
 }
 
-/// Fails if strangers that begin a handshake and then fall silent keep out those at the addresses
-/// of members.
+/// Fails if stalled handshakes from other addresses block connections from members' addresses.
 #[tokio::test]
 async fn unfinished_handshakes_leave_room_for_members() {
-    let office = Office::of("crowd");
-    let rig = office.rig(1, Mode::Require, "");
-    tls::install(&rig.cluster, read(&office.issue("ann", Owner::Client), &rig.cluster));
-    let node = rig.cluster.nodes[0].address.parse().expect("an address");
+    let ca = TestAuthority::of("crowd");
+    let servers = ca.servers(1, Mode::Require, "");
+    tls::install(&servers.cluster, read(&ca.issue("ann", Owner::Client), &servers.cluster));
+    let node = servers.cluster.nodes[0].address.parse().expect("an address");
     // The member must be served before the first stranger is disconnected, five seconds after its
     // call. If this machine stalls for so long, the test tries again.
     for attempt in 1.. {
@@ -408,11 +407,11 @@ async fn unfinished_handshakes_leave_room_for_members() {
             stream.write_all(&[22]).await.expect("connected");
             silent.push(stream.into_std().expect("a socket"));
         }
-        rig.probe(NodeId(0)).await.status().await.expect("answers");
+        servers.probe(NodeId(0)).await.status().await.expect("answers");
         if silent[0].peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
             break;
         }
         assert!(attempt < 3, "the member has waited for the strangers");
     }
-    rig.stop().await;
+    servers.stop().await;
 }

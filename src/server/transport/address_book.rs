@@ -1,21 +1,20 @@
 //! The address book: the address of each member, and its newest store.
 //!
-//! The members are those of the cluster file until they change. The book also has the addresses of
-//! other nodes that call: one may have left, and one may have joined without this node knowing yet.
+//! The book starts with the members of the cluster file, and follows reconfigurations. It also
+//! holds connected non-members: removed nodes, and new nodes that this node has not learned of yet.
 //!
-//! The cluster file lists the addresses. But a member whose lost store was replaced may have moved,
-//! and this node's copy of the file may be out of date. A member's own report, in its hello, is
-//! always trusted. Addresses from this node's disk or from another member's greeting may be old, so
-//! they count only until the member itself reports an address. A wrong address does no lasting
-//! harm: every node that answers names itself, and if nobody answers, the listed address is tried
-//! in turn.
+//! The cluster file may be out of date, because a member may move when its store is replaced. The
+//! address in a member's own hello is always trusted. Addresses from this node's disk or from
+//! another member's greeting may be stale, so they apply only until the member reports its own. A
+//! wrong address does no lasting harm: the handshake checks the node id, and failed attempts
+//! alternate with the address in the cluster file.
 //!
-//! The book learns of replaced stores from the disk alone. Every node that has the newer store on
-//! record refuses the older one, even after a restart. An existing connection from the older store
-//! is closed, so that it connects again and learns of its replacement.
+//! The book learns of replaced stores only from this node's durable state. Every node that has the
+//! newer store on record refuses the older one, even after a restart. An open connection from the
+//! older store is closed, so that its node reconnects and learns that it was replaced.
 //!
-//! The book also records the protocol of each member. A node of an earlier release refuses a newer
-//! protocol, so other nodes call it with its own protocol until it uses a newer one.
+//! The book also records each member's protocol version. An older release refuses newer versions,
+//! so connections to it use its version until it is upgraded.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -36,7 +35,7 @@ use crate::wire::protocol::NEWEST;
 #[doc(hidden)]
 pub use crate::compat::address_book::*;
 
-/// The facts about all members, shared by all connections of a node.
+/// The addresses, stores and protocol versions of all members, shared by a node's connections.
 #[derive(Debug)]
 pub struct AddressBook {
     entries: watch::Sender<Entries>,
@@ -44,11 +43,11 @@ pub struct AddressBook {
     first: Members,
     /// The present members, if the members have ever changed.
     present: Mutex<Option<paxos::Members>>,
-    /// The newer store of this very node that another member has reported.
+    /// The incarnation that has replaced this node's store, if another member has reported one.
     replaced: watch::Sender<Option<Incarnation>>,
-    /// A member that is not connected to this node, and has another store of it on record.
+    /// A member that refuses this node, and has a different store on record for this node's id.
     disowned_by: watch::Sender<Option<NodeId>>,
-    /// The time after which the kernel ends a connection to a member that acknowledges nothing.
+    /// The TCP user timeout for connections to members.
     silence: Option<Duration>,
     service: &'static str,
     /// The state with which the cluster began, if it was restored from a backup.
@@ -69,8 +68,8 @@ struct Entry {
     listed: Option<String>,
     /// The present address of the member.
     address: String,
-    /// The store that last reported this address itself.
-    heard: Option<Incarnation>,
+    /// The incarnation with which the member last reported its own address.
+    reported_by: Option<Incarnation>,
     /// The newest store on record.
     newest: Option<Incarnation>,
     /// The newest protocol that both the member and this node speak.
@@ -81,8 +80,8 @@ struct Entry {
 
 impl Entry {
     fn new(listed: Option<String>, address: String) -> Entry {
-        let (heard, newest, machine) = (None, None, None);
-        Entry { listed, address, heard, newest, protocol: NEWEST, machine }
+        let (reported_by, newest, machine) = (None, None, None);
+        Entry { listed, address, reported_by, newest, protocol: NEWEST, machine }
     }
 
     /// Whether the member runs on this machine, according to its addresses and its last answer.
@@ -151,17 +150,17 @@ impl AddressBook {
         self.tls.as_ref()
     }
 
-    /// Records the present members. Members that joined have their addresses in the list.
+    /// Records the current members, and the addresses that the configuration lists for new ones.
     pub fn enter(&self, members: &paxos::Members) {
         self.entries.send_modify(|entries| {
-            for seat in &members.seats {
-                let address = String::from_utf8_lossy(&seat.address);
-                let entry = entries.entry(seat.id);
+            for member in &members.seats {
+                let address = String::from_utf8_lossy(&member.address);
+                let entry = entries.entry(member.id);
                 let entry = entry.or_insert_with(|| Entry::new(None, address.clone().into_owned()));
-                if entry.listed.is_none() && entry.heard.is_none() {
+                if entry.listed.is_none() && entry.reported_by.is_none() {
                     entry.address = address.into_owned();
                 }
-                let store = Some(seat.store).filter(|store| *store != Incarnation::NONE);
+                let store = Some(member.store).filter(|store| *store != Incarnation::NONE);
                 entry.newest = entry.newest.max(store);
             }
         });
@@ -193,24 +192,24 @@ impl AddressBook {
         self.entries.send_if_modified(|entries| {
             let entry = entries.entry(node).or_insert_with(|| Entry::new(None, address.to_owned()));
             let before = entry.clone();
-            if entry.heard <= Some(store) {
-                entry.heard = Some(store);
+            if entry.reported_by <= Some(store) {
+                entry.reported_by = Some(store);
                 address.clone_into(&mut entry.address);
             }
             *entry != before
         });
     }
 
-    /// Records the address of a member that another member or the disk reports.
+    /// Records a member's address from a peer or the disk, unless the member has reported its own.
     pub fn hear_of(&self, node: NodeId, address: &str) {
         self.change(node, |entry| {
-            if entry.heard.is_none() {
+            if entry.reported_by.is_none() {
                 address.clone_into(&mut entry.address);
             }
         });
     }
 
-    /// Records a store of a member.
+    /// Records a member's store incarnation, unless a newer one is on record.
     pub fn record(&self, node: NodeId, store: Incarnation) {
         self.change(node, |entry| entry.newest = entry.newest.max(Some(store)));
     }
@@ -244,17 +243,17 @@ impl AddressBook {
         AddressBook { silence: Some(silence), ..self }
     }
 
-    /// Records the machine that answered on this connection, since the member's address may be a
-    /// host name. Also limits the time without acknowledgement.
+    /// Records the IP address of a connected member, whose listed address may be a host name. Also
+    /// sets the connection's TCP user timeout.
     pub fn note_connection(&self, node: NodeId, stream: &TcpStream) {
         // If the connection is already over, its next use shows the error.
         let _ = self.silence.map(|silence| super::give_up_after(stream, silence));
         if let Ok(machine) = stream.peer_addr() {
-            self.note_machine(node, machine.ip());
+            self.record_machine(node, machine.ip());
         }
     }
 
-    fn note_machine(&self, node: NodeId, machine: IpAddr) {
+    fn record_machine(&self, node: NodeId, machine: IpAddr) {
         self.change(node, |entry| entry.machine = Some(machine.to_canonical()));
     }
 
@@ -276,8 +275,9 @@ impl AddressBook {
     #[must_use]
     pub fn found(&self) -> Vec<(NodeId, String)> {
         let entries = self.entries.borrow();
-        let is_found =
-            |entry: &Entry| entry.heard.is_some() || entry.listed.as_ref() != Some(&entry.address);
+        let is_found = |entry: &Entry| {
+            entry.reported_by.is_some() || entry.listed.as_ref() != Some(&entry.address)
+        };
         let found = entries.iter().filter(|(_, entry)| is_found(entry));
         found.map(|(node, entry)| (*node, entry.address.clone())).collect()
     }
@@ -297,7 +297,7 @@ impl AddressBook {
         let entries = self.entries.borrow();
         let stores = entries.iter();
         let stores =
-            stores.filter_map(|(node, entry)| Some((*node, entry.newest.or(entry.heard)?)));
+            stores.filter_map(|(node, entry)| Some((*node, entry.newest.or(entry.reported_by)?)));
         let stores = stores.filter(|(_, store)| *store != Incarnation::NONE);
         let mut introduction = Introduction::own(Some(self.first.clone()));
         introduction.service = self.service.to_owned();
@@ -317,13 +317,13 @@ impl AddressBook {
     /// Returns the present members with their addresses, if the members have ever changed.
     fn configuration(&self) -> Option<Configuration> {
         let members = self.present().clone()?;
-        let seats = members.seats.iter().map(|seat| {
-            let listed = || String::from_utf8_lossy(&seat.address).into_owned();
-            let address = self.address(seat.id).unwrap_or_else(listed);
-            (seat.id, Place { address, is_witness: seat.is_witness, votes: seat.votes })
+        let places = members.seats.iter().map(|member| {
+            let listed = || String::from_utf8_lossy(&member.address).into_owned();
+            let address = self.address(member.id).unwrap_or_else(listed);
+            (member.id, Place { address, is_witness: member.is_witness, votes: member.votes })
         });
-        let (number, next_id, seats) = (members.number, members.next_id, seats.collect());
-        Some(Configuration { number, next_id, seats })
+        let (number, next_id, places) = (members.number, members.next_id, places.collect());
+        Some(Configuration { number, next_id, seats: places })
     }
 
     /// Returns the protocol for the next connection to a member.
@@ -337,13 +337,13 @@ impl AddressBook {
         self.change(node, |entry| entry.protocol = protocol.min(NEWEST));
     }
 
-    /// Records the protocol that a calling member uses. The member may speak a newer one, which
-    /// this node refused when it ran an earlier release itself.
+    /// Records the protocol version in a member's hello, but never lowers the known version. The
+    /// member may only use an old version because this node refused a newer one before its upgrade.
     pub fn hear_protocol(&self, node: NodeId, protocol: u16) {
         self.change(node, |entry| entry.protocol = entry.protocol.max(protocol.min(NEWEST)));
     }
 
-    /// Waits until a member speaks a newer protocol than this, because it now runs a later release.
+    /// Waits until a member is known to speak a newer protocol version than `protocol`.
     pub async fn outgrows(&self, node: NodeId, protocol: u16) {
         let mut entries = self.entries.subscribe();
         let is_newer =
@@ -352,8 +352,8 @@ impl AddressBook {
         let _ = entries.wait_for(is_newer).await;
     }
 
-    /// Returns the reason why this node and a peer with this introduction must not connect. Records
-    /// whether such a peer knows another store of this node.
+    /// Returns the reason why this node and a peer with this introduction must not connect. Also
+    /// records if such a peer has a different store on record for this node.
     pub(super) fn conflict(
         &self,
         me: &Identity,
@@ -362,29 +362,29 @@ impl AddressBook {
     ) -> Option<String> {
         let conflict = theirs.conflict(&self.introduction())?;
         if theirs.stores.0.get(&me.node).is_some_and(|store| *store != me.incarnation) {
-            self.note_other_store(peer);
+            self.record_other_store(peer);
         }
         Some(conflict)
     }
 
-    /// Records that a peer refuses this node, and knows another store of it.
-    pub(super) fn note_other_store(&self, peer: NodeId) {
+    /// Records that a peer refuses this node, and has a different store on record for it.
+    pub(super) fn record_other_store(&self, peer: NodeId) {
         self.disowned_by.send_replace(Some(peer));
     }
 
-    /// Waits until a peer that refuses this node knows another store of it. Returns that peer.
+    /// Waits for a peer that refuses this node and has a different store on record for it.
     pub(crate) async fn knows_other_store(&self) -> NodeId {
         let mut reports = self.disowned_by.subscribe();
         let peer = reports.wait_for(Option::is_some).await.ok().and_then(|peer| *peer);
         peer.expect("the sender lives as long as the book")
     }
 
-    /// Records that another member knows a newer store of this very node.
+    /// Records that another member knows a newer store of this node.
     pub fn note_replaced(&self, by: Incarnation) {
         self.replaced.send_replace(Some(by));
     }
 
-    /// Waits until another member has reported a newer store of this very node.
+    /// Waits until another member has reported a newer store of this node.
     pub async fn is_replaced(&self) {
         let _ = self.replaced.subscribe().wait_for(Option::is_some).await;
     }
@@ -414,8 +414,8 @@ mod tests {
         book.address(NODE).expect("a member")
     }
 
-    /// Fails if old reports of others replace a member's own, if a replaced store is trusted, or if
-    /// a member is not found after it returned to its listed address.
+    /// Fails if a stale report overrides a member's own address, if a replaced store is trusted, or
+    /// if a member is not found after it returned to its listed address.
     #[test]
     fn a_member_is_where_its_newest_store_says() {
         let book = book();
@@ -459,7 +459,7 @@ mod tests {
         let machine = |text: &str| text.parse::<IpAddr>().expect("an address");
         assert!(book.has_member_on(machine("fd00::1")));
         assert!(!book.has_member_on(machine("10.0.0.2")));
-        book.note_machine(NODE, machine("::ffff:10.0.0.2"));
+        book.record_machine(NODE, machine("::ffff:10.0.0.2"));
         assert!(book.has_member_on(machine("10.0.0.2")));
         book.hear(NODE, Incarnation(1), "10.0.0.3:7000");
         assert!(book.has_member_on(machine("10.0.0.3")));

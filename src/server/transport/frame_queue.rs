@@ -1,6 +1,6 @@
-//! The frames that wait for one socket. Whoever adds a frame also writes it, because waking another
-//! thread takes longer than the write. A task writes the rest if the socket does not take
-//! everything at once.
+//! The queue of outgoing frames for one socket. The thread that adds a frame also writes it,
+//! because waking another thread takes longer than the write. If the socket buffer is full, the
+//! connection's task writes the rest.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, IoSlice, Result};
@@ -10,21 +10,21 @@ use crate::net::tls::WriteHalf;
 use bytes::{Buf, Bytes};
 
 /// The maximum number of frames in one write.
-const BATCH: usize = 256;
+const IOVEC_MAX: usize = 256;
 
-/// The queue, with its socket.
+/// A socket, and the frames that wait to be written to it.
 #[derive(Debug)]
 pub(crate) struct FrameQueue {
     socket: Arc<WriteHalf>,
     frames: VecDeque<Bytes>,
     bytes: usize,
-    /// Whether the socket did not take everything, so that a task writes the rest.
-    is_left: bool,
+    /// Whether the socket buffer was full, so that the connection's task must write the rest.
+    has_backlog: bool,
 }
 
 impl FrameQueue {
     pub(crate) fn new(socket: Arc<WriteHalf>) -> FrameQueue {
-        FrameQueue { socket, frames: VecDeque::new(), bytes: 0, is_left: false }
+        FrameQueue { socket, frames: VecDeque::new(), bytes: 0, has_backlog: false }
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
@@ -48,49 +48,41 @@ impl FrameQueue {
         self.frames.push_back(frame);
     }
 
-    /// Whether a task must write the rest.
-    pub(crate) fn is_left(&self) -> bool {
-        self.is_left
+    /// Whether the socket buffer was full, so that the connection's task must write the rest.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.has_backlog
     }
 
-    /// Writes the added frames, unless a task writes them anyway. Returns whether the task must
-    /// begin.
-    ///
-    /// # Errors
-    ///
-    /// If the connection is broken.
+    /// Writes the queued frames, unless the connection's task is already writing a backlog. Returns
+    /// whether a new backlog has formed, for which that task must be woken.
     pub(crate) fn flush(&mut self) -> Result<bool> {
-        if self.is_left { Ok(false) } else { self.write() }
+        if self.has_backlog { Ok(false) } else { self.write() }
     }
 
-    /// Writes until the socket takes no more. Returns whether anything is left.
-    ///
-    /// # Errors
-    ///
-    /// If the connection is broken.
+    /// Writes until the queue is empty or the socket buffer is full. Returns whether frames remain.
     pub(crate) fn write(&mut self) -> Result<bool> {
         while !self.frames.is_empty() {
             let written = if self.frames.len() == 1 {
                 self.socket.try_write(&self.frames[0])
             } else {
-                let frames = self.frames.iter().take(BATCH).map(|frame| IoSlice::new(frame));
+                let frames = self.frames.iter().take(IOVEC_MAX).map(|frame| IoSlice::new(frame));
                 self.socket.try_write_vectored(&frames.collect::<Vec<_>>())
             };
             match written {
-                Ok(count) => self.forget(count),
+                Ok(count) => self.consume(count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.is_left = true;
+                    self.has_backlog = true;
                     return Ok(true);
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.is_left = false;
+        self.has_backlog = false;
         Ok(false)
     }
 
     /// Removes written bytes.
-    fn forget(&mut self, mut count: usize) {
+    fn consume(&mut self, mut count: usize) {
         self.bytes -= count;
         while let Some(frame) = self.frames.front_mut() {
             let written = count.min(frame.len());

@@ -1,7 +1,7 @@
 //! Incoming connections: identifies each caller, and reads the messages of peers.
 //!
-//! Each peer has one active connection, the newest. First all messages from the previous connection
-//! are taken, then its end is reported, and then the new one is read. So the messages stay in order
+//! Each peer has one active connection, the newest. The server finishes reading the previous
+//! connection and reports its reset before it reads the new one. Messages therefore stay in order,
 //! even if a peer reconnects before its old connection is known to be dead.
 
 use std::future::poll_fn;
@@ -53,7 +53,7 @@ pub struct Identity {
 pub enum Incoming<P, S = TcpStream> {
     /// Another node, the incarnation of its store, and the frames that it will send.
     Peer(NodeId, Incarnation, Frames<S>),
-    /// A client or a tool, the frames that it will send, and its place among the clients.
+    /// A client or a tool, the frames that it will send, and its connection permit.
     Client(ClientId, Frames<S>, P),
 }
 
@@ -63,8 +63,8 @@ pub trait Sink: Send + Sync {
     /// no more events are wanted.
     fn take(&self, event: Event, bytes: usize) -> impl Future<Output = bool> + Send;
 
-    /// Takes the report that bytes arrive from a peer, while the rest of its message is still on
-    /// the way. A slow link causes these reports; timeouts should count them as signs of life.
+    /// Reports that a peer's message is still arriving, as happens on a slow link. Failure
+    /// detectors should count the report as a sign that the peer is alive.
     fn note_receiving(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -94,7 +94,7 @@ pub enum Refused {
     /// The caller sent data that is not our protocol.
     #[error("it does not speak this protocol: {0}")]
     Foreign(String),
-    /// The caller and this node do not belong together. The caller has received the reason.
+    /// The caller was refused, for example as part of another cluster, and was sent the reason.
     #[error("{0}")]
     Unwelcome(String),
     /// The caller is a node whose store was replaced by a newer one.
@@ -103,7 +103,7 @@ pub enum Refused {
 }
 
 /// Reads the hello of a caller, and answers with a welcome or a refusal. A client also needs a
-/// place: `seat` returns one, or `None` if all are taken.
+/// connection permit: `acquire_permit` returns one, or `None` if all are taken.
 ///
 /// # Errors
 ///
@@ -113,15 +113,15 @@ pub async fn greet<P>(
     me: &Identity,
     book: &AddressBook,
     leader: Option<NodeId>,
-    seat: impl FnOnce() -> Option<P>,
+    acquire_permit: impl FnOnce() -> Option<P>,
 ) -> Result<Incoming<P>, Refused> {
-    let seat = || seat().ok_or_else(|| Reason::Full.format(&[&""]));
-    Ok(meet(stream, me, book, leader, |_| Ok(()), seat).await?.0)
+    let acquire_permit = || acquire_permit().ok_or_else(|| Reason::Full.format(&[&""]));
+    Ok(meet(stream, me, book, leader, |_| Ok(()), acquire_permit).await?.0)
 }
 
-/// Like [`greet`], and also returns the caller's introduction. `identify` compares what the caller
-/// says with its certificate, and returns the reason if it must be refused. If there is no place
-/// for a client, `seat` returns the reason.
+/// Like [`greet`], and also returns the caller's introduction. `identify` checks the claimed
+/// identity against the caller's certificate, and `acquire_permit` admits a client. Both return the
+/// reason for a refusal as their error.
 ///
 /// # Errors
 ///
@@ -132,13 +132,13 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
     book: &AddressBook,
     leader: Option<NodeId>,
     identify: impl FnOnce(&Caller) -> Result<(), String>,
-    seat: impl FnOnce() -> Result<P, String>,
+    acquire_permit: impl FnOnce() -> Result<P, String>,
 ) -> Result<(Incoming<P, S>, Introduction), Refused> {
     // The caller is not identified yet, so only a short frame is allowed.
     let mut frames = Frames::new(stream, frame::codec(HELLO_BYTES_MAX));
     let hello: Hello = read(&mut frames).await?;
-    let judged = identify(&hello.caller).and_then(|()| validate(&hello, me, book));
-    let admitted = judged.and_then(|()| admit(&hello.caller, book, seat));
+    let validated = identify(&hello.caller).and_then(|()| validate(&hello, me, book));
+    let admitted = validated.and_then(|()| admit(&hello.caller, book, acquire_permit));
     let answer = match &admitted {
         Ok(Admitted::Replaced(_, by)) => Greeting::Replaced(*by),
         Ok(Admitted::Peer(..) | Admitted::Client(..)) => {
@@ -182,9 +182,9 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
             Incoming::Peer(from, store, frames)
         }
         Admitted::Replaced(from, _) => return Err(Refused::Replaced(from)),
-        Admitted::Client(client, place) => {
+        Admitted::Client(client, permit) => {
             frames.codec_mut().set_max_frame_length(frame::REQUEST_BYTES_MAX);
-            Incoming::Client(client, frames, place)
+            Incoming::Client(client, frames, permit)
         }
     };
     Ok((incoming, introduction))
@@ -208,11 +208,11 @@ enum Admitted<P> {
     Replaced(NodeId, Incarnation),
 }
 
-/// Compares a peer's store with the newest one on record, or finds a place for a client.
+/// Compares a peer's store with the newest one on record, or acquires a permit for a client.
 fn admit<P>(
     caller: &Caller,
     book: &AddressBook,
-    seat: impl FnOnce() -> Result<P, String>,
+    acquire_permit: impl FnOnce() -> Result<P, String>,
 ) -> Result<Admitted<P>, String> {
     match caller {
         Caller::Peer { from, incarnation, address, .. } => {
@@ -221,7 +221,7 @@ fn admit<P>(
                 None => Admitted::Peer(*from, *incarnation, address.clone()),
             })
         }
-        Caller::Client { client } => Ok(Admitted::Client(*client, seat()?)),
+        Caller::Client { client } => Ok(Admitted::Client(*client, acquire_permit()?)),
     }
 }
 
@@ -244,7 +244,7 @@ pub async fn hear_peer(
     let _reading = connection.reading.lock().await;
     let outcome = tokio::select! {
         biased;
-        // The sender lives as long as the `PeerConnection`, so this is always a newer connection.
+        // The sender outlives this call, so a change always means a newer connection.
         _ = turn.changed() => Ok(()),
         () = over => Ok(()),
         outcome = read_messages(from, me, frames, sink) => outcome,
@@ -261,7 +261,7 @@ async fn read_messages(
     sink: &impl Sink,
 ) -> Result<(), String> {
     let mut has_skipped = false;
-    // The time since which each read has ended inside a frame, or that of the last report.
+    // When reads began to end in the middle of a frame, or when that was last reported.
     let mut busy_since: Option<Instant> = None;
     loop {
         let read = poll_fn(|context| {
@@ -305,7 +305,7 @@ async fn read_messages(
     }
 }
 
-/// The minimum time between two reports that bytes arrive. A fast link completes a frame sooner.
+/// The minimum interval between two reports of a partly received frame.
 const REPORT_INTERVAL: Duration = Duration::from_millis(20);
 
 const HELLO_BYTES_MAX: usize = 1024;
@@ -334,7 +334,7 @@ fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), Stri
         Caller::Peer { from, .. } if *from == me.node => {
             Err(format!("node {} is here already: two processes claim that id", from.0))
         }
-        // The introduction of a later release shows whether the caller has joined or left.
+        // A newer release is checked later, when its introduction shows its membership.
         Caller::Peer { from, .. } if hello.protocol < INTRODUCED && !book.is_listed(*from) => {
             Err(is_no_member(*from, me))
         }

@@ -34,12 +34,12 @@ pub enum Error {
 ///
 /// Fails if the name cannot be resolved or belongs to another machine, or if the port is taken.
 pub fn listen(address: &str) -> Result<TcpListener, Error> {
-    let meanings =
+    let resolved =
         address.to_socket_addrs().map_err(|error| Error::Unknown(address.to_owned(), error))?;
-    bind_first(address, meanings)
+    bind_first(address, resolved)
 }
 
-/// Listens on a member's own address, where other machines can reach it if there `are_others`.
+/// Listens on a member's own address. `are_others` is true if members run on other hosts.
 ///
 /// Many systems (Debian is one) map a machine's own name to 127.0.1.1, which only the machine
 /// itself can reach. In this case the member listens on all addresses of its machine.
@@ -48,46 +48,46 @@ pub fn listen(address: &str) -> Result<TcpListener, Error> {
 ///
 /// Fails if the name cannot be resolved or belongs to another machine, or if the port is taken.
 pub async fn listen_to_others(address: &str, are_others: bool) -> Result<TcpListener, Error> {
-    let meanings = dns::resolve(address).await;
-    let meanings = meanings.map_err(|error| Error::Unknown(address.to_owned(), error))?;
-    if !is_hidden(address, &meanings) {
+    let resolved = dns::resolve(address).await;
+    let resolved = resolved.map_err(|error| Error::Unknown(address.to_owned(), error))?;
+    if !is_loopback_only(address, &resolved) {
         // Addresses that other machines can reach come first.
-        let (near, far): (Vec<_>, Vec<_>) = meanings.iter().partition(|it| it.ip().is_loopback());
+        let (near, far): (Vec<_>, Vec<_>) = resolved.iter().partition(|it| it.ip().is_loopback());
         return bind_first(address, far.into_iter().chain(near));
     }
-    let (meaning, port) = (meanings[0].ip(), meanings[0].port());
+    let (candidate, port) = (resolved[0].ip(), resolved[0].port());
     if !are_others {
         tracing::warn!(
             target: LOG_TARGET,
-            "{address} means {meaning} on this machine, which no other machine can reach. \
+            "{address} means {candidate} on this machine, which no other machine can reach. \
              --listen 0.0.0.0:{port} opens the port to them"
         );
-        return bind_first(address, meanings);
+        return bind_first(address, resolved);
     }
     tracing::info!(
         target: LOG_TARGET,
-        "{address} means {meaning} on this machine: this node listens on all addresses"
+        "{address} means {candidate} on this machine: this node listens on all addresses"
     );
     let all = [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
     bind_first(address, all)
 }
 
 /// Whether this host name resolves only to addresses that no other machine can reach.
-fn is_hidden(address: &str, meanings: &[SocketAddr]) -> bool {
+fn is_loopback_only(address: &str, resolved: &[SocketAddr]) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let is_meant =
         host == "localhost" || host.starts_with("localhost.") || host.starts_with("ip6-");
     let is_number = address.parse::<SocketAddr>().is_ok();
-    !is_meant && !is_number && meanings.iter().all(|meaning| meaning.ip().is_loopback())
+    !is_meant && !is_number && resolved.iter().all(|candidate| candidate.ip().is_loopback())
 }
 
 fn bind_first(
     address: &str,
-    meanings: impl IntoIterator<Item = SocketAddr>,
+    resolved: impl IntoIterator<Item = SocketAddr>,
 ) -> Result<TcpListener, Error> {
     let mut last = io::Error::from(io::ErrorKind::NotFound);
-    for meaning in meanings {
-        match bind(meaning) {
+    for candidate in resolved {
+        match bind(candidate) {
             Ok(listener) => return Ok(listener),
             Err(error) => last = error,
         }
@@ -137,12 +137,12 @@ mod tests {
     /// numeric address is opened to everybody.
     #[test]
     fn a_name_for_this_machine_alone_is_found_out() {
-        let meaning = |text: &str| text.parse::<SocketAddr>().expect("an address");
-        let (debian, real) = (meaning("127.0.1.1:7000"), meaning("10.0.0.1:7000"));
-        assert!(is_hidden("anna:7000", &[debian]));
-        assert!(!is_hidden("anna:7000", &[debian, real]));
+        let candidate = |text: &str| text.parse::<SocketAddr>().expect("an address");
+        let (debian, real) = (candidate("127.0.1.1:7000"), candidate("10.0.0.1:7000"));
+        assert!(is_loopback_only("anna:7000", &[debian]));
+        assert!(!is_loopback_only("anna:7000", &[debian, real]));
         for address in ["localhost:7000", "127.0.1.1:7000", "ip6-localhost:7000"] {
-            assert!(!is_hidden(address, &[debian]), "{address} is meant so");
+            assert!(!is_loopback_only(address, &[debian]), "{address} is meant so");
         }
     }
 

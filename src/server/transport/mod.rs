@@ -2,8 +2,8 @@
 //!
 //! Each node opens a connection to every other node for its own messages, so two nodes share two
 //! connections, one for each direction. Messages between two nodes arrive in the order sent, or the
-//! connection breaks. Then the protocol core repeats the important messages. Safety does not depend
-//! on this module.
+//! connection breaks, after which the protocol core retransmits what is needed. Safety does not
+//! depend on this module.
 //!
 //! The address book holds the addresses of the members. The book begins with the cluster file, and
 //! hellos and greetings keep it up to date.
@@ -29,7 +29,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 #[doc(hidden)]
 pub use crate::compat::transport::*;
 
-/// The time limit for the other side to identify itself.
+/// The time limit for each step of the handshake, in which the other end identifies itself.
 pub const HELLO_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A connection whose data is divided into frames.

@@ -1,8 +1,8 @@
 //! Outgoing connections: one to each peer, kept open, with a bounded queue in front.
 //!
-//! Messages sent without a connection are lost, as in any network. A queue that overflows breaks
-//! its connection, because both sides notice a broken connection, but neither notices a gap. So
-//! between an overflow and the break no more messages are queued.
+//! Messages that are sent without a connection are dropped. A queue overflow closes the connection,
+//! because both ends notice a closed connection, but neither would notice a gap in the messages. No
+//! message is queued between the overflow and the close.
 
 use std::convert::Infallible;
 use std::io;
@@ -34,15 +34,15 @@ const LOG_TARGET: &str = "indelible::transport::outgoing";
 /// The maximum number of messages that wait for one peer.
 pub const QUEUE_MESSAGES_MAX: usize = 16 << 10;
 
-/// The maximum number of bytes that wait for one peer. The limit allows several windows of the
-/// protocol core. It is not higher, because a peer may be stopped for a long time.
+/// The maximum number of bytes that wait for one peer: several proposal windows. The limit bounds
+/// the memory that a paused peer can cost.
 pub const QUEUE_BYTES_MAX: usize = 8 << 20;
 
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// The wait before the next call to a peer whose cluster file lists other members. Such a peer must
+/// The delay before reconnecting to a peer whose cluster file lists other members. Such a peer must
 /// be restarted, and then it connects by itself.
-const CONFLICT_PAUSE: Duration = Duration::from_secs(10);
+const CONFLICT_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The time limit for a peer to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,17 +58,17 @@ pub struct Outgoing {
 #[derive(Debug)]
 struct Shared {
     outbox: Mutex<Outbox>,
-    /// Wakes the task: the socket did not take everything, or the connection has ended.
-    left: Notify,
+    /// Wakes the task when the socket buffer is full, or the connection has ended.
+    wake_writer: Notify,
     nudge: Notify,
 }
 
 /// The traffic to one peer since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// The size of all messages for which there was a connection, in bytes.
+    /// The total bytes of the messages that were queued on an open connection.
     pub sent_bytes: u64,
-    /// The number of messages for which there was no connection.
+    /// The number of messages that were dropped because there was no connection.
     pub lost_messages: u64,
     /// Whether there is a connection now.
     pub is_connected: bool,
@@ -92,17 +92,17 @@ impl Outgoing {
     pub fn start(peer: Member, me: Identity, dropper: Dropper, book: Arc<AddressBook>) -> Outgoing {
         let (held, end) = mpsc::channel(1);
         let outbox = Outbox { traffic: Traffic::default(), connection: None, dropper };
-        let (left, nudge) = (Notify::new(), Notify::new());
-        let shared = Arc::new(Shared { outbox: Mutex::new(outbox), left, nudge });
+        let (wake_writer, nudge) = (Notify::new(), Notify::new());
+        let shared = Arc::new(Shared { outbox: Mutex::new(outbox), wake_writer, nudge });
         let dialler = Dialler {
-            said: peer.address.clone(),
+            reported_address: peer.address.clone(),
             is_missed: false,
             peer,
             me,
             book,
             end,
             shared: Arc::clone(&shared),
-            told: None,
+            logged: None,
         };
         tokio::spawn(dialler.run());
         Outgoing { shared, _held: held }
@@ -120,14 +120,14 @@ impl Outgoing {
         let mut outbox = self.shared.outbox();
         if !outbox.put(envelope) {
             outbox.connection = None;
-            self.shared.left.notify_one();
+            self.shared.wake_writer.notify_one();
         }
     }
 
     /// Writes the queued messages to the socket. The task writes the rest later.
     pub(crate) fn flush(&self) {
         if self.shared.outbox().write(FrameQueue::flush) {
-            self.shared.left.notify_one();
+            self.shared.wake_writer.notify_one();
         }
     }
 
@@ -149,12 +149,12 @@ impl Outgoing {
         }
     }
 
-    /// Whether both are the same connection.
+    /// Whether `self` and `other` are handles of the same connection.
     pub(crate) fn is_same(&self, other: &Outgoing) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
-    /// Connects at once if there is no connection, because the peer has just shown that it lives.
+    /// Skips the reconnect delay, because the peer has just shown that it is up.
     pub fn nudge(&self) {
         self.shared.nudge.notify_one();
     }
@@ -162,20 +162,21 @@ impl Outgoing {
 
 impl Shared {
     fn outbox(&self) -> MutexGuard<'_, Outbox> {
-        // The frames are complete even after a panic.
+        // A panic never leaves a partial frame, so lock poisoning is ignored.
         self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes the rest that the senders have left, until the connection ends.
+    /// Writes the backlog whenever the socket is writable, until the connection ends.
     async fn write_rest(&self, socket: &WriteHalf) {
         loop {
-            let Some(is_left) = self.outbox().connection.as_ref().map(|it| it.0.is_left()) else {
+            let Some(has_backlog) = self.outbox().connection.as_ref().map(|it| it.0.has_backlog())
+            else {
                 return;
             };
             tokio::select! {
-                // An overflow ends the connection while the socket takes nothing.
-                () = self.left.notified() => (),
-                ready = socket.writable(), if is_left => match ready {
+                // A queue overflow must end the connection even while the socket is not writable.
+                () = self.wake_writer.notified() => (),
+                ready = socket.writable(), if has_backlog => match ready {
                     Ok(()) => drop(self.outbox().write(FrameQueue::write)),
                     Err(_) => return,
                 },
@@ -208,8 +209,8 @@ impl Outbox {
         frames.bytes() <= QUEUE_BYTES_MAX && frames.len() <= QUEUE_MESSAGES_MAX
     }
 
-    /// Writes with this function. Returns whether the task must do something: write the rest, or
-    /// end a broken connection.
+    /// Calls `write` on the frame queue. Returns whether the connection's task must be woken, to
+    /// write a backlog or to close a broken connection.
     fn write(&mut self, write: impl Fn(&mut FrameQueue) -> io::Result<bool>) -> bool {
         let Some((frames, _)) = &mut self.connection else { return false };
         let written = write(frames);
@@ -226,46 +227,46 @@ struct Dialler {
     me: Identity,
     book: Arc<AddressBook>,
     /// The reported address of the peer.
-    said: String,
+    reported_address: String,
     /// Whether the peer did not answer at the reported address.
     is_missed: bool,
     /// Reports that all senders were dropped.
     end: mpsc::Receiver<Infallible>,
     shared: Arc<Shared>,
-    /// The last refusal in the log. The same refusal is not logged twice.
-    told: Option<String>,
+    /// The last logged connection error, so that the same error is not logged twice.
+    logged: Option<String>,
 }
 
 impl Dialler {
     async fn run(mut self) {
         let mut wait = BACKOFF.0;
         loop {
-            self.aim();
+            self.choose_address();
             match self.connect().await {
                 Some(Ok(Answer::Welcome(stream, protocol, found))) => {
                     wait = BACKOFF.0;
-                    self.told = None;
+                    self.logged = None;
                     self.book.note_connection(self.peer.id, stream.socket());
                     for (node, address) in found {
                         self.book.hear_of(node, &address);
                     }
-                    if self.talk(stream, protocol).await.is_none() {
+                    if self.run_connection(stream, protocol).await.is_none() {
                         return;
                     }
                 }
                 Some(Ok(Answer::Replaced(by))) => {
-                    self.complain("refused: a newer store of this node is on record".to_owned());
+                    self.log_failure("refused: a newer store of this node is on record".to_owned());
                     if by > self.me.incarnation {
-                        self.book.note_other_store(self.peer.id);
+                        self.book.record_other_store(self.peer.id);
                         self.book.note_replaced(by);
                     }
                 }
                 Some(Ok(Answer::Conflict(conflict))) => {
-                    self.complain(format!("node {} is refused: {conflict}", self.peer.id.0));
-                    wait = CONFLICT_PAUSE;
+                    self.log_failure(format!("node {} is refused: {conflict}", self.peer.id.0));
+                    wait = CONFLICT_RETRY_DELAY;
                 }
                 Some(Err(reason)) => {
-                    self.complain(reason);
+                    self.log_failure(reason);
                     self.is_missed = !self.is_missed;
                 }
                 None => return,
@@ -277,25 +278,25 @@ impl Dialler {
         }
     }
 
-    /// Chooses the address for the next connection: the reported one, or in turn the listed one if
-    /// the peer did not answer there.
-    fn aim(&mut self) {
-        let said = self.book.address(self.peer.id);
-        if let Some(said) = said.filter(|said| *said != self.said) {
-            self.said = said;
+    /// Chooses the address for the next attempt. After a failure, attempts alternate between the
+    /// peer's reported address and its address in the cluster file.
+    fn choose_address(&mut self) {
+        let reported = self.book.address(self.peer.id);
+        if let Some(address) = reported.filter(|address| *address != self.reported_address) {
+            self.reported_address = address;
             self.is_missed = false;
         }
         let listed = self.book.listed(self.peer.id).filter(|_| self.is_missed);
-        self.peer.address = listed.unwrap_or_else(|| self.said.clone());
+        self.peer.address = listed.unwrap_or_else(|| self.reported_address.clone());
     }
 
-    fn complain(&mut self, reason: String) {
-        if self.told.as_ref() != Some(&reason) {
+    fn log_failure(&mut self, reason: String) {
+        if self.logged.as_ref() != Some(&reason) {
             tracing::info!(
                 target: LOG_TARGET,
                 peer = self.peer.id.0, address = %self.peer.address, "{reason}"
             );
-            self.told = Some(reason);
+            self.logged = Some(reason);
         }
     }
 
@@ -309,11 +310,11 @@ impl Dialler {
         }
     }
 
-    /// Waits before the next attempt, or until the peer shows that it lives.
+    /// Waits before the next attempt, or until the peer moves or connects to this node.
     async fn pause(&mut self, wait: Duration) -> Option<()> {
         tokio::select! {
             () = sleep(wait) => Some(()),
-            () = self.book.moves(self.peer.id, &self.said) => Some(()),
+            () = self.book.moves(self.peer.id, &self.reported_address) => Some(()),
             () = self.shared.nudge.notified() => Some(()),
             _ = self.end.recv() => None,
         }
@@ -322,7 +323,7 @@ impl Dialler {
     /// Keeps the connection until it breaks, the peer moves, the peer speaks a newer protocol, or
     /// its certificate is no longer accepted. This can interrupt a write, because a stopped peer
     /// never reads. Returns `None` if all senders were dropped.
-    async fn talk(&mut self, stream: Stream, protocol: u16) -> Option<()> {
+    async fn run_connection(&mut self, stream: Stream, protocol: u16) -> Option<()> {
         // The rights may have changed since the handshake. The next attempt logs the reason.
         let Ok(peer) = authenticate(&stream, self.peer.id, &self.book) else { return Some(()) };
         let (mut reader, socket) = stream.into_split();
@@ -332,9 +333,9 @@ impl Dialler {
         let mut answer = [0; 1];
         let ended = tokio::select! {
             () = self.shared.write_rest(&socket) => Some(()),
-            // The peer says nothing here: whatever can be read is the end.
+            // The peer never sends on this connection, so any read result means that it has ended.
             _ = reader.read(&mut answer) => Some(()),
-            () = self.book.moves(self.peer.id, &self.said) => Some(()),
+            () = self.book.moves(self.peer.id, &self.reported_address) => Some(()),
             () = self.book.outgrows(self.peer.id, protocol) => Some(()),
             _ = Peer::revoked(peer) => Some(()),
             _ = self.end.recv() => None,
@@ -347,13 +348,11 @@ impl Dialler {
 /// The answer of a peer to our hello.
 #[derive(Debug)]
 pub(crate) enum Answer {
-    /// The peer accepts the connection: the common protocol, and the addresses at which the peer
-    /// has found the members.
+    /// The peer accepts: the stream, the common protocol version, and the addresses that it knows.
     Welcome(Stream, u16, Vec<(NodeId, String)>),
-    /// The peer has a newer store of this very node on record.
+    /// The peer has a newer store of this node on record.
     Replaced(Incarnation),
-    /// The peer counts other members, or its log began with another state. So neither node may
-    /// count the other's votes.
+    /// The peer has other founding members or another initial state, so its votes must not count.
     Conflict(String),
 }
 
@@ -446,12 +445,12 @@ async fn read<T: DeserializeOwned>(frames: &mut Frames<Stream>) -> Result<T, Str
     frame::open(&answer).map_err(|error| error.to_string())
 }
 
-/// Returns a random wait between half and all of `wait`, so that nodes do not act in step.
+/// Returns a random delay between half and all of `wait`, so that nodes do not retry together.
 fn jitter(wait: Duration) -> Duration {
     wait.mul_f64(0.5 + fastrand::f64() / 2.0)
 }
 
-/// Starts the connections to all other members. Each loses the given share of its messages.
+/// Starts the connections to all other members. `loss` injects message loss on each.
 #[must_use]
 pub fn to_all(
     members: &[Member],
@@ -460,9 +459,9 @@ pub fn to_all(
     book: &Arc<AddressBook>,
 ) -> Vec<(NodeId, Outgoing)> {
     let others = members.iter().filter(|member| member.id != me.node);
-    let way = |member: &Member| {
+    let connect = |member: &Member| {
         let dropper = loss.dropper(u64::from(me.node.0), u64::from(member.id.0));
         (member.id, Outgoing::start(member.clone(), me.clone(), dropper, Arc::clone(book)))
     };
-    others.map(way).collect()
+    others.map(connect).collect()
 }

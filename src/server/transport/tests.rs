@@ -38,7 +38,7 @@ fn identity(cluster: &str, node: u16) -> Identity {
     }
 }
 
-fn canvass(round: u64) -> Envelope {
+fn pre_vote(round: u64) -> Envelope {
     let message = Canvass { round, decided: Slot(0) }.into();
     Envelope { from: NodeId(0), to: NodeId(1), message }
 }
@@ -86,7 +86,7 @@ async fn answer(listener: &TcpListener) -> Frames {
 async fn first_words(outgoing: &Outgoing, events: &mut mpsc::UnboundedReceiver<Event>) {
     within(async {
         while events.is_empty() {
-            outgoing.send(canvass(0));
+            outgoing.send(pre_vote(0));
             sleep(Duration::from_millis(1)).await;
         }
     })
@@ -112,7 +112,7 @@ async fn a_share_is_lost_and_the_connection_stays() {
             .expect("well-formed");
     });
     first_words(&outgoing, &mut events).await;
-    (1..1000).for_each(|round| outgoing.send(canvass(round)));
+    (1..1000).for_each(|round| outgoing.send(pre_vote(round)));
     within(async {
         while outgoing.pending() > 0 {
             sleep(Duration::from_millis(1)).await;
@@ -121,16 +121,17 @@ async fn a_share_is_lost_and_the_connection_stays() {
     .await;
     drop(outgoing);
     within(hearing).await.expect("ends");
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     while let Ok(event) = events.try_recv() {
         if matches!(event, Event::Reset(_)) {
             assert!(events.is_empty(), "once, at the end");
         } else {
-            heard.push(round(Some(event)));
+            received.push(round(Some(event)));
         }
     }
-    heard.retain(|round| *round > 0);
-    assert!(heard.is_sorted() && (400..600).contains(&heard.len()), "{} of 999", heard.len());
+    received.retain(|round| *round > 0);
+    let count = received.len();
+    assert!(received.is_sorted() && (400..600).contains(&count), "{count} of 999");
 }
 
 fn round(event: Option<Event>) -> u64 {
@@ -156,14 +157,14 @@ async fn messages_arrive_in_order_and_the_end_is_noticed() {
     });
     first_words(&outgoing, &mut events).await;
     for round in 1..1000 {
-        outgoing.send(canvass(round));
+        outgoing.send(pre_vote(round));
     }
     let mut next = 1;
     while next < 1000 {
         match round(within(events.recv()).await) {
             0 => assert_eq!(next, 1, "the first words come first"),
-            heard => {
-                assert_eq!(heard, next);
+            received => {
+                assert_eq!(received, next);
                 next += 1;
             }
         }
@@ -215,13 +216,13 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_then_its_connection(
         }
         None
     };
-    let heard = within(async {
+    let received = within(async {
         tokio::select! {
             ended = hearing => panic!("ended: {ended:?}"),
-            heard = sending => heard,
+            received = sending => received,
         }
     });
-    assert!(matches!(heard.await, Some(Event::Message(_))));
+    assert!(matches!(received.await, Some(Event::Message(_))));
     drop(stopped);
 }
 
@@ -245,13 +246,12 @@ async fn a_newer_connection_of_a_peer_ends_the_older_one_first() {
     while let Ok(event) = events.try_recv() {
         assert_eq!(round(Some(event)), 0);
     }
-    // The message follows the hello directly, so it arrives before the old connection's end is
-    // known.
+    // The message follows the hello directly, so it arrives before the old connection's reset.
     let (from, to, incarnation) = (NodeId(0), NodeId(1), Incarnation(1));
     let caller = Caller::Peer { from, to, incarnation, address: "a:1".to_owned() };
     let hello = frame::seal(&Hello::new("room", caller));
     let mut new = TcpStream::connect(&peer.address).await.expect("listens");
-    new.write_all(&[framed(&hello), framed(&frame::seal(&canvass(7)))].concat())
+    new.write_all(&[framed(&hello), framed(&frame::seal(&pre_vote(7)))].concat())
         .await
         .expect("connected");
     let _hearing = hear(answer(&listener).await);
@@ -268,8 +268,8 @@ fn framed(sealed: &[u8]) -> Vec<u8> {
 /// Fails if the length or the sender in a frame is trusted without a check.
 #[tokio::test]
 async fn a_malformed_frame_ends_its_connection_with_a_reason() {
-    let forged = Envelope { from: NodeId(2), ..canvass(1) };
-    let mut flipped = frame::seal(&canvass(1)).to_vec();
+    let forged = Envelope { from: NodeId(2), ..pre_vote(1) };
+    let mut flipped = frame::seal(&pre_vote(1)).to_vec();
     flipped[7] ^= 1;
     let cases: [(Vec<u8>, &str); 4] = [
         (u32::MAX.to_be_bytes().to_vec(), "frame size too big"),
@@ -305,8 +305,7 @@ async fn a_peer_of_another_cluster_is_refused_by_name() {
     assert_eq!(reason, "refused: this is cluster \"room\", not \"hall\"");
 }
 
-/// Fails if a peer's address is never looked up again, or if a new address is used only after the
-/// old connection breaks.
+/// Fails if a peer's new address is ignored, or is used only after the old connection breaks.
 #[tokio::test]
 async fn a_peer_that_has_moved_is_dialled_where_it_is() {
     let ((old, peer), (new, elsewhere)) = (port().await, port().await);
@@ -322,7 +321,7 @@ async fn a_peer_that_has_moved_is_dialled_where_it_is() {
 /// Fails if a replaced store is accepted, if it is refused without the reason, or if a store is
 /// refused because an older one is on record.
 #[tokio::test]
-async fn a_store_that_was_replaced_is_refused_and_told() {
+async fn a_replaced_store_is_refused_with_the_reason() {
     let (listener, peer) = port().await;
     let there = book(&peer);
     there.record(NodeId(0), Incarnation(2));
@@ -342,10 +341,9 @@ async fn a_store_that_was_replaced_is_refused_and_told() {
     assert!(matches!(calling.await.expect("ends"), Ok(Answer::Welcome(..))));
 }
 
-/// Fails if a connection from a replaced store stays open, because that store would never learn of
-/// its replacement.
+/// Fails if a replaced store's connection stays open, so that it never learns of its replacement.
 #[tokio::test]
-async fn a_store_that_is_replaced_while_it_is_heard_is_hung_up_on() {
+async fn a_store_that_is_replaced_while_connected_is_disconnected() {
     let (listener, peer) = port().await;
     let outgoing = start(peer.clone());
     let frames = answer(&listener).await;

@@ -1,10 +1,9 @@
 //! Checks that the members reach a new node at its address, before the members change.
 //!
-//! Only the members can tell: the node may be behind a proxy or a NAT through which it cannot reach
-//! itself, and it does reach a loopback address that they do not. A member connects back to each
-//! node of its cluster that calls it, for as long as the call lasts, and stores nothing about it.
-//! So the new node calls all members, and waits for their calls. This also tests the certificates
-//! in both directions.
+//! The new node cannot test its own address: a proxy or NAT may block it from reaching itself, and
+//! a loopback address works only for itself. But a member connects back to every node of its
+//! cluster that is connected to it, without persisting anything. The new node therefore connects to
+//! all members, and waits for their connections. This also tests the certificates both ways.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER, ChangeError, Newcomer, PAUSE, ask_around};
+use super::{ANSWER_TIMEOUT, ChangeError, Newcomer, RETRY_DELAY, query_members};
 use crate::client::{Present, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::net::tls;
@@ -33,10 +32,10 @@ const LOG_TARGET: &str = "indelible::server::joining::callback";
 /// The time within which the leader and a majority must connect.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The further time for the other members.
-const GRACE: Duration = Duration::from_secs(1);
+/// The extra time that the remaining members get to connect, after a majority has.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The failure of a check.
+/// The error for a new node that too few members can reach.
 pub(crate) struct Unreached {
     pub(crate) line: String,
     /// The reason, if a connection was refused.
@@ -69,13 +68,13 @@ struct Check {
 ///
 /// # Errors
 ///
-/// Names the members that have not connected in time, and the cause as far as it shows here.
+/// Names the members that have not connected in time, and the likely cause.
 pub(crate) async fn check(
     listener: TcpListener,
     cluster: &Cluster,
     newcomer: &Newcomer,
 ) -> Result<(), Unreached> {
-    let answer = ask_around(cluster).await.map_err(|error| {
+    let answer = query_members(cluster).await.map_err(|error| {
         let (ChangeError::NoAnswer(why) | ChangeError::Refused(why)) = &error;
         Unreached { line: error.to_string(), reason: Reason::parse(why) }
     })?;
@@ -86,8 +85,8 @@ pub(crate) async fn check(
     let me = Identity {
         cluster: cluster.identity(),
         node: *node,
-        // A learner that joins again calls as its earlier store, since older ones are refused.
-        incarnation: answer.members.seat(*node).map_or(Incarnation::NONE, |seat| seat.store),
+        // A learner that joins again uses its recorded incarnation, because lower ones are refused.
+        incarnation: answer.members.seat(*node).map_or(Incarnation::NONE, |member| member.store),
         members: cluster.members(),
         address: address.clone(),
     };
@@ -103,9 +102,9 @@ pub(crate) async fn check(
     for member in &check.cluster.nodes {
         tasks.spawn(Arc::clone(&check).call(member.clone()));
     }
-    let is_reached = timeout(TIMEOUT, seen.wait_for(|it| suffice(it, leader))).await.is_ok();
+    let is_reached = timeout(TIMEOUT, seen.wait_for(|it| is_reachable(it, leader))).await.is_ok();
     let outcome = if is_reached {
-        if timeout(GRACE, seen.wait_for(|it| awaited_of(it).is_none())).await.is_err()
+        if timeout(GRACE_PERIOD, seen.wait_for(|it| awaited_of(it).is_none())).await.is_err()
             && let Some(nodes) = awaited_of(&seen.borrow())
         {
             tracing::warn!(
@@ -123,14 +122,14 @@ pub(crate) async fn check(
     outcome
 }
 
-/// Whether a majority has reached the new node, and the leader is not awaited.
-fn suffice(contacts: &Contacts, leader: Option<NodeId>) -> bool {
+/// Whether a majority has connected to the new node, including the leader unless it is down.
+fn is_reachable(contacts: &Contacts, leader: Option<NodeId>) -> bool {
     let reached = contacts.values().filter(|contact| **contact == Contact::Reached).count();
     let leader = leader.and_then(|leader| contacts.get(&leader));
     2 * reached > contacts.len() && leader != Some(&Contact::Awaited)
 }
 
-/// Names the members that are awaited, if there are any.
+/// Lists the members that have not connected back yet, if there are any.
 fn awaited_of(contacts: &Contacts) -> Option<String> {
     let awaited = contacts.iter().filter(|(_, contact)| **contact == Contact::Awaited);
     let names: Vec<String> = awaited.map(|(node, _)| format!("node {}", node.0)).collect();
@@ -138,15 +137,15 @@ fn awaited_of(contacts: &Contacts) -> Option<String> {
 }
 
 impl Check {
-    /// Makes the introduction report these members, and the id of the new node as given out.
-    /// Members take calls only from such ids.
+    /// Makes the handshake report these members, and mark the new node's id as allocated. Members
+    /// accept connections only from allocated ids.
     fn introduce_with(&self, members: Members) {
         let next_id = members.next_id.max(NodeId(self.me.node.0.saturating_add(1)));
         self.book.enter(&Members { next_id, ..members });
     }
 
     /// Records the state of a member, unless it has reached the new node before.
-    fn note(&self, member: NodeId, now: Contact) {
+    fn record(&self, member: NodeId, now: Contact) {
         self.contacts.send_modify(|contacts| {
             if let Some(contact) = contacts.get_mut(&member).filter(|it| **it != Contact::Reached) {
                 *contact = now;
@@ -160,18 +159,20 @@ impl Check {
             let dialled = dial(member.clone(), self.me.clone(), Arc::clone(&self.book)).await;
             match dialled {
                 Ok(Answer::Welcome(mut stream, ..)) => {
-                    self.note(member.id, Contact::Awaited);
+                    self.record(member.id, Contact::Awaited);
                     let _closed = stream.read(&mut [0]).await;
                 }
                 Ok(Answer::Replaced(_)) => {
                     let why = "another process joins with this id".to_owned();
-                    self.note(member.id, Contact::Failed(why));
+                    self.record(member.id, Contact::Failed(why));
                 }
-                Ok(Answer::Conflict(why)) | Err(why) => self.note(member.id, Contact::Failed(why)),
+                Ok(Answer::Conflict(why)) | Err(why) => {
+                    self.record(member.id, Contact::Failed(why))
+                }
             }
-            sleep(PAUSE.1 / 4).await;
-            // A member closes the connection if it knows later members than the introduction.
-            if let Ok(answer) = ask_around(&self.cluster).await {
+            sleep(RETRY_DELAY.1 / 4).await;
+            // A member with a newer configuration closes the connection, so refresh the members.
+            if let Ok(answer) = query_members(&self.cluster).await {
                 self.introduce_with(answer.members);
             }
         }
@@ -183,7 +184,7 @@ impl Check {
             while tasks.try_join_next().is_some() {}
             match listener.accept().await {
                 Ok((stream, _)) => drop(tasks.spawn(Arc::clone(&self).greet(stream))),
-                Err(_) => sleep(PAUSE.0).await,
+                Err(_) => sleep(RETRY_DELAY.0).await,
             }
         }
     }
@@ -195,11 +196,11 @@ impl Check {
         let certificate = stream.certificate();
         let identify =
             |caller: &Caller| authentication::identify(tls, certificate.as_ref(), caller).map(drop);
-        let seat = || Err::<(), _>(Reason::NotJoined.format(&[]));
-        let greeted = meet(stream, &self.me, &self.book, None, identify, seat).await;
+        let acquire_permit = || Err::<(), _>(Reason::NotJoined.format(&[]));
+        let greeted = meet(stream, &self.me, &self.book, None, identify, acquire_permit).await;
         if let Ok((Incoming::Peer(member, _, _open), _)) = greeted {
-            self.note(member, Contact::Reached);
-            // After a close the member would connect again and again.
+            self.record(member, Contact::Reached);
+            // Keep the connection open: otherwise the member would keep reconnecting.
             std::future::pending().await
         }
     }
@@ -222,7 +223,7 @@ impl Check {
             let cause = format!("this node cannot connect to a majority ({})", failures.join("; "));
             return (cause, reasons.min_by_key(|reason| reason.kind()));
         };
-        let dialled = Probe::dial(address, &self.me.cluster, ANSWER).await;
+        let dialled = Probe::dial(address, &self.me.cluster, ANSWER_TIMEOUT).await;
         let reason = dialled.as_ref().err().and_then(|error| Reason::parse(&error.to_string()));
         let here = match dialled {
             Ok(probe) => format!("node {} answers there", probe.node().0),
@@ -252,7 +253,7 @@ mod tests {
         use Contact::{Awaited, Reached};
         let down = || Contact::Failed("down".to_owned());
         let led_by_first = |contacts: [Contact; 3]| {
-            suffice(&(0..).map(NodeId).zip(contacts).collect(), Some(NodeId(0)))
+            is_reachable(&(0..).map(NodeId).zip(contacts).collect(), Some(NodeId(0)))
         };
         assert!(
             led_by_first([Reached, Reached, Awaited]) && led_by_first([down(), Reached, Reached])

@@ -1,7 +1,7 @@
 //! Checks that a store can be created in a folder, and leaves the disk as it is.
 //!
-//! A new store begins with the members that include its node, so it is created only after the
-//! members have changed. An error of the disk must show before that.
+//! A new store records a configuration that includes its node, so it is created only after the
+//! reconfiguration. Disk errors must be detected before the members change.
 
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! Opens the port and the files of a node as its server will, before the node has a store.
+//! Checks that a joining node can open its port and output files, before its store is created.
 
 use std::path::Path;
 
@@ -32,9 +32,9 @@ pub(crate) fn check_files(
         let (Ok(file), Ok(store)) = (std::path::absolute(file), std::path::absolute(store)) else {
             return true;
         };
-        // Its folder is created with the store.
+        // Skip a file whose folder will be created together with the store.
         let comes_later = file.parent().is_some_and(|it| store.starts_with(it) && !it.exists());
-        // The reader of a pipe would take the close for the end.
+        // Skip a pipe: closing it would signal end of file to its reader.
         let is_stream = file.exists() && !file.is_file() && !file.is_dir();
         !comes_later && !is_stream
     };

@@ -213,7 +213,7 @@ fn copy(place: &Place, number: u32) -> Option<Vec<u8>> {
 /// Fails if a hole in any position is refused, if the lines after it stay, or if its bytes are
 /// dropped without a copy.
 #[test]
-fn a_hole_in_any_block_is_kept_aside_and_written_again() {
+fn a_hole_in_any_block_is_saved_and_written_again() {
     for (lines, bytes, text) in [(150, 12, "ab"), (4, 700, "\u{e9}"), (1, 2600, "x")] {
         let (entries, whole) = long_log(0..lines + 1, bytes, text);
         let (_, written) = long_log(0..lines, bytes, text);
@@ -225,8 +225,8 @@ fn a_hole_in_any_block_is_kept_aside_and_written_again() {
             let found = run_with(&place, &entries).map_err(|error| error.to_string());
             assert!(found == Ok(whole.clone()), "{lines} lines, {start}, {seed}: {found:?}");
             let is_torn_end = seed == 0 && start + 512 >= written.len();
-            let kept = copy(&place, 1).unwrap_or_default();
-            assert!(is_torn_end || left.ends_with(&kept) && kept.len() >= left.len() - start);
+            let saved = copy(&place, 1).unwrap_or_default();
+            assert!(is_torn_end || left.ends_with(&saved) && saved.len() >= left.len() - start);
         }
     }
 }
@@ -273,8 +273,8 @@ fn a_foreign_file_with_a_hole_stays() {
     }
 }
 
-/// Fails if a copy overwrites an earlier one, if their number has no limit, or if the limit keeps
-/// the node down.
+/// Fails if a copy overwrites an earlier one, if their number has no limit, or if the limit
+/// prevents the node from starting.
 #[test]
 fn copies_are_limited_and_never_overwritten() {
     let ((entries, whole), place) = (long_log(0..100, 20, "ab"), Place::holding(b""));

@@ -1,31 +1,31 @@
 //! The formatter of a trace: formats events as lines, and adds the time.
 //!
-//! A busy node decides and applies thousands of slots a second, and these events carry nothing but
-//! the number of the slot. So the formatter joins them: a line for each slot would cost more than
-//! all other lines together.
+//! A busy node decides and applies thousands of slots a second, and these events carry only a slot
+//! number. The formatter merges consecutive slots into one line, because a line for each slot would
+//! cost more than all other lines together.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::node::trace::{Line, Sent, Teller};
 use crate::paxos::{Envelope, Observed, Slot};
 
-/// The shortest time between two lines with a time. A message between two nodes takes longer, so
-/// the times show which event is the cause of another.
+/// The minimum interval between two timestamp lines. A message between nodes takes longer, so
+/// timestamps still order a send before its receipt.
 const TIME_STEP: Duration = Duration::from_micros(20);
 
 /// Formats events as lines.
 pub(super) struct Formatter {
-    teller: Teller,
-    /// The start of the clock, also in microseconds since 1970. A change of the system clock does
-    /// not reorder the trace.
+    encoder: Teller,
+    /// The start time, as a monotonic instant and in microseconds since 1970. Timestamps are
+    /// offsets from it, so a change of the system clock does not reorder the trace.
     start: (Instant, u64),
-    /// The time of the last line with a time.
-    told: Duration,
+    /// The time of the last timestamp line.
+    stamped: Duration,
     /// The slots that are not written yet.
     executed: Option<Executed>,
 }
 
-/// Slots that were decided and applied in turn, from this time on.
+/// A run of consecutive slots that were decided and applied, with the time at which it began.
 struct Executed {
     at: Duration,
     first: Slot,
@@ -38,44 +38,44 @@ impl Default for Formatter {
     fn default() -> Formatter {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let start = (Instant::now(), since.as_micros() as u64);
-        Formatter { teller: Teller::default(), start, told: Duration::ZERO, executed: None }
+        Formatter { encoder: Teller::default(), start, stamped: Duration::ZERO, executed: None }
     }
 }
 
 impl Formatter {
-    /// Appends the line of an event. A line with the time precedes it if time has passed. It
-    /// follows a start, because a trace begins with a start. Decided and applied slots may wait for
-    /// the next event, or for `finish`.
-    pub(super) fn write(&mut self, heard: Observed<'_>, lines: &mut Vec<u8>) {
-        if self.executed.as_mut().is_some_and(|executed| executed.add(heard)) {
+    /// Appends the line for an event, after a timestamp line if time has passed. A start event
+    /// comes before its timestamp, because a trace must begin with a start. Decided and applied
+    /// slots may be buffered until the next event, or until `finish`.
+    pub(super) fn write(&mut self, observed: Observed<'_>, lines: &mut Vec<u8>) {
+        if self.executed.as_mut().is_some_and(|executed| executed.add(observed)) {
             return;
         }
         self.finish(lines);
         let now = self.start.0.elapsed();
-        match heard {
+        match observed {
             Observed::Decided(slot) => {
                 let (first, end) = (slot, slot);
                 self.executed = Some(Executed { at: now, first, end, is_ahead: true });
             }
             Observed::Started(..) => {
-                self.teller.line(heard).write(lines);
+                self.encoder.line(observed).write(lines);
                 self.write_time(now, lines);
             }
             _ => {
                 self.pass_time(now, lines);
-                self.teller.line(heard).write(lines);
+                self.encoder.line(observed).write(lines);
             }
         }
     }
 
-    /// Appends the line of a message that is lost on purpose.
+    /// Appends the line for a message that fault injection has dropped.
     pub(super) fn write_lost(&mut self, lost: &Envelope, lines: &mut Vec<u8>) {
         self.finish(lines);
         self.pass_time(self.start.0.elapsed(), lines);
         Line::Lost(Sent::of(lost)).write(lines);
     }
 
-    /// Appends the slots that wait for more.
+    /// Appends the buffered run of decided and applied slots.
     pub(super) fn finish(&mut self, lines: &mut Vec<u8>) {
         let Some(Executed { at, first, end, is_ahead }) = self.executed.take() else { return };
         self.pass_time(at, lines);
@@ -88,21 +88,21 @@ impl Formatter {
     }
 
     fn pass_time(&mut self, now: Duration, lines: &mut Vec<u8>) {
-        if now >= self.told + TIME_STEP {
+        if now >= self.stamped + TIME_STEP {
             self.write_time(now, lines);
         }
     }
 
     fn write_time(&mut self, now: Duration, lines: &mut Vec<u8>) {
         Line::At(self.start.1 + now.as_micros() as u64).write(lines);
-        self.told = now;
+        self.stamped = now;
     }
 }
 
 impl Executed {
-    /// Returns whether the event continues the slots.
-    fn add(&mut self, heard: Observed<'_>) -> bool {
-        match heard {
+    /// Extends the run if the event decides or applies its next slot. Returns whether it did.
+    fn add(&mut self, observed: Observed<'_>) -> bool {
+        match observed {
             Observed::Decided(slot) if !self.is_ahead && slot == self.end => self.is_ahead = true,
             Observed::Applied(slot) if self.is_ahead && slot == self.end => {
                 (self.end, self.is_ahead) = (slot.next(), false);
@@ -117,9 +117,9 @@ impl Executed {
 mod tests {
     use super::*;
 
-    fn written(formatter: &mut Formatter, heard: &[Observed<'_>]) -> Vec<Line> {
+    fn written(formatter: &mut Formatter, observed: &[Observed<'_>]) -> Vec<Line> {
         let mut text = Vec::new();
-        heard.iter().for_each(|heard| formatter.write(*heard, &mut text));
+        observed.iter().for_each(|observed| formatter.write(*observed, &mut text));
         formatter.finish(&mut text);
         let lines = text.split_inclusive(|byte| *byte == b'\n');
         lines.map(|line| Line::read(line).expect("a line")).collect()
@@ -129,8 +129,8 @@ mod tests {
     #[test]
     fn lines_that_follow_at_once_share_a_time() {
         let mut formatter = Formatter::default();
-        let mut lines = |told| {
-            formatter.told = told;
+        let mut lines = |stamped| {
+            formatter.stamped = stamped;
             written(&mut formatter, &[Observed::Synced]).len()
         };
         std::thread::sleep(TIME_STEP);
@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn only_slots_in_turn_are_joined() {
         use Observed::{Applied, Decided, Synced};
-        let mut formatter = Formatter { told: Duration::from_secs(3600), ..Formatter::default() };
+        let mut formatter =
+            Formatter { stamped: Duration::from_secs(3600), ..Formatter::default() };
         let in_turn = [5, 6, 7].map(|it| [Decided(Slot(it)), Applied(Slot(it))]).concat();
         assert_eq!(written(&mut formatter, &in_turn), [Line::Executed(Slot(5), Slot(8))]);
         let then = [Decided(Slot(1)), Applied(Slot(1)), Decided(Slot(2)), Synced];

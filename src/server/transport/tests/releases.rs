@@ -32,17 +32,17 @@ async fn a_node_of_an_earlier_release_is_called_with_its_protocol() {
     assert_eq!(answer_like_0_1_0(&listener).await.expect_err("refused"), NEWEST);
     for _ in 0..2 {
         let mut frames = answer_like_0_1_0(&listener).await.expect("the protocol of 0.1.0");
-        outgoing.send(canvass(1));
+        outgoing.send(pre_vote(1));
         let first = within(async {
             loop {
                 tokio::select! {
                     first = frames.next() => return first,
-                    () = sleep(Duration::from_millis(1)) => outgoing.send(canvass(1)),
+                    () = sleep(Duration::from_millis(1)) => outgoing.send(pre_vote(1)),
                 }
             }
         });
         let bytes = first.await.expect("connected").expect("a frame");
-        assert_eq!(frame::open::<Envelope>(&bytes).expect("a message"), canvass(1));
+        assert_eq!(frame::open::<Envelope>(&bytes).expect("a message"), pre_vote(1));
     }
 }
 
@@ -68,7 +68,7 @@ async fn a_message_of_a_later_release_is_lost_and_the_connection_stays() {
     let (stream, frames) = within(async { tokio::join!(calling, answer(&listener)) }).await;
     let Ok(Answer::Welcome(mut stream, ..)) = stream else { panic!("{stream:?}") };
     let later = frame::seal(&(NodeId(0), NodeId(1), 999u32, "what only a later release knows"));
-    let both = [framed(&later), framed(&frame::seal(&canvass(7)))].concat();
+    let both = [framed(&later), framed(&frame::seal(&pre_vote(7)))].concat();
     stream.write_all(&both).await.expect("connected");
     drop(stream);
     let (sink, mut events) = mpsc::unbounded_channel();
@@ -120,11 +120,11 @@ async fn what_comes_with_the_hello_is_read_after_it() {
         let frames = answer(&listener).await;
         hear_peer(NodeId(0), &me, frames, &ear, &sink, pending()).await
     };
-    let heard = within(async {
+    let received = within(async {
         tokio::select! {
             ended = async { tokio::join!(writing, hearing).1 } => panic!("ended: {ended:?}"),
-            heard = events.recv() => heard,
+            received = events.recv() => received,
         }
     });
-    assert_eq!(heard.await, Some(Event::Message(long)));
+    assert_eq!(received.await, Some(Event::Message(long)));
 }

@@ -1,0 +1,46 @@
+//! Executes the orders of `--allow-faults`: skipped slots, message loss, and crashes.
+
+use tokio::sync::oneshot;
+
+use super::EventLoop;
+use super::jobs::Job;
+use crate::node::Event;
+use crate::paxos::Wal;
+use crate::rsm::StateMachine;
+use crate::wire::client::{Order, Role};
+
+impl<W: Wal, M: StateMachine> EventLoop<W, M> {
+    /// Defers a fault order to the end of this loop iteration. On a leader, a skip or heal also
+    /// joins the client batch, which orders it with the requests.
+    pub(super) fn queue_fault(&mut self, order: Order, done: oneshot::Sender<Result<(), String>>) {
+        match order {
+            Order::Skip(count) if self.is_leader() => self.batcher.add(Event::Skip(count), 0),
+            Order::Heal if self.is_leader() => self.batcher.add(Event::Heal, 0),
+            _ => (),
+        }
+        self.deferred.push(Job::Order(order, done));
+    }
+
+    /// Injects message loss or a crash. Refuses a crash or a skip unless this node leads.
+    pub(super) fn inject_fault(&mut self, order: &Order) -> Result<(), String> {
+        match order {
+            Order::Heal => Ok(()),
+            Order::Bomb(_) | Order::Skip(_) if !self.is_leader() => {
+                Err(format!("node {} does not lead", self.node.status().node.0))
+            }
+            Order::Skip(_) => Ok(()),
+            Order::Lose { to, percent } => {
+                self.network.set_loss(*to, *percent);
+                Ok(())
+            }
+            Order::Bomb(fuse) => {
+                self.network.arm_crash(*fuse);
+                Ok(())
+            }
+        }
+    }
+
+    fn is_leader(&self) -> bool {
+        self.node.status().role == Role::Leader
+    }
+}
