@@ -16,7 +16,7 @@
 //! witness = true              # optional: votes and logs, never leads, applies nothing
 //! ```
 //!
-//! The file may also say who may do what, if the cluster uses certificates: see [`Access`].
+//! If the cluster uses certificates, the file may also list permissions: see [`Access`].
 
 mod access;
 mod revision;
@@ -55,8 +55,8 @@ pub(crate) const ELECTION_RANGE: std::ops::RangeInclusive<Duration> =
 /// The name of the service that runs chat, locks and polls on one log.
 pub(crate) const ALL: &str = "all";
 
-/// The end of the name and of the identity of a cluster that runs [`ALL`]. No cluster of a release
-/// has such an identity, since its name cannot end in `/lock`. It can end in `/all`.
+/// The suffix of the name and identity of a cluster that runs [`ALL`]. Released versions reject
+/// names that end in `/lock`, but accept `/all`, so only this suffix cannot collide.
 pub(crate) const ALL_SUFFIX: &str = "/chat/lock/poll";
 
 /// The last sentence of each message about a missing majority.
@@ -69,18 +69,18 @@ pub struct Cluster {
     /// The name of the cluster. With `service = "all"` in the cluster file, it has a suffix that
     /// [`short_name`](Cluster::short_name) removes.
     pub name: String,
-    /// The service that runs on the cluster's log. A cluster that [runs all](Cluster::runs_all) has
-    /// here the service that [`Client::connect`](crate::client::Client::connect) uses.
+    /// The service that runs on the cluster's log. If the cluster [runs all](Cluster::runs_all)
+    /// services, this field selects one for [`Client::connect`](crate::client::Client::connect).
     pub service: Service,
     /// The election timeout.
     pub election: Duration,
-    /// The members, in ascending order of their ids. As long as the members have never changed, the
-    /// member at index i has the id i.
+    /// The members, in ascending order of id. Until the first reconfiguration, the member at index
+    /// i has the id i.
     pub nodes: Vec<Member>,
 }
 
-/// The service that runs on a cluster's log. A cluster of an application's own service keeps the
-/// default; its name comes from [`StateMachine::service`](crate::rsm::StateMachine::service).
+/// The service that runs on a cluster's log. A custom service leaves this at the default, and is
+/// named by [`StateMachine::service`](crate::rsm::StateMachine::service).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Service {
@@ -136,7 +136,7 @@ struct File {
     service: FileService,
     #[serde(skip_serializing_if = "Option::is_none")]
     election: Option<String>,
-    /// The number of the last change of members, if there was any.
+    /// The number of the last reconfiguration, if there was any.
     #[serde(skip_serializing_if = "Option::is_none")]
     configuration: Option<u32>,
     #[serde(default)]
@@ -145,7 +145,7 @@ struct File {
     tls: Rights,
 }
 
-/// The values of `service`. [`Service`] cannot get more variants.
+/// The values of the key `service`. A separate enum, since the released [`Service`] is frozen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum FileService {
@@ -256,19 +256,19 @@ impl Cluster {
         self.name.strip_suffix(ALL_SUFFIX).unwrap_or(&self.name)
     }
 
-    /// Returns a cluster of this name and these members that runs chat, locks and polls.
+    /// Converts this cluster to `service = "all"`, with the same name and members.
     #[must_use]
     pub fn with_all_services(self) -> Cluster {
         let name = format!("{}{ALL_SUFFIX}", self.short_name());
         Cluster { name, service: Service::Chat, ..self }
     }
 
-    /// Returns the cluster for a client of this service, which selects it if the cluster runs all.
+    /// Returns a copy for a client. `service` is selected only if the cluster runs all services.
     pub(crate) fn for_client_of(&self, service: Service) -> Cluster {
         self.clone().with_service(if self.runs_all() { service } else { self.service })
     }
 
-    /// Returns this cluster with another service. A cluster that runs all services still does.
+    /// Sets the `service` field. A cluster with `service = "all"` still runs all services.
     #[must_use]
     pub fn with_service(self, service: Service) -> Cluster {
         Cluster { service, ..self }
@@ -284,8 +284,8 @@ impl Cluster {
         read_as(path, Cluster::parse)
     }
 
-    /// Returns the number of the last change of members that a cluster file knows of, or `None` if
-    /// it lists the first members.
+    /// Returns the configuration number in a cluster file, or `None` if the file lists the initial
+    /// members.
     ///
     /// # Errors
     ///
@@ -372,7 +372,7 @@ impl Cluster {
     /// Returns the text of the cluster file.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        // Only members that have changed leave gaps. The file need not know how often.
+        // Gaps in the ids need a configuration number in the file; any number will do.
         let configuration = first_gap(self.nodes.iter().map(|member| member.id.0)).map(|_| 1);
         let nodes = self.nodes.iter().map(FileNode::of).collect();
         let file = File {
@@ -436,8 +436,8 @@ pub(crate) fn split_identity(identity: &str) -> (&str, &'static str) {
     (identity.strip_suffix(&service.suffix()).unwrap_or(identity), service.name())
 }
 
-/// Describes the identity of a cluster in the words of its file. The name is quoted, because it may
-/// hold any characters and is written to logs.
+/// Formats a cluster identity as its name and service. The name is quoted, because it may hold any
+/// characters and is written to logs.
 pub(crate) fn describe_identity(identity: &str) -> String {
     match split_identity(identity) {
         (name, _) if name == identity => format!("{name:?}"),
@@ -544,7 +544,7 @@ mod tests {
         assert_eq!(Cluster::parse(&cluster.to_toml()).expect("again"), cluster);
     }
 
-    /// Fails if a member is looked up by its place, if a mistyped id passes in a cluster whose
+    /// Fails if a member is looked up by its index, if a mistyped id passes in a cluster whose
     /// members never changed, or if the written file is refused.
     #[test]
     fn ids_have_gaps_only_after_a_change_of_members() {

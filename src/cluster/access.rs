@@ -12,7 +12,7 @@
 //! tls_name = "db1.example.com"   # optional: the name in its certificate, or node-0.CLUSTER
 //! ```
 //!
-//! [`Cluster`] has no fields for this, because programs build that struct themselves.
+//! These settings are not fields of [`Cluster`], since new fields would break struct literals.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ use serde::Deserialize;
 use super::{Cluster, Error, File, read_as};
 use crate::paxos::NodeId;
 
-/// The names and the rights in a cluster whose connections are encrypted.
+/// The certificate names of members and the permissions of clients, in a cluster with TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     /// The clients with the rights of an operator.
@@ -33,7 +33,7 @@ pub struct Access {
     pub denied: BTreeSet<String>,
     /// The name in the certificate of each member of the cluster file.
     members: BTreeMap<NodeId, String>,
-    /// The name of the cluster, from which other nodes have their names.
+    /// The name of the cluster, used in the default certificate names of unlisted nodes.
     cluster: String,
 }
 
@@ -56,12 +56,12 @@ impl Rights {
     }
 }
 
-/// The rule for names in certificates.
+/// The error message for an invalid certificate name.
 const IS_NO_NAME: &str =
     "cannot be in a certificate: use lower-case letters, digits, hyphens and dots";
 
 impl Access {
-    /// Returns the names of the members in a cluster without a file. Nobody is an admin.
+    /// Returns the default certificate names for a cluster without a file, and no admins.
     #[must_use]
     pub fn of(cluster: &Cluster) -> Access {
         let name = |id| (id, default_name(id, cluster.short_name()));
@@ -155,8 +155,8 @@ mod tests {
         assert_eq!(of_cluster.name_of(NodeId(1)), "node-1.room");
     }
 
-    /// Fails if a node that has joined needs a line in the file, or if somebody has its name in
-    /// another spelling, or the default name of a member that has another.
+    /// Fails if a joined node needs a line in the file, if another spelling of a default name is
+    /// accepted, or if a member with a `tls_name` also has its default name.
     #[test]
     fn nodes_that_joined_have_default_names() {
         let access = Access::parse(&format!("cluster = \"room\"\n{NODES}")).expect("names");
@@ -168,8 +168,8 @@ mod tests {
         }
     }
 
-    /// Fails if one of these names is accepted: its owner would have other rights than the file
-    /// says.
+    /// Fails if an invalid name is accepted: its owner would not get the permissions that the file
+    /// lists.
     #[test]
     fn names_that_no_certificate_has_are_refused() {
         let read = |table: &str| {

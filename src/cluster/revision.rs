@@ -1,8 +1,8 @@
-//! Brings the text of a cluster file up to date after a change of members.
+//! Edits the text of a cluster file after a reconfiguration.
 //!
-//! Comments, rights and everything else stay as people wrote them. For that, the text is cut into
-//! blocks: one for each header such as `[[node]]`, with the comment lines right above it. Blocks of
-//! former members go, and new members get a block after the last one.
+//! Comments, permissions and formatting are preserved. The text is split into blocks: one for each
+//! header such as `[[node]]`, with the comment lines right above it. Blocks of former members are
+//! removed, and blocks of new members are added after the last member.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -11,8 +11,8 @@ use serde::Deserialize;
 
 use super::{Cluster, File, FileNode};
 
-/// Returns the text of a cluster file, with LF after each line, with the members of `cluster`, as
-/// they are since the change with this number. 0 means that the members have never changed.
+/// Rewrites the text of a cluster file, whose lines end in LF, to list the members of `cluster`.
+/// `configuration` is the number of the last reconfiguration, or 0 if there was none.
 ///
 /// # Errors
 ///
@@ -35,7 +35,7 @@ pub fn revise(text: &str, cluster: &Cluster, configuration: u32) -> Result<Strin
         return Ok(text.to_owned());
     }
     let edited = edit(text, &wanted);
-    // TOML has other forms, too, such as `node = [{ id = 0, .. }]`.
+    // The edit fails on other TOML forms, such as `node = [{ id = 0, .. }]`.
     let is_right = File::parse(&edited).is_ok_and(|found| found.sorted() == wanted);
     if is_right { Ok(edited) } else { Err("give each member a block [[node]] first".to_owned()) }
 }
@@ -72,7 +72,7 @@ fn edit(text: &str, wanted: &File) -> String {
     blocks.extend(rest);
     let mut edited = String::new();
     for block in blocks {
-        // One blank line stands between two blocks.
+        // Blocks are separated by one blank line.
         if !edited.is_empty() {
             edited.truncate(edited.trim_end().len());
             edited += "\n\n";
@@ -120,8 +120,8 @@ fn moved(block: &str, old: &str, new: &str) -> String {
     block.split_inclusive('\n').map(replace).collect()
 }
 
-/// Returns the first block with the number of the configuration, which stands behind the last
-/// setting if it is new.
+/// Sets the key `configuration` in the first block of the file. A new key is inserted after the
+/// last setting.
 fn numbered(block: &str, configuration: Option<u32>) -> String {
     let key = |line: &str| line.split_once('=').map(|(key, _)| key.trim().to_owned());
     let is_setting = |line: &&str| !line.trim_start().starts_with('#') && key(line).is_some();
@@ -212,7 +212,7 @@ admins = [\"ops\"]
         assert_eq!(revise(OLD, &same, 0).expect("a file"), OLD);
     }
 
-    /// Fails if such a file is damaged.
+    /// Fails if a file with inline tables for its members is corrupted.
     #[test]
     fn a_file_in_another_form_is_refused() {
         let text = "cluster = \"room\"\nnode = [{ id = 0, address = \"a:1\" }]\n";

@@ -1,5 +1,5 @@
-//! Everything that a node keeps on disk: the write-ahead log ([`wal`]), the archive with the
-//! snapshots ([`archive`]), and the file operations below both ([`disk`]).
+//! A node's persistent data: the write-ahead log ([`wal`]), the archive with the snapshots
+//! ([`archive`]), and the file operations that both use ([`disk`]).
 
 pub mod archive;
 #[doc(hidden)]

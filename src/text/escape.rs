@@ -7,8 +7,8 @@
 
 use std::fmt::Write;
 
-/// Appends bytes to a text. Characters for which `is_written_out` holds become `\u{..}`, and bytes
-/// that are not UTF-8 become `\x..`.
+/// Appends bytes to a text. Characters that satisfy `must_escape` become `\u{..}`, and bytes that
+/// are not UTF-8 become `\x..`.
 pub fn print(text: &mut String, bytes: &[u8], is_written_out: impl Fn(char) -> bool) {
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
@@ -41,7 +41,7 @@ pub fn is_harmful(char: char) -> bool {
 /// characters except tabs, and any byte that would look like the start of an escape. Also escapes
 /// each byte for which `is_ambiguous` holds; the function gets that byte and all bytes after it.
 pub fn print_plainly(text: &mut String, bytes: &[u8], is_ambiguous: impl Fn(&[u8]) -> bool) {
-    // Most text is plain ASCII. Without an early exit, the compiler checks many bytes at once.
+    // Fast path for plain ASCII. The `fold` has no early exit, so the compiler can vectorize it.
     let is_plain = |byte: &u8| (b' '..=b'~').contains(byte) & (*byte != b'\\');
     if bytes.iter().fold(true, |all, byte| all & is_plain(byte))
         && !(0..bytes.len()).any(|at| is_ambiguous(&bytes[at..]))

@@ -1,32 +1,32 @@
 //! Holes that a power cut leaves in a text file that is never synced.
 //!
 //! The length of such a file may reach the disk while some of its blocks do not. These blocks then
-//! read as zeros, or as binary garbage. Garbage that is text cannot be told from an edit, and is no
-//! hole here.
+//! read as zeros, or as binary garbage. Garbage that is valid text is indistinguishable from an
+//! edit, and does not count as a hole.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// The number of bytes that show whether a hole begins.
+/// The number of bytes that are sampled to detect the start of a hole.
 pub(crate) const PROBE_BYTES: usize = 64;
 
 /// The smallest unit that a disk loses, in bytes.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
-/// The size in bytes of the beginning of a file in which a lost start must end.
+/// The maximum number of bytes searched for the first intact line after a hole.
 const SEARCHED_BYTES: u64 = 32 << 20;
 
-/// What follows a hole in the first line of a file.
+/// The content after a hole that damages the first line of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LostStart {
     /// A whole line of the expected form begins at this position.
     Line(u64),
-    /// The file has no whole line, only the rest of one.
+    /// The file has no complete line, only the end of a line.
     Fragment,
 }
 
-/// Whether these bytes begin with a hole. More than half of random bytes are no text.
+/// Whether these bytes begin with a hole: a zero byte, or a sample over a quarter binary.
 pub(crate) fn is_hole(bytes: &[u8]) -> bool {
     let probe = &bytes[..bytes.len().min(PROBE_BYTES)];
     probe.first() == Some(&0) || 4 * binary_bytes(probe) > probe.len()
@@ -44,8 +44,8 @@ fn binary_bytes(bytes: &[u8]) -> usize {
     chunks.map(|it| it.valid().bytes().filter(is_binary).count() + it.invalid().len()).sum()
 }
 
-/// Examines a file whose lines satisfy `is_line`. Returns `None` if the first line has no hole, or
-/// if nothing after the hole looks like such a file, as in most binary files.
+/// Finds the first intact line after a hole at the start of a file. Returns `None` if the first
+/// line has no hole, or if no valid line or fragment follows, as in most binary files.
 pub(crate) fn lost_start(
     file: &File,
     is_line: impl Fn(&[u8]) -> bool,
@@ -70,8 +70,8 @@ pub(crate) fn lost_start(
     Ok((at == length && is_fragment(&head)).then_some(LostStart::Fragment))
 }
 
-/// Whether a file has lost sectors, followed by text with at most one line end. After garbage the
-/// text must fill a sector, because a binary file may end with some text.
+/// Whether a file consists of lost sectors and then text with at most one line end. After non-zero
+/// garbage the text must fill a sector, because a binary file may also end with some text.
 fn is_fragment(file: &[u8]) -> bool {
     let written = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let lost = file[..written].chunks(SECTOR_BYTES).rposition(has_hole).map_or(0, |last| last + 1);

@@ -1,10 +1,10 @@
-//! Text files of any editor and system, converted to one form.
+//! Reads text in any common encoding and line ending, and converts it to UTF-8 with LF.
 //!
 //! A text may begin with a byte order mark, may be in UTF-16, and may end its lines with CR LF or,
 //! as on old Macs, with CR alone. This module converts all these forms to UTF-8 without a mark,
-//! with an LF after each line. [`decode`] is for files that must be text throughout. [`normalize`]
-//! is for files that quote people, in any bytes. [`Lines`] is for input that is still arriving, and
-//! [`Reader`] reads such input from a file or a pipe.
+//! with an LF after each line. [`decode`] is for files that must be valid text. [`normalize`] is
+//! for files with chat messages, which may hold any bytes. [`Lines`] is for input that is still
+//! arriving, and [`Reader`] reads such input from a file or a pipe.
 
 pub mod escape;
 pub(crate) mod holes;
@@ -36,7 +36,7 @@ pub enum Cause {
     /// The line holds a zero byte, which no text has.
     #[error("there is a zero byte: this is no text in UTF-8 or UTF-16")]
     Zero,
-    /// The line holds half a character.
+    /// The line holds an incomplete UTF-16 character.
     #[error("half a character in UTF-16: the text is damaged or cut short")]
     NotUtf16,
     /// The line has more bytes than the reader accepts.
@@ -44,7 +44,7 @@ pub enum Cause {
     TooLong(usize),
 }
 
-/// Reads a whole file or pipe of at most `max_mib` MiB. A longer one is an error that says so.
+/// Reads a whole file or pipe. Fails if it is longer than `max_mib` MiB.
 pub(crate) fn read_file(path: &Path, max_mib: u64) -> io::Result<Vec<u8>> {
     read_all(File::open(path)?, max_mib)
 }
@@ -69,7 +69,7 @@ pub(crate) fn date(since: std::time::Duration) -> String {
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since.min(DATE_MAX)).to_string()
 }
 
-/// Reads a file that must be text throughout.
+/// Converts a file to UTF-8 with LF line ends, and rejects invalid UTF-8 and zero bytes.
 ///
 /// # Errors
 ///
@@ -92,8 +92,8 @@ pub fn decode(file: &[u8]) -> Result<String, Unreadable> {
     }
 }
 
-/// Reads a file that quotes people. Bytes that are not UTF-8 stay unchanged. A last line without a
-/// line end stays without one.
+/// Converts a file like [`decode`], but leaves bytes that are not UTF-8 unchanged. No line end is
+/// added to the last line.
 ///
 /// # Errors
 ///
@@ -108,10 +108,10 @@ pub fn normalize(file: &[u8]) -> Result<Vec<u8>, Unreadable> {
     })
 }
 
-/// Splits a text into lines while it arrives.
+/// Splits a stream of text into lines, incrementally.
 ///
 /// The iterator yields the complete lines, each with its LF. `None` means that more bytes must be
-/// fed first. A line that cannot be read is an error, and the next lines follow it.
+/// fed first. An unreadable line yields an error, and iteration continues with the next line.
 #[derive(Debug)]
 pub struct Lines {
     /// The maximum length of a line in bytes.
@@ -141,7 +141,7 @@ enum Encoding {
 }
 
 impl Lines {
-    /// Creates an empty text whose lines may have at most `max` bytes.
+    /// Creates a line splitter for lines of at most `max` bytes.
     #[must_use]
     pub fn new(max: usize) -> Lines {
         Lines {
@@ -166,7 +166,7 @@ impl Lines {
         self.is_over = true;
     }
 
-    /// Returns the number of the last complete line; 0 before the first. An error has its own.
+    /// Returns the number of the last complete line, or 0. Errors carry their own line number.
     #[must_use]
     pub fn last_line(&self) -> usize {
         self.line - 1
@@ -193,7 +193,7 @@ impl Lines {
         self.encoding
     }
 
-    /// Returns the position behind the first line end in `rest`.
+    /// Returns the position after the first line end in `rest`.
     fn first_end(&mut self, encoding: Encoding) -> Option<usize> {
         let (wanted, all) = (encoding.unit(self.end), &self.rest[self.searched..]);
         let width = wanted.len();
@@ -219,8 +219,8 @@ impl Lines {
         turns
     }
 
-    /// Takes this number of bytes as the next line. Returns `None` if they end a line that was
-    /// already reported as too long.
+    /// Removes the first `bytes` bytes from the buffer and decodes them as a line. Returns `None`
+    /// if they end a line that was already reported as too long.
     fn take(&mut self, bytes: usize, encoding: Encoding) -> Option<Result<Vec<u8>, Unreadable>> {
         let raw = self.rest.split_to(bytes);
         let line = self.line;
@@ -279,7 +279,7 @@ pub struct Reader<R> {
 /// The reason why a reader cannot return a line.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// One line cannot be read. The next line follows.
+    /// One line cannot be read. Reading can continue with the next line.
     #[error(transparent)]
     Line(#[from] Unreadable),
     /// The input failed. No more lines follow.
@@ -319,7 +319,8 @@ impl<R: Read> Iterator for Reader<R> {
                 Ok(count) => self.lines.feed(&self.piece[..count]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
                 Err(error) => {
-                    // The beginning of a line is dropped, because the rest of the line is lost.
+                    // The partial line in the buffer is dropped, because the rest of the line is
+                    // lost.
                     self.lines = Lines { is_over: true, ..Lines::new(0) };
                     return Some(Err(error.into()));
                 }

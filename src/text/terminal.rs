@@ -1,8 +1,8 @@
-//! Safe output of text that other people have written.
+//! Escapes untrusted text for output on a terminal.
 //!
 //! A control character could move the cursor and overwrite other lines. A bidirectional override
-//! could change the order in which a line is read. So both are printed as escapes. A backslash
-//! stays as it is, because no program parses this output.
+//! could change the order in which a line is read. Both are printed as escapes. A backslash is not
+//! escaped, because no program parses this output.
 
 use crate::text::escape::{is_harmful, print};
 

@@ -1,10 +1,10 @@
 //! The folder of a cluster's certificates: issues, renews and lists them.
 //!
-//! Each certificate has a subfolder of its own, which is all that its owner needs. The key of the
+//! Each certificate has its own subfolder, with all files that its owner needs. The key of the
 //! certificate authority stays in the subfolder `ca`.
 //!
-//! A new certificate is verified twice: before it replaces the old one, and in its subfolder with
-//! the checks of a start.
+//! A new certificate is verified twice: before it replaces the old certificate, and afterwards in
+//! its subfolder, with the same checks as at a node's or client's start.
 
 use std::ffi::OsString;
 use std::fs::{self, Permissions};
@@ -57,7 +57,7 @@ pub(crate) struct Issued {
     pub(crate) renewal: Renewal,
 }
 
-/// The change to a subfolder.
+/// The change that issuing made to a certificate's subfolder.
 pub(crate) enum Renewal {
     New,
     /// The certificate is unchanged, and the authority was added to `ca.crt`.
@@ -101,8 +101,8 @@ impl<'a> Folder<'a> {
         Ok((opened, Issued { folder, expiry, renewal }))
     }
 
-    /// Returns the name of the cluster. If the authority does not hold it, it comes from the
-    /// default name of a member.
+    /// Returns the cluster name from the authority's certificate, or else from the default
+    /// certificate name of a member.
     pub(crate) fn cluster(&self) -> Option<String> {
         let of_member = |(node, name): (NodeId, Option<String>)| {
             Some(name?.strip_prefix(&format!("node-{}.", node.0))?.to_owned())
@@ -125,7 +125,8 @@ impl<'a> Folder<'a> {
         members
     }
 
-    /// Returns the clients whose subfolder lacks this authority, or a certificate that lasts.
+    /// Returns the clients that do not trust this authority yet, or whose certificate needs
+    /// renewal.
     pub(crate) fn outdated_clients(&self) -> Vec<String> {
         let mut clients = self.owners("client-");
         clients.retain(|name| {
@@ -136,7 +137,7 @@ impl<'a> Folder<'a> {
         clients
     }
 
-    /// Returns the names of the subfolders with this prefix, without it.
+    /// Returns the names of the subfolders that begin with `prefix`, with the prefix removed.
     fn owners(&self, prefix: &str) -> Vec<String> {
         let entries = fs::read_dir(self.path).into_iter().flatten().flatten();
         let names = entries.filter(|entry| entry.path().is_dir()).map(|entry| entry.file_name());
@@ -146,12 +147,12 @@ impl<'a> Folder<'a> {
         owners
     }
 
-    /// Issues the certificate of a member into `node-ID`, unless that one needs no renewal.
+    /// Issues a member's certificate into `node-ID`, unless the existing one needs no renewal.
     pub(crate) fn issue_member(&self, node: NodeId, name: &str) -> Result<Issued, Error> {
         self.issue("node", &node.0.to_string(), name, Owner::Member)
     }
 
-    /// Issues the certificate of a client into `client-NAME`, unless that one needs no renewal.
+    /// Issues a client's certificate into `client-NAME`, unless the existing one needs no renewal.
     pub(crate) fn issue_client(&self, name: &str) -> Result<Issued, Error> {
         self.issue("client", name, name, Owner::Client)
     }
@@ -159,14 +160,14 @@ impl<'a> Folder<'a> {
     fn issue(&self, kind: &str, id: &str, name: &str, owner: Owner) -> Result<Issued, Error> {
         let folder = self.path.join(format!("{kind}-{id}"));
         let trusted = folder.join("ca.crt");
-        // The new certificate is verified first, so that a useless authority changes nothing.
+        // The new certificate is verified first, so that an unusable authority changes no file.
         let pair = self.authority.sign(name, owner, SystemTime::now() + VALIDITY)?;
         self.authority.verify(&pair, owner)?;
         let mut is_kept = false;
         let with_authority = self.authority.added_to(&trusted)?;
         if let Some(content) = &with_authority {
-            // In the first step of a rotation the others do not trust the new authority yet, so
-            // even a certificate that is due for renewal stays.
+            // In the first step of a rotation, peers do not trust the new authority yet. The old
+            // certificate therefore stays, even if it is due for renewal.
             is_kept = valid_until(&folder, name, owner).is_some();
             fs::create_dir_all(&folder).map_err(failed(&folder))?;
             write(&trusted, content, 0o644)?;
@@ -185,8 +186,8 @@ impl<'a> Folder<'a> {
     }
 }
 
-/// Returns the expiry of the certificate in a subfolder, if its owner can start with it under this
-/// name.
+/// Returns the expiry of the certificate in a subfolder; `None` if the certificate fails the
+/// startup checks or has another name.
 fn valid_until(folder: &Path, name: &str, owner: Owner) -> Option<SystemTime> {
     let (certificate, _) = check_folder(folder, owner).ok()?;
     (certificate.names() == [name]).then(|| certificate.ends())
@@ -231,7 +232,7 @@ fn certificate_files(folder: &Path, is_deep: bool) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Writes a certificate, and its key, which only its owner may read.
+/// Writes a certificate and its key. Only the file's owner may read the key.
 fn write_pair(folder: &Path, name: &str, pair: &Pair) -> Result<(), Error> {
     fs::create_dir_all(folder).map_err(failed(folder))?;
     write(&folder.join(format!("{name}.key")), &pair.key, 0o600)?;

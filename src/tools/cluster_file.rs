@@ -23,7 +23,7 @@ pub(crate) enum Error {
     Unrevisable { path: PathBuf, reason: String },
 }
 
-/// Writes the present members into the file at `path`. A new file begins as a copy of `source`.
+/// Writes the current members into the file at `path`. A new file begins as a copy of `source`.
 /// Returns `false` if the file was up to date.
 pub(crate) fn update(path: &Path, source: Option<&Path>, present: &Present) -> Result<bool, Error> {
     let failed = |error| cluster::Error::Io { path: path.to_owned(), error };
@@ -51,8 +51,8 @@ pub(crate) fn update(path: &Path, source: Option<&Path>, present: &Present) -> R
     Ok(true)
 }
 
-/// Replaces the content of a file. Whoever could read the old file can read the new one, and a link
-/// stays a link.
+/// Replaces the content of a file, and preserves its owner and permissions. A symbolic link is
+/// followed.
 fn replace(path: &Path, content: &str) -> io::Result<()> {
     let Ok(old) = fs::metadata(path) else {
         disk::sync::replace(path, content.as_bytes())?;

@@ -56,8 +56,8 @@ impl DiskArchive {
     }
 
     /// Opens the archive and the snapshots of a store. The caller must hold the lock of the store.
-    /// The archive ends at the newest snapshot whose archive entries are complete; without any
-    /// snapshot it is empty. Removes no file before the first append.
+    /// The archive ends at the newest snapshot whose archive entries are complete, or is empty if
+    /// there is no snapshot. No file is removed before the first append.
     ///
     /// # Errors
     ///
@@ -67,12 +67,12 @@ impl DiskArchive {
         DiskArchive::open_in(Arc::new(Os), store, fingerprint, SEGMENT_BYTES)
     }
 
-    /// Syncs the whole archive, and closes the files that are complete. A long archive has more
-    /// files than a process may keep open.
+    /// Syncs the whole archive, and closes completed segments. A long archive would otherwise
+    /// exceed the limit of open files.
     ///
     /// # Errors
     ///
-    /// Returns the error of the disk, which is final.
+    /// Returns the disk error. All later writes then fail.
     pub fn sync(&self) -> Result<(), ArchiveError> {
         self.write(|| {
             let mut segments = self.segments();
@@ -93,7 +93,7 @@ impl DiskArchive {
         Ok(there.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&true))
     }
 
-    /// Like [`open`](DiskArchive::open), on this file system and with this size of a segment.
+    /// Like [`open`](DiskArchive::open), with the given file system and segment size.
     pub(super) fn open_in(
         files: Arc<dyn FileSystem>,
         store: &Path,
@@ -169,7 +169,7 @@ fn is_folder(files: &dyn FileSystem, path: &Path) -> Result<bool, ArchiveError> 
 }
 
 /// Moves the end of the archive to the newest snapshot with complete entries. Falling back to the
-/// older snapshot is safe, because the log still reaches back to it.
+/// older snapshot is safe, because the log is trimmed only below that snapshot.
 fn go_to_newest(segments: &mut Segments, snapshots: &Snapshots) -> Result<(), ArchiveError> {
     let mut first = None;
     for snapshot in snapshots.whole()? {

@@ -1,7 +1,7 @@
 //! The names of the archive's files, and the checksummed header of each file.
 //!
-//! The header is called a seal. A seal has magic bytes, a version, and the CRC-32 of the content
-//! that follows. The seal is checked before any content is used.
+//! The header (the *seal*) has magic bytes, a version, and the CRC-32 of the content that follows.
+//! The header is checked before any content is used.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -53,7 +53,7 @@ impl Kind {
         sealed
     }
 
-    /// Checks the seal and returns the content, or a description of the damage.
+    /// Checks the header and returns the content, or a description of the damage.
     pub(super) fn unseal<'a>(&self, sealed: &'a [u8]) -> Result<&'a [u8], String> {
         let rest = sealed.strip_prefix(&self.magic).ok_or("its first bytes are not ours")?;
         let (version, rest) = rest.split_first().ok_or("it is cut short")?;
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(slots, [Slot(900), Slot(1000), Slot(u64::MAX)]);
     }
 
-    /// Fails if a seal does not cover its magic bytes, its version or its checksum.
+    /// Fails if `unseal` does not check the magic bytes, the version or the checksum.
     #[test]
     fn a_seal_shows_every_flip_and_every_kind() {
         let sealed = SEGMENT.seal(b"content");

@@ -1,5 +1,5 @@
-//! The file operations of the archive. A node uses those of the operating system, and the simulator
-//! runs the same archive on files in memory.
+//! The file system interface of the archive. A node uses the real file system, and the simulator
+//! uses files in memory.
 
 use std::ffi::OsString;
 use std::fmt::Debug;
@@ -23,12 +23,12 @@ pub(super) trait FileSystem: Debug + Send + Sync {
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
-    /// Opens a file for writing. A new file must not exist yet.
+    /// Opens a file for writing. With `is_new`, creates the file, which must not exist yet.
     fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn OpenFile>>;
 
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Replaces a file as a whole and durably, like [`sync::replace`].
+    /// Replaces a file atomically and durably, like [`sync::replace`].
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()>;
 
     /// Syncs a file, so that the next read comes from the disk, like [`sync::drop_cache`].

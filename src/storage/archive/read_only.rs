@@ -1,8 +1,8 @@
 //! A read-only view of an archive on disk: appended entries stay in memory.
 //!
-//! A tool that inspects a store applies its log, as a node does at its start, which appends to the
-//! archive. The read-only view keeps new entries in memory, and neither changes nor syncs a file:
-//! a disk that has gone read-only refuses syncs too.
+//! A tool that inspects a store replays the log, which appends entries to the archive. This view
+//! holds those entries in memory. No file is changed or synced, because a read-only disk also
+//! refuses syncs.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -113,7 +113,7 @@ impl ArchiveStore for ReadOnlyArchive {
         let kept = match to.entries.checked_sub(base.entries) {
             Some(kept) => usize::try_from(kept).unwrap_or(usize::MAX),
             None => {
-                // Only an archive on disk can have entries below the ones in memory.
+                // The cut removes all entries in memory, and some of the entries on disk.
                 layers.below.as_mut().map_or(Ok(()), |below| below.cut(to))?;
                 0
             }

@@ -1,8 +1,8 @@
 //! A segment: one file of the archive, which is read as a whole.
 //!
-//! The header is protected by a seal, and has the node's fingerprint and the extent of the archive
-//! before this segment. The entries follow, each with a CRC-32, its length, its slot and its body.
-//! The checksum of each entry starts from the node's fingerprint.
+//! The checksummed header has the node's fingerprint and the extent of the archive before this
+//! segment. The entries follow, each with a CRC-32, its length, its slot and its body. The checksum
+//! of each entry is seeded with the node's fingerprint.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,8 +21,7 @@ pub(super) struct Segment {
     bytes: Vec<u8>,
 }
 
-/// An iterator over the entries of a segment. The iterator checks each entry before returning the
-/// entry.
+/// An iterator over the entries of a segment, which verifies the checksum and the slot order.
 #[derive(Debug)]
 pub(super) struct Entries<'a> {
     segment: &'a Segment,

@@ -1,7 +1,7 @@
-//! The segments of the archive: appends at the end, reads anywhere, and can be cut back.
+//! The segment files of the archive, with appends, page reads and truncation (`cut`).
 //!
-//! A cut moves only the end of the archive. Later files are removed at the next append, so a
-//! program that opens a damaged archive only to look at it changes nothing.
+//! A cut only moves the end of the archive in memory. Later files are removed at the next append,
+//! so inspecting a damaged archive changes no file.
 //!
 //! Nothing is appended to a segment after its sync, because a torn write would destroy the synced
 //! entries in its last block.
@@ -32,7 +32,7 @@ pub(super) struct Segments {
     offset: u64,
     /// The last segment, opened for writing at the first append.
     writer: Option<Arc<dyn OpenFile>>,
-    /// Whether the last segment takes more entries: it was begun after the last sync or cut.
+    /// Whether the last segment accepts appends, which it does only until the next sync or cut.
     is_open: bool,
     unsynced: Vec<Written>,
 }
@@ -54,7 +54,7 @@ pub(super) struct Unsynced {
 }
 
 impl Segments {
-    /// The archive in a folder, with its end at slot 0.
+    /// Creates a handle for the segments in `folder`, with the end of the archive at slot 0.
     pub(super) fn new(
         files: Arc<dyn FileSystem>,
         folder: &Path,
@@ -79,7 +79,7 @@ impl Segments {
         self.extent
     }
 
-    /// Appends entries after which the archive has the extent `to`.
+    /// Appends entries. `to` is the extent of the archive after the append.
     pub(super) fn append(
         &mut self,
         entries: &[(Slot, Bytes)],
@@ -118,8 +118,7 @@ impl Segments {
         sync_folder(&*self.files, &self.folder)
     }
 
-    /// Cuts the files to the end of the archive, from the last on, so an interruption leaves no
-    /// gap.
+    /// Removes all data after the end of the archive, last file first, so a crash leaves no gap.
     fn settle(&mut self) -> Result<(), ArchiveError> {
         let mut above = self.list()?;
         above.drain(..above.partition_point(|start| *start < self.extent.end));
@@ -127,7 +126,7 @@ impl Segments {
             let path = SEGMENT.path(&self.folder, *start);
             self.files.remove(&path).map_err(|error| ArchiveError::io(&path, error))?;
         }
-        // A power cut must not bring a removed segment back between the new ones.
+        // A power cut must not restore a removed segment among the new segments.
         if !above.is_empty() {
             sync_folder(&*self.files, &self.folder)?;
         }
@@ -137,7 +136,7 @@ impl Segments {
         let file = self.open_last(false)?;
         // Even a truncation to the same length may write the last block again.
         if self.last_goes_on()? {
-            // Without the sync, a power cut could leave the old entries and the next segment too.
+            // Without the sync, a power cut could leave both the cut entries and the next segment.
             let truncated = file.truncate(self.offset).and_then(|()| file.sync());
             truncated.map_err(|error| self.error(error))?;
         }
@@ -245,9 +244,9 @@ impl Segments {
     /// that follows it. Returns whether there were such entries.
     ///
     /// The process that wrote these entries may have died before a sync. If a sync failed, the page
-    /// cache may show data that the disk never received. So `regain` syncs the file and reads the
-    /// content again from the disk. Recovered entries are therefore durable, and later syncs need
-    /// no descriptor of this file. (Each sync covers the folder too.)
+    /// cache may show data that the disk never received. This function therefore syncs the file and
+    /// rereads it from the disk. Recovered entries are then durable, and later syncs need no
+    /// descriptor of this file. (Each sync covers the folder too.)
     pub(super) fn regain(&mut self) -> Result<bool, ArchiveError> {
         let Some(start) = self.continuation()? else { return Ok(false) };
         let path = SEGMENT.path(&self.folder, start);
@@ -260,7 +259,7 @@ impl Segments {
         Ok(self.continuation()?.is_some_and(|start| self.extend_into(start)))
     }
 
-    /// Returns the first slot of the segment that may hold the entries after the end.
+    /// Returns the first slot of the segment that may hold entries past the end of the archive.
     fn continuation(&self) -> Result<Option<Slot>, ArchiveError> {
         if self.writer.is_some() {
             return Ok(None);
@@ -280,7 +279,7 @@ impl Segments {
     /// has moved.
     fn extend_into(&mut self, start: Slot) -> bool {
         let beyond = self.read(start, u64::MAX).and_then(|segment| segment.beyond(self.extent));
-        // No message relied on these entries, so damage is not an error here.
+        // These entries were never required to be durable, so damage is not an error here.
         let Some((extent, offset)) = beyond.ok().filter(|(to, _)| *to != self.extent) else {
             return false;
         };

@@ -1,7 +1,7 @@
 //! A file system in memory, on which the simulator runs the real archive.
 //!
-//! A power cut keeps only what POSIX promises. Each unsynced change of a folder survives or not,
-//! independently of the others; a rename is one change. The unsynced part of a file may be missing,
+//! A power cut preserves only the data that POSIX guarantees. Each unsynced folder change survives
+//! or is lost independently; a rename is one change. The unsynced part of a file may be missing,
 //! shortened, or have a hole. A crash can also stop the file system between any two operations.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ type Names = BTreeMap<String, Arc<Mutex<Inode>>>;
 struct State {
     names: Names,
     synced_names: Names,
-    /// The unsynced changes of names, oldest first.
+    /// The unsynced changes to folder entries, oldest first.
     changes: Vec<Change>,
     /// The number of writes and syncs that still succeed; `None` if there is no limit.
     operations_left: Option<u32>,
@@ -77,14 +77,14 @@ impl SimFiles {
         DiskArchive::open_in(Arc::new(self.clone()), Path::new(""), FINGERPRINT, segment_bytes)
     }
 
-    /// Opens the archive as a tool does, on a copy that refuses all writes and syncs.
+    /// Opens a read-only archive on a copy of the files that refuses all writes and syncs.
     pub(crate) fn read_archive(&self) -> Result<ReadOnlyArchive, ArchiveError> {
         let copy = SimFiles::copy(&lock(&self.0).names, |inode| inode.bytes.clone());
         copy.fail_after(Some(0));
         ReadOnlyArchive::open_in(Arc::new(copy), Path::new(""), FINGERPRINT)
     }
 
-    /// Lets only this number of further writes and syncs succeed, or all for `None`.
+    /// Makes all writes and syncs fail after `operations` more have succeeded; never for `None`.
     pub(crate) fn fail_after(&self, operations: Option<u32>) {
         lock(&self.0).operations_left = operations;
     }
@@ -137,7 +137,7 @@ impl SimFiles {
         lock(&self.0).names.get(key(path)).cloned().ok_or_else(|| ErrorKind::NotFound.into())
     }
 
-    /// Counts a write or a sync, or refuses it.
+    /// Counts a write or a sync, and fails if the limit of `fail_after` is reached.
     fn count_operation(&self) -> io::Result<()> {
         if let Some(left) = &mut lock(&self.0).operations_left {
             *left = left.checked_sub(1).ok_or(ErrorKind::ReadOnlyFilesystem)?;
@@ -155,7 +155,7 @@ impl SimFiles {
 }
 
 impl Inode {
-    /// Returns the content for a change, and remembers the synced content.
+    /// Returns the content for modification, after saving a copy of the synced content.
     fn modify(&mut self) -> &mut Vec<u8> {
         self.synced.get_or_insert_with(|| self.bytes.clone());
         &mut self.bytes

@@ -1,8 +1,7 @@
-//! The snapshots: one file each, written under a temporary name and renamed. The two newest
-//! snapshots are kept.
+//! Snapshot files, each written under a temporary name and renamed. The two newest are retained.
 //!
-//! A sealed snapshot file has the node's fingerprint, the slot, the archive's extent, and the
-//! state.
+//! After its checksummed header, a file has the node's fingerprint, the slot, the archive's extent,
+//! and the state.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,7 +40,7 @@ pub(super) struct Snapshots {
     entries: u64,
 }
 
-/// The number of snapshots to keep. If one of two is damaged, the other suffices.
+/// The number of retained snapshots. If the newer snapshot is damaged, the older one is used.
 const COUNT: usize = 2;
 
 impl Snapshots {
@@ -49,18 +48,18 @@ impl Snapshots {
         Snapshots { files, folder: folder.to_owned(), fingerprint, entries: u64::MAX }
     }
 
-    /// Syncs the names of the snapshots. An earlier process may have ended between the rename of a
-    /// snapshot and its sync, and this process trims the log because of that snapshot.
+    /// Syncs the snapshot folder. An earlier process may have crashed between the rename of a
+    /// snapshot and the sync, and this process will rely on that snapshot to trim the log.
     pub(super) fn sync_inherited(&self) -> Result<(), ArchiveError> {
         self.files.sync_folder(&self.folder).map_err(|error| self.error(error))
     }
 
-    /// Records that the archive was cut, since other entries may follow from there.
+    /// Invalidates the snapshots above `to`, after the archive was truncated to that extent.
     pub(super) fn cut(&mut self, to: Extent) {
         self.entries = self.entries.min(to.entries);
     }
 
-    /// Removes the snapshots that a cut has invalidated, before new entries replace theirs. If the
+    /// Deletes the snapshots that a cut has invalidated, before new entries are appended. If the
     /// new entries were equal to the old ones, the next start would take such a snapshot as proof
     /// that the entries are synced.
     pub(super) fn settle(&mut self) -> Result<(), ArchiveError> {
@@ -69,8 +68,8 @@ impl Snapshots {
         self.remove(&cut.collect::<Vec<_>>()).map_err(|error| self.error(error))
     }
 
-    /// Stores a snapshot durably. Keeps the newest valid older snapshot, and removes all others and
-    /// the temporary files of a crash.
+    /// Stores a snapshot durably. Retains the newest valid older snapshot, and removes all other
+    /// snapshots and leftover temporary files.
     pub(super) fn store(
         &mut self,
         slot: Slot,
@@ -148,8 +147,7 @@ impl Snapshots {
         ArchiveError::io(&self.folder, error)
     }
 
-    /// Removes temporary files. The names of temporary files start with the prefix that `tempfile`
-    /// uses.
+    /// Removes leftover temporary files, recognised by the name prefix that `tempfile` uses.
     fn remove_temporaries(&self) -> io::Result<()> {
         for name in self.files.names(&self.folder)? {
             if name.to_string_lossy().starts_with(".tmp") {

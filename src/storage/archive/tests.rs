@@ -97,7 +97,7 @@ fn entries(numbers: std::ops::Range<u64>) -> Vec<(Slot, Bytes)> {
     numbers.map(|n| (Slot(3 * n), body(n))).collect()
 }
 
-/// Appends entries, and stores a snapshot at the end of the archive that names the extent.
+/// Appends entries, and stores a snapshot at the new end of the archive.
 fn append_and_keep(archive: &mut DiskArchive, numbers: std::ops::Range<u64>) {
     archive.append(&entries(numbers)).expect("appended");
     let extent = archive.extent();

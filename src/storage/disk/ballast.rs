@@ -1,7 +1,7 @@
 //! The ballast: reserved disk space, to be freed when the disk is full.
 //!
-//! sled writes while it recovers, so it cannot even be opened on a full disk. The ballast is a file
-//! of allocated blocks. An operator can delete it, or a node that finds its disk full.
+//! sled writes during recovery, so it cannot even be opened on a full disk. The ballast is a file
+//! of allocated blocks. An operator deletes the file to free space, or a node does on a full disk.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -41,7 +41,7 @@ fn fill(mut file: &File, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Frees the ballast, and returns whether there was any.
+/// Deletes the ballast file, and returns whether the file existed.
 ///
 /// # Errors
 ///

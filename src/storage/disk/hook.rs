@@ -1,15 +1,15 @@
-//! The hook: replaces sled's weak sync with a real one.
+//! Replaces sled's weak sync with `fdatasync`, at link time.
 //!
 //! sled 0.34 ends each flush with `sync_file_range`. That call makes nothing durable, because it
 //! flushes neither the metadata of a grown file nor the cache of the drive. An `fdatasync` after
 //! the flush would not be enough: sled may reuse a segment before the pages that moved out of it
-//! are on disk. So this file defines the C symbol `sync_file_range` itself. The linker uses this
-//! definition wherever sled calls the function, so sled calls `fdatasync` instead.
+//! are on disk. This file therefore defines the C symbol `sync_file_range` itself. The linker
+//! prefers this definition to the C library's, so sled calls `fdatasync` instead.
 //!
-//! The hook syncs *our own* descriptor of the file, opened before the first write. Linux reports a
+//! The hook syncs a separate descriptor of the file, opened before the first write. Linux reports a
 //! write error only once per open file, so on sled's descriptor a background sync could consume the
-//! error. After an error the process ends, because sled might wait forever and no message may leave
-//! any more. Each file has a counter of syncs, with which the log checks that the hook was called.
+//! error. After an error the process exits, because sled might hang and the node must send no more
+//! messages. A sync counter for each file lets the log check that the hook was called.
 //!
 //! The crate's only `unsafe` code is here, for a C symbol that receives a raw descriptor.
 #![allow(unsafe_code)]
@@ -51,7 +51,7 @@ static WATCHED: Mutex<Vec<Arc<Watched>>> = Mutex::new(Vec::new());
 /// Whether a thread has called [`fail`].
 static IS_ENDING: AtomicBool = AtomicBool::new(false);
 
-/// Registers the file at `path`, opened as `file`. A sync of any part now syncs all its data.
+/// Registers an open file with the hook, which then syncs through `file` and counts the syncs.
 ///
 /// # Errors
 ///
@@ -77,7 +77,7 @@ impl Registration {
     ///
     /// # Errors
     ///
-    /// If the disk fails; such an error is final.
+    /// If the disk fails. The sync must not be retried.
     pub fn sync(&self) -> io::Result<()> {
         self.watched.file.sync_data()?;
         self.watched.syncs.fetch_add(1, Ordering::AcqRel);
@@ -120,8 +120,8 @@ extern "C" fn sync_file_range(fd: c_int, _offset: i64, _length: i64, _flags: c_u
     0
 }
 
-/// Ends the process after a disk failure, so that no further message leaves. `line` names the file,
-/// the failure and the remedy in one line. The process ends even if the line cannot be written.
+/// Exits the process after a disk failure, so that the node sends no more messages. `line` names
+/// the file, the failure and the remedy. The process exits even if `line` cannot be printed.
 pub fn fail(line: &str) -> ! {
     if IS_ENDING.swap(true, Ordering::AcqRel) {
         // Several of sled's threads may fail at once. The first one reports the failure and exits.
@@ -132,7 +132,7 @@ pub fn fail(line: &str) -> ! {
     std::process::exit(EX_IOERR);
 }
 
-/// Never returns if another thread has called [`fail`], which may take a while to write its line.
+/// Blocks forever if another thread has called [`fail`], which may take a while to exit.
 pub(crate) fn halt_if_failed() {
     while IS_ENDING.load(Ordering::Acquire) {
         std::thread::park();

@@ -14,17 +14,17 @@ pub struct Lock {
 /// The reason why a lock was not taken.
 #[derive(Debug)]
 pub enum Refusal {
-    /// Another process holds the lock: the one with this number, if the lock file names it.
+    /// Another process holds the lock. The value is its process id, if the lock file has one.
     Held(Option<u32>),
     /// The lock file cannot be used.
     Io(io::Error),
 }
 
-/// The time for which a new process waits for an ending one to release the lock.
+/// The maximum wait for an exiting process to release the lock.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 impl Lock {
-    /// Takes the lock for writing. Waits up to a second for a process that is just ending.
+    /// Takes the exclusive lock. Waits up to a second, in case the holder is about to exit.
     ///
     /// # Errors
     ///
@@ -47,8 +47,8 @@ impl Lock {
         Ok(Lock { _file: file })
     }
 
-    /// Takes the lock for reading, together with other readers, and does not change the file.
-    /// Returns `None` if there is no lock file: then nobody has ever used the store.
+    /// Takes a shared lock for reading, without changing the file. Returns `None` if there is no
+    /// lock file, which means that the store was never used.
     ///
     /// # Errors
     ///
@@ -62,7 +62,7 @@ impl Lock {
         Ok(Some(Lock { _file: file }))
     }
 
-    /// Whether no process holds the lock now. Creates no file and prevents nobody's lock.
+    /// Whether the lock can be taken now. Creates no file, and makes no other process fail to lock.
     ///
     /// # Errors
     ///
@@ -81,7 +81,7 @@ impl Lock {
     }
 }
 
-/// Tries to take a lock for up to a second, in case its holder is just ending.
+/// Retries a lock for up to a second, in case its holder is about to exit.
 fn wait(file: &mut File, take: fn(&File) -> Result<(), TryLockError>) -> Result<(), Refusal> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -90,7 +90,7 @@ fn wait(file: &mut File, take: fn(&File) -> Result<(), TryLockError>) -> Result<
             Err(TryLockError::Error(error)) => return Err(Refusal::Io(error)),
             Err(TryLockError::WouldBlock) if Instant::now() >= until => {
                 let mut holder = String::new();
-                // The process number is only for the error message, so it may be missing.
+                // The process id is only for the error message, so a read error is ignored.
                 let _ = file.read_to_string(&mut holder);
                 return Err(Refusal::Held(holder.trim().parse().ok().filter(|pid| runs(*pid))));
             }
@@ -99,8 +99,8 @@ fn wait(file: &mut File, take: fn(&File) -> Result<(), TryLockError>) -> Result<
     }
 }
 
-/// Whether a process with this number exists. Readers do not write their number into the lock file,
-/// so the file may name a process that ended long ago.
+/// Whether a process with this id exists. Readers do not write their id into the lock file, so the
+/// file may name a process that ended long ago.
 fn runs(pid: u32) -> bool {
     Path::new("/proc").join(pid.to_string()).exists()
 }

@@ -1,8 +1,8 @@
-//! The disk: everything needed to make data durable.
+//! File operations that make data durable.
 //!
-//! Only this module syncs, locks or replaces files, or contains `unsafe` code (in one file). Files
-//! are synced once, with `fdatasync` or `fsync` on a descriptor of our own. A failed sync is final,
-//! because the kernel reports it once and may have dropped the data (Rebello et al., ATC '20).
+//! Only this module syncs, locks or replaces files, or contains `unsafe` code (in one file). Syncs
+//! use `fdatasync` or `fsync` on the crate's own descriptors. A failed sync is never retried: the
+//! kernel reports the error once and may have dropped the data (Rebello et al., ATC '20).
 
 pub mod ballast;
 pub(crate) mod failure;

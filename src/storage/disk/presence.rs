@@ -22,7 +22,7 @@ type Inode = (u64, u64);
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Presence {
-    /// Remembers the given files, which must exist.
+    /// Records the inodes of the given files, which must exist.
     ///
     /// # Errors
     ///
@@ -33,7 +33,7 @@ impl Presence {
         Ok(Presence { files, looked: Instant::now() })
     }
 
-    /// Returns the first file that was deleted, moved or replaced. Looks at most once per second.
+    /// Returns the first file that was deleted, moved or replaced. Checks at most once per second.
     pub fn missing(&mut self) -> Option<&Path> {
         if self.looked.elapsed() < PAUSE {
             return None;

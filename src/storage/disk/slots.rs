@@ -1,7 +1,7 @@
 //! A file with two checksummed slots for a small value that changes often.
 //!
-//! The slots are written in turn, so a torn write can only destroy the older value. Each slot has
-//! its own sectors. A write needs only one sync, which is cheaper than replacing a file.
+//! The two slots are written alternately, so a torn write can only destroy the older value. Each
+//! slot has its own sectors. A write needs only one sync, which is cheaper than replacing a file.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -53,11 +53,11 @@ impl Slots {
         })
     }
 
-    /// Writes a value in place of the older one, and syncs the file.
+    /// Overwrites the slot with the older value, and syncs the file.
     ///
     /// # Errors
     ///
-    /// If the disk fails; such an error is final.
+    /// If the disk fails. The write must not be retried.
     ///
     /// # Panics
     ///

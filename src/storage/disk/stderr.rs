@@ -1,23 +1,23 @@
-//! Standard error for programs that must never wait for it.
+//! Non-blocking writes to standard error.
 //!
-//! A write to standard error can fail or block forever, because standard error may be a full disk,
-//! a terminal in scroll mode, or a pipe that nobody reads. So lines go into a queue in memory, and
-//! one thread writes them. Lines that do not fit into the queue or cannot be written are dropped
-//! and counted. The count is written as soon as writing works again.
+//! A write to standard error can fail or block forever: the target may be a full disk, a terminal
+//! in scroll mode, or a pipe that nobody reads. Lines therefore go into a queue in memory, which
+//! one thread writes out. Lines that do not fit into the queue or cannot be written are dropped and
+//! counted. The count is written as soon as writing works again.
 //!
-//! The crate `tracing-appender` does not fit. That crate limits the number of lines but not their
-//! bytes, and never reports how many lines were dropped. At the end of a process with a full queue,
-//! it prints to standard output, which may block as well.
+//! The crate `tracing-appender` is unsuitable, because it limits the number of lines but not their
+//! bytes, and never reports how many lines were dropped. If its queue is full at exit, that crate
+//! prints to standard output, which may block as well.
 
 use std::io::{self, ErrorKind, Write};
 use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// The maximum number of waiting bytes.
+/// The maximum number of queued bytes.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// The pause between attempts while a non-blocking standard error cannot take more.
+/// The retry interval while a non-blocking standard error returns `WouldBlock`.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The stack size of the writing thread, which needs little.
@@ -30,12 +30,12 @@ static STDERR: OnceLock<Option<Queue>> = OnceLock::new();
 pub fn write(lines: &[u8]) {
     match STDERR.get_or_init(|| Queue::start(io::stderr()).ok()) {
         Some(queue) => queue.push(lines),
-        // Waiting for standard error is better than losing the line.
+        // Without a writer thread, a blocking write is better than a lost line.
         None => drop(io::stderr().write_all(lines)),
     }
 }
 
-/// Waits until all queued lines are written, but at most for `patience`.
+/// Waits until all queued lines are written, but at most for `timeout`.
 pub fn flush(patience: Duration) {
     if let Some(Some(queue)) = STDERR.get() {
         queue.flush(patience);
@@ -55,7 +55,7 @@ struct Shared {
 #[derive(Default)]
 struct Waiting {
     lines: Vec<u8>,
-    /// The number of dropped lines that no written line reports yet.
+    /// The number of dropped lines that have not been reported yet.
     dropped: usize,
     /// Whether the thread holds lines that are not yet written.
     is_writing: bool,
@@ -83,7 +83,7 @@ impl Queue {
 
     fn flush(&self, patience: Duration) {
         let is_busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.lines.is_empty();
-        // Lines that are not written by then are lost.
+        // Lines that are still queued after the timeout are lost.
         let _ = self.0.changed.wait_timeout_while(self.waiting(), patience, is_busy);
     }
 

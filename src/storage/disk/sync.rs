@@ -1,4 +1,4 @@
-//! Functions that sync files and folders, and replace small files as a whole.
+//! Functions that sync files and folders, and replace small files atomically.
 
 use std::fs::File;
 use std::io::{self, BufReader, Write};
@@ -11,7 +11,7 @@ use tempfile::NamedTempFile;
 ///
 /// # Errors
 ///
-/// If the disk fails; such an error is final.
+/// If the disk fails. The sync must not be retried.
 pub fn file(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
@@ -20,7 +20,7 @@ pub fn file(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// If the disk fails; such an error is final.
+/// If the disk fails. The sync must not be retried.
 pub fn data(file: &File) -> io::Result<()> {
     file.sync_data()
 }
@@ -29,7 +29,7 @@ pub fn data(file: &File) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// If the disk fails; such an error is final.
+/// If the disk fails. The sync must not be retried.
 pub fn folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
@@ -55,18 +55,18 @@ pub fn read_through(path: &Path) -> io::Result<()> {
     io::copy(&mut file, &mut io::sink()).map(|_| ())
 }
 
-/// Makes a file durable and gives it this name, which no other file may have.
+/// Syncs a temporary file and renames it to `path`, which must not exist.
 ///
 /// # Errors
 ///
-/// If there is such a file, or if the disk fails. The file is then removed.
+/// If `path` exists, or if the disk fails. The temporary file is then removed.
 pub fn name(file: NamedTempFile, path: &Path) -> io::Result<()> {
     file.as_file().sync_all()?;
     file.persist_noclobber(path).map_err(|error| error.error)?;
     folder(parent(path))
 }
 
-/// Returns the folder of a file, which a relative path may leave out.
+/// Returns the folder of a file, or `.` for a bare file name.
 pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
@@ -75,9 +75,9 @@ pub(crate) fn parent(path: &Path) -> &Path {
 ///
 /// # Errors
 ///
-/// If the disk fails; such an error is final.
+/// If the disk fails. The write must not be retried.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    // The error of `tempfile` would name a file that nobody knows.
+    // Check the folder first: an error from `tempfile` would name a random temporary file.
     parent(path).metadata()?;
     let mut beside = NamedTempFile::new_in(parent(path))?;
     beside.write_all(content)?;

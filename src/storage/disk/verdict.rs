@@ -1,4 +1,4 @@
-//! Explains disk errors to people: one line with the file, the problem and the remedy.
+//! Formats disk errors for operators: one line with the file, the problem and the remedy.
 
 use std::io::{Error, ErrorKind};
 use std::path::Path;
@@ -17,7 +17,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The kind of the given error.
+    /// Classifies an operating system error.
     #[must_use]
     pub fn of(error: &Error) -> Verdict {
         let full = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::FileTooLarge];

@@ -1,4 +1,4 @@
-//! The thread that moves values to sled. No other thread uses sled while the log is open.
+//! The thread that moves log values from the tail file to sled. No other thread uses an open sled.
 
 use std::mem;
 
@@ -7,7 +7,7 @@ use super::error::Error;
 use super::journal::Step;
 use super::tail::Preallocation;
 
-/// The handle of the thread, which does one step at a time. Dropping the handle ends the thread.
+/// The handle of the checkpointer thread, which runs one [`Step`] at a time and ends on drop.
 #[derive(Debug)]
 pub(super) struct Checkpointer {
     worker: Box<dyn Worker>,
@@ -19,7 +19,7 @@ impl Checkpointer {
         Checkpointer { worker, is_busy: false }
     }
 
-    /// Begins a step after the last one has ended.
+    /// Waits for the previous step, and starts `step` in the background.
     pub(super) fn begin(&mut self, step: Step) -> Result<(), Error> {
         self.wait()?;
         self.worker.begin(step);
@@ -32,7 +32,7 @@ impl Checkpointer {
         if mem::take(&mut self.is_busy) { self.worker.wait() } else { Ok(()) }
     }
 
-    /// Returns the error of the current step if that has failed. Never waits.
+    /// Returns the error of the current step if the step has failed. Never blocks.
     pub(super) fn check(&mut self) -> Result<(), Error> {
         let Some(outcome) = self.worker.poll() else { return Ok(()) };
         self.is_busy = false;
@@ -40,7 +40,7 @@ impl Checkpointer {
     }
 }
 
-/// Does a step, on the thread of the checkpointer.
+/// Runs a step on the checkpointer thread: applies its changes to sled, then preallocates.
 pub(super) fn run(sled: &dyn Sled, step: &Step) -> Result<(), Error> {
     if step.changes().next().is_some() {
         sled.apply(step)?;

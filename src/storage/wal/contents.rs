@@ -1,8 +1,8 @@
-//! A read-only view of a store on which no node runs.
+//! A read-only view of the store of a stopped node.
 //!
-//! sled writes to a log while opening it. So this module copies the log to a temporary folder, and
-//! removes the copy once the records are in memory. Only the files of the log are copied, not the
-//! ballast, the archive or the snapshots.
+//! sled writes to its files while opening them. This module therefore opens a temporary copy of the
+//! log, and removes the copy once the records are in memory. The ballast, the archive and the
+//! snapshots are not copied.
 
 use std::fs::{self, File};
 use std::io;
@@ -46,8 +46,8 @@ impl Contents {
         Ok(Contents { identity, service, records, recovery, _lock: lock })
     }
 
-    /// Reads the members with which the cluster of a store began; `None` if the store has no intact
-    /// list of them.
+    /// Reads the initial members of a store's cluster; `None` if the file `members` is missing or
+    /// damaged.
     pub(crate) fn first_members(path: &Path) -> Option<Vec<NodeId>> {
         Some(super::members::read(path).ok()??.0.into_keys().collect())
     }
@@ -63,13 +63,13 @@ impl Contents {
         self.service.as_deref()
     }
 
-    /// The report of what was found in the log.
+    /// The recovery report: the size of the log, and how many values were torn or damaged.
     #[must_use]
     pub fn recovery(&self) -> Recovery {
         self.recovery
     }
 
-    /// The records, each with the number of the value at which its commit begins.
+    /// The records, each with the sequence number of the first log value of its commit.
     #[must_use]
     pub fn records(&self) -> &[(u64, Record)] {
         &self.records
@@ -85,7 +85,7 @@ impl Contents {
 /// Copies a log and the files that are needed to open it.
 fn copy_log(store: &Path) -> Result<TempDir, Error> {
     let temporary = std::env::temp_dir();
-    // The temporary folder may be on the store's disk, and read-only like it.
+    // The temporary folder may be on the same read-only disk as the store.
     let no_folder = |error| {
         let why = format!("{error}. Reading a store needs a writable folder: name one in TMPDIR");
         Error::Io { path: temporary.clone(), error: io::Error::other(why) }
@@ -141,7 +141,7 @@ fn no_room(original: &Path) -> Error {
 }
 
 impl Error {
-    /// Changes an error about a copy into an error about the original.
+    /// Rewrites the paths in an error, from the temporary copy to the original store.
     fn of_original(self, copy: &Path, original: &Path) -> Error {
         let place = |path: PathBuf| match path.strip_prefix(copy) {
             Ok(rest) if rest.as_os_str().is_empty() => original.to_owned(),

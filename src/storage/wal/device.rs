@@ -1,5 +1,5 @@
-//! The interface between the journal and the operating system: the file of the tail, sled, and the
-//! checkpointer's thread. [`Folder`] is the real implementation, and `sim` has a simulated one.
+//! The interface between the journal and the operating system: the tail file, sled, and the
+//! checkpointer thread. [`Folder`] is the real implementation, and `sim` has a simulated one.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -22,30 +22,30 @@ use crate::storage::disk::sync;
 /// touches, including the bytes that it does not change.
 pub(super) const BLOCK_BYTES: usize = 4 << 10;
 
-/// The length of an area of the tail. Tests use short areas, so that they use each many times.
+/// The size of one area of the tail file's ring. Tests use small areas, so that the ring wraps.
 pub(super) const AREA_BYTES: usize = if cfg!(test) { 256 << 10 } else { 2 << 20 };
 
-/// The number of zeros for each sync of [`Folder::create_tail_in_pieces`].
+/// The number of zero bytes that [`Folder::create_tail_in_pieces`] writes between two syncs.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// The place of a journal.
+/// The operating system services that a journal needs: the tail file, a thread and randomness.
 pub(super) trait Device: Debug + Send {
-    /// The path of the tail, for messages.
+    /// The path of the tail file, for error messages.
     fn tail_path(&self) -> &Path;
 
-    /// The length of an area of the tail, a multiple of [`BLOCK_BYTES`].
+    /// The size of one area of the tail file, a multiple of [`BLOCK_BYTES`].
     fn area_bytes(&self) -> usize;
 
-    /// The length of the tail; 0 if it is missing.
+    /// The length of the tail file; 0 if the file is missing.
     fn tail_bytes(&self) -> io::Result<usize>;
 
-    /// Replaces the tail by this number of zeros, atomically and durably.
+    /// Replaces the tail file with `bytes` zeros, atomically and durably.
     fn create_tail(&self, bytes: usize) -> io::Result<()>;
 
-    /// Opens the tail. Each call gives a separate open file.
+    /// Opens the tail file. Each call returns a separate file descriptor.
     fn open_tail(&self) -> io::Result<Arc<dyn TailFile>>;
 
-    /// Syncs the tail and reads it from the disk, not from the page cache.
+    /// Syncs the tail file and reads it from the disk, not from the page cache.
     fn read_tail(&self) -> io::Result<Vec<u8>>;
 
     /// The free space on the disk; 0 if it is unknown.
@@ -58,36 +58,36 @@ pub(super) trait Device: Debug + Send {
     fn start_worker(&self, sled: Box<dyn Sled>) -> io::Result<Box<dyn Worker>>;
 }
 
-/// An open file of the tail.
+/// An open descriptor of the tail file.
 pub(super) trait TailFile: Debug + Send + Sync {
     fn write(&self, bytes: &[u8], at: usize) -> io::Result<()>;
 
     fn read(&self, bytes: &mut [u8], at: usize) -> io::Result<()>;
 
-    /// Makes all writes to the file durable, also those through other open files. Reports a failed
-    /// write-back of any block once for each open file.
+    /// Makes all writes to the file durable, including writes through other descriptors. A failed
+    /// write-back of any block is reported once for each descriptor.
     fn sync(&self) -> io::Result<()>;
 }
 
 /// The part of the log that is in sled.
 pub(super) trait Sled: Debug + Send {
-    /// Makes the changes of a step durable. A crash keeps the first changes, up to any one of them.
+    /// Makes the changes of a step durable. After a crash, some prefix of the changes survives.
     fn apply(&self, step: &Step) -> Result<(), Error>;
 }
 
-/// A thread that does one step at a time. Dropping the handle waits for the current step.
+/// A thread that runs one step at a time. Dropping the handle waits for the current step.
 pub(super) trait Worker: Debug + Send {
     fn begin(&mut self, step: Step);
 
-    /// Returns the outcome of the current step if that has ended.
+    /// Returns the outcome of the current step, or `None` if no step has finished.
     fn poll(&mut self) -> Option<Result<(), Error>>;
 
     /// Waits for the outcome of the current step.
     fn wait(&mut self) -> Result<(), Error>;
 }
 
-/// Writes zeros block by block. Linux then also caches the file page by page. With one long write,
-/// it would handle 2 MiB of the cache for each short commit.
+/// Writes zeros block by block, so that Linux caches the file in single pages. After one long
+/// write, Linux would process 2 MiB of the page cache for each short commit.
 pub(super) fn write_zeros(file: &dyn TailFile, bytes: Range<usize>) -> io::Result<()> {
     bytes.step_by(BLOCK_BYTES).try_for_each(|at| file.write(&[0; BLOCK_BYTES], at))
 }
@@ -103,8 +103,8 @@ impl Folder {
         Folder { tail: store.join("tail") }
     }
 
-    /// Creates the tail with many short syncs. That takes longer than one long sync, but other
-    /// nodes on the same disk can commit in between.
+    /// Creates the tail file with many short syncs. Short syncs take longer in total than one long
+    /// sync, but let other nodes on the same disk commit in between.
     pub(super) fn create_tail_in_pieces(&self, bytes: usize) -> io::Result<()> {
         self.create(bytes, PIECE_BYTES)
     }
@@ -221,7 +221,7 @@ impl Drop for Thread {
     fn drop(&mut self) {
         self.steps = None;
         if let Some(handle) = self.handle.take() {
-            // `poll` or `wait` has reported a panic.
+            // A panic of the thread was already reported by `poll` or `wait`.
             let _ = handle.join();
         }
     }

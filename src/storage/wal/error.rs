@@ -1,11 +1,11 @@
-//! The errors of a store, distinguished by what an operator can do about them.
+//! The errors of a store, classified by the operator's remedy.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::storage::disk::verdict::{self, Verdict};
 
-/// The reason why a store cannot be used. Each message names the file, the event and the remedy.
+/// The reason why a store cannot be used. Each message names the file, the problem and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no store in this folder.
@@ -67,7 +67,7 @@ pub enum Error {
         path: PathBuf,
         /// The members in the node's configuration.
         listed: String,
-        /// The contradicting evidence in the store.
+        /// A description of the stored data that contradicts the listed members.
         evidence: String,
     },
     /// The store was written in a newer format.

@@ -1,21 +1,21 @@
-//! Creates a store so that a kill or a power failure at any point does no harm.
+//! Creates stores, safely against a kill or a power failure at any point.
 //!
-//! The marker file `unfinished` is created first and removed last. While it exists, no node has
-//! voted from the store, so the store can be created again. Without the marker nothing is ever
-//! overwritten, not even a log without its identity. Renaming a complete folder into place would be
-//! simpler, but the folder of a store may be the root of a disk.
+//! The marker file `unfinished` is created first and removed last. While the marker exists, no node
+//! has voted from the store, so the store can be created again. Without the marker nothing is
+//! overwritten, not even a log without its identity file. Renaming a complete folder into place
+//! would be simpler, but the folder of a store may be a mount point.
 //!
-//! A store that replaces a lost one, or that joins a running cluster, has a marker of its own. The
-//! first commit of the new store records that it does not vote, and is written before the marker is
-//! removed. So an interruption never leaves an empty store that votes, and `format` refuses to
-//! finish such a store.
+//! A store that replaces a lost store, or joins a running cluster, has its own marker. Its first
+//! commit records that the store does not vote, and is written before the marker is removed. An
+//! interruption therefore never leaves an empty store that votes, and `format` refuses to finish
+//! such a store.
 //!
-//! A founding store gets its mark with its identity, so it never exists without the mark. It has
-//! never voted and holds no slot, so a replacement may take its folder.
+//! A founding store is flagged in its identity file, so the store never exists without the flag. A
+//! founding store has never voted and holds no slot, so a replacement may overwrite it.
 //!
-//! A store that is restored from a backup has a marker, too. Its archive and its snapshot are
-//! durable before its log, which begins above them, counts. With this marker, they may be removed:
-//! folders of these names that existed before may belong to somebody else.
+//! A store that is restored from a backup also has its own marker. The marker is removed only after
+//! the archive and the snapshot are durable, because the log begins above them. The folders for
+//! these two are deleted only if this marker exists: otherwise they may be somebody else's data.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -43,7 +43,8 @@ enum StoreKind {
     First,
     /// A store that a node creates by itself, which votes after all other members have answered.
     Founding,
-    /// A store of a running cluster, which votes only after it has learned what the others know.
+    /// A new store in a running cluster, which votes only after recovering the other members'
+    /// votes.
     Replacement,
     /// A store that begins with the state of a backup.
     Restored,
@@ -65,14 +66,14 @@ impl StoreKind {
     }
 }
 
-/// The facts about a running cluster with which a new store begins.
+/// The information about a running cluster that a new store needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterFacts {
-    /// The members with which the cluster began. `None` if they are those of the cluster file.
+    /// The initial members of the cluster; `None` if the cluster file lists them.
     pub first_members: Option<Members>,
-    /// The state with which the cluster began, if it was restored from a backup.
+    /// The digest of the cluster's initial state, if the cluster was restored from a backup.
     pub restored: Option<Digest>,
-    /// The present members with the first slot that they decide, if the members ever changed.
+    /// The current members and the first slot that they decide; `None` before any reconfiguration.
     pub present: Option<(Slot, paxos::Members)>,
 }
 
@@ -103,13 +104,14 @@ impl ClusterFacts {
 }
 
 impl Store {
-    /// Whether a store has been made here. An unfinished one can be made again.
+    /// Whether the folder holds a finished store. An unfinished store does not count.
     #[must_use]
     pub fn exists(path: &Path) -> bool {
         path.join("identity").exists() && !is_unfinished(path)
     }
 
-    /// Whether a store can be created here: the folder has no part of one, or an unfinished one.
+    /// Whether a store can be created in this folder: it has no store files, or an unfinished
+    /// store.
     pub(crate) fn is_vacant(path: &Path) -> bool {
         is_unfinished(path) || !PARTS.iter().chain(&FILLED).any(|part| path.join(part).exists())
     }
@@ -125,7 +127,7 @@ impl Store {
         Store::format_first(path, identity, options, StoreKind::First)
     }
 
-    /// Like [`format`](Store::format), with the mark of a founding store.
+    /// Like [`format`](Store::format), but flags the store as a founding store.
     pub(crate) fn format_founding(
         path: &Path,
         identity: &Identity,
@@ -175,11 +177,11 @@ impl Store {
         Store::format_into(&ClusterFacts::default(), path, identity, options).map(drop)
     }
 
-    /// Creates a store for a running cluster, and opens it. The store does not vote yet: it
-    /// replaces a lost one, or belongs to a node that joins.
+    /// Creates and opens a store for a running cluster. The store does not vote yet, because it
+    /// replaces a lost store or belongs to a joining node.
     ///
-    /// Run the node on the returned store. At each later start sled writes up to 8 MiB at once,
-    /// which delays the commits of other members on the same disk.
+    /// Run the node on the returned store, without reopening it. At each later start sled writes up
+    /// to 8 MiB at once, which delays the commits of other members on the same disk.
     ///
     /// # Errors
     ///
@@ -193,8 +195,8 @@ impl Store {
         Store::format_without_vote(cluster, path, identity, options, || Ok(()))
     }
 
-    /// Like [`format_into`](Store::format_into), and marks the store as a replacement. It takes the
-    /// place of a founding store of the same member.
+    /// Like [`format_into`](Store::format_into), but marks the store as a replacement. A founding
+    /// store of the same member is overwritten.
     pub(crate) fn format_in_place_of_lost(
         cluster: &ClusterFacts,
         path: &Path,
@@ -221,8 +223,8 @@ impl Store {
         Store::open_locked(path, path, lock, Some(log))
     }
 
-    /// Creates the first store of a member whose cluster begins with this state, from a backup. The
-    /// function `fill` writes the archive and the snapshot.
+    /// Creates a member's first store from a backup, with the initial members and the digest of the
+    /// restored state. The function `fill` writes the archive and the snapshot.
     ///
     /// # Errors
     ///
@@ -247,7 +249,8 @@ impl Store {
             members::write(path, members)?;
             restored::write(path, state)?;
             fill().inspect_err(|_| {
-                // Frees the space. The marker stays, so a part that cannot be removed does no harm.
+                // Frees the space. Errors are harmless, because the store stays marked as
+                // unfinished.
                 let _ = remove(path, &FILLED).and_then(|()| remove(path, &PARTS));
             })
         })
@@ -261,10 +264,10 @@ fn discard_founding(path: &Path, new: &Identity) -> Result<(), Error> {
         return Ok(());
     }
     let _lock = take_lock(path)?;
-    // Its node may have removed the mark before it released the lock.
+    // Check again: the node may have cleared the founding flag before it released the lock.
     let Some(old) = Store::founding_identity(path) else { return Ok(()) };
     old.check_owner(path, &new.cluster, new.node)?;
-    // A start writes these files again, so a crash leaves a whole store of either kind.
+    // A node recreates these files at its start, so a crash here leaves a usable folder.
     let discarded = remove(path, &["members", service::FILE_NAME])
         .and_then(|()| File::create(path.join(StoreKind::Replacement.marker())))
         .and_then(|_| sync::folder(path));
@@ -305,7 +308,7 @@ fn make<E: From<Error>>(
     }
     fill()?;
     identity.write(&path.join("identity"), kind == StoreKind::Founding)?;
-    // Removing the marker comes last, since that completes the store. Opening syncs the folder
+    // The marker is removed last, since its removal completes the store. Opening syncs the folder
     // again.
     if kind.marker() != StoreKind::First.marker() {
         remove_if_there(&path.join(StoreKind::First.marker())).map_err(io)?;
@@ -342,7 +345,7 @@ fn is_unfinished(path: &Path) -> bool {
     markers.iter().any(|marker| path.join(marker).exists())
 }
 
-/// Reads the identity of a store, and whether it is a founding one. Refuses an unfinished store.
+/// Reads the identity of a store and its founding flag. Refuses an unfinished store.
 pub(super) fn read_identity(path: &Path) -> Result<(Identity, bool), Error> {
     if path.join(StoreKind::Replacement.marker()).exists() {
         return Err(Error::UnfinishedReplacement(path.to_owned()));

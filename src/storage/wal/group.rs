@@ -1,8 +1,8 @@
-//! The encoding of a commit: a group of values that are small enough to stay in the log of sled.
+//! Encodes a commit as a group of values, each small enough that sled stores it in its own log.
 //!
-//! Each value has a number, which is its key; the numbers have no gaps. An incomplete group is
-//! ignored: if its last value is missing, the commit was never acknowledged. (Runs must never be
-//! split, because phase 1 relies on complete ones.)
+//! Each value has a sequence number, which is its key; the numbers have no gaps. An incomplete
+//! group is ignored: if its last value is missing, the commit was never acknowledged. (A run of
+//! accepted slots must never be split, because phase 1 relies on complete runs.)
 //!
 //! | bytes | content |
 //! |---:|---|
@@ -27,17 +27,17 @@ use crate::wire::protocol::{self, Since};
 /// The version of values that release 0.1.0 reads, and the oldest that this program reads.
 const OLDEST: u8 = 2;
 
-/// The version of values in a commit with a command that release 0.1.0 does not support, and of a
-/// signpost. Release 0.1.0 refuses such a store as too new, not as damaged.
+/// The version of a signpost (see `journal`), and of commits with a command that release 0.1.0 does
+/// not support. Release 0.1.0 refuses such a store as too new, not as damaged.
 const LATER: u8 = 3;
 
-/// The version of a signpost into the long ring of the tail, which release 0.2.0 would overwrite in
-/// the wrong order. This program refuses any higher version.
+/// The newest supported version, used for a signpost while the tail's ring is enlarged. Release
+/// 0.2.0 would overwrite the enlarged ring in the wrong order, so it must refuse the store.
 pub(super) const VERSION: u8 = 4;
 
-/// The maximum size of a value, in bytes. sled moves a *page* above a quarter of a segment (2 MiB
-/// of 8 MiB) out of its log into files that it never syncs. A leaf splits above 16 items, and may
-/// hold a few more for a moment. With 64 KiB each, there is room for thirty.
+/// The maximum size of a value, in bytes. sled moves a *page* larger than a quarter of a segment (2
+/// MiB of 8 MiB) out of its log into files that it never syncs. A leaf page splits above 16 items,
+/// but may briefly hold a few more. Thirty values of 64 KiB fit into 2 MiB.
 pub(super) const VALUE_BYTES_MAX: usize = 64 << 10;
 
 const HEADER_BYTES: usize = 25;
@@ -50,7 +50,7 @@ pub(super) enum Flaw {
     Version(u8),
     /// The value belongs to another store.
     Foreign,
-    /// The value is stored under another number than the one it contains.
+    /// The value's key differs from the sequence number in its header.
     Misplaced(u64),
 }
 
@@ -80,7 +80,7 @@ pub(super) fn lay_out(
     values
 }
 
-/// A writer that cuts its bytes into values, each behind the room for its header.
+/// A writer that splits its bytes into values, and reserves space for a header in each value.
 struct Values {
     values: Vec<Vec<u8>>,
     /// The number of bytes still to come.
@@ -106,8 +106,8 @@ impl io::Write for Values {
     }
 }
 
-/// Returns the value that marks the beginning of the tail in sled. It belongs to a group of 0
-/// values. Release 0.1.0 refuses a store with this value, and reports a later version.
+/// Encodes a signpost: the value in sled that marks where the log continues in the tail file. Its
+/// group size is 0. Release 0.1.0 refuses a store with a signpost as a newer format.
 pub(super) fn signpost(number: u64, fingerprint: u32, fill: Fill) -> Vec<u8> {
     let (version, mut value) = match fill.long_from {
         None => (LATER, codec::encode_behind(HEADER_BYTES, &(fill.run, fill.count))),
@@ -117,9 +117,9 @@ pub(super) fn signpost(number: u64, fingerprint: u32, fill: Fill) -> Vec<u8> {
     value
 }
 
-/// Returns the fill that follows this value, if the value is a signpost.
+/// Decodes a signpost and returns the tail fill that it points to; `None` for any other value.
 pub(super) fn fill_of_signpost(value: &[u8], number: u64, fingerprint: u32) -> Option<Fill> {
-    // Most values have the oldest version, and need no second check.
+    // Values of the oldest version are never signposts, so most values skip the checksum here.
     let version = *value.first().filter(|version| **version >= LATER)?;
     let part = examine(value, number, fingerprint).ok().filter(|part| part.places == 0)?;
     if version == LATER {
@@ -142,7 +142,7 @@ fn seal(version: u8, fingerprint: u32, number: u64, (place, places): (u32, u32),
     value[1..5].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// The checksum of the bytes after it, and of the version byte except in the oldest version.
+/// Computes the checksum of a value. Versions after the oldest include the version byte.
 fn checksum(version: u8, rest: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     if version > OLDEST {
@@ -172,7 +172,7 @@ fn is_old(record: &Record) -> bool {
     }
 }
 
-/// Checks the value that is stored under a number.
+/// Verifies the header and checksum of the value with key `number`, and returns its content.
 pub(super) fn examine(value: &[u8], number: u64, fingerprint: u32) -> Result<Part<'_>, Flaw> {
     let (header, body) = value.split_at_checked(HEADER_BYTES).ok_or(Flaw::Checksum)?;
     if !(OLDEST..=VERSION).contains(&header[0]) {
@@ -195,9 +195,9 @@ pub(super) fn examine(value: &[u8], number: u64, fingerprint: u32) -> Result<Par
     Ok(Part { place: word(17), places: word(21), body })
 }
 
-/// Skips values at the start that belong to an incomplete group. Trims delete upward, and a crash
-/// can stop them within a group. The record of the trim shows whether the values before may be
-/// missing.
+/// Skips the leading values that belong to an incomplete group. A trim deletes values in ascending
+/// order, and a crash can stop it within a group. The caller checks against the trim record that
+/// the skipped values may be missing.
 pub(super) fn behind_broken_head<V: AsRef<[u8]>>(
     values: &[(u64, V)],
     fingerprint: u32,
@@ -241,8 +241,8 @@ mod tests {
         }
     }
 
-    /// Fails if all commits have the same version. The earlier release could then open no store, or
-    /// would open a store that it cannot read.
+    /// Fails if all commits have the same version. Release 0.1.0 could then open no store, or would
+    /// open a store that it cannot read.
     #[test]
     fn only_a_commit_with_something_new_has_the_new_version() {
         let version = |command| {

@@ -1,10 +1,10 @@
 //! The high-water file: a lower bound on the content of the log, stored outside the log.
 //!
-//! When sled finds damage in its file, it panics or silently omits the tail. A log that ends below
-//! its high-water mark has therefore lost acknowledged data. The file is written *after* the commit
-//! that it covers, so it never claims too much. The file is written before a promise is sent, when
-//! the node is idle, at a clean stop, and every second. Only peers can detect the loss of data from
-//! the last second, or a store that was rolled back together with this file.
+//! When sled finds damage in its file, it panics or silently drops the newest values. A log that
+//! ends below its high-water mark has therefore lost acknowledged data. The file is written *after*
+//! the commit that it covers, so the mark is never ahead of the log. The file is written before a
+//! promise is sent, when the node is idle, at a clean stop, and every second. Only peers can detect
+//! the loss of the last second's data, or a store that was rolled back together with this file.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ pub(super) struct HighWater {
     at: Instant,
 }
 
-/// The maximum age of the file while commits continue.
+/// The maximum time between two writes of the file while commits continue.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 impl HighWater {
@@ -49,7 +49,7 @@ impl HighWater {
         self.written
     }
 
-    /// Whether the file must cover a commit that leads to `mark` before the commit is acknowledged.
+    /// Whether `mark` must be written to the file before the latest commit is acknowledged.
     pub(super) fn is_due(&self, mark: Mark) -> bool {
         mark.is_due_after(self.written) || self.at.elapsed() >= AGE_MAX
     }

@@ -1,7 +1,7 @@
 //! The identity of a store, which never changes.
 //!
-//! The version of the file is the mark of a founding store (`paxos::stores::founding`). Releases
-//! that would let such a store vote too early refuse it as a newer format.
+//! Version 2 of the file flags a founding store (`paxos::stores::founding`). Older releases would
+//! let such a store vote too early, and refuse that version as a newer format.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -25,10 +25,10 @@ pub struct Identity {
     pub incarnation: Incarnation,
 }
 
-/// The format version is that of the whole store, including the segment size of sled.
+/// The file `identity`. Its format version covers the whole store, including sled's segment size.
 const FILE: Kind = Kind { magic: b"INDELSTO", format: 1, name: "identity" };
 
-/// The same file in a founding store.
+/// The file `identity` of a founding store.
 const FOUNDING: Kind = Kind { format: 2, ..FILE };
 
 impl Identity {
@@ -38,7 +38,7 @@ impl Identity {
         Identity { cluster: cluster.to_owned(), node, incarnation }
     }
 
-    /// The identity of a member's first store, made now: the clock gives the incarnation.
+    /// Creates the identity of a member's first store, with the current time as its incarnation.
     #[must_use]
     pub fn of_first_store(cluster: &str, node: NodeId) -> Identity {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -71,8 +71,8 @@ impl Identity {
         Err(Error::Foreign { path: path.to_owned(), found: self.describe(), expected })
     }
 
-    /// Refuses a node that is to run on this store under another id or incarnation: its votes would
-    /// count as those of another node.
+    /// Refuses a configuration whose node id or incarnation differs from the store's. The store's
+    /// votes would otherwise count for another node.
     pub(super) fn admit(&self, path: &Path, config: &Config) -> Result<(), Error> {
         if (config.node, config.incarnation) == (self.node, self.incarnation) {
             return Ok(());
@@ -87,8 +87,8 @@ impl Identity {
         })
     }
 
-    /// A checksum of the identity. Each value of the log has this checksum, which excludes other
-    /// nodes' values.
+    /// A checksum of the identity. Each log value contains it, so that values from another store
+    /// are detected.
     pub(crate) fn fingerprint(&self) -> u32 {
         crc32fast::hash(&codec::encode(self))
     }
@@ -97,7 +97,7 @@ impl Identity {
         if is_founding { FOUNDING.write(path, self) } else { FILE.write(path, self) }
     }
 
-    /// Reads the identity, and whether the store is a founding one.
+    /// Reads the identity and the founding flag.
     pub(super) fn read(path: &Path) -> Result<(Identity, bool), Error> {
         let folder = path.parent().unwrap_or(path);
         let missing = || Error::Missing(folder.to_owned());
@@ -124,8 +124,8 @@ mod tests {
     use crate::paxos::Wal;
     use crate::storage::wal::{Options, Store};
 
-    /// Fails if the mark changes its bytes, is lost when the store is opened, passes for the format
-    /// of the releases, or survives `end_founding`.
+    /// Fails if the founding flag changes its encoding, is lost when the store is opened, is
+    /// accepted as the released format, or survives `end_founding`.
     #[test]
     fn the_mark_of_a_founding_store_lasts_until_it_is_removed() {
         let folder = tempfile::tempdir().expect("a folder");

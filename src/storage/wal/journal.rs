@@ -1,17 +1,18 @@
-//! The log on disk in two parts: sled, and the tail for the newest commits.
+//! The log on disk, in two parts: sled for older commits, and the tail file for the newest commits.
 //!
-//! A commit is acknowledged as soon as it is in the tail. A thread moves the oldest fill of the
-//! tail to sled, in one [`Step`], shortly before the area of this fill is needed again. Most values
-//! are trimmed by then, and are not moved. An area is used again only after its step is on disk.
+//! A commit is acknowledged once it is synced in the tail, a ring of areas. A *fill* is one use of
+//! an area. Shortly before an area is reused, a thread moves its fill to sled, in one [`Step`].
+//! Most values are trimmed by then, and are not moved. An area is reused only after its step is on
+//! disk.
 //!
-//! In sled a *signpost* marks the beginning of the tail. It is a value with the number of the first
-//! value in the tail, and names the fill. All that follows it in sled is ignored. Each step writes
-//! its values in descending order, after the next signpost. The last write replaces the current
-//! signpost, and thereby makes the whole step valid. sled keeps the order of its writes, so a step
-//! can be interrupted anywhere.
+//! A *signpost* is a value in sled that points to the oldest fill in the tail. Its key is the
+//! number of the tail's first value, and all higher keys in sled are ignored. A step writes the
+//! next signpost first, and then its values in descending order. The last write overwrites the
+//! current signpost, which makes the whole step valid. sled preserves the order of writes, so a
+//! step can be interrupted anywhere.
 //!
-//! On request the journal bypasses the tail. Each commit is then a step of its own, with its values
-//! in ascending order and without a signpost, and is acknowledged when that step is on disk.
+//! With `--commit sled`, the journal bypasses the tail. Each commit is then one step, with its
+//! values in ascending order and no signpost, and is acknowledged when that step is on disk.
 //!
 //! Release 0.1.0 reports a signpost as a value of a later version, and refuses the store. A clean
 //! stop moves all values to sled and removes the signpost, so release 0.1.0 can open the store.
@@ -30,37 +31,37 @@ use super::tail::{self, Fill, Place, Preallocation, Tail};
 
 const LOG_TARGET: &str = "indelible::wal::journal";
 
-/// The changes that one step makes in sled.
+/// One batch of work for the checkpointer thread: changes to sled, and a preallocation.
 #[derive(Debug, Default)]
 pub(super) struct Step {
-    /// The numbers in the order of writing, each with its new value, or `None` to remove it.
+    /// The keys in write order, each with its new value, or `None` to remove the key.
     pub(super) values: Vec<(u64, Option<Vec<u8>>)>,
     /// The values that a trim removes.
     pub(super) trimmed: Range<u64>,
-    /// The next area of the tail, if it must be prepared.
+    /// The next area of the tail, if it must be zeroed before its first use.
     pub(super) preallocation: Option<Preallocation>,
 }
 
 impl Step {
-    /// Returns the changes in their safe order.
+    /// Returns the changes in a crash-safe order: first `values`, then the trimmed keys.
     pub(super) fn changes(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
         let values = self.values.iter().map(|(number, value)| (*number, value.as_deref()));
         values.chain(self.trimmed.clone().map(|number| (number, None)))
     }
 }
 
-/// The content of a log. Reading does not change the log.
+/// The content of a log as read at startup, before any write.
 pub(super) struct Found<V> {
     /// All values with their numbers, in ascending order.
     pub(super) values: Vec<(u64, V)>,
     device: Box<dyn Device>,
     fingerprint: u32,
-    /// The values in the tail.
+    /// The positions of the values in the tail, by sequence number.
     waiting: BTreeMap<u64, Place>,
     fills: VecDeque<(u64, Fill)>,
     /// The last fill, and the number of bytes used in its area.
     last: Option<(Fill, usize)>,
-    /// The numbers of values after the signpost in sled.
+    /// The keys after the signpost in sled, left by an interrupted step.
     ignored: Vec<u64>,
 }
 
@@ -73,14 +74,14 @@ pub(super) struct Journal {
     sled: Checkpointer,
     /// Whether commits bypass the tail.
     commits_to_sled: bool,
-    /// The values in the tail that are not trimmed.
+    /// The positions of the untrimmed values in the tail, by sequence number.
     waiting: BTreeMap<u64, Place>,
     /// The fills in the tail, each with the number of its first value. Without any fill, sled holds
     /// the whole log.
     fills: VecDeque<(u64, Fill)>,
-    /// The signpost in sled.
+    /// The current signpost in sled: the number of the tail's first value, and its fill.
     signpost: Option<(u64, Fill)>,
-    /// The values in sled that a trim has removed from the log.
+    /// The keys that are trimmed from the log, but not yet deleted from sled.
     trimmed: Range<u64>,
 }
 
@@ -123,8 +124,8 @@ pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
 }
 
 impl<V> Found<V> {
-    /// Opens the log for writing, without the `torn` values of an incomplete commit and the values
-    /// that an interrupted trim has `left`.
+    /// Opens the log for writing. Deletes the `torn` values of an incomplete commit, and the values
+    /// that an interrupted trim has `left` behind.
     pub(super) fn open(
         self,
         sled: Box<dyn Sled>,
@@ -154,14 +155,14 @@ impl<V> Found<V> {
             signpost,
             trimmed: left.end..left.end,
         };
-        // A kill can have interrupted this step.
+        // A crash may have interrupted the step that frees the next area, so repeat that step.
         journal.free_next_area()?;
         Ok(journal)
     }
 }
 
 impl Journal {
-    /// Writes a commit and waits until it is on disk. Any error is final.
+    /// Writes a commit and waits until it is on disk. After an error, the journal must not be used.
     pub(super) fn append(&mut self, commit: EncodedCommit) -> Result<(), Error> {
         if self.commits_to_sled {
             self.append_to_sled(commit)?;
@@ -171,12 +172,12 @@ impl Journal {
         self.check()
     }
 
-    /// Returns the error of the checkpointer, if it has failed. Never waits. Any error is final.
+    /// Returns the error of the checkpointer, if it has failed. Never blocks. An error is fatal.
     pub(super) fn check(&mut self) -> Result<(), Error> {
         self.sled.check()
     }
 
-    /// Sets whether the following commits bypass the tail. Any error is final.
+    /// Sets whether the following commits bypass the tail. An error is fatal.
     pub(super) fn commit_to_sled(&mut self, is_on: bool) -> Result<(), Error> {
         self.commits_to_sled = is_on;
         if is_on { self.leave_tail(Vec::new()) } else { Ok(()) }
@@ -212,28 +213,28 @@ impl Journal {
         Ok(())
     }
 
-    /// Leaves the log as it is, after an error of the store.
+    /// Prevents `drop` from moving the tail to sled. Called after an error of the store.
     pub(super) fn abandon(&mut self) {
         self.fills.clear();
     }
 
     /// Whether the disk has room to move all values to sled, which writes each value up to three
-    /// times. sled ends the process on a full disk.
+    /// times. A full disk during a write to sled ends the process.
     fn has_room(&self) -> bool {
         let bytes: usize = self.waiting.values().map(Place::len).sum();
         self.device.free_bytes() > (3 * bytes + 2 * SEGMENT_BYTES) as u64
     }
 
-    /// Begins the next fill of the tail with value `first`.
+    /// Advances the tail to its next area, whose first value will have the number `first`.
     fn turn(&mut self, first: u64) -> Result<(), Error> {
-        // The last step has freed the next area.
+        // The pending step frees the next area, so it must finish first.
         self.sled.wait()?;
         let fill = self.tail.turn();
         self.fills.push_back((first, fill));
         self.free_next_area()
     }
 
-    /// Begins the step that frees the area of the next fill.
+    /// Starts the checkpointer step that frees the next area of the tail for reuse.
     fn free_next_area(&mut self) -> Result<(), Error> {
         if self.is_ring_too_short() {
             let from = self.tail.grow();
@@ -250,7 +251,7 @@ impl Journal {
         self.sled.begin(Step { preallocation, ..step })
     }
 
-    /// Whether the next step would move many values, and the ring can grow instead.
+    /// Whether to enlarge the tail's ring, instead of moving many untrimmed values to sled.
     fn is_ring_too_short(&self) -> bool {
         let (Some(growth), Some((_, oldest)), Some((end, _)), Some((_, newest))) =
             (self.tail.growth(), self.fills.front(), self.fills.get(1), self.fills.back())
@@ -263,7 +264,7 @@ impl Journal {
             && self.device.free_bytes() > 4 * growth as u64
     }
 
-    /// Moves all values to sled, with the `newest` ones, which are not in the tail.
+    /// Moves all values from the tail to sled, followed by the values in `newest`.
     fn leave_tail(&mut self, newest: Vec<(u64, Vec<u8>)>) -> Result<(), Error> {
         self.fills.clear();
         self.sled.wait()?;
@@ -272,7 +273,7 @@ impl Journal {
         self.sled.wait()
     }
 
-    /// Returns the step that moves all values before `signpost`, and the `newest` ones.
+    /// Builds the step that writes all tail values before `signpost`, and `newest`, to sled.
     fn next_step(
         &mut self,
         signpost: Option<(u64, Fill)>,
@@ -444,7 +445,7 @@ mod tests {
             let (_folder, copied) = copy(&path);
             case.check(&copied, &format!("round {round}"));
             if round % 3 == 0 {
-                // The log continues as the kill has left it.
+                // Reopen the log in the state that the kill has left.
                 case.journal = case.open(read(&path));
                 case.folder = folder;
             }
@@ -479,8 +480,8 @@ mod tests {
         case.check(&path, "the end");
     }
 
-    /// This test fails if the ring grows for sparse commits or not for long ones, if a fill changes
-    /// its area when it does, or if a lap of the long ring overwrites values before their move.
+    /// Fails if the ring grows for sparse commits or not for long ones, if growth moves a fill to
+    /// another area, or if the enlarged ring overwrites values before they are in sled.
     #[test]
     fn the_ring_grows_for_long_values() {
         let is_long = |case: &Case| case.journal.fills[0].1.long_from.is_some();
@@ -498,7 +499,7 @@ mod tests {
         assert!(is_long(&case));
     }
 
-    /// This test fails if a value that has changed in the tail replaces the tail, as sled's copy.
+    /// Fails if a value that was corrupted in the tail is copied to sled.
     #[test]
     fn a_changed_tail_is_not_moved() {
         let mut case = Case::new();

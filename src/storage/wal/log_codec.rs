@@ -1,14 +1,14 @@
-//! Checks and interprets the values of a log, without disk access, so that every loss is detected.
+//! Encodes commits as log values, and decodes and checks those values. Does no disk access.
 //!
 //! The values come from sled ([`Store`](super::Store)) or from the simulator. These rules apply:
 //!
 //! - The numbers of the values have no gap.
-//! - A commit is complete, or it is the last one, was never acknowledged, and is cut.
+//! - Only the last commit may be incomplete. That commit was never acknowledged, and is removed.
 //! - A log that ends below its high-water mark, or has lost a promise, is damaged.
 //! - A log with damage in the middle is repaired if possible (`repair`).
-//! - Below the start that a trim has recorded, values may be missing.
+//! - Values below the start of the log, as recorded by a trim, may be missing.
 //!
-//! Deliberately absent: any guess. Anything else counts as damage, and the node does not vote.
+//! Any other inconsistency counts as damage, and the node does not vote.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -30,9 +30,9 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
-    /// Whether the high-water file must cover a commit that leads to this mark before any dependent
-    /// message is sent. The file must cover a new promise, since a forgotten promise could lead to
-    /// two different votes.
+    /// Whether this mark must be written to the high-water file before any dependent message is
+    /// sent. A new promise must be written, since a forgotten promise could lead to two different
+    /// votes.
     pub(crate) fn is_due_after(&self, written: Mark) -> bool {
         self.promised > written.promised
     }
@@ -52,13 +52,13 @@ pub(crate) struct LogEncoder {
     commits: VecDeque<(u64, Slot)>,
 }
 
-/// The changes that one commit makes to the log.
+/// An encoded commit: the values to append to the log, and the values to delete.
 #[derive(Clone, Debug)]
 pub(crate) struct EncodedCommit {
     pub(crate) first: u64,
     /// The new values, to be written in order.
     pub(crate) values: Vec<Vec<u8>>,
-    /// The values that a trim removes. Trimmed values are deleted upward after the new values are
+    /// The values that a trim removes. They are deleted in ascending order after the new values are
     /// on disk.
     pub(crate) trimmed: Range<u64>,
 }
@@ -66,15 +66,15 @@ pub(crate) struct EncodedCommit {
 /// A log that was decoded and checked.
 #[derive(Clone, Debug)]
 pub(crate) struct DecodedLog {
-    /// The records, each with the number of the value at which its commit begins.
+    /// The records, each with the sequence number of the first value of its commit.
     pub(crate) records: Vec<(u64, Record)>,
-    /// The encoder that continues the log.
+    /// The encoder for appending further commits to this log.
     pub(crate) encoder: LogEncoder,
     /// The values of a commit that was never acknowledged, which must be removed.
     pub(crate) torn: Range<u64>,
     /// The values that an interrupted trim should have removed.
     pub(crate) left: Range<u64>,
-    /// The damaged or missing values that the log can do without.
+    /// The damaged or missing values that are safe to lose, since their slots are decided.
     pub(crate) lost: Vec<Range<u64>>,
 }
 
@@ -86,7 +86,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// The summary that the next commit contains: all commits up to this one.
+    /// The summary of all commits up to and including this group, as stored in the next commit.
     pub(super) fn after(&self) -> Before {
         self.before.then(&self.records)
     }
@@ -100,7 +100,7 @@ impl Group {
 /// The reason why a node must not vote from a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// Acknowledged data is missing or damaged; with a description for people.
+    /// Acknowledged data is missing or damaged. The text describes the damage.
     Damaged(String),
     /// A value was written by a newer format version; holds that version number.
     Newer(u8),
@@ -150,7 +150,7 @@ impl LogEncoder {
     }
 }
 
-/// The first value that the log must still have after this record: 0 if the record is not a trim.
+/// The number of the log's first value according to a trim record; 0 for any other record.
 fn first_after(record: &Record) -> u64 {
     if let Record::Trimmed { first_record, .. } = record { *first_record } else { 0 }
 }

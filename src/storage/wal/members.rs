@@ -1,9 +1,9 @@
-//! The file `members`: the list of members with which the votes of a store are counted.
+//! The file `members`: the initial members of a store's cluster.
 //!
-//! Two different lists of members allow two separate majorities, and so two histories. So a store
-//! keeps the list with which its cluster began and refuses any other. Stores of `ceb705f` have no
-//! such file; for them, the log shows whether the list is possible. Once the members have changed,
-//! the log has their list, and the configured one may be of any time.
+//! Two different member lists allow two disjoint majorities, and so two histories. A store
+//! therefore records the initial list and refuses any other. The oldest stores have no such file;
+//! there the list is checked against the log. After a reconfiguration the log holds the members,
+//! and the configured list is no longer checked.
 
 use std::path::Path;
 

@@ -1,19 +1,19 @@
-//! Repairs damage in the middle of a log, if the rest shows that nothing important was lost.
+//! Tolerates damage in the middle of a log, if the intact commits prove that the loss is safe.
 //!
-//! Each commit contains a summary of all commits before it ([`Before`]): the highest slot that they
-//! mention, the number of their pledges, the highest ballot in which they accepted, and the number
-//! of records that only this log can know. So for a damaged commit between two intact ones, the
-//! summaries limit what it can have held. The log can do without it under two conditions:
+//! Each commit contains a summary of all earlier commits ([`Before`]): their highest slot, their
+//! number of commitments (promises and votes), their highest accepted ballot, and their number of
+//! irreplaceable records. The summaries before and after a damaged commit therefore bound its
+//! content. The loss of a commit is safe under two conditions:
 //!
-//! - It held no record that only this log can know: peers' stores, testimonies, trims, store
-//!   status.
+//! - The commit held no irreplaceable record: a peer's incarnation, a recovery response, a trim, a
+//!   member list, or the store's status.
 //! - The intact part shows that every slot in the lost commit is decided. The node then fetches
 //!   these decided values from others (Alagappan et al., *Protocol-Aware Recovery*).
 //!
-//! The promise is taken from the high-water file, which is synced before any promise is sent.
-//! Anything else that is lost may have been a vote that counted, so the store refuses to open.
+//! The promise is restored from the high-water file, which is synced before any promise is sent.
+//! Any other loss may include a vote that counted, so the store refuses to open.
 //!
-//! Deliberately absent: any use of a value whose checksum does not match.
+//! A value whose checksum does not match is never used.
 
 use std::ops::Range;
 
@@ -27,14 +27,14 @@ use crate::paxos::{AcceptorState, Ballot, Record, Slot};
 pub(crate) struct Before {
     /// The slot after the highest slot that the commits mention.
     end: Slot,
-    /// The number of records that only this log can know.
+    /// The number of irreplaceable records, which no peer can supply again.
     vital: u32,
     pledges: u64,
     /// The highest ballot in which a run was accepted.
     accepted_in: Option<Ballot>,
 }
 
-/// A range of missing or damaged values that intact groups follow.
+/// A range of missing or damaged values, followed by intact commits.
 #[derive(Clone, Debug)]
 pub(super) struct Gap {
     pub(super) values: Range<u64>,
@@ -45,7 +45,7 @@ pub(super) struct Gap {
 }
 
 impl Before {
-    /// The summary for the next commit, after a commit with these records.
+    /// Returns this summary, extended by the records of one more commit.
     pub(super) fn then(mut self, records: &[Record]) -> Before {
         records.iter().for_each(|record| self.note(record));
         self
@@ -87,7 +87,7 @@ impl Before {
                 self.end = self.end.max(end.unwrap_or_default());
                 self.accepted_in = self.accepted_in.max(chain.map(|chain| chain.ballot));
             }
-            // These records may be lost: a lower mark is safe, and peers report again.
+            // These records may be lost: a lower decided mark is safe, and peers report again.
             Record::Decided(_)
             | Record::Heard { .. }
             | Record::Moved { .. }
@@ -96,12 +96,12 @@ impl Before {
     }
 }
 
-/// Replaces each gap by a record that limits the loss. Adds the high-water file's promise at the
-/// end.
+/// Replaces each gap with a `Record::Lost` that bounds the loss. Appends the promise from the
+/// high-water file.
 ///
 /// # Errors
 ///
-/// Fails if the lost values may include something that the log cannot do without.
+/// Fails if the lost values may include an irreplaceable record or an undecided vote.
 pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) -> Result<(), Fault> {
     let mut end = Slot(0);
     for gap in gaps.iter().rev() {

@@ -1,7 +1,7 @@
-//! The file `restored`: the state with which a cluster began, if it was restored from a backup.
+//! The file `restored`: the digest of the initial state of a cluster restored from a backup.
 //!
-//! Members that began with different states would decide the same slots twice. So each member
-//! reports this state to the others. Other stores have no such file.
+//! Members that began with different states would decide the same slots twice, so members compare
+//! this digest. Stores that were not restored have no such file.
 
 use std::path::Path;
 

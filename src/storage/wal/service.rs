@@ -1,12 +1,12 @@
-//! The file `service-name`: the service of a store, if its identity does not name it.
+//! The file `service-name`: the service of a store, if the cluster's identity does not name it.
 //!
-//! The identity of a cluster distinguishes only chat, locks and polls, so an application's own
-//! service looks like chat. This file holds its name, and keeps other state machines off the store.
+//! The identity of a cluster distinguishes only chat, locks and polls, so a custom service looks
+//! like chat. This file names the custom service, so that other state machines are refused.
 //!
-//! A wrong record would lock the right program out, so a store records no guess:
+//! A wrong name would lock the right program out, so the name is recorded only if it is certain:
 //!
-//! - The service that the identity implies is never recorded. The program picks it by default, also
-//!   when it is started on an application's store by mistake.
+//! - The service that the identity implies is never recorded. `indelible` runs that service by
+//!   default, even when it is started on an application's store by mistake.
 //! - A store that already holds commands records nothing. The state machine that applied them is
 //!   unknown, and need not be the one that starts now.
 //! - A state machine without a name is neither recorded nor refused.
@@ -35,7 +35,7 @@ pub(super) fn write(store: &Path, cluster: &str, service: &str) -> Result<(), Er
     FILE.write(&store.join(FILE_NAME), &service)
 }
 
-/// Refuses a service other than the recorded one. A store without commands records this one.
+/// Refuses a service other than the recorded one. A store without commands records `service`.
 pub(super) fn admit(
     store: &Path,
     cluster: &str,
@@ -91,7 +91,7 @@ mod tests {
         start("").and_then(|()| start("kv")).expect("nothing has changed");
     }
 
-    /// Fails if any of these starts locks another service out.
+    /// Fails if a start records an uncertain service name, which would lock another service out.
     #[test]
     fn a_guess_is_never_recorded() {
         let new = AcceptorState::default();

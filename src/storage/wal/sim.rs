@@ -1,5 +1,5 @@
 //! A deterministic simulation of the log: the real journal, tail, checkpointer and codec on a
-//! simulated [`machine`] that crashes and fails. One seed gives one store with several lives.
+//! simulated [`machine`] that crashes and fails. Each seed restarts one store several times.
 //!
 //! The simulation checks that:
 //!
@@ -28,18 +28,18 @@ use machine::{Faults, Machine};
 
 const FINGERPRINT: u32 = 7;
 
-/// The number of lives with faults. One without faults follows.
+/// The number of process lifetimes with faults. One lifetime without faults follows.
 const LIVES: usize = 8;
 
 const BALLOT: Ballot = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
 
-/// The events of some runs.
+/// Event counts, summed over simulation runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Counts {
     pub(crate) runs: u64,
     /// The acknowledged commits.
     pub(crate) commits: u64,
-    /// The steps that have changed sled.
+    /// The checkpointer steps that have changed sled.
     pub(crate) steps: u64,
     pub(crate) kills: u64,
     pub(crate) power_cuts: u64,
@@ -64,18 +64,18 @@ impl Counts {
 /// The description of a failed check.
 type Violation = String;
 
-/// Runs one seed. With `trace`, adds a line to it for each event. A panic counts as a violation.
+/// Runs one seed, and appends a line to `trace` for each event. A panic counts as a violation.
 pub(crate) fn run(seed: u64, trace: Option<&mut Vec<String>>) -> Result<Counts, Violation> {
     let mut rng = Rng::with_seed(seed);
     // Only the longest area has room for a commit of several values.
     let area_bytes = pick(&mut rng, [1, 2, 3, 4, 4, 8, 8, 24]) * BLOCK_BYTES;
     let machine = Machine::new(rng.fork(), area_bytes, trace.is_some());
     let trims = pick(&mut rng, [0.0, 0.02, 0.2]);
-    // Only long lives go round the long ring of the tail.
+    // Only lifetimes with many commits wrap around the enlarged ring of the tail.
     let commits_max = if seed % 4 == 3 { 320 } else { 80 };
     let mut world = World { rng, machine, trims, commits_max, model: Model::default() };
     let lives = || (0..=LIVES).try_for_each(|life| world.live(life == LIVES));
-    // The journal's warnings about simulated faults are not for the operator.
+    // Suppress the journal's warnings about simulated faults.
     let quietly = || tracing::dispatcher::with_default(&tracing::Dispatch::none(), lives);
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(quietly));
     let mut state = world.machine.state();
@@ -107,11 +107,11 @@ struct Model {
     mark: Mark,
     /// The number of accepted slots; each commit has one.
     slots: u64,
-    /// The commit that is not acknowledged yet, with the mark after it.
+    /// The commit in progress, with the log's mark after that commit.
     open: Option<(EncodedCommit, Mark)>,
 }
 
-/// The reason why a life ends early.
+/// The reason why a process lifetime ends early.
 enum End {
     Failed(Error),
     Violated(Violation),
@@ -124,7 +124,7 @@ impl From<Error> for End {
 }
 
 impl World {
-    /// Runs one life of the process, from the start to a stop, an error or a crash.
+    /// Runs one lifetime of the process, from the start to a stop, an error or a crash.
     fn live(&mut self, is_last: bool) -> Result<(), Violation> {
         let faults = Faults {
             crash: pick(&mut self.rng, [0.0, 0.005, 0.02, 0.1]),
@@ -135,7 +135,7 @@ impl World {
         let faults = if is_last { Faults::default() } else { faults };
         self.machine.state().restart(faults);
         let ended = self.open().and_then(|(mut journal, encoder)| {
-            // The store does the same after an error.
+            // Like the real store, abandon the journal after an error.
             self.work(&mut journal, encoder).inspect_err(|_| journal.abandon())?;
             if !is_last && self.rng.bool() {
                 self.machine.state().crash();
@@ -204,7 +204,7 @@ impl World {
         Ok(())
     }
 
-    /// Draws the records of the next commit.
+    /// Generates random records for the next commit.
     fn records(&mut self) -> Vec<Record> {
         let bytes = match self.rng.u8(..100) {
             0 => self.rng.usize(60_000..140_000),
@@ -230,7 +230,7 @@ impl World {
 }
 
 impl Model {
-    /// Requires the open commit from now on.
+    /// Adds the commit in progress to the required content of the log.
     fn acknowledge(&mut self) {
         let Some((EncodedCommit { first, values, trimmed }, mark)) = self.open.take() else {
             return;
@@ -240,8 +240,8 @@ impl Model {
         (self.mark, self.slots) = (mark, self.slots + 1);
     }
 
-    /// Checks the values that a start has found. A node relies on all of them, so a commit that
-    /// was found once must never disappear.
+    /// Checks the values recovered at a start. A node relies on all recovered values, so a commit
+    /// that was recovered once must never disappear.
     fn compare(&mut self, found: &[(u64, Vec<u8>)], mark: Mark) -> Result<(), Violation> {
         self.open.take_if(|(_, after)| after.next != mark.next);
         self.acknowledge();
@@ -261,8 +261,8 @@ mod tests {
     use super::*;
     use crate::test_counts::count;
 
-    /// Fails if a record shares a block with an earlier one, if committer and checkpointer share an
-    /// open file, or if a commit ignores an error of the checkpointer.
+    /// Fails if a record shares a block with an earlier one, if committer and checkpointer share a
+    /// file descriptor, or if a commit ignores an error of the checkpointer.
     #[test]
     fn no_acknowledged_commit_is_lost() {
         let mut total = Counts::default();

@@ -4,27 +4,27 @@
 //!
 //! - `flush` ends in `sync_file_range`, which does not reach the disk. `disk::hook` replaces that
 //!   by a counted `fdatasync`. Each flush must raise the count, or opening the log fails.
-//! - A page above a quarter of a segment goes to `blobs/`, which is never synced. So values are
-//!   small (`group::VALUE_BYTES_MAX`), and a file in `blobs/` at the start counts as damage.
-//! - A flush ends within a block, and the next one writes that block again. If a crash tears it,
-//!   sled omits the end of the earlier flush. So each flush ends with a block of padding
-//!   ([`PADDING`]), which nothing depends on.
+//! - A page above a quarter of a segment goes to `blobs/`, which is never synced. Values are
+//!   therefore small (`group::VALUE_BYTES_MAX`), and a file in `blobs/` counts as damage.
+//! - A flush ends within a block, and the next flush rewrites that block. If a crash tears the
+//!   block, sled loses the end of the earlier flush. Each flush therefore ends with a block of
+//!   padding ([`PADDING`]), which may safely be lost.
 //! - A kill during the start can leave `snap.*.generating`, and then sled cannot open the log any
-//!   more. Such files are removed first, under our own lock.
-//! - On damage, sled panics or omits the tail. `Corruption` while opening, or a panic without
-//!   another explanation, means *damaged*, never *empty*. The high-water file reveals a lost tail.
-//!   sled also panics on system errors such as too little memory; these are reported as what they
-//!   are ([`trouble`]).
-//! - An unreadable segment counts as torn, and is overwritten. So the file is read once before sled
-//!   opens it, and a disk error stops the start.
-//! - Without threads, sled waits for ever. So a thread is started first as a test.
+//!   more. Such files are removed first, under the store's lock.
+//! - On damage, sled panics or drops the newest values. `Corruption` while opening, or an
+//!   unexplained panic, means *damaged*, never *empty*. The high-water file reveals dropped values.
+//!   sled also panics on system errors such as too little memory; these are not reported as damage
+//!   ([`external_cause`]).
+//! - sled treats an unreadable segment as torn, and overwrites it. The file is therefore read once
+//!   before sled opens it, and a disk error stops the start.
+//! - sled hangs if it cannot start threads. Opening therefore first starts a test thread.
 //! - The background thread of sled would sync by itself and only log a failure.
-//!   `flush_every_ms(None)` disables it. One thread uses the store, without transactions,
+//!   `flush_every_ms(None)` disables that thread. One thread uses the store, without transactions,
 //!   subscribers or asynchronous flushes.
 //! - The cache of sled would take a gigabyte; [`CACHE_BYTES`] limits it. The log is read only once,
 //!   at the start.
-//! - sled does not sync the file `conf` of a new log. So opening does that.
-//! - A dropped instance releases its lock late. So opening retries for a second.
+//! - sled does not sync the file `conf` of a new log, so [`SledLog::open`] syncs it.
+//! - A dropped sled instance releases its lock late, so opening retries for a second.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -59,11 +59,11 @@ pub(super) struct SledLog {
     registration: hook::Registration,
 }
 
-/// The folder of the open log. Errors about any other log are also returned by its `open`.
+/// The folder of the open log, for [`fatal_line`]. `open` returns earlier errors by itself.
 static OPEN: Mutex<Option<PathBuf>> = Mutex::new(None);
 
-/// The message for the operator when sled logs an error and continues, although the process must
-/// end. Returns `None` for any other log line. The logger of the process calls this function.
+/// Returns the exit message if `record` is an error logged by sled, or `None` otherwise. sled
+/// continues after such an error, but the process must exit. The process's logger calls this.
 #[must_use]
 pub fn fatal_line(record: &log::Record<'_>) -> Option<String> {
     let target = record.target();
@@ -82,7 +82,7 @@ fn system_error(text: &str) -> Option<io::Error> {
     number.and_then(|number| number.parse().ok()).map(io::Error::from_raw_os_error)
 }
 
-/// Explains a message of sled. An error of the operating system has the same text as elsewhere.
+/// Formats an error message of sled for the operator, like any other disk error if possible.
 fn explain(folder: &Path, text: &str) -> String {
     match system_error(text) {
         Some(error) => verdict::line(folder, &error),
@@ -129,8 +129,8 @@ impl SledLog {
         self.change((first..).zip(values.iter().map(|value| Some(value.as_slice()))))
     }
 
-    /// Writes or removes the value of each number, and waits until all changes are on disk. A crash
-    /// keeps the first changes, up to any one of them.
+    /// Writes or removes the value of each key, and waits until all changes are on disk. After a
+    /// crash, some prefix of the changes survives.
     pub(super) fn change<'v>(
         &self,
         changes: impl Iterator<Item = (u64, Option<&'v [u8]>)>,
@@ -177,14 +177,14 @@ impl SledLog {
         let before = self.registration.syncs();
         self.pad_and_flush()?;
         if self.registration.syncs() == before {
-            // An earlier flush may have written our bytes already; this sync makes certain.
+            // sled did not sync, perhaps because an earlier flush wrote these bytes. Sync anyway.
             self.registration.sync().map_err(|error| Error::io(&self.folder, error))?;
         }
         Ok(())
     }
 
-    /// Checks that a flush reaches our sync hook. If a flush does not reach the hook, no write is
-    /// known to be durable.
+    /// Checks that a flush of sled calls the sync hook. Without the hook, no write is known to be
+    /// durable.
     fn check_hook(&self) -> Result<(), Error> {
         let before = self.registration.syncs();
         self.pad_and_flush()?;
@@ -229,7 +229,7 @@ fn open_error(folder: &Path, what: &str, said: &str) -> Error {
     }
 }
 
-/// Returns the cause of a failure if the log is not to blame.
+/// Returns the system error behind a sled failure; `None` if the log itself may be damaged.
 fn external_cause(said: &str) -> Option<io::Error> {
     let sound = "this says nothing about the store, which may be sound";
     if said.contains("failed to allocate") {
@@ -303,7 +303,7 @@ fn refuse_blobs(folder: &Path) -> Result<(), Error> {
     }
 }
 
-/// Makes the page cache equal to the disk before anything is read.
+/// Syncs sled's files and evicts them from the page cache, so that reads come from the disk.
 fn settle(folder: &Path) -> Result<(), Error> {
     for name in ["db", "conf"] {
         let path = folder.join(name);
@@ -320,9 +320,9 @@ fn settle(folder: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Runs code that may panic on damaged files. After a panic, returns the message of this thread or
-/// of a thread of sled. The message is not printed, because the error that follows tells the
-/// operator what to do.
+/// Runs code that may panic on damaged files, and returns a panic's message as the error. The
+/// message may come from a thread of sled. This thread's panic is not printed, because the caller
+/// reports an error with the remedy instead.
 fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     use std::cell::Cell;
     use std::sync::Once;

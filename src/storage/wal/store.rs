@@ -1,10 +1,10 @@
-//! The store: the log of one node on disk, with the files that reveal its losses.
+//! The store: the log of one node on disk, with the files that detect lost data.
 //!
 //! A store is a folder with these files:
 //!
 //! | file | content |
 //! |---|---|
-//! | `identity` | the identity of the store, and the mark of a founding store |
+//! | `identity` | the identity of the store, and the flag of a founding store |
 //! | `lock` | the lock of the process that uses the store |
 //! | `log/` | the log in sled: the values of `group`, by number |
 //! | `tail` | the newest values, until they are moved to sled |
@@ -18,10 +18,10 @@
 //! | `unfinished-replacement` | the same for a store that joins a running cluster |
 //! | `unfinished-restore` | the same for a store that is restored from a backup |
 //!
-//! Invariants: the numbers of the values have no gap. A group of values is complete, or it is the
-//! last one, was never acknowledged, and is cut. With any other missing or damaged value, the store
-//! refuses to open, unless all lost data is known to be decided (`repair`). **Any error of a write
-//! or a sync is final**, in whichever thread. Deleting or moving a store while a node uses it also
+//! Invariants: the sequence numbers of the values have no gap. Only the last commit may be
+//! incomplete; it was never acknowledged, and is removed. With any other missing or damaged value,
+//! the store refuses to open, unless all lost data is known to be decided (`repair`). **A failed
+//! write or sync in any thread is fatal.** Deleting or moving a store while a node uses it also
 //! counts as a disk error, and is detected within a second.
 
 use std::collections::BTreeMap;
@@ -66,16 +66,16 @@ pub enum CommitMode {
     /// The file `tail`. Values that the log still needs are moved to sled later.
     #[default]
     Tail,
-    /// sled, which then holds the whole log at all times. This is slower.
+    /// The sled database, which then always holds the whole log. This mode is slower.
     Sled,
 }
 
-/// The report about the log of an opened store.
+/// Statistics about the log, collected while the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// The number of records in the log.
     pub records: u64,
-    /// The number of values that were cut because their commit was never acknowledged.
+    /// The number of values that were removed because their commit was never acknowledged.
     pub cut: u64,
     /// The number of damaged or missing values whose content is known to be decided.
     pub lost: u64,
@@ -130,14 +130,14 @@ impl Store {
         Store::open_copy(path, path)
     }
 
-    /// Opens a temporary copy of the store at `name`.
+    /// Opens the store at `path`, a temporary copy. Warnings show the original's path, `name`.
     pub(super) fn open_copy(path: &Path, name: &Path) -> Result<Store, Error> {
-        // A folder without a store gets no lock file.
+        // Read the identity first, so that no lock file is created in a folder without a store.
         read_identity(path)?;
         Store::open_locked(path, name, take_lock(path)?, None)
     }
 
-    /// Opens a store whose lock this process holds. `sled` is its log, if that is open already.
+    /// Opens a store whose lock this process holds. `sled` is the store's log, if already open.
     pub(super) fn open_locked(
         path: &Path,
         name: &Path,
@@ -212,7 +212,7 @@ impl Store {
         Store::open(path)
     }
 
-    /// Records the service of a store that is being restored, unless its identity names it.
+    /// Writes the file `service-name` of a restored store, unless `cluster` implies the service.
     pub(crate) fn record_service(path: &Path, cluster: &str, name: &str) -> Result<(), Error> {
         service::write(path, cluster, name)
     }
@@ -237,14 +237,14 @@ impl Store {
         self.identity.check_owner(&self.path, cluster, self.identity.node)
     }
 
-    /// The report about the log when the store was opened.
+    /// The statistics about the log from when the store was opened.
     #[must_use]
     pub fn recovery(&self) -> Recovery {
         self.recovery
     }
 
-    /// The records in the log when the store was opened, each with the number of the value at which
-    /// its commit begins. The list is empty after the log was loaded.
+    /// The records found at opening, each with the sequence number of its commit's first value. The
+    /// list is empty after [`Wal::load`].
     #[must_use]
     pub fn records(&self) -> &[(u64, Record)] {
         &self.records
@@ -252,19 +252,19 @@ impl Store {
 
     /// The newest members in [`records`](Store::records), with the first slot that they decide.
     pub(crate) fn newest_members(&self) -> Option<(Slot, &Members)> {
-        // A node that joins learns the earlier lists after its own.
+        // A joining node logs older member lists after newer ones, so compare their numbers.
         let lists = self.records.iter().filter_map(|(_, record)| {
             if let Record::Members { at, members } = record { Some((*at, members)) } else { None }
         });
         lists.max_by_key(|(_, members)| members.number)
     }
 
-    /// Sets where the following commits are synced. A store opens in [`CommitMode::Tail`],
-    /// whichever mode it was written in. A change to sled first moves the tail there.
+    /// Sets where the following commits are synced. A store always opens in [`CommitMode::Tail`]. A
+    /// switch to sled first moves all values from the tail file to sled.
     ///
     /// # Errors
     ///
-    /// If the disk fails; such an error is final.
+    /// If the disk fails. The store then accepts no more writes.
     ///
     /// # Panics
     ///
@@ -273,12 +273,12 @@ impl Store {
         self.write(|store| store.log.commit_to_sled(mode == CommitMode::Sled))
     }
 
-    /// Makes an error of the archive or the snapshots final for the log, too.
+    /// Links the archive's error latch, so that a failed archive or snapshot write stops the log.
     pub(crate) fn fail_with(&mut self, archive_failure: FirstFailure) {
         self.archive_failure = archive_failure;
     }
 
-    /// Runs a write. It succeeds only if no thread has failed by its end, and an error is final.
+    /// Runs a write, and then checks the other threads for errors. Any error disables the store.
     fn write(&mut self, act: impl FnOnce(&mut Store) -> Result<(), Error>) -> Result<(), Error> {
         assert!(!self.failed, "an error of the disk is final");
         self.failed = true;
@@ -306,7 +306,7 @@ impl Store {
         self.high_water.raise(self.encoder.mark(), &self.path.join("high-water"))
     }
 
-    /// The number of the next value.
+    /// The sequence number of the next log value.
     #[must_use]
     pub fn next_value(&self) -> u64 {
         self.encoder.mark().next

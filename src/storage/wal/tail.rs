@@ -1,30 +1,30 @@
 //! The tail: a file for the newest commits, which are moved to sled later.
 //!
-//! One write and one `fdatasync` make a commit durable. Each area of the file is written with zeros
-//! before its first use, so no later sync has to update metadata of the file system.
+//! One write and one `fdatasync` make a commit durable. Each area of the file is zeroed before its
+//! first use, so no later sync has to update file system metadata.
 //!
-//! The areas are filled in turn. Each [`Fill`] has a unique name, and each record names its fill,
-//! so records of earlier fills are ignored. A record holds one commit:
+//! The areas are written in rotation, and one use of an area is a [`Fill`]. Each record has the
+//! unique id of its fill, so stale records from earlier fills are ignored. A record is one commit:
 //!
 //! | bytes | content |
 //! |---:|---|
 //! | 4 | CRC-32 of all that follows |
 //! | 4 | length of the values |
-//! | 12 | name of the fill |
+//! | 12 | id of the fill |
 //! | 8 | number of the first value |
 //! | .. | the values, each after its length (4 bytes) |
 //!
-//! The areas form a ring of 16 MiB. If most of an area is still untrimmed when its turn comes, the
-//! ring grows to 64 MiB, until the next clean stop. Otherwise sled would write long values several
-//! times, just before they are trimmed. The signpost (`journal`) says which ring is in use.
+//! The areas form a ring of 16 MiB. If much of an area is still untrimmed when it must be reused,
+//! the ring grows to 64 MiB, until the next clean stop. Otherwise sled would write long values
+//! several times, just before they are trimmed. The signpost (`journal`) records the ring size.
 //!
-//! Each record begins at a block and is padded with zeros to whole blocks. So no write touches a
-//! block with an acknowledged record. Release 0.2.0 began records at multiples of 8 bytes, and each
-//! release reads both layouts.
+//! Each record begins at a block boundary and is padded with zeros to whole blocks, so no write
+//! touches a block with an acknowledged record. Release 0.2.0 began records at multiples of 8
+//! bytes, and each release reads both layouts.
 //!
-//! Each record is written after the record before it is on disk. [`read`] therefore collects all
-//! complete records, and the numbers of their values show what is missing: an incomplete last
-//! record was never acknowledged, and any other one is damage (`log_codec`).
+//! Each record is written only after the previous record is on disk. [`read`] collects all complete
+//! records, and `log_codec` checks their sequence numbers. An incomplete last record was never
+//! acknowledged; any other missing record is damage.
 
 use std::io;
 use std::ops::Range;
@@ -34,11 +34,11 @@ use std::sync::Arc;
 use super::device::{AREA_BYTES, BLOCK_BYTES, Device, Folder, TailFile, write_zeros};
 use super::error::Error;
 
-/// The number of areas. Together they hold more than a log with short commands, so most values are
-/// trimmed before they would be moved to sled.
+/// The number of areas in the ring. With short commands the ring holds more than the untrimmed log,
+/// so most values are trimmed before they would be moved to sled.
 const AREAS: usize = 8;
 
-/// The number of areas of a long ring, which holds twice as much as a log with long commands.
+/// The number of areas in the enlarged ring: twice the size of a log with long commands.
 const LONG_AREAS: usize = 32;
 
 /// The number of areas in a new file. The others are added when they are needed.
@@ -49,41 +49,41 @@ const OLD_ALIGNMENT: usize = 8;
 
 const HEADER_BYTES: usize = 28;
 
-/// The name of one fill of an area.
+/// The id of a fill: one use of one area of the tail's ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fill {
-    /// A random number for each time that the log leaves the tail empty.
+    /// A random number, drawn whenever the tail is opened empty.
     pub(super) run: u64,
     pub(super) count: u32,
-    /// The count at which the first lap of the long ring began; `None` while the ring is short.
+    /// The `count` of the first fill in the enlarged ring; `None` while the ring is not enlarged.
     pub(super) long_from: Option<u32>,
 }
 
-/// The place of a value in the tail, and the checksum of the value.
+/// The byte range of a value in the tail file, and the checksum of the value.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
     bytes: Range<usize>,
     checksum: u32,
 }
 
-/// The file, opened for writing.
+/// The tail file, opened for writing.
 #[derive(Debug)]
 pub(super) struct Tail {
     path: PathBuf,
     file: Arc<dyn TailFile>,
-    /// The checkpointer's own open file. Linux reports a failed write-back once for each open file,
-    /// so with a shared one the checkpointer's sync could consume the error of a commit.
+    /// The checkpointer's own descriptor. Linux reports a failed write-back once per descriptor, so
+    /// with a shared descriptor the checkpointer's sync could consume the error of a commit.
     checkpointer_file: Arc<dyn TailFile>,
     area_bytes: usize,
     fill: Fill,
     /// The number of bytes used in the area of this fill.
     used: usize,
-    /// The number of areas that are written with zeros.
+    /// The number of areas that are already preallocated.
     areas: usize,
     record: Vec<u8>,
 }
 
-/// An area that must be written with zeros before its first use.
+/// An area of the tail file that must be zeroed before its first use.
 #[derive(Debug)]
 pub(super) struct Preallocation {
     path: PathBuf,
@@ -112,7 +112,7 @@ impl Place {
 }
 
 impl Fill {
-    /// A new name, before the first fill. The first fill uses the first area.
+    /// Returns the id that precedes the first fill, so that the first fill uses area 0.
     fn before_first(run: u64) -> Fill {
         Fill { run, count: AREAS as u32 - 1, long_from: None }
     }
@@ -125,15 +125,15 @@ impl Fill {
         (self.count - self.long_from.unwrap_or(0)) as usize % self.areas()
     }
 
-    /// Whether the next fill needs the area of `older`.
+    /// Whether the fill after this one will overwrite the area of `older`.
     pub(super) fn is_followed_into(self, older: Fill) -> bool {
         (self.count - older.count) as usize + 1 >= self.areas()
     }
 }
 
 impl Tail {
-    /// Opens the file, and creates it if it is missing. Writing continues after `last`, a fill and
-    /// the number of bytes used in its area. Without `last` the content of the file is obsolete.
+    /// Opens or creates the tail file. `last` is the newest fill with its number of used bytes, and
+    /// writing continues there. Without `last` the content of the file is obsolete.
     pub(super) fn open(device: &dyn Device, last: Option<(Fill, usize)>) -> Result<Tail, Error> {
         let (path, area_bytes) = (device.tail_path(), device.area_bytes());
         let io = |error| Error::io(path, error);
@@ -151,28 +151,28 @@ impl Tail {
         Ok(Tail { path, file, checkpointer_file, area_bytes, fill, used, areas, record })
     }
 
-    /// Begins the next fill.
+    /// Advances to the next area of the ring, and returns the id of the new fill.
     pub(super) fn turn(&mut self) -> Fill {
         self.fill.count += 1;
         self.used = 0;
         self.fill
     }
 
-    /// The number of bytes by which the ring can grow now. That is possible only in its last area,
-    /// because all fills of this lap must keep their areas.
+    /// The number of bytes by which the ring can grow now, if any. The ring can grow only while its
+    /// last area is being written, because existing fills must not change their areas.
     pub(super) fn growth(&self) -> Option<usize> {
         let is_last = self.fill.long_from.is_none() && self.fill.area() == AREAS - 1;
         is_last.then_some((LONG_AREAS - AREAS) * self.area_bytes)
     }
 
-    /// Continues in the long ring, and returns its beginning. The signpost must say so before the
-    /// next fill.
+    /// Enlarges the ring, and returns the new [`Fill::long_from`]. The signpost must record that
+    /// value before the next fill begins.
     pub(super) fn grow(&mut self) -> u32 {
         assert!(self.growth().is_some(), "a ring grows at its end");
         *self.fill.long_from.insert(self.fill.count + 1 - AREAS as u32)
     }
 
-    /// Reads a value back. The page cache has it as a rule, so the process keeps no copy.
+    /// Reads a value from the tail file. The page cache usually has it, so no copy is held.
     pub(super) fn value(&self, place: &Place) -> Result<Vec<u8>, Error> {
         let mut value = vec![0; place.len()];
         let read = self.file.read(&mut value, place.bytes.start);
@@ -183,7 +183,7 @@ impl Tail {
         Ok(value)
     }
 
-    /// Returns the area of the next fill if it was never used.
+    /// Returns the area of the next fill if that area was never used and must be zeroed first.
     pub(super) fn next_preallocation(&mut self) -> Option<Preallocation> {
         let area = Fill { count: self.fill.count + 1, ..self.fill }.area();
         (area == self.areas).then(|| {
@@ -197,8 +197,8 @@ impl Tail {
         })
     }
 
-    /// Writes a commit and waits until it is on disk. Returns the places of its values, or `None`
-    /// if this fill has no room for it.
+    /// Writes a commit and waits until it is on disk. Returns the positions of its values, or
+    /// `None` if the current area has no room for the commit.
     pub(super) fn append(
         &mut self,
         first: u64,
@@ -234,21 +234,21 @@ impl Tail {
 }
 
 impl Preallocation {
-    /// Writes the area with zeros.
+    /// Fills the area with zeros and syncs the file.
     pub(super) fn run(&self) -> Result<(), Error> {
         let written = write_zeros(self.file.as_ref(), self.bytes.clone());
         written.and_then(|()| self.file.sync()).map_err(|error| Error::io(&self.path, error))
     }
 }
 
-/// Creates the tail of the new store at `path`, without a long sync.
+/// Creates the tail file of the new store at `path`, with many short syncs.
 pub(super) fn create_in_pieces(path: &Path) -> Result<(), Error> {
     let folder = Folder::new(path);
     let created = folder.create_tail_in_pieces(FIRST_AREAS * AREA_BYTES);
     created.map_err(|error| Error::io(folder.tail_path(), error))
 }
 
-/// Reads the complete records of this fill and of later fills, in the order of their values.
+/// Reads the complete records of the fill `from` and of later fills, sorted by sequence number.
 pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<Record>, Error> {
     let path = device.tail_path();
     let content = match device.read_tail() {
@@ -271,8 +271,8 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<Record>, Error
     Ok(records)
 }
 
-/// Returns the record at the beginning of `bytes`, with its length as its end. `at` is their
-/// position in the file.
+/// Parses the record at the start of `bytes`, which begin at file offset `at`. The field `end` of
+/// the result is the record's length.
 fn parse(bytes: &[u8], at: usize, from: Fill) -> Option<Record> {
     let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
     let fill = Fill { count: word(&header[16..])?, ..from };

@@ -1,5 +1,5 @@
 //! Compares all archives with each other and with the logs, one page at a time. For trimmed slots,
-//! the archive entries are the only evidence left of what was decided.
+//! the archive entries are the only remaining evidence of the decided values.
 //!
 //! At most one page of each archive is in memory, however long the archives are.
 
@@ -84,7 +84,7 @@ struct Merge<'b, 'a> {
     books: &'b [Book<'a>],
     configurations: &'b Configurations,
     cursors: Vec<Cursor<'b, 'a>>,
-    /// The acknowledgements that are not checked yet.
+    /// The acknowledgements that are not checked yet, sorted by slot.
     told: &'b [Acknowledged],
 }
 
@@ -138,7 +138,7 @@ impl Merge<'_, '_> {
             let keepers = self.configurations.keepers(first.slot);
             let books = self.books.iter().enumerate().filter(|(at, _)| keepers.has(*at));
             let (on, others): (Vec<_>, Vec<_>) = books.partition(stands);
-            // A store that replaces a lost one may still be fetching the line.
+            // A replacement store may still be fetching the line, so it may count as holding it.
             let lost = others.iter().filter(|(_, book)| {
                 book.applied <= first.slot && first.slot < book.ledger.lost_below()
             });
@@ -151,7 +151,8 @@ impl Merge<'_, '_> {
         Ok(())
     }
 
-    /// Whether a store holds an acknowledged line: in its archive, or in its log above that.
+    /// Whether a store holds an acknowledged line: in its archive, or in its log if not yet
+    /// applied.
     fn holds(
         &self,
         at: usize,

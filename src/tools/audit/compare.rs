@@ -89,7 +89,7 @@ pub fn compare(
     compare_as(table::DEFAULT, members, books, acknowledged)
 }
 
-/// Like [`compare`], for stores whose lines this service has encoded.
+/// Like [`compare`], but decodes chat lines in the format of `service`.
 pub(crate) fn compare_as(
     service: &ServiceSpec,
     members: u16,
@@ -133,7 +133,7 @@ fn are_newest(ledgers: &[&Ledger<'_>]) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Checks that no peer has recorded more pledges of a store than the store has made.
+/// Checks that no peer has recorded more promises and votes of a store than the store holds.
 fn remember_no_more(ledgers: &[&Ledger<'_>]) -> Result<(), Refuted> {
     for ledger in ledgers {
         let made = ledger.state().pledges();

@@ -1,8 +1,8 @@
-//! The members who decide each slot, as the logs record them.
+//! The configuration (set of voters) of each slot, as the logs record it.
 //!
-//! A slot is decided by a majority of its own members, in a ballot of their configuration. The logs
-//! list the members at each change. Where trims have removed such a list, it is unknown who decided
-//! the slots, and the audit neither proves nor refutes a majority there.
+//! A slot is decided by a majority of its configuration, in a ballot of that configuration. The
+//! logs list the members at each change. If trims have removed such a list, the voters of its slots
+//! are unknown, and the audit neither proves nor refutes a majority there.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::paxos::{Ballot, Incarnation, Members, NodeId, Record, Slot};
 #[derive(Debug)]
 pub(super) struct Configurations {
     all: Vec<Configuration>,
-    /// The last configuration in which a leader has proposed anything.
+    /// The index of the last configuration in which a leader has proposed anything.
     led: usize,
 }
 
@@ -25,12 +25,12 @@ pub(super) struct Configuration {
     number: Option<u32>,
     /// The number of members.
     pub(super) members: u32,
-    /// The ledgers that belong to members, one bit for each.
+    /// A bit mask of the audited logs that belong to members of this configuration.
     present: u64,
 }
 
 impl Configurations {
-    /// Reads the changes of members in all logs. The cluster had `members` members before.
+    /// Reads the reconfigurations in all logs. `members` is the initial size of the cluster.
     pub(super) fn new(members: u16, ledgers: &[&Ledger<'_>]) -> Configurations {
         let mut lists: BTreeMap<Slot, &Members> = BTreeMap::new();
         let mut led = 0;
@@ -68,18 +68,18 @@ impl Configurations {
         &self.all[self.place(slot)]
     }
 
-    /// The members of whom a majority must hold a decided slot: its own members, or later ones who
-    /// have had a leader.
+    /// The configuration of which a majority must hold a decided slot. That is the slot's own
+    /// configuration, or the last one that has had a leader, if later.
     pub(super) fn keepers(&self, slot: Slot) -> &Configuration {
         &self.all[self.place(slot).max(self.led)]
     }
 
-    /// The members at the end.
+    /// The newest configuration.
     pub(super) fn last(&self) -> &Configuration {
         self.all.last().expect("the first members")
     }
 
-    /// The first slots of all later configurations.
+    /// The first slot of each configuration except the initial one.
     pub(super) fn changes(&self) -> impl Iterator<Item = Slot> {
         self.all.iter().skip(1).map(|configuration| configuration.since)
     }
@@ -89,15 +89,15 @@ impl Configurations {
     }
 }
 
-/// The number of members before the first change. That change has removed one of them, or has added
-/// a learner.
+/// Derives the initial cluster size from the first reconfiguration, which has either removed a
+/// member or added a learner.
 fn before(first: &Members) -> u16 {
     let has_joined = first.seats.iter().any(|seat| seat.store != Incarnation::NONE);
     first.next_id.0 - u16::from(has_joined)
 }
 
 impl Configuration {
-    /// Whether these members are known, and vote in this ballot.
+    /// Whether `ballot` is known to belong to this configuration.
     pub(super) fn is_own(&self, ballot: Ballot) -> bool {
         self.number == Some(ballot.configuration())
     }
@@ -107,22 +107,22 @@ impl Configuration {
         self.number.is_some()
     }
 
-    /// Whether the ledger at this index belongs to a member.
+    /// Whether the log at this index belongs to a member.
     pub(super) fn has(&self, ledger: usize) -> bool {
         self.present >> ledger & 1 == 1
     }
 
-    /// The number of members without a ledger.
+    /// The number of members whose store is not part of the audit.
     pub(super) fn absent(&self) -> u32 {
         self.members - self.present.count_ones()
     }
 
-    /// The number of members among these ledgers, one bit for each.
+    /// Counts the members in a bit mask of logs.
     pub(super) fn count(&self, ledgers: u64) -> u32 {
         (ledgers & self.present).count_ones()
     }
 
-    /// Whether these ledgers belong to a majority of the members.
+    /// Whether a bit mask of logs covers a majority of the members.
     pub(super) fn is_majority(&self, ledgers: u64) -> bool {
         self.count(ledgers) * 2 > self.members
     }

@@ -4,7 +4,7 @@ use super::reader::Reader;
 use super::refuted::{self, Exhibit, Place, Refuted};
 use crate::paxos::{AcceptorState, Ballot, Command, Incarnation, NodeId, Record, Slot};
 
-/// The log of one store. Each record is valid after the records before it.
+/// The log of one store, checked record by record against the rules for acceptors.
 #[derive(Clone, Debug)]
 pub struct Ledger<'a> {
     name: String,
@@ -12,7 +12,7 @@ pub struct Ledger<'a> {
     incarnation: Incarnation,
     records: &'a [(u64, Record)],
     pub(super) state: AcceptorState,
-    /// The slot below which votes may be lost, by damage or with an earlier store.
+    /// The slot below which votes may have been lost, through damage or with a replaced store.
     lost_below: Slot,
     pub(super) read: Read,
 }
@@ -43,12 +43,12 @@ impl Read {
 }
 
 impl<'a> Ledger<'a> {
-    /// Reads the log of a node's store. `records` are in order, each with the number of the log
-    /// value at which its commit begins. If the first number is not 0, the log was trimmed.
+    /// Reads the log of a node's store. `records` are in order, each with the sequence number of
+    /// its commit's first value. If the first number is not 0, the log was trimmed.
     ///
     /// # Errors
     ///
-    /// Returns the first record that no correct acceptor writes after the records before it.
+    /// Returns the first record that a correct acceptor could not have written.
     pub fn read(
         name: &str,
         (node, incarnation): (NodeId, Incarnation),
@@ -144,7 +144,7 @@ impl<'a> Ledger<'a> {
         self.show(Some(place), refuted::record(record, slot))
     }
 
-    /// Creates evidence that is not a record of the log.
+    /// Creates evidence for a counterexample from a description, without a log position.
     pub(super) fn note(&self, words: impl Into<String>) -> Exhibit {
         self.show(None, words.into())
     }

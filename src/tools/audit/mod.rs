@@ -16,8 +16,8 @@
 //! [`ArchiveStore`](crate::rsm::ArchiveStore) values, so the same code audits disks, tests and the
 //! simulator.
 //!
-//! Deliberately absent: trust in the protocol's code. The audit shares only the meaning of records
-//! with it ([`AcceptorState`](crate::paxos::AcceptorState)), and implements the rules a second
+//! The audit does not trust the protocol's code. The two share only the meaning of records
+//! ([`AcceptorState`](crate::paxos::AcceptorState)), and the audit implements the rules a second
 //! time.
 
 mod archives;
@@ -48,7 +48,7 @@ pub enum Invariant {
     A1,
     /// PMMC A2 in each store: nothing is accepted below the promise.
     A2,
-    /// PMMC A3 in each store: a trim drops only decided slots, and keeps promises and testimonies.
+    /// PMMC A3 in each store: a trim drops only decided slots, no promise or recovery response.
     A3,
     /// PMMC A4 over all stores: a ballot has one value for each slot.
     A4,
@@ -66,9 +66,9 @@ pub enum Invariant {
     Runs,
     /// An invariant of this crate: a node never accepts messages from a replaced store.
     Incarnations,
-    /// An invariant of this crate: a replacement store votes only after others have testified.
+    /// An invariant of this crate: a replacement store votes only after its recovery from peers.
     Suffrage,
-    /// An invariant of this crate: no peer has recorded more pledges than a store has made.
+    /// An invariant of this crate: no store has lost a promise or vote that a peer has recorded.
     Pledges,
     /// The definition of a decided slot (PMMC 2.2): a majority accepted its value in one ballot.
     Majority,

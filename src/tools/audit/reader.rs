@@ -1,9 +1,9 @@
 //! Checks a log record by record against the rules for acceptors.
 //!
-//! A trimmed log has lost its beginning, and with it some evidence for its first records. Later
-//! records restore that evidence: a run names the end of its chain, a mark covers the decided
-//! slots, and a trim restates everything. Until then the reader counts what it cannot check, and
-//! refutes nothing.
+//! A trimmed log lacks the earlier records that are needed to check its first records. Later
+//! records restore that state: an accepted run gives the end of the chain of runs, a decided mark
+//! covers the decided slots, and a trim restates everything. Until then the reader counts the
+//! records that it cannot check, and reports no violation.
 
 use super::Invariant;
 use super::ledger::Ledger;
@@ -15,12 +15,12 @@ pub(super) struct Reader<'a> {
     pub(super) ledger: Ledger<'a>,
     /// The slot below which values may be missing without any record of the loss.
     gone_below: Slot,
-    /// Whether all earlier state is known: from the start, or since a trim restated it.
+    /// Whether the whole acceptor state is known: the log is untrimmed, or a trim has restated it.
     pub(super) is_whole: bool,
     /// Whether the end of the chain of runs is known; its start may be unknown.
     knows_chain: bool,
     knows_mark: bool,
-    /// The facts that the current trim has not restated yet.
+    /// The state before the current trim, until the trim's commit has restated the store's status.
     pub(super) before_trim: Option<BeforeTrim>,
 }
 
@@ -78,7 +78,7 @@ impl<'a> Reader<'a> {
                 self.restates_stores(at, incarnations)?;
             }
             Record::Standing { pledges, votes } => self.standing(at, *pledges, *votes)?,
-            // A record of mended damage gives an upper bound for the lost slots.
+            // The record of repaired damage gives an upper bound for the lost slots.
             Record::Lost { below, .. } => {
                 (self.is_whole, self.knows_chain, self.knows_mark) = (false, false, false);
                 self.gone_below = self.gone_below.max(*below);

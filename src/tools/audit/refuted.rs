@@ -1,4 +1,4 @@
-//! Counterexamples in plain text, for a broken invariant.
+//! Formats the counterexample for a violated invariant as plain text.
 
 use std::fmt;
 
@@ -37,7 +37,7 @@ pub struct Exhibit {
 /// The position of a record in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The number of the log value at which the record's commit begins.
+    /// The sequence number of the first log value of the record's commit.
     pub value: u64,
     /// The index of the record within its commit, from 0.
     pub record: usize,

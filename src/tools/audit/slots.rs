@@ -1,7 +1,7 @@
 //! Compares all logs slot by slot: which stores accepted which value in which ballot.
 //!
-//! Every vote in the records counts, even if a later vote replaced it, because a majority decides a
-//! slot for good. Votes without a record are possible in trimmed logs and in absent stores.
+//! Every recorded vote counts, even if a later vote replaced it, because a majority decides a slot
+//! permanently. Trimmed logs and absent stores may have held further votes.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ pub struct Slots {
     pub decided: u64,
     /// The number of slots that a majority accepted in one ballot, by the records.
     pub proved: u64,
-    /// The number of slots without a recorded majority, but with enough missing records for one.
+    /// The number of slots without a recorded majority, where missing records could complete one.
     pub undecided: u64,
     /// The number of undecided slots that are trimmed from some log.
     pub trimmed: u64,
@@ -67,12 +67,12 @@ pub(super) fn sweep(
 
 /// A contiguous range of slots in one record.
 struct Piece<'a> {
-    /// The index of the ledger. The field `at` is the index of the record in that ledger.
+    /// The index of the log. The field `at` is the index of the record in that log.
     ledger: usize,
     at: usize,
     /// The ballot in which the values were accepted; `None` if they were learned.
     ballot: Option<Ballot>,
-    /// Whether the values count as votes. Values taken over below the promise do not.
+    /// Whether the values count as votes. Values imported with a ballot below the promise do not.
     is_vote: bool,
     first: Slot,
     commands: &'a [Command],
@@ -120,7 +120,7 @@ fn pieces<'a>(ledgers: &[&Ledger<'a>]) -> Vec<Piece<'a>> {
 struct Tally<'p> {
     ballot: Ballot,
     command: &'p Command,
-    /// The ledgers that accepted the value, one bit for each.
+    /// A bit mask of the logs that accepted the value.
     voters: u64,
     first: &'p Piece<'p>,
 }
@@ -191,8 +191,7 @@ impl<'l> Sweep<'l, '_> {
         Ok(tallies)
     }
 
-    /// Returns the decided value of a slot and its first ledger. Checks that all ledgers agree
-    /// (R1).
+    /// Returns the decided value of a slot and the first log with it. Checks that logs agree (R1).
     fn value(&self, slot: Slot) -> Result<Option<(usize, &'l Command)>, Refuted> {
         let mut first: Option<(usize, &Command)> = None;
         for (at, ledger) in self.ledgers.iter().enumerate() {
@@ -217,7 +216,8 @@ impl<'l> Sweep<'l, '_> {
         Ok(first)
     }
 
-    /// Checks that the value of a majority is decided, and is the value of every later ballot (A5).
+    /// Checks that a value accepted by a majority is the decided one, and that of later ballots
+    /// (A5).
     fn binds(
         &self,
         slot: Slot,
@@ -258,8 +258,8 @@ impl<'l> Sweep<'l, '_> {
         }
     }
 
-    /// Checks that a majority accepted these slots, or could have in missing records. `votes` has
-    /// the voters of each ballot that may have decided the slots.
+    /// Checks that a majority accepted these slots, or could have done so in missing records.
+    /// `votes` has a bit mask of voters for each ballot that may have decided the slots.
     fn majority(
         &mut self,
         slot: Slot,

@@ -1,5 +1,5 @@
-//! Checks the records about whole stores: whether a store votes, how many pledges it has made, and
-//! to which new stores of its peers it has testified. Each trim restates these facts in one commit.
+//! Checks the records about whole stores: whether a store votes, its commitments (promises and
+//! votes), and the recovery responses that it has sent. Each trim restates these in one commit.
 
 use super::Invariant;
 use super::reader::{BeforeTrim, Reader};
@@ -7,7 +7,7 @@ use super::refuted::Refuted;
 use crate::paxos::{Ballot, Incarnation, NodeId, Record};
 
 impl Reader<'_> {
-    /// Checks that the store may vote, since only a voting store writes such a record.
+    /// Checks that the store may vote. The record at `at` is one that only a voting store writes.
     pub(super) fn votes(&self, at: usize) -> Result<(), Refuted> {
         if self.ledger.state.is_fit() {
             return Ok(());
@@ -18,8 +18,8 @@ impl Reader<'_> {
         self.refute(Invariant::Suffrage, why.to_owned(), self.earlier(at, born), at)
     }
 
-    /// Checks a record of testimonies. A store takes over testimonies only once, before it votes.
-    /// No accepted ballot in the record may be above the promise in it.
+    /// Checks a record of imported recovery responses. A store imports them only once, before it
+    /// votes. No accepted ballot in the record may be above the record's promise.
     pub(super) fn imported(
         &self,
         at: usize,
@@ -38,16 +38,16 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Whether this is the first store of a node that has joined, and the node is a member. Such a
-    /// store needs no testimonies.
+    /// Whether this store is the first store of a node that has joined as a voter. Such a store
+    /// needs no recovery responses.
     fn has_first_seat(&self) -> bool {
         let ledger = &self.ledger;
         let seat = ledger.state.members().and_then(|(_, members)| members.seat(ledger.node()));
         seat.is_some_and(|seat| seat.votes && seat.store == ledger.incarnation())
     }
 
-    /// Checks that the number of pledges does not fall, and that a store gains the right to vote
-    /// only by taking over testimonies, or as the first store of a new member.
+    /// Checks that the number of commitments does not fall, and that a store gains the right to
+    /// vote only by importing recovery responses, or as the first store of a new member.
     pub(super) fn standing(&mut self, at: usize, pledges: u64, votes: bool) -> Result<(), Refuted> {
         let state = &self.ledger.state;
         let is_birth = at == 0 && self.is_whole;
@@ -73,7 +73,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Checks that a finished trim has restated the number of pledges.
+    /// Checks that a finished trim has restated the number of commitments.
     pub(super) fn check_restated(
         &self,
         goes_on: impl Fn(&BeforeTrim) -> bool,
@@ -88,7 +88,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Checks that a trim restates the peers' stores, with the pledges and testimonies of each.
+    /// Checks that a trim restates each peer's incarnation, commitment count and recovery response.
     pub(super) fn restates_stores(
         &self,
         at: usize,

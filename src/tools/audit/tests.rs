@@ -1,4 +1,4 @@
-//! Tests with hand-made ledgers: valid ones here, and in `broken` with one violation each.
+//! Tests with hand-made logs: valid ones here, and in `broken` with one violation each.
 
 mod broken;
 
@@ -66,8 +66,8 @@ fn standing(pledges: u64, votes: bool) -> Record {
     Record::Standing { pledges, votes }
 }
 
-/// Creates the record of testimonies that a new store takes over. Each accepted request is given as
-/// its round of node 0, its slot and its number.
+/// Creates the record of the recovery responses that a new store imports. Each accepted request is
+/// given as its round of node 0, its slot and its number.
 fn imported(promised: Option<Ballot>, accepted: &[(u64, u64, u64)]) -> Record {
     let pvalue = |(round, slot, number): &(u64, u64, u64)| PValue {
         ballot: ballot(*round, 0),
@@ -252,7 +252,7 @@ fn a_lost_store_may_have_voted_below_what_the_new_one_took_over() {
     assert_eq!(refuted.invariant, Invariant::Majority, "{refuted}");
 }
 
-/// Audits a cluster of three whose second slot closes the list of members: node 2 leaves.
+/// Audits a cluster of three whose second slot is a reconfiguration that removes node 2.
 ///
 /// Fails if a slot is counted with the members before or after its own, or if the store of a member
 /// that has left counts.
@@ -282,7 +282,7 @@ fn each_slot_needs_a_majority_of_its_own_members() {
     assert_eq!(refuted.invariant, Invariant::Majority, "{refuted}");
 }
 
-/// Audits a log that was damaged, mended, and then trimmed to the middle of the lost part.
+/// Audits a log that was damaged, repaired, and then trimmed to the middle of the lost part.
 ///
 /// Fails if the audit refutes the gap, or assumes that the lost records held no vote for slot 2.
 /// Also fails if it excuses missing votes in slots after the damage.

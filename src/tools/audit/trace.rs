@@ -2,8 +2,8 @@
 //!
 //! A store shows which records were written; only a trace shows *when*, relative to the messages.
 //! [`node::trace`](crate::node::trace) converts the events of an
-//! [`Observer`](crate::paxos::Observer) into lines. [`Replay`] checks that each message claims only
-//! what the disk had confirmed before the message was sent.
+//! [`Observer`](crate::paxos::Observer) into lines. [`Replay`] checks that each message depends
+//! only on records that were synced before the message was sent.
 //!
 //! | line | meaning |
 //! |---|---|

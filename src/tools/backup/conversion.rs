@@ -1,7 +1,7 @@
-//! Converts the backup of a chat cluster for a cluster of all services.
+//! Converts the backup of a chat cluster to the format of `service = "all"`.
 //!
-//! Each line keeps its slot, and has no time. A chat cluster has no state beside its archive, so
-//! the new state holds only the index of these lines.
+//! Each line stays in its slot, and gets no timestamp. A chat cluster has no state except its
+//! archive, so the new state holds only the index of these lines.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::services::all::ChatImport;
 use crate::services::chat::Message;
 use crate::wire::service_tag;
 
-/// The state of the new cluster, as far as the backup is converted.
+/// The state of the new cluster, built from the pages converted so far.
 #[derive(Default)]
 pub(super) struct Conversion {
     import: ChatImport,
@@ -21,7 +21,7 @@ pub(super) struct Conversion {
 }
 
 impl Conversion {
-    /// Returns a conversion, if this backup needs one for this cluster.
+    /// Returns a converter if the backup is of a chat cluster and `cluster` runs all services.
     pub(super) fn of(header: &Header, cluster: &Cluster) -> Option<Conversion> {
         (header.service == Service::Chat.name() && cluster.runs_all()).then(Conversion::default)
     }
@@ -47,7 +47,7 @@ impl Conversion {
     }
 }
 
-/// Release 0.2.0 names the chat service in the backup of any application.
+/// The error for a custom service's backup, which release 0.2.0 labels as `chat`.
 fn foreign() -> Error {
     let why = "the backup holds other data than chat messages, so it is of an application's own \
                service: remove `service` from the cluster file";

@@ -1,9 +1,9 @@
 //! Makes a backup of a running cluster.
 //!
-//! The backup must hold everything that any client was told before it began. So the leader first
-//! reports how far that reaches, and any replica that has applied as much may then give its state.
-//! Followers are asked first, because the leader has more to do. The archive never changes, so
-//! another replica continues it if the first one dies.
+//! The backup must hold every write that was acknowledged before the backup began. The leader first
+//! reports a slot above all such writes. Any replica that has applied the log up to that slot can
+//! then supply the snapshot; followers are preferred, because the leader is busier. Archive entries
+//! never change, so another replica can supply the rest if the first one dies.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -20,13 +20,13 @@ use crate::services::table;
 use crate::wire::client::{NodeStatus, Refusal, Role};
 use crate::wire::codec;
 
-/// The time for which one member may send no part of an answer.
+/// The maximum time to wait for the next part of a member's answer.
 const ANSWER: Duration = Duration::from_secs(2);
 
 /// The time without any progress after which a backup fails.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The time for which followers that lag are preferred to the leader.
+/// The time to wait for a lagging follower before the leader is asked for the snapshot.
 const LEADER_AFTER: Duration = Duration::from_secs(1);
 
 /// The pause before the members are asked again.
@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A finished backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// The replica that gave its state.
+    /// The replica that supplied the snapshot.
     pub from: NodeId,
     /// The first slot that the backup does not hold.
     pub below: Slot,
@@ -45,12 +45,12 @@ pub struct Fetched {
     pub bytes: u64,
 }
 
-/// Writes a backup of a running cluster to this file, which must not exist, or to a pipe. The path
-/// `-` is standard output. The backup holds everything that any client was told before the call.
+/// Writes a backup of a running cluster to `target`: a new file, a pipe, or `-` for standard
+/// output. The backup holds every write that was acknowledged before the call.
 ///
 /// # Errors
 ///
-/// If the file cannot be written, or if the members do not answer. Then there is no file.
+/// If the file cannot be written, or if the members do not answer. No file is left behind.
 pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     let mut file = Writer::create(target)?;
     let mut cluster = admin::discover(cluster).await?.cluster;
@@ -75,7 +75,7 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
                 return Err(Error::Unanswered { what, errors: vec![error] });
             }
             Err(_) => {
-                // A long backup may outlast the members with which it began.
+                // The members may have changed during a long backup.
                 cluster = Present::ask(&probe.reported(&cluster).cluster, ANSWER).await.cluster;
                 probe = any_replica(&cluster, archive.end).await?;
                 continue;
@@ -96,13 +96,13 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
         if !entries.is_empty() {
             file.add(&entries)?;
         }
-        // The time that a slow pipe takes is not the replica's.
+        // Time spent writing to a slow pipe does not count towards the timeout.
         moved = Instant::now();
     }
     Ok(Fetched { from, below, entries: archive.entries, bytes: file.finish()? })
 }
 
-/// Returns a slot above everything that any client was told until now.
+/// Asks the leader for a slot above all writes that were acknowledged so far.
 async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
     let start = Instant::now();
     loop {
@@ -170,7 +170,7 @@ fn nobody(below: Slot) -> Error {
     Error::Unanswered { what, errors: Vec::new() }
 }
 
-/// A replica that answers.
+/// A reachable replica, with its status and connection.
 struct Replica {
     id: NodeId,
     leads: bool,

@@ -1,8 +1,8 @@
-//! The file of a backup: a header with the snapshot, and then the archive in pages.
+//! The backup file format: a header with the snapshot, and then the archive in pages.
 //!
-//! Each piece has a checksum that continues that of the piece before. So a piece that is damaged,
-//! missing or out of place is found. The snapshot names the extent of the archive, so the end of
-//! the file is known as well: a reader refuses the stream of a writer that was killed.
+//! The header and each page are *pieces* with chained checksums, which reveal a damaged, missing or
+//! reordered piece. The snapshot has the extent of the archive, so a reader also detects a
+//! truncated backup, such as the stream of a killed writer.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, IsTerminal, Read, Seek, SeekFrom, Write};
@@ -30,13 +30,13 @@ const HEADER_BYTES_MAX: u32 = 256 << 20;
 /// The maximum size of a page of the archive.
 const PAGE_BYTES_MAX: u32 = 32 << 20;
 
-/// The first piece of a backup.
+/// The header of a backup, which includes the snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The name of the cluster.
     pub cluster: String,
-    /// The service in the cluster file, or the name of an application's own. Release 0.2.0 wrote
-    /// `chat` for the latter, as this one does if the service has no name.
+    /// The service in the cluster file, or the name of a custom service. A custom service is
+    /// labelled `chat` if it has no name, or if release 0.2.0 wrote the backup.
     pub service: String,
     /// The time of the backup, in milliseconds since 1970. For a backup from stopped stores, this
     /// is the log time of its last command.
@@ -48,7 +48,7 @@ pub struct Header {
 /// A page of the archive.
 pub(super) type Page = Vec<(Slot, Bytes)>;
 
-/// A backup that is being written. A file gets its name at the end, and dropping it removes it.
+/// A backup in progress. A file is written under a temporary name, and removed if dropped early.
 #[derive(Debug)]
 pub(super) struct Writer {
     target: PathBuf,
@@ -60,7 +60,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Opens a stream, or creates a file beside its target, which must not exist.
+    /// Opens a stream, or creates a temporary file beside `target`, which must not exist.
     pub(super) fn create(target: &Path) -> Result<Writer, Error> {
         let io = |error| Error::io(target, error);
         let (file, temporary) = if stream::is_stream(target) {
@@ -101,7 +101,7 @@ impl Writer {
         self.file.write_all(bytes).map_err(|error| Error::io(&self.target, error))
     }
 
-    /// Makes a file durable and gives it its name. Returns the size of the backup in bytes.
+    /// Flushes and syncs the backup, and renames a temporary file. Returns the size in bytes.
     pub(super) fn finish(self) -> Result<u64, Error> {
         let Writer { target, temporary, mut file, bytes, .. } = self;
         let finished = file.flush().and_then(|()| match temporary {
@@ -119,7 +119,7 @@ impl Writer {
     }
 }
 
-/// Returns the checksum of a piece, which continues that of the piece before.
+/// Returns the checksum of a piece, seeded with the checksum of the previous piece.
 fn checksum(before: u32, length: u32, body: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(before);
     hasher.update(&length.to_le_bytes());
@@ -127,7 +127,7 @@ fn checksum(before: u32, length: u32, body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A backup that is read from its beginning to its end. Each piece is checked.
+/// A sequential reader of a backup, which verifies all checksums.
 #[derive(Debug)]
 pub struct Reader {
     pieces: Pieces,
@@ -143,13 +143,13 @@ impl Reader {
     ///
     /// # Errors
     ///
-    /// If the file cannot be read, is no backup, or is damaged there.
+    /// If the file cannot be read, is not a backup, or has a damaged header.
     pub fn open(path: &Path) -> Result<Reader, Error> {
         Reader::begin(path, Input::open(path).map_err(|error| Error::io(path, error))?)
     }
 
     /// Like [`Reader::open`], for a backup that will be [rewound](Reader::rewind). A pipe is copied
-    /// to a file without a name, on the disk of the future folder `beside`.
+    /// to an anonymous file, on the disk where the folder `beside` will be created.
     pub(super) fn open_twice(path: &Path, beside: &Path) -> Result<Reader, Error> {
         let mut input = Input::open(path).map_err(|error| Error::io(path, error))?;
         if !input.file.metadata().is_ok_and(|it| it.is_file()) {
@@ -160,7 +160,7 @@ impl Reader {
         Reader::begin(path, input)
     }
 
-    /// Begins again, after the whole backup was read.
+    /// Returns to the start of the backup, after all of it was read.
     pub(super) fn rewind(self) -> Result<Reader, Error> {
         let Pieces { path, input, at, .. } = self.pieces;
         let Input { file, copy } = input.into_inner();
@@ -205,7 +205,7 @@ impl Reader {
     ///
     /// # Errors
     ///
-    /// If the file cannot be read, or is damaged there.
+    /// If the file cannot be read, or the page is damaged.
     pub fn page(&mut self) -> Result<Option<Vec<(Slot, Bytes)>>, Error> {
         let (whole, begin) = (self.header.snapshot.archive, self.pieces.at);
         if self.extent == whole {
@@ -237,7 +237,7 @@ struct Pieces {
 }
 
 impl Pieces {
-    /// Reads the next piece, which may have `max` bytes.
+    /// Reads, verifies and decodes the next piece, of at most `max` bytes.
     fn next<T: DeserializeOwned>(&mut self, max: u32) -> Result<T, Error> {
         let begin = self.at;
         let head = self.read(8)?;

@@ -1,9 +1,9 @@
-//! The logs of stopped stores, taken together: what is decided, what a new leader would adopt, and
-//! whether that includes every acknowledged write.
+//! Merges the logs of stopped stores: finds the decided commands and those that a new leader would
+//! adopt, and checks whether these include every acknowledged write.
 //!
-//! Every log contributes its values, also that of a learner, a removed member or an old disk image:
-//! a decided value never changes, and every ballot has adopted what lower ones decided (P2c). Only
-//! the count for a majority leaves such logs out, because they may lack votes of their members.
+//! Values are taken from every log, even from a learner, a removed member or an old disk image: a
+//! decided value never changes, and higher ballots adopt it (P2c). Such logs do not count towards a
+//! majority, because they may lack votes of their members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ impl Log {
         self.state.vote(slot).filter(|_| slot < self.state.mark()).map(|vote| &vote.command)
     }
 
-    /// The newest store of each node that this one has met, and this store itself.
+    /// The newest incarnation of each node that this log records, including the store's own.
     fn known_stores(&self) -> BTreeMap<NodeId, Incarnation> {
         let own = (self.identity.node, self.identity.incarnation);
         let all = self.state.incarnations().into_iter().chain([own]);
@@ -64,7 +64,7 @@ impl Log {
             return None;
         }
         let (mut own, mut theirs) = (self.known_stores(), other.known_stores());
-        // A store may replace one that another member still remembers, which proves nothing.
+        // Ignore incarnations that one of these two stores has replaced; they prove nothing.
         if self.identity.node != other.identity.node {
             let is_replaced_by = |log: &Log, node: NodeId, store: Incarnation| {
                 node == log.identity.node && store < log.identity.incarnation
@@ -75,7 +75,7 @@ impl Log {
         let is_same = |(node, store)| theirs.get(&node).map(|theirs| *theirs == store);
         let common: Vec<bool> = own.into_iter().filter_map(is_same).collect();
         let is_foreign = !common.is_empty() && !common.contains(&true);
-        // The store of a member that left long ago looks the same, and no backup needs it.
+        // A long-removed member's store also has nothing in common, but no backup needs it.
         let evidence = "they have no command and no member's store in common. If one of them is \
                         the store of a removed member, leave it out";
         is_foreign.then(|| evidence.to_owned())
@@ -119,7 +119,7 @@ impl Logs {
         (from.0..end.0).map(Slot).map(|slot| held(slot).ok_or_else(|| self.gap(slot))).collect()
     }
 
-    /// Describes the decided slots that are missing from this one on.
+    /// Builds the error for the missing decided slots that begin at `from`.
     fn gap(&self, from: Slot) -> StoresError {
         let ahead: Vec<&Log> = self.0.iter().filter(|log| log.state.mark() > from).collect();
         let resumes = |log: &&Log| {
@@ -138,14 +138,14 @@ impl Logs {
         known.map(|(_, members)| members).max_by_key(|members| members.number)
     }
 
-    /// Returns what a leader of this configuration would propose after phase 1 with these logs, if
-    /// every slot below `mark` is decided.
+    /// Returns the commands that a leader of this configuration would propose after phase 1 with
+    /// these logs, if every slot below `mark` is decided.
     pub(super) fn adopt(&self, mark: Slot, configuration: u32) -> Vec<Command> {
-        // A store's own members may be earlier or later ones, so its own promise would not do.
+        // A store may be in an earlier or later configuration, so its own promise is not used.
         let counts = |ballot: &Ballot| ballot.configuration() >= configuration;
         let ballot = Ballot::lowest(configuration);
         let mut scout = Scout::new(ballot, self.0.len(), Slot(0));
-        // The position stands for the node, which may have several stores here.
+        // The index serves as the node id, because one node may have several stores here.
         for (position, Log { identity, state, .. }) in (0..).zip(&self.0) {
             let accepted = state.votes(mark).filter_map(|(slot, vote)| {
                 let ballot = vote.ballot.filter(counts)?;
@@ -164,8 +164,8 @@ impl Logs {
         scout.adopt().up_to_change().commands
     }
 
-    /// Returns the evidence that slots from `end` on are decided. A node may hear of later members
-    /// before it has the slots below their first one.
+    /// Returns the evidence that slots from `end` on are decided, if any. A node may record a later
+    /// configuration before it has the slots that precede that configuration.
     pub(super) fn decided_beyond(&self, end: Slot) -> Option<String> {
         self.0.iter().find_map(|log| {
             let (since, _) = log.state.members().filter(|(since, _)| *since > end)?;
@@ -173,7 +173,7 @@ impl Logs {
         })
     }
 
-    /// Explains why the logs are no majority of these voters; `None` if they are one.
+    /// Explains why the logs are not a majority of `voters`; `None` if they are a majority.
     pub(super) fn minority(&self, voters: &[NodeId]) -> Option<String> {
         let (mut present, mut notes) = (BTreeSet::new(), Vec::new());
         for log in &self.0 {
@@ -188,7 +188,7 @@ impl Logs {
         })
     }
 
-    /// Returns the reason why a log may lack votes that count among these voters.
+    /// Returns the reason why a log does not count towards a majority of `voters`, if any.
     fn disqualification(&self, log: &Log, voters: &[NodeId]) -> Option<&'static str> {
         let Identity { node, incarnation, .. } = log.identity;
         let mut states = self.0.iter().map(|other| &other.state);
@@ -269,8 +269,8 @@ mod tests {
         assert_eq!(adopted, [command(6), Command::Noop, command(7)]);
     }
 
-    /// Fails if a vote of earlier members is adopted in a slot of later ones, or if a store that
-    /// has heard of later members hides its votes.
+    /// Fails if a vote from an earlier configuration is adopted in a slot of a later one, or if a
+    /// store that knows a later configuration hides its votes.
     #[test]
     fn adoption_stays_within_one_configuration() {
         let (change, entered) =

@@ -1,17 +1,17 @@
-//! Backups: the whole content of a cluster in a file, and a new cluster from that file.
+//! Backs up a cluster to a file, and restores a new cluster from that file.
 //!
-//! A backup holds a snapshot of one replica and the archive up to it. [`fetch`] gets both over the
-//! same connections as any client, so the cluster goes on meanwhile. [`Stores`] makes a backup
-//! from stopped stores, after a majority is lost. [`restore`] creates the store of one member of a
-//! new cluster, whose log begins where the snapshot ends.
+//! A backup holds a snapshot of one replica and the archive up to that snapshot. [`fetch`] gets
+//! both over ordinary client connections, while the cluster runs. [`Stores`] makes a backup from
+//! stopped stores, after a majority is lost. [`restore`] creates the store of one member of a new
+//! cluster, whose log begins where the snapshot ends.
 //!
-//! Two dangers make a restore more than a copy of files:
+//! A restore must prevent two dangers:
 //!
-//! - Members that began with different states would decide the same slots twice. So each store
-//!   records the state with which it began, and members with different ones refuse each other (see
+//! - Members that began with different states would decide the same slots twice. Each store records
+//!   its initial state, and members with different initial states refuse each other (see
 //!   [`Introduction::conflict`](crate::wire::introduction::Introduction::conflict)).
-//! - The old cluster went on after the backup. The token of a lock is its slot, so a new cluster of
-//!   locks must begin above every slot of the old one.
+//! - The old cluster kept running after the backup. The fencing token of a lock is its slot, so a
+//!   restored lock cluster must begin above every slot of the old cluster.
 
 mod conversion;
 mod fetch;
@@ -56,7 +56,7 @@ pub enum Error {
         .0.display()
     )]
     Exists(PathBuf),
-    /// The file is something else.
+    /// The file does not begin like a backup.
     #[error("{}: this is no backup, or its beginning is damaged", .0.display())]
     Foreign(PathBuf),
     /// The backup was written by a later release.
@@ -78,7 +78,7 @@ pub enum Error {
     Damaged {
         /// The path of the file.
         path: PathBuf,
-        /// The beginning of the damaged part.
+        /// The byte offset of the damaged part.
         at: u64,
         /// The kind of damage.
         what: String,
@@ -86,7 +86,7 @@ pub enum Error {
     /// Too few members answer.
     #[error("{what}")]
     Unanswered {
-        /// The answer that is missing.
+        /// A description of the request that got no answer.
         what: String,
         /// The errors of the members that were asked.
         errors: Vec<LinkError>,
@@ -97,7 +97,7 @@ pub enum Error {
     /// The client lacks the right to make a backup.
     #[error("{0}")]
     Denied(String),
-    /// The entries in the archive are not those of the snapshot.
+    /// The entries in the archive do not match the snapshot.
     #[error(
         "the history of node {0} does not match its state. Compare the members: `indelible verify \
          -f FILE`"
@@ -106,7 +106,7 @@ pub enum Error {
     /// The backup does not fit the new cluster.
     #[error("{0}")]
     Misfit(String),
-    /// The first slot is missing, or too low.
+    /// The first slot for the restored log is missing, or too low.
     #[error("{0}")]
     FirstSlot(String),
     /// The new store cannot be created.
@@ -123,8 +123,8 @@ impl Error {
     }
 }
 
-/// Returns the name of an application's own service, which a cluster file cannot give. `listed` is
-/// the service of the cluster file, and `name` that of a state machine or a backup.
+/// Returns `name` if it names a custom service, which a cluster file cannot specify. `listed` is
+/// the service in the cluster file, and `name` comes from a state machine or a backup.
 fn own_service<'a>(listed: &ServiceSpec, name: &'a str) -> Option<&'a str> {
     (listed == table::DEFAULT && !name.is_empty() && table::named(name).is_none()).then_some(name)
 }

@@ -15,21 +15,21 @@ use crate::storage::wal::{self, Identity, Store};
 use crate::wire::codec;
 use crate::wire::introduction::Members;
 
-/// A number of slots that no cluster decides in a second. With a much higher one, tokens would
-/// exceed 2^53 within years, and lose digits in JavaScript.
+/// An upper bound on the slots that a cluster decides per second. With a much higher bound, fencing
+/// tokens would exceed 2^53 within years, and lose digits in JavaScript.
 const SLOTS_A_SECOND: u64 = 10_000_000;
 
 /// The number of pages between two syncs of the archive, which limits the number of open files.
 const PAGES_TO_SYNC: u64 = 256;
 
-/// Creates the store of a member of a new cluster, which goes on where the backup ends. All members
-/// need the same backup. Returns the first slot of the new log.
+/// Creates the store of a member of a new cluster from a backup. All members need the same backup.
+/// Returns the first slot of the new log.
 ///
-/// `first` makes the log begin later, and must be the same for all members. A cluster of locks
-/// needs it: the old cluster went on after the backup, and the tokens of its locks must not return.
+/// `first` makes the log begin at a later slot, and must be the same for all members. A lock
+/// cluster requires `first`, so that it never repeats a fencing token of the old cluster.
 ///
-/// The backup of an application's own service is copied as it is, and the store records its name.
-/// The backup of a chat cluster also fits a cluster of all services: its lines keep their slots.
+/// The backup of a custom service is copied unchanged, and the store records the service's name. A
+/// chat backup can also be restored as `service = "all"`; its lines stay in their slots.
 ///
 /// # Errors
 ///
@@ -50,7 +50,7 @@ pub fn restore(
     let spec = table::of(cluster);
     let header = reader.header().clone();
     let mut conversion = Conversion::of(&header, cluster);
-    // A converted backup is of a cluster with another identity, and without fencing tokens.
+    // A converted backup needs no checks: the identity differs, and it has no fencing tokens.
     if conversion.is_none() {
         check_service(&header.service, cluster, spec)?;
         check_name(&header, cluster)?;
@@ -88,7 +88,7 @@ pub fn restore(
     Ok(begin)
 }
 
-/// Reads the next page of the archive, as the new cluster stores it.
+/// Reads the next page of the archive, and converts it if needed.
 fn next_page(
     reader: &mut Reader,
     conversion: Option<&mut Conversion>,
@@ -118,7 +118,7 @@ fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result
     }))
 }
 
-/// Refuses a cluster that old clients and members could take for theirs.
+/// Refuses the old cluster's name, under which old clients and members could connect.
 fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
     if header.cluster == cluster.short_name() {
         return Err(Error::Misfit(format!(
@@ -130,8 +130,8 @@ fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a state with which no member could start. The backup of an application's own service
-/// may name the default service, so only its nodes can check it.
+/// Refuses a snapshot that the service cannot read. The default service is not checked, because the
+/// backup of a custom service may be labelled with that name.
 fn check_state(header: &Header, spec: &ServiceSpec) -> Result<(), Error> {
     if spec == table::DEFAULT {
         return Ok(());
@@ -158,11 +158,11 @@ fn begin(header: &Header, has_tokens: bool, first: Option<Slot>) -> Result<Slot,
     }
 }
 
-/// Explains why a cluster of locks needs a first slot, and suggests one above every slot that the
+/// Explains why a lock cluster needs `--first-slot`, and suggests a slot above every slot that the
 /// old cluster can have reached by now.
 ///
-/// Each restore from one backup needs a higher one, and all members the same. Only a person can
-/// know which restores belong together, so the program does not choose it.
+/// Each restore from one backup needs a higher first slot, and all members need the same one. Only
+/// the operator knows which restores belong together, so the program does not choose the slot.
 fn missing(header: &Header) -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let why = "tokens of locks must never return, so the new log must begin above all slots that \

@@ -1,9 +1,9 @@
 //! Makes a backup from the stores of a cluster that has lost its majority.
 //!
 //! The state begins at the newest snapshot in any store. The decided commands of all logs follow,
-//! and then the accepted ones that a new leader would adopt, since they may have been acknowledged.
-//! If the archive of that snapshot is damaged, the next older snapshot takes its place, and at last
-//! the empty state: the logs may reach back that far.
+//! and then the accepted commands that a new leader would adopt, since these may be acknowledged.
+//! If that snapshot's archive is damaged, the next older snapshot is tried, and finally the empty
+//! state, in case the logs are untrimmed.
 
 use std::cmp::Reverse;
 use std::io;
@@ -33,11 +33,11 @@ const PAGE_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub struct Stores {
     logs: Logs,
-    /// The intact snapshots, each alone with its archive and the path of its store; newest first.
+    /// The intact snapshots, newest first, each with the path and the archive of its store.
     snapshots: Vec<(PathBuf, RecoveredFiles)>,
-    /// The first file of an archive that the disk has failed to read.
+    /// The first I/O error from reading an archive.
     read_error: Option<wal::Error>,
-    /// The members with which the cluster began, if they are known.
+    /// The initial members of the cluster, if they are known.
     first_voters: Option<Vec<NodeId>>,
     /// The stores, whose locks keep nodes from starting.
     contents: Vec<Contents>,
@@ -49,7 +49,7 @@ pub struct Stores {
 pub struct Recovered {
     /// The first slot that no store knows to be decided.
     pub decided: Slot,
-    /// The number of slots after these that the backup holds, because they were accepted.
+    /// The number of undecided but accepted slots that the backup holds, from `decided` on.
     pub accepted: u64,
     /// The number of entries in the archive.
     pub entries: u64,
@@ -59,7 +59,7 @@ pub struct Recovered {
     pub incomplete: Option<String>,
 }
 
-/// The reason why stores give no backup.
+/// The reason why no backup can be made from the stores.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoresError {
@@ -89,7 +89,7 @@ pub enum StoresError {
     Gap {
         /// The first range of missing slots.
         slots: Range<Slot>,
-        /// The stores without which the others give an earlier backup; empty if there are none.
+        /// The stores that could be left out to get an earlier backup without the gap, if any.
         ahead: Vec<String>,
     },
     /// The service cannot read a snapshot.
@@ -114,7 +114,7 @@ fn leave_out(ahead: &[String]) -> String {
 
 impl From<wal::Error> for StoresError {
     fn from(error: wal::Error) -> StoresError {
-        // The usual remedy for the first two, `replace`, needs a majority.
+        // These two errors normally advise `replace`, which is impossible without a majority.
         match error {
             wal::Error::Missing(path) => StoresError::Missing(path),
             wal::Error::Damaged { path, what } => StoresError::Damaged { path, what },
@@ -123,7 +123,7 @@ impl From<wal::Error> for StoresError {
     }
 }
 
-/// The reason why one snapshot gives no backup.
+/// The reason why no backup can be made from one particular snapshot.
 enum Failed {
     /// The snapshot or its archive cannot be used.
     Archive(Arc<ArchiveError>),
@@ -176,8 +176,8 @@ impl Stores {
         Ok(Stores { logs, snapshots, read_error, first_voters, contents: Vec::new() })
     }
 
-    /// Checks that the stores belong to this cluster. Stores of release 0.1.0 do not record their
-    /// members, so only with the cluster can they count as a majority.
+    /// Checks that the stores belong to `cluster`. Stores of release 0.1.0 do not record their
+    /// members, so they need this call to count as a majority.
     ///
     /// # Errors
     ///
@@ -199,7 +199,7 @@ impl Stores {
         table::split(self.logs.cluster()).0
     }
 
-    /// The service in the cluster file. An application's own service counts as chat.
+    /// The service in the cluster file. A custom service is reported as chat.
     #[must_use]
     pub fn service(&self) -> Service {
         Service::of_identity(self.logs.cluster())
@@ -210,7 +210,7 @@ impl Stores {
         self.contents.iter().find_map(Contents::service)
     }
 
-    /// Returns the service of the stores from the table of the program.
+    /// Looks up the stores' service among the built-in services.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "applications bring a machine"))]
     pub(crate) fn spec(&self) -> Result<&'static ServiceSpec, StoresError> {
         table::of_store(self.logs.cluster(), self.recorded_service()).map_err(|unknown| {
@@ -221,7 +221,7 @@ impl Stores {
         })
     }
 
-    /// Whether the stores count as chat, but hold a request that no chat client sends.
+    /// Whether the stores are labelled as chat, but hold a request that is not a chat message.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program must guess"))]
     pub(crate) fn suggest_another_service(&self) -> bool {
         let mut requests = self.logs.commands().filter_map(Command::request);
@@ -235,7 +235,7 @@ impl Stores {
     /// # Errors
     ///
     /// If the stores record another service, if decided slots are missing, if the service cannot
-    /// read the snapshot, or if the file cannot be written. Then there is no file.
+    /// read the snapshot, or if the file cannot be written. No file is left behind.
     pub fn back_up<M: StateMachine>(
         mut self,
         machine: impl Fn() -> M,
@@ -246,7 +246,7 @@ impl Stores {
         let (mut executor, recovered) = self.recover(machine)?;
         let snapshot = executor.snapshot();
         let cluster = self.name().to_owned();
-        // `restore` estimates from this date how far the old cluster went on without these stores.
+        // `restore` uses this time to estimate how many more slots the old cluster has decided.
         file.add(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
         copy(executor.archive_mut(), |page| file.add(page)).map_err(|failed| match failed {
             Failed::Archive(error) => {
@@ -302,19 +302,19 @@ impl Stores {
         for command in &adopted {
             executor.apply(executor.applied(), command);
         }
-        // An accepted change may be decided, and the new members may have gone on.
+        // An accepted reconfiguration may be decided, and the new members may have decided more.
         let incomplete = self
             .minority(members)
             .or_else(|| self.minority(Some(adopted.last()?.members()?)))
             .or_else(|| self.logs.decided_beyond(executor.applied()));
 
-        // A pipe cannot take back what it got, so the archive is checked before the first byte.
+        // Output to a pipe cannot be undone, so the whole archive is checked before writing.
         copy(executor.archive_mut(), |_| Ok(()))?;
         let (accepted, entries) = (adopted.len() as u64, executor.archive().extent().entries);
         Ok((executor, Recovered { decided, accepted, entries, bytes: 0, incomplete }))
     }
 
-    /// Returns the service for the header of a backup that a state machine of this name makes.
+    /// Returns the service name for the backup's header. `machine` is the state machine's name.
     fn service_of_backup(&self, machine: &'static str) -> Result<&str, StoresError> {
         let name = self.recorded_service().unwrap_or(machine);
         if name != machine && !machine.is_empty() {
@@ -325,7 +325,7 @@ impl Stores {
         Ok(own_service(listed, name).unwrap_or(listed.name))
     }
 
-    /// Explains why the stores are no majority of these members, or of the first ones for `None`.
+    /// Explains why the stores are not a majority of `members` (the initial members for `None`).
     fn minority(&self, members: Option<&Members>) -> Option<String> {
         match members.map(|it| it.voters().collect()).or_else(|| self.first_voters.clone()) {
             Some(voters) => self.logs.minority(&voters),
@@ -369,7 +369,7 @@ fn copy(
     Ok(())
 }
 
-/// Logs that a snapshot or its archive is left out, and keeps the first error of the disk.
+/// Logs that a snapshot or its archive is skipped, and saves the first I/O error.
 fn skip(error: &ArchiveError, read_error: &mut Option<wal::Error>) {
     let (path, what) = match error {
         ArchiveError::Io { path, source } => {

@@ -1,4 +1,4 @@
-//! The paths that stand for a stream: `-`, the standard streams, pipes and devices.
+//! Backup paths that denote a stream: `-`, the standard streams, pipes and devices.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};

@@ -1,8 +1,7 @@
 //! The temporary file of a backup that is being written.
 //!
-//! A process that is killed leaves this file behind. Its writer holds a lock on it as long as it
-//! lives. So the next backup in the same folder knows the files that nobody writes any more, and
-//! removes them.
+//! A killed process leaves this file behind. A live writer holds a lock on the file, so the next
+//! backup in the same folder can recognise abandoned files and remove them.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -13,19 +12,19 @@ use tempfile::{Builder, NamedTempFile};
 
 use crate::storage::disk::sync;
 
-/// The beginning of the name.
+/// The prefix of the temporary file's name.
 const PREFIX: &str = ".indelible-backup-";
 
-/// Creates the file beside its target. Dropping it removes it.
+/// Creates and locks a temporary file beside `target`. The file is removed on drop.
 pub(super) fn create(target: &Path) -> io::Result<NamedTempFile> {
     let folder = sync::parent(target);
-    // The error of `tempfile` would name a file that nobody knows.
+    // Check the folder first: an error from `tempfile` would name a random temporary file.
     folder.metadata()?;
     remove_leftovers(folder);
     loop {
         let file = Builder::new().prefix(PREFIX).tempfile_in(folder)?;
         let is_held = matches!(file.as_file().try_lock(), Err(TryLockError::WouldBlock));
-        // Another backup may have taken it for a leftover before it was locked.
+        // Another backup may have removed the file as a leftover before it was locked.
         if !is_held && file.as_file().metadata()?.nlink() > 0 {
             return Ok(file);
         }

@@ -1,10 +1,9 @@
-//! Load for a cluster: clients that send requests, and what they measure.
+//! A load generator: clients that send requests and measure latency.
 //!
-//! A client sends a chat message, or takes and releases a lock of its own. It sends the next
-//! request when a reply has arrived (a closed loop), and gives up when one takes too long.
-//! The load ends after a number of messages, which the clients share, or after a
-//! time. Latency is what a user sees: the time from the call of the client library to the reply,
-//! including lost connections and changes of the leader.
+//! A client sends chat messages, or takes and releases its own lock. Each client sends the next
+//! request when a reply has arrived (a closed loop), and stops after a timeout. The load ends after
+//! a total number of messages, or after a time. Latency runs from the call of the client library to
+//! the reply, and includes reconnections and leader changes.
 //!
 //! [`storm`] is a light load for demonstrations and tests. It measures no rate, never gives up, and
 //! records each acknowledgement for a later comparison with the stores.
@@ -28,18 +27,18 @@ use crate::services::all::Refusal;
 use crate::services::chat::Message;
 use crate::services::lock::{Ask, Mode, Said, ServiceMessage};
 
-/// The clients of a load, and their requests.
+/// The parameters of a load test.
 #[derive(Clone, Debug)]
 pub struct Load {
     /// Number of clients.
     clients: usize,
     /// Number of requests that each client has in flight.
     depth: usize,
-    /// Name of the sender of their messages.
+    /// Sender name in the chat messages.
     name: Bytes,
     /// Kind of request.
     work: Work,
-    /// End of the load.
+    /// Stop condition.
     amount: Amount,
 }
 
@@ -49,26 +48,26 @@ pub struct Load {
 pub enum Work {
     /// Send a chat message with this number of bytes.
     Chat(usize),
-    /// Take a lock of its own and release it. The pair counts as one request.
+    /// Take and release the client's own lock. The pair counts as one request.
     Lock,
 }
 
-/// The end of a load.
+/// The stop condition of a load test.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Amount {
-    /// After this number of messages from all clients together.
+    /// Stop after a total number of messages from all clients.
     Messages {
         /// Number of messages.
         count: u64,
         /// Time that a reply may take before its client gives up.
         timeout: Duration,
     },
-    /// After this time.
+    /// Stop after a fixed time.
     Time {
-        /// Time before, which does not count.
+        /// Initial time that is not measured.
         warm_up: Duration,
-        /// Time that counts.
+        /// Measured time after the warm-up.
         measure: Duration,
     },
 }
@@ -85,7 +84,7 @@ pub struct Tally {
     pub retried: u64,
     /// Time from the first message to the last reply.
     pub took: Duration,
-    /// Reason of a member that refuses a client, if a client got no answer.
+    /// The reason why a member refused a client, if a client got no reply.
     pub refusal: Option<Refused>,
     latency_us: Histogram<u64>,
 }
@@ -113,7 +112,7 @@ const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
 
 impl Load {
-    /// Returns a load of this number of clients, which all send under `name`.
+    /// Creates a load test with this number of clients, which all send under `name`.
     #[must_use]
     pub fn new(clients: usize, name: impl Into<Bytes>, work: Work, amount: Amount) -> Load {
         Load { clients, depth: 1, name: name.into(), work, amount }
@@ -129,8 +128,8 @@ impl Load {
     ///
     /// # Errors
     ///
-    /// If a message cannot be sent, or a client panicked. A timeout is no error: the tally then has
-    /// fewer acknowledgements than messages.
+    /// If a message cannot be sent, or a client panicked. A timeout is not an error: the result
+    /// then has fewer acknowledgements than messages.
     pub async fn run(
         self,
         open: impl Fn() -> Client,
@@ -155,13 +154,13 @@ impl Load {
     }
 }
 
-/// One client.
+/// The request loop of one client.
 struct Loop {
     client: Client,
-    /// Its number among the clients, which is also the name of its lock.
+    /// The index of the client, which is also the name of its lock.
     index: usize,
     load: Load,
-    /// Number of messages that all clients have begun.
+    /// Number of messages that all clients together have started to send.
     drawn: Arc<AtomicU64>,
     begun: Instant,
 }
@@ -180,7 +179,7 @@ impl Loop {
                 in_flight.push(async move { (asked, answer.await.unwrap_or(Ok(None))) });
             }
             let Some((asked, answer)) = in_flight.next().await else { break };
-            // A client without a reply sends nothing more.
+            // A client stops after a timeout or an unexpected reply.
             let Some(()) = answer? else {
                 tally.refusal = self.client.refusal();
                 break;
@@ -195,8 +194,8 @@ impl Loop {
         Ok((tally, self.client))
     }
 
-    /// Returns the number of the next message, and the time that its reply may take; `None` at the
-    /// end.
+    /// Returns the number of the next message and its reply timeout; `None` when the load has
+    /// ended.
     fn draw(&self) -> Option<(u64, Duration)> {
         let number = self.drawn.fetch_add(1, Ordering::Relaxed);
         match self.load.amount {
@@ -242,9 +241,9 @@ impl Loop {
         Ok(reply.body.and_then(|body| Said::decode(&body)))
     }
 
-    /// Returns a message with its number, so that a message which is decided twice shows in the
-    /// log. The client and its sequence number follow, which show the order. A small size has no
-    /// room for all of that.
+    /// Builds a message of `size` bytes. The text begins with `number`, which reveals duplicates in
+    /// the log. The client's index and `sequence` follow, which reveal reordering. A small `size`
+    /// truncates the text.
     fn message(&self, number: u64, sequence: u64, size: usize) -> Bytes {
         let mut text = format!("{number} client {} seq {sequence} ", self.index).into_bytes();
         text.resize(size, b'x');
@@ -265,7 +264,7 @@ impl Tally {
         }
     }
 
-    /// Counts a reply that took this time.
+    /// Records a reply with its latency.
     pub(crate) fn acknowledge(&mut self, latency: Duration) {
         self.acknowledged += 1;
         self.latency_us.saturating_record(latency.as_micros() as u64);

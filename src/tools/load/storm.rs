@@ -31,7 +31,7 @@ impl Acknowledgement {
     }
 }
 
-/// Running clients. These tasks run on the thread that started them.
+/// A set of running clients, as tasks on the thread that started them.
 #[derive(Debug)]
 pub struct Storm {
     shared: Rc<RefCell<Shared>>,
@@ -51,9 +51,9 @@ struct Shared {
     is_over: bool,
     /// The number of messages per second, if it is limited.
     rate: Option<u32>,
-    /// The earliest time of the next message, with such a rate.
+    /// The earliest time of the next message, if the rate is limited.
     due: Option<Instant>,
-    /// Whether one message may be sent beyond that rate.
+    /// Whether one message may be sent in excess of the rate limit.
     has_extra: bool,
 }
 
@@ -66,10 +66,10 @@ impl Shared {
     }
 }
 
-/// The pause between two messages of a client. The load is no benchmark.
+/// The pause between two messages of a client, if no rate is set.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// The longest pause before a client notices a new rate, or the end.
+/// The maximum time until a waiting client notices a new rate or a stop request.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Storm {
@@ -98,7 +98,7 @@ impl Storm {
         self.shared.borrow_mut().rate = Some(rate);
     }
 
-    /// Makes a client send one message beyond the rate.
+    /// Lets one client send one message in excess of the rate limit.
     pub(crate) fn send_one(&self) {
         self.shared.borrow_mut().has_extra = true;
     }
@@ -196,7 +196,7 @@ async fn wait(shared: &RefCell<Shared>) {
         return tokio::time::sleep(PAUSE).await;
     }
     loop {
-        // The others use the shared state while this client sleeps.
+        // The borrow must end before the sleep, because other clients use the shared state.
         let pause = shared.borrow_mut().pause();
         let Some(pause) = pause else { return };
         tokio::time::sleep(pause).await;
@@ -207,7 +207,7 @@ impl Shared {
     /// Returns the time until a client should check again, or `None` if it may send now.
     fn pause(&mut self) -> Option<Duration> {
         let rate = self.rate.filter(|_| !self.is_over && !std::mem::take(&mut self.has_extra))?;
-        // After a pause, the clients catch up for a short time only.
+        // After a stall, the clients make up for at most `POLL_INTERVAL` of missed messages.
         let due = self.due.max(Instant::now().checked_sub(POLL_INTERVAL))?;
         match due.checked_duration_since(Instant::now()) {
             _ if rate == 0 => Some(POLL_INTERVAL),

@@ -1,6 +1,6 @@
-//! The rig's queries and orders to its nodes, and its waits for nodes and for an idle cluster.
+//! Queries and orders to the nodes of a local cluster, and waits for the cluster to become ready.
 //!
-//! The rig keeps each connection for the next query, because a rig that waits asks often.
+//! Each connection is reused for the next query, because a wait polls the nodes often.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::client::Probe;
 use crate::paxos::NodeId;
 use crate::wire::client::{NodeStatus, Order};
 
-/// The time within which a node must report its status, for each [`NODES`] nodes on the machine.
+/// The timeout of a status query, for every [`NODES_PER_TIMEOUT`] nodes on the machine.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 const NODES: u16 = 8;
@@ -20,15 +20,15 @@ const NODES: u16 = 8;
 /// The number of log lines that an error quotes.
 const LOG_TAIL_LINES: usize = 3;
 
-/// The first pause between two checks of a condition that the rig waits for.
+/// The initial polling interval.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// The longest pause between two checks.
+/// The maximum polling interval.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 impl Rig {
-    /// Asks all live nodes for their status at the same time. The answers are sorted by node;
-    /// `None` stands for a node that did not answer.
+    /// Asks all live nodes for their status concurrently. The answers are sorted by node, with
+    /// `None` for a node that did not answer.
     pub async fn statuses(&mut self) -> Vec<Option<NodeStatus>> {
         let mut asking = JoinSet::new();
         let alive = self.alive();
@@ -69,8 +69,8 @@ impl Rig {
         idle::leader(&answers).map(|leader| leader.node)
     }
 
-    /// Sends an order to a node. The inner error is the node's reason for a refusal. A node that
-    /// dies of the order sends no answer.
+    /// Sends an order, such as a fault injection, to a node. If the node refuses, the error is its
+    /// reason. An order that kills the node gets no answer.
     ///
     /// # Errors
     ///
@@ -82,7 +82,7 @@ impl Rig {
         obeyed
     }
 
-    /// Asks all live nodes for their status and judges whether the cluster is idle.
+    /// Asks all live nodes for their status, and returns whether the cluster is idle.
     pub async fn judge(&mut self) -> Verdict {
         let answers = self.statuses().await;
         idle::judge(self.cluster().members(), &answers)
@@ -92,7 +92,7 @@ impl Rig {
     ///
     /// # Errors
     ///
-    /// If the node ends, or does not answer within `patience`.
+    /// If the node exits, or does not answer within `timeout`.
     pub async fn answers(&mut self, node: NodeId, patience: Duration) -> Result<(), Error> {
         let until = Instant::now() + patience;
         let mut pause = Pause::default();
@@ -105,13 +105,13 @@ impl Rig {
         Ok(())
     }
 
-    /// Waits until the cluster is idle: all live nodes follow one leader, and nothing is under way.
-    /// A large cluster on a busy machine may take long, so `patience` starts again whenever more
-    /// nodes become ready.
+    /// Waits until the cluster is idle: all live nodes follow one leader, and nothing is pending. A
+    /// large cluster on a busy machine may take long, so `timeout` restarts whenever more nodes
+    /// become ready.
     ///
     /// # Errors
     ///
-    /// If a node ends meanwhile, or no further node becomes ready within `patience`.
+    /// If a node exits meanwhile, or no further node becomes ready within `timeout`.
     pub async fn ready(&mut self, patience: Duration) -> Result<(), Error> {
         let mut until = Instant::now() + patience;
         let alive = self.alive();
@@ -163,7 +163,7 @@ impl Rig {
     }
 }
 
-/// Growing pauses between checks of a condition that is about to hold.
+/// An exponential backoff for polling a condition.
 #[derive(Clone, Copy, Debug)]
 pub struct Pause(Duration);
 
@@ -174,13 +174,13 @@ impl Default for Pause {
 }
 
 impl Pause {
-    /// Sleeps for the current pause, and makes the next pause half as long again.
+    /// Sleeps for the current pause, and multiplies the next pause by 1.5.
     pub async fn wait(&mut self) {
         self.wait_after(Duration::ZERO).await;
     }
 
-    /// Like [`wait`](Pause::wait), but sleeps at least as long as the last check took. Each check
-    /// of a large cluster costs all its nodes time that they need to get ready.
+    /// Like [`wait`](Pause::wait), but sleeps at least as long as the last check took. Polling a
+    /// large cluster uses processor time that its nodes need to get ready.
     pub async fn wait_after(&mut self, look: Duration) {
         tokio::time::sleep(self.0.max(look)).await;
         self.0 = (self.0 * 3 / 2).min(PAUSE_MAX);

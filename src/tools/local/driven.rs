@@ -1,8 +1,8 @@
-//! A chat client that a harness drives: a child process with a pipe in each direction.
+//! A chat client that a harness controls: a child process with a pipe in each direction.
 //!
-//! Orders go in and answers come out, each in a frame; every answer belongs to one question. The
-//! client is the program `indelible chat`: it sends, retransmits and receives by itself. The client
-//! ends when its pipe of orders closes.
+//! The harness writes framed orders, and reads framed answers, each with the id of its request. The
+//! child runs `indelible chat`, which sends, retransmits and receives by itself. The child exits
+//! when its input pipe closes.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -24,24 +24,25 @@ use crate::wire::frame::BODY_BYTES_MAX;
 pub enum Drive {
     /// Sends this text to the room. The client does not answer this order.
     Send(Bytes),
-    /// Asks for `HandedOver` once all earlier messages have been in a leader's queue.
+    /// Requests a `HandedOver` answer, sent once all earlier messages have reached a leader's
+    /// queue.
     HandOver(u64),
-    /// Asks for `State`.
+    /// Requests a `State` answer.
     Sync(u64),
     /// Asks for the chat log. The log comes as one or more `Log` answers.
     PrintLog(u64),
 }
 
-/// An answer of a driven client, with the number of the question.
+/// An answer of a driven client, with the id of the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Driving {
-    /// All messages ordered before the question have been in a leader's queue.
+    /// All messages sent before the request have reached a leader's queue.
     HandedOver(u64),
     /// The client's progress.
     State(u64, State),
     /// A piece of the log: whole lines, each with its line end.
     Log {
-        /// The number of the question.
+        /// The id of the request.
         id: u64,
         /// The lines of the log.
         lines: Bytes,
@@ -59,13 +60,13 @@ pub struct State {
     pub seen: Slot,
 }
 
-/// The longest frame either way, in bytes.
+/// The maximum size of a frame on either pipe, in bytes.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// The longest text, in bytes. Together with its sender's name it fits into one request.
+/// The maximum size of a message text, which leaves room for the sender's name in a request.
 pub const TEXT_BYTES_MAX: usize = BODY_BYTES_MAX - 4096;
 
-/// The harness's end of a driven client. Dropping it kills the client.
+/// The harness's handle of a driven client. Dropping the handle kills the client.
 #[derive(Debug)]
 pub struct Driven {
     orders: FramedWrite<pipe::Sender, LengthDelimitedCodec>,
@@ -75,7 +76,7 @@ pub struct Driven {
 }
 
 impl Driven {
-    /// Drives a process that was started for this purpose. Needs a surrounding tokio runtime.
+    /// Connects to the pipes of a started client process. Needs a surrounding tokio runtime.
     pub(super) fn over(mut process: Process) -> io::Result<Driven> {
         let no_pipes = || io::Error::other("a driven client needs two pipes");
         let (stdin, stdout) = process.take_pipes().ok_or_else(no_pipes)?;
@@ -101,8 +102,8 @@ impl Driven {
         self.say(&Drive::Send(text)).await
     }
 
-    /// Waits until all messages that the client was ordered to send have been in a leader's queue.
-    /// Returns false if `patience` ends first.
+    /// Waits until all messages sent so far have reached a leader's queue. Returns false if
+    /// `timeout` expires first.
     ///
     /// # Errors
     ///
@@ -171,8 +172,8 @@ impl Driven {
         self.orders.send(Bytes::from(codec::encode(order))).await
     }
 
-    /// Returns the first answer that `wanted` accepts. Other answers belong to questions that
-    /// nobody waits for any more, and are dropped.
+    /// Returns the first answer that `wanted` accepts. Other answers belong to abandoned requests,
+    /// and are dropped.
     async fn answer<T>(&mut self, wanted: impl Fn(Driving) -> Option<T>) -> io::Result<T> {
         loop {
             let frame = self.answers.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;

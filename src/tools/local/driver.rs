@@ -1,9 +1,8 @@
-//! The client's side of a driven client: orders on standard input, answers on standard output.
+//! The child's side of a driven client: orders on standard input, answers on standard output.
 //!
-//! One task reads orders and records the chat log. A second task passes messages to the client
-//! library in their order, and waits there while too many are unanswered. One more task for each
-//! message waits for its reply. So a client that cannot send its messages still answers its
-//! harness.
+//! One task reads orders and records the chat log. A second task submits messages to the client
+//! library in order, and blocks while too many are unanswered. One more task for each message waits
+//! for its reply. A client that cannot send its messages therefore still answers the harness.
 
 use std::collections::VecDeque;
 use std::io;
@@ -28,9 +27,9 @@ const LOG_TARGET: &str = "indelible::local::driver";
 /// The maximum size of a log piece in bytes. Only a single line may be longer.
 const PIECE_BYTES_MAX: usize = 256 << 10;
 
-/// Runs a client that signs with `name` and obeys the orders on standard input until the input
-/// closes. Needs a surrounding tokio runtime with a `LocalSet`, and both standard streams must be
-/// pipes.
+/// Runs a chat client with the sender name `name`, and executes the orders on standard input until
+/// the input closes. Needs a surrounding tokio runtime with a `LocalSet`. Standard input and output
+/// must be pipes.
 ///
 /// # Errors
 ///
@@ -66,7 +65,7 @@ struct Driver {
     submit: mpsc::UnboundedSender<Bytes>,
     sent: u64,
     progress: watch::Receiver<Progress>,
-    /// Unanswered `HandOver` questions: each with the number of messages ordered before.
+    /// Pending `HandOver` requests: the id of each, and the number of messages sent before it.
     hand_overs: VecDeque<(u64, u64)>,
     log: Vec<(Slot, Message)>,
     seen: Slot,
@@ -120,7 +119,7 @@ impl Driver {
         }
     }
 
-    /// Waits until the first `HandOver` question can be answered. Never returns if there is none.
+    /// Waits until the oldest `HandOver` request can be answered. Never returns if there is none.
     async fn handed_over(&mut self) {
         let Some((_, sent)) = self.hand_overs.front().copied() else {
             return std::future::pending().await;
@@ -157,7 +156,7 @@ impl Driver {
     }
 }
 
-/// Submits messages in the order they come, and counts those handed over and those answered.
+/// Submits messages in order, and counts how many have reached a leader and how many have replies.
 async fn submit_all(
     client: Client,
     mut messages: mpsc::UnboundedReceiver<Bytes>,
@@ -178,7 +177,7 @@ async fn submit_all(
     }
 }
 
-/// Follows one message to its reply.
+/// Updates the progress counts when a message reaches a leader, and when its reply arrives.
 async fn follow(mut ticket: Ticket, publish: Rc<watch::Sender<Progress>>) {
     ticket.queued().await;
     publish.send_modify(|progress| progress.handed_over += 1);

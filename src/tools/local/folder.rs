@@ -15,7 +15,7 @@ use std::time::Duration;
 pub struct RunFolder {
     path: PathBuf,
     keep: bool,
-    /// Whether this run has also made the folder around its own.
+    /// Whether this run created the parent folder, too.
     has_made_base: bool,
     _lock: File,
 }
@@ -85,7 +85,7 @@ impl Drop for RunFolder {
         if self.has_made_base
             && let Some(base) = self.path.parent()
         {
-            // The system refuses this while the base holds anything.
+            // This call fails, as intended, if the base folder is not empty.
             let _ = fs::remove_dir(base);
         }
     }
@@ -130,8 +130,8 @@ fn remove_if_dead(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes an old folder without a lock file if it is empty: then its run was killed before it
-/// began. Otherwise the folder was kept on purpose.
+/// Removes an old, empty folder without a lock file, left by a run that was killed at its start. A
+/// folder with content was retained on purpose, and stays.
 fn remove_if_unfinished(folder: &Path) -> io::Result<()> {
     let age = fs::metadata(folder)?.modified()?.elapsed().unwrap_or_default();
     if age < UNLOCKED_AGE { Ok(()) } else { fs::remove_dir(folder) }

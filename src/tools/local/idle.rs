@@ -1,28 +1,27 @@
-//! Judges from the status of its nodes whether a cluster is idle.
+//! Determines from the status of its nodes whether a cluster is idle.
 //!
 //! With a majority alive, a cluster is idle when one node leads, all live nodes follow it, all have
-//! decided and applied the same slots, and no node has anything under way. Without a majority
-//! nothing new can be decided. Then the cluster is idle when all live nodes know the same
-//! decisions.
+//! decided and applied the same slots, and no node has pending work. Without a majority nothing new
+//! can be decided, and the cluster is idle when all live nodes know the same decisions.
 //!
-//! The nodes report at slightly different times. That is enough: while no client sends anything,
-//! the values compared here only grow until they are equal everywhere.
+//! The nodes report at slightly different times, which is harmless: while no client sends anything,
+//! the compared values only grow until they are equal everywhere.
 
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::{NodeStatus, Role};
 
-/// The judgement of a cluster.
+/// The result of an idleness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing is under way: all live nodes have applied all slots below this one.
+    /// Nothing is pending: all live nodes have applied all slots below the given slot.
     Idle(Slot),
-    /// This leader left slots empty on purpose, and must be ordered to fill them.
+    /// The given leader left slots empty on purpose, and must be ordered to fill them.
     Holes(NodeId),
-    /// Something is under way; the text describes it.
+    /// The cluster has pending work, which the text describes.
     Busy(&'static str),
 }
 
-/// The progress of a cluster's start: the highest number of nodes ever found in each state.
+/// The progress of a cluster's start: the most nodes seen answering, voting and following.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Started {
     answering: usize,
@@ -32,8 +31,8 @@ pub struct Started {
 }
 
 impl Started {
-    /// Takes the status of all live nodes, with `None` for no answer. Returns whether a count has
-    /// reached a new maximum.
+    /// Updates the counts from the status of all live nodes, with `None` for no answer. Returns
+    /// whether a count has reached a new maximum.
     pub fn advance(&mut self, live: &[Option<NodeStatus>]) -> bool {
         let answers: Vec<&NodeStatus> = live.iter().flatten().collect();
         let followers = |leader: &NodeStatus| {
@@ -48,8 +47,7 @@ impl Started {
     }
 }
 
-/// Judges a cluster of `members` nodes by the status of its live nodes; `None` stands for no
-/// answer.
+/// Checks whether a cluster of `members` nodes is idle. `live` has `None` for a silent node.
 #[must_use]
 pub fn judge(members: u16, live: &[Option<NodeStatus>]) -> Verdict {
     let Some(answers) = live.iter().cloned().collect::<Option<Vec<NodeStatus>>>() else {

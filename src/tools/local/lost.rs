@@ -1,5 +1,5 @@
-//! Damage to the disk of a stopped node: a lost store, a store set back to a copy, or a flipped
-//! bit. This module also brings damaged nodes back.
+//! Disk faults for a stopped node: a lost store, a store rolled back to a copy, or a flipped bit.
+//! This module also replaces and relocates nodes.
 
 use std::fs;
 use std::io::{self, Read};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::rig::{Error, Rig};
 use crate::paxos::NodeId;
 
-/// The flag that formats a replaced store without ballast. A rig has no operator who would need it.
+/// The flag that formats a replaced store without ballast, which a local cluster does not need.
 const NO_BALLAST: &str = "--ballast=0";
 
 impl Rig {
@@ -23,8 +23,8 @@ impl Rig {
         remove(&self.store(node)).map_err(|error| Error::System("cannot wipe a store", error))
     }
 
-    /// Uses `indelible replace` to start a node that has no store. The node's status shows when it
-    /// votes.
+    /// Starts a node that has no store, with `indelible replace`. The node's status shows when its
+    /// recovery is complete.
     ///
     /// Call this on the main thread: see [`Process::spawn`](super::process::Process::spawn).
     ///
@@ -40,7 +40,7 @@ impl Rig {
     ///
     /// # Errors
     ///
-    /// If the rig has no free port left.
+    /// If the reserved block has no free port left.
     pub fn relocate(&mut self, node: NodeId) -> Result<(), Error> {
         let places = self.places.iter().map(|place| place.address.clone());
         let taken: Vec<String> = places.chain(self.listed()).collect();
@@ -67,7 +67,7 @@ impl Rig {
         Ok(copy)
     }
 
-    /// Kills a node, and sets its store back to the copy made by [`keep_copy`](Rig::keep_copy).
+    /// Kills a node, and rolls its store back to the copy made by [`keep_copy`](Self::keep_copy).
     ///
     /// # Errors
     ///

@@ -1,11 +1,11 @@
 //! A cluster of child processes on this machine, and the only code that kills nodes.
 //!
-//! The master program, demos, benches and all tests of processes start, kill and restart nodes
-//! through this module. So a test kills exactly what a user would run: the same binary with its own
-//! store and socket. Only signals, sockets and pipes reach a child.
+//! The master program, demos, benches and all process tests start, kill and restart nodes through
+//! this module. Each node is the same binary that a user runs, with its own store and socket. The
+//! parent controls a child only through signals, sockets and pipes.
 //!
-//! **Architecture invariant:** when the rig ends, even by a panic or a SIGKILL, all its children
-//! end too. The ports and the folder are then free for the next rig.
+//! **Architecture invariant:** when the parent ends, even by a panic or a SIGKILL, all its children
+//! end too. The ports and the folder are then free for the next cluster.
 
 mod ask;
 pub mod driven;

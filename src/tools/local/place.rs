@@ -1,20 +1,19 @@
-//! The place where a node runs: an address, and a command that enters the place.
+//! The location of a node: its address, and a command prefix that runs a process there.
 //!
-//! On this machine the address is a port on loopback, and no command is needed. Some tests create
-//! hosts in network namespaces. There the address is the host's, and the command is `nsenter`. The
-//! `nsenter` process *becomes* the node, so signals to this process reach the node.
+//! On this machine the address is a loopback port, and no prefix is needed. Some tests create hosts
+//! in network namespaces; there the address is the host's, and the prefix is `nsenter`. `nsenter`
+//! replaces itself with the node (`exec`), so signals to the child reach the node.
 
 use std::ffi::OsString;
 use std::path::Path;
 
-/// The place where a node runs: its address for other nodes, and the command that enters it.
+/// The location of a node: its network address, and a command prefix that runs a process there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Host and port, as written in the cluster file.
     pub address: String,
-    /// The words to put before a command line so that it runs at this place, such as `["nsenter",
-    /// "--net=/proc/1234/ns/net", "--"]`. The program named here must *become* the command. Empty
-    /// for this machine.
+    /// The command prefix, such as `["nsenter", "--net=/proc/1234/ns/net", "--"]`. The program in
+    /// the prefix must `exec` the command that follows. Empty for this machine.
     pub enter: Vec<String>,
 }
 
@@ -37,7 +36,7 @@ impl Place {
 mod tests {
     use super::*;
 
-    /// Fails if the program does not stand behind the words that enter the place.
+    /// Fails if the program does not follow the command prefix.
     #[test]
     fn a_command_line_stands_behind_the_way_in() {
         let line = |enter: &[&str]| {

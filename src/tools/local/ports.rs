@@ -1,10 +1,10 @@
-//! Ports for a cluster on this machine, which are reserved as long as the cluster's rig lives.
+//! Ports for a cluster on this machine, which stay reserved as long as the cluster exists.
 //!
 //! A port must stay reserved while its node is dead, or the restarted node could not use it again.
-//! So a rig uses ports outside the kernel's range of ephemeral ports, and takes a whole block of
-//! them. The rig reserves the block with an abstract unix socket named after the block. Every other
-//! rig on the machine sees that socket, and the kernel removes it when the rig's process ends in
-//! any way. Other programs do not know these blocks, so the rig first tries to bind each port.
+//! A cluster therefore takes a whole block of ports outside the kernel's ephemeral range. An
+//! abstract unix socket named after the block marks it as reserved. Other local clusters see that
+//! socket, and the kernel removes it when its process ends in any way. Other programs ignore the
+//! reservation, so each port is first tested with a bind.
 
 use std::fs;
 use std::io;
@@ -15,7 +15,7 @@ use std::os::unix::net::{SocketAddr as UnixAddr, UnixListener};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// The reserved ports of a rig. Dropping this value releases the block.
+/// The reserved ports of a local cluster. Dropping this value releases the block.
 #[derive(Debug)]
 pub struct Ports {
     ports: Vec<u16>,
@@ -77,8 +77,8 @@ impl Ports {
     }
 }
 
-/// Returns whether a node could listen on this port. `bind` alone is no proof: it succeeds even if
-/// another program listens on all addresses.
+/// Returns whether a node could listen on this port. `bind` alone is no proof, because it succeeds
+/// even if another program listens on all addresses.
 fn is_free(port: u16) -> bool {
     let try_port = || -> io::Result<()> {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;

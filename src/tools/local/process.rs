@@ -2,7 +2,7 @@
 //!
 //! The child's standard input is a pipe, which closes when the parent ends (see
 //! [`tied`](super::tied)). The child's standard error is a log file. The child never inherits the
-//! parent's standard output: a reader of that output waits until every process has closed it. The
+//! parent's standard output, because a reader of that output would wait for the child too. The
 //! parent's `INDELIBLE_` variables are not passed on, because a child gets all its options on the
 //! command line.
 
@@ -123,7 +123,7 @@ impl Process {
     }
 
     fn signal(&mut self, signal: Signal) {
-        // Signals only a child that has not been reaped: no other process can have its id.
+        // Only an unreaped child is signalled, because no other process can have its id.
         if self.is_alive() {
             let _ = kill_process(Pid::from_child(&self.child), signal);
         }

@@ -1,7 +1,7 @@
-//! The rig: a cluster of nodes, each a process of this program with its own store.
+//! A local cluster: each node is a child process of this program with its own store.
 //!
-//! The rig treats a node as a machine would be treated: it kills, stops and restarts the node on
-//! the same disk. The rig gets information about a node only through the node's socket.
+//! Nodes can be killed, stopped, and restarted on the same store, like real machines. The parent
+//! gets information about a node only through the node's socket.
 
 use std::fs;
 use std::io;
@@ -31,13 +31,13 @@ pub struct Options {
     pub keep: bool,
     /// The path of this crate's binary, which runs every node.
     pub program: PathBuf,
-    /// Whether the nodes obey orders that inject faults.
+    /// Whether the nodes accept fault injection orders.
     pub allow_faults: bool,
     /// The log filter of the children, in the syntax of `--log`.
     pub log: String,
 }
 
-/// The reason why a rig has no working cluster.
+/// The reason why a local cluster cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No ports, folder or process were available.
@@ -67,14 +67,14 @@ pub struct Rig {
     flags: Vec<String>,
     /// The place where each node runs.
     pub(super) places: Vec<Place>,
-    /// The reserved ports, kept because a dead node may return. `None` if the caller chose the
-    /// places.
+    /// The port reservation, held so that dead nodes can restart. `None` if the caller chose the
+    /// addresses.
     pub(super) ports: Option<Ports>,
-    // Must stay the last field: it is dropped after all processes that write there.
+    // Must stay the last field, so that the folder is removed after all processes have ended.
     folder: RunFolder,
 }
 
-/// The rig's record of a node.
+/// The process, connection and settings of one node.
 #[derive(Debug, Default)]
 pub(super) struct Node {
     process: Option<Process>,
@@ -91,16 +91,16 @@ impl Rig {
     ///
     /// # Errors
     ///
-    /// If any step fails. What was created before is removed again.
+    /// If any step fails. All files created so far are removed.
     pub fn format(options: Options) -> Result<Rig, Error> {
         Rig::format_as(options, |cluster| cluster)
     }
 
-    /// Like [`Rig::format`], but `shape` first changes the default: chat, no witnesses.
+    /// Like [`Self::format`], but `shape` can modify the default cluster (chat, no witnesses).
     ///
     /// # Errors
     ///
-    /// If any step fails. What was created before is removed again.
+    /// If any step fails. All files created so far are removed.
     pub fn format_as(
         options: Options,
         shape: impl FnOnce(Cluster) -> Cluster,
@@ -114,11 +114,11 @@ impl Rig {
         Ok(rig)
     }
 
-    /// Like [`Rig::format_as`], with one given place for each node.
+    /// Like [`Self::format_as`], but the caller gives the location of each node.
     ///
     /// # Errors
     ///
-    /// If any step fails. What was created before is removed again.
+    /// If any step fails. All files created so far are removed.
     ///
     /// # Panics
     ///
@@ -159,7 +159,7 @@ impl Rig {
         self.nodes[usize::from(node.0)].flags = flags;
     }
 
-    /// Sets another program for one node, for its next starts: one of another release, for example.
+    /// Sets the binary for one node's next starts, such as the binary of another release.
     pub fn set_program_of(&mut self, node: NodeId, program: &Path) {
         self.nodes[usize::from(node.0)].program = Some(program.to_owned());
     }
@@ -184,8 +184,8 @@ impl Rig {
         Ok(self.cluster.write(&self.cluster_file())?)
     }
 
-    /// Writes the current addresses of the nodes into the cluster file, as an operator eventually
-    /// does. Nodes and clients that are started from now on use them.
+    /// Writes the current addresses of the nodes into the cluster file. Nodes and clients that are
+    /// started from now on use these addresses.
     ///
     /// # Errors
     ///
@@ -248,7 +248,7 @@ impl Rig {
         self.ids().into_iter().try_for_each(|node| self.start(node))
     }
 
-    /// Starts a chat client that this process drives and that signs with this name.
+    /// Starts a chat client with the sender name `name`, as a child that this process controls.
     ///
     /// Call this on the main thread, inside a tokio runtime.
     ///
@@ -287,7 +287,7 @@ impl Rig {
         nodes.iter().for_each(|node| self.kill(*node));
     }
 
-    /// Asks a node to end (SIGTERM), as an operator does.
+    /// Asks a node to shut down cleanly (SIGTERM).
     pub fn terminate(&mut self, node: NodeId) {
         if let Some(process) = self.process(node) {
             process.terminate();

@@ -1,9 +1,9 @@
-//! The child's part in dying with its parent, however the parent ends.
+//! Makes a child process exit when its parent ends, however the parent ends.
 //!
-//! The child uses two signs of its parent's death, because each has a gap. The kernel's death
-//! signal follows the *thread* that started the child, and it is missing if the parent dies before
-//! the child has asked for it. The end of standard input is noticed only while the child's own
-//! process runs, so not while it is stopped. A parent killed with SIGKILL causes both signs.
+//! The child uses two mechanisms, because neither is sufficient alone. The kernel's death signal is
+//! tied to the *thread* that started the child, and is not sent if the parent dies before the child
+//! requests it. The end of standard input is noticed only while the child runs, not while it is
+//! stopped. A parent killed with SIGKILL triggers both mechanisms.
 
 use std::io::{self, Read};
 use std::thread;
@@ -25,8 +25,8 @@ pub fn die_with(parent: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Ends this process as soon as its standard input closes. Only for children that read no input.
-/// One thread does nothing but wait for the end.
+/// Starts a thread that exits this process as soon as standard input closes. Only for children that
+/// read no input.
 ///
 /// # Errors
 ///
@@ -34,7 +34,7 @@ pub fn die_with(parent: u32) -> io::Result<()> {
 pub fn end_with_stdin() -> io::Result<()> {
     let wait = || {
         let mut scrap = [0; 64];
-        // An error counts as the end too, because no other sign will follow.
+        // A read error also ends the process, because no end of input can follow.
         while io::stdin().read(&mut scrap).is_ok_and(|count| count > 0) {}
         std::process::exit(0);
     };

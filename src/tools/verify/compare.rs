@@ -1,7 +1,7 @@
-//! The comparison: it reads all logs at the same time, line by line.
+//! Compares executed logs by reading them in lockstep, line by line.
 //!
-//! A file may begin later than the others, such as output of `chat --from`. Then all are compared
-//! from its first slot on.
+//! A file may begin later than the other logs, such as the output of `chat --from`. All logs are
+//! then compared from that file's first slot on.
 
 use crate::rsm::Rolling;
 use crate::services::chat::Message;
@@ -29,7 +29,7 @@ pub(crate) struct Comparison {
     pub(crate) logs: Vec<Log>,
     /// First slot that is compared, if a file begins later than another log.
     pub(crate) from: Option<u64>,
-    /// First compared lines that are the same in all logs that could be read.
+    /// Checksum of the common prefix of all readable logs.
     pub(crate) common: Checksum,
     /// First line that differs.
     pub(crate) difference: Option<Difference>,
@@ -40,14 +40,14 @@ pub(crate) struct Comparison {
 pub(crate) struct Log {
     pub(crate) name: String,
     pub(crate) is_live: bool,
-    /// All its lines.
+    /// Checksum of all lines of the log.
     pub(crate) whole: Checksum,
-    /// Length of an unfinished last line in bytes. It does not count.
+    /// Length of an unfinished last line in bytes. That line is not compared.
     pub(crate) torn: u64,
     /// Error that has ended the reading early.
     pub(crate) error: Option<String>,
     has_ended: bool,
-    /// First line whose slot is not above the previous one: no executed log has such a line.
+    /// First line whose slot does not ascend, with its line number. A valid log has no such line.
     pub(crate) disorder: Option<(u64, Vec<u8>)>,
     /// Slot of the first line.
     pub(crate) first_slot: Option<u64>,
@@ -78,13 +78,13 @@ pub(crate) struct Difference {
 pub(crate) enum Verdict {
     /// No log could be read.
     Unknown,
-    /// All have the same lines.
+    /// All logs have the same lines.
     Identical,
-    /// All are prefixes of the longest.
+    /// Every log is a prefix of the longest log.
     Prefix,
-    /// Two of them have different lines at the same place.
+    /// Two logs have different lines at the same position.
     Differ,
-    /// A file is no executed log: its slots do not ascend.
+    /// A file is not an executed log, because its slots do not ascend.
     Disorder,
 }
 
@@ -130,7 +130,7 @@ fn latest_begin(logs: &[Log]) -> Option<u64> {
 }
 
 impl Comparison {
-    /// Returns the verdict. A log that could not be read to its end counts up to there.
+    /// Returns the verdict. A log with a read error is compared up to that error.
     pub(crate) fn verdict(&self) -> Verdict {
         if self.difference.is_some() {
             Verdict::Differ

@@ -1,9 +1,9 @@
 //! Compares the executed logs of files and running replicas.
 //!
-//! Two correct replicas have executed the same commands in the same order, but one may be ahead. So
-//! their logs are identical, or one is a prefix of the other. A log is a file that `--log-file` has
-//! written, or a live replica, which sends what it had executed when it was asked. All logs are
-//! read at the same time, line by line: none is held in memory.
+//! Two correct replicas have executed the same commands in the same order, but one may be ahead.
+//! Their logs are therefore identical, or one is a prefix of the other. A log comes from a file
+//! that `--log-file` has written, or from a live replica, up to its applied slot at connection
+//! time. All logs are streamed in lockstep, so no log is held in memory.
 //!
 //! The hash covers the bytes of all lines, so that people on different hosts can compare by eye.
 //! The verdict compares the content of the lines. Output of `chat`, or a file that an editor has
@@ -35,7 +35,7 @@ pub(crate) enum Error {
     /// A file was not read to its end.
     #[error("{name}: {error}")]
     Read { name: String, error: String },
-    /// No majority has sent its log. `errors` has the causes for members that were not reached.
+    /// Fewer than a majority of the members sent their logs. `errors` has the connection errors.
     #[error("{answered} of {members} members answered")]
     NoQuorum { answered: usize, members: usize, errors: Vec<LinkError> },
 }

@@ -38,7 +38,7 @@ pub(super) struct Live<'a> {
     line_of: fn(&Entry) -> Option<String>,
     /// Connection, or the reason why there is none.
     probe: Result<Probe, LinkError>,
-    /// End of the log: what the replica had executed when it was asked first.
+    /// End of the log: the replica's applied slot when the connection was first opened.
     end: Slot,
     is_witness: bool,
     /// First slot of the next page.
@@ -114,7 +114,7 @@ impl File {
 }
 
 impl<'a> Live<'a> {
-    /// Connects to a replica, and asks what it has executed.
+    /// Connects to a replica, and queries its role and its applied slot.
     pub(super) async fn dial(
         runtime: &'a Runtime,
         member: &'a Member,

@@ -45,8 +45,8 @@ fn a_torn_tail_is_cut_at_every_length() {
     }
 }
 
-/// Fails if an append continues a synced segment, in the same life or after a restart. A torn write
-/// would then destroy entries below the snapshot.
+/// Fails if an append continues a synced segment, before or after a restart. A torn write would
+/// then destroy entries below the snapshot.
 #[test]
 fn no_append_touches_a_synced_segment() {
     let case = Case::fresh();
@@ -107,7 +107,7 @@ fn segments_above_are_removed_whatever_is_in_them() {
     }
 }
 
-/// Fails if opening removes entries: with damaged snapshots, a mere look would destroy the history.
+/// Fails if opening removes entries: inspecting a store with damaged snapshots would destroy data.
 #[test]
 fn opening_removes_nothing() {
     let case = grown(40);
@@ -173,7 +173,7 @@ fn a_half_written_snapshot_is_removed() {
     assert!(!planted.exists());
 }
 
-/// Fails if a third snapshot is returned, which a crash before its removal leaves.
+/// Fails if a third snapshot is returned. A crash can leave a third snapshot undeleted.
 #[test]
 fn a_third_snapshot_is_left_out() {
     let case = Case::kept(3);

@@ -10,8 +10,8 @@ use crate::test_counts::count;
 
 const SEGMENT_BYTES: u64 = 110;
 
-/// Runs one process until its files fail. `durable` is the newest snapshot that any process has
-/// stored or found, and so may have trimmed its log for.
+/// Runs one process until its file system fails. `durable` is the slot of the newest snapshot that
+/// any process has stored or found; the log may be trimmed up to that slot.
 fn run_process(files: &SimFiles, durable: &mut Slot, rng: &mut Rng) -> Result<(), ArchiveError> {
     let mut archive = files.open_archive(SEGMENT_BYTES)?;
     let mut stored = archive.extent();

@@ -1,13 +1,13 @@
 //! A simulated machine under the journal: a file with a page cache, a model of sled, and a thread.
 //!
 //! Before each write or sync the process may be killed, the power may fail, or the operation may
-//! fail. A power cut or a failed sync gives each unsynced block a fate of its own: it is written,
-//! lost, written in some sectors, or replaced by garbage. As in Linux, a failed sync marks the
-//! blocks as clean, and each open file reports the error once.
+//! fail. After a power cut or a failed sync, each unsynced block is independently written, lost,
+//! partly written, or replaced by garbage. As in Linux, a failed sync marks the blocks as clean,
+//! and each file descriptor reports the error once.
 //!
-//! The model of sled keeps the first changes of an interrupted step. The checkpointer runs a whole
-//! step between any two operations of the committer, and reports the outcome some time later.
-//! Traces call it `mover`.
+//! The model of sled persists a prefix of an interrupted step. The checkpointer runs a whole step
+//! between any two operations of the committer, and reports the outcome some time later. Traces
+//! call the checkpointer `mover`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,12 +25,12 @@ use crate::storage::wal::journal::Step;
 
 const SECTOR_BYTES: usize = 512;
 
-/// The probabilities of faults for each operation, in one life of the process.
+/// The fault probabilities for each operation, during one lifetime of the process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Faults {
     pub(super) crash: f64,
     pub(super) error: f64,
-    /// The same for a write-back in the checkpointer's sync. Those are few, and need a higher rate.
+    /// The error probability of the checkpointer's syncs, which are rare and need a higher rate.
     pub(super) movers_error: f64,
     /// Whether the disk is too full for a move of all values to sled.
     pub(super) is_full: bool,
@@ -45,7 +45,7 @@ pub(super) struct State {
     rng: Rng,
     area_bytes: usize,
     faults: Faults,
-    /// The tail as the process sees it, and as the disk holds it. Both have the same length.
+    /// The content of the tail file in the page cache; `disk` has the same length.
     cache: Vec<u8>,
     disk: Vec<u8>,
     synced_bytes: usize,
@@ -56,12 +56,12 @@ pub(super) struct State {
     thread: Thread,
     /// Whether the process has crashed. Its remaining operations fail and change nothing.
     pub(super) is_down: bool,
-    /// Whether an operation has failed in this life, in any thread.
+    /// Whether an operation of any thread has failed since the last restart.
     pub(super) has_failed: bool,
-    /// Whether the committer can know of such a failure.
+    /// Whether a failed operation has been reported to the committing thread.
     pub(super) is_failure_reported: bool,
     pub(super) counts: Counts,
-    /// The events of the run, if somebody wants them.
+    /// The events of the run; `None` if tracing is off.
     pub(super) trace: Option<Vec<String>>,
 }
 
@@ -125,7 +125,7 @@ impl Machine {
         self.state().thread = next;
     }
 
-    /// Runs an operation. `effect` learns whether the operation completes or is interrupted.
+    /// Runs an operation that may fail or crash. `effect` gets the outcome, and changes the state.
     fn operate(
         &self,
         what: fmt::Arguments<'_>,
@@ -164,7 +164,7 @@ impl Machine {
     }
 }
 
-/// The course of an operation.
+/// The outcome of a simulated operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
     Completes,
@@ -173,7 +173,7 @@ enum Progress {
 }
 
 impl State {
-    /// Begins the next life of the process.
+    /// Restarts the simulated process with new fault probabilities.
     pub(super) fn restart(&mut self, faults: Faults) {
         self.note(format_args!("starts with {faults:?}"));
         (self.faults, self.thread) = (faults, Thread::Idle);
@@ -212,14 +212,14 @@ impl State {
         matches!(self.thread, Thread::Running)
     }
 
-    /// Returns the error for the running thread.
+    /// Records a failure of the running thread, and returns an I/O error.
     fn fail(&mut self) -> io::Error {
         self.has_failed = true;
         self.is_failure_reported |= !self.is_checkpointer();
         Errno::IO.into()
     }
 
-    /// Returns how many of `count` parts an operation does.
+    /// Returns how many of an operation's `count` parts take effect: all, or a random number.
     fn share(&mut self, count: usize, progress: Progress) -> usize {
         if progress == Progress::Completes { count } else { self.rng.usize(..=count) }
     }
@@ -253,7 +253,7 @@ impl State {
         }
     }
 
-    /// Gives each dirty block a random fate, and marks it as clean.
+    /// Randomly writes, tears, garbles or loses each dirty block, and marks the block as clean.
     fn interrupt_write_back(&mut self) {
         for block in mem::take(&mut self.dirty) {
             let (cached, stored) = blocks(&self.cache, &mut self.disk, block);
@@ -336,7 +336,7 @@ impl Device for Machine {
 #[derive(Debug)]
 struct OpenFile {
     machine: Machine,
-    /// The number of failed write-backs that this open file knows of.
+    /// The number of failed write-backs that this descriptor has already reported.
     reported: AtomicU64,
 }
 

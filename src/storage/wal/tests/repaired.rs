@@ -73,7 +73,7 @@ fn what_may_be_a_vote_is_refused() {
     assert_eq!(far, "value 7 fails its checksum; it may have voted on slots 20..37");
 }
 
-/// Fails if the log may lose a peer's store, a testimony, a trim, or the status of its store.
+/// Fails if the log may lose a peer's incarnation, a recovery response, a trim, or its own status.
 #[test]
 fn what_only_this_node_knew_is_refused() {
     let incarnation = Incarnation(5);

@@ -1,5 +1,5 @@
-//! Tests with one violation in each set of ledgers. The audit must name the broken invariant and
-//! show the right records: `a0 c2` means value 0 of store a and value 2 of store c, and `b-` means
+//! Tests with one violation in each set of logs. The audit must name the broken invariant and show
+//! the right records: `a0 c2` means value 0 of store a and value 2 of store c, and `b-` means
 //! evidence outside the log of b.
 
 use bytes::Bytes;

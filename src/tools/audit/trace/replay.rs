@@ -1,7 +1,7 @@
-//! Checks a trace: each message claims only what is on disk, and all actions are in order.
+//! Checks a trace: no message depends on an unsynced record, and all actions are in order.
 //!
-//! The replay keeps only the confirmed state of the disk and the records not yet confirmed, so a
-//! long trace needs no more memory than a short one.
+//! The replay holds only the synced state and the unsynced records, so its memory does not grow
+//! with the length of the trace.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,9 +12,9 @@ use crate::tools::audit::refuted;
 /// A rule that every trace must satisfy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// Each message claims only what was synced before.
+    /// Each message depends only on records that were synced before it was sent.
     PersistBeforeSend,
-    /// Records are numbered without a gap, and only recorded records are synced.
+    /// Records are numbered without a gap, and no record is synced before it is written.
     Numbers,
     /// Slots are decided in order.
     Decisions,
@@ -82,7 +82,7 @@ pub struct Replayed {
     pub records: u64,
     /// The number of sent messages.
     pub sends: u64,
-    /// The number of sent messages that claim something about the disk.
+    /// The number of sent messages that depend on durable state.
     pub claims: u64,
     /// The number of decided slots.
     pub decided: u64,
@@ -103,9 +103,9 @@ pub struct Replay {
 struct Run {
     node: NodeId,
     incarnation: Incarnation,
-    /// The state that the disk has confirmed.
+    /// The state that results from the synced records.
     disk: Disk,
-    /// The records that were written but are not confirmed yet.
+    /// The records that were written but are not synced yet.
     waiting: VecDeque<Written>,
     recorded: u64,
     synced: u64,
@@ -113,7 +113,7 @@ struct Run {
     applied: Slot,
 }
 
-/// The part of a disk's state that claims can refer to.
+/// The part of the durable state that messages can depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Disk {
     promised: Option<Ballot>,
@@ -286,7 +286,7 @@ impl Run {
         Ok(())
     }
 
-    /// Each of these slots is decided and then applied, so only the first one can be out of order.
+    /// Decides and applies the slots `first..end` in turn; only the first can be out of order.
     fn execute(&mut self, first: Slot, end: Slot) -> Verdict {
         if end <= first {
             return Err((Rule::Decisions, format!("the slots from {first} on end at {end}")));
@@ -345,9 +345,9 @@ impl Disk {
         *known = store.max(*known);
     }
 
-    /// Describes the state that a restarted node has lost, if any. After mended damage, the decided
-    /// mark may be lower and the chain of runs shorter. The number of pledges reveals any other
-    /// loss.
+    /// Describes the state that a restarted node has lost, if any. After repaired damage, the
+    /// decided mark may be lower and the chain of runs shorter. The number of commitments reveals
+    /// any other loss.
     fn lost(&self, found: &Disk) -> Option<String> {
         let voted_in = |disk: &Disk| disk.chain.map(|chain| chain.ballot);
         let is_older =
