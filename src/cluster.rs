@@ -33,7 +33,7 @@ use crate::text;
 pub use access::{Access, is_name};
 pub use revision::revise;
 
-use access::Rights;
+use access::Permissions;
 
 /// The maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = 63;
@@ -74,8 +74,7 @@ pub struct Cluster {
     pub service: Service,
     /// The election timeout.
     pub election: Duration,
-    /// The members, in ascending order of id. Until the first reconfiguration, the member at index
-    /// i has the id i.
+    /// The members, sorted by id. Until the first reconfiguration, each id equals its index.
     pub nodes: Vec<Member>,
 }
 
@@ -142,7 +141,7 @@ struct File {
     #[serde(default)]
     node: Vec<FileNode>,
     #[serde(default, skip_serializing)]
-    tls: Rights,
+    tls: Permissions,
 }
 
 /// The values of the key `service`. A separate enum, since the released [`Service`] is frozen.
@@ -284,8 +283,7 @@ impl Cluster {
         read_as(path, Cluster::parse)
     }
 
-    /// Returns the configuration number in a cluster file, or `None` if the file lists the initial
-    /// members.
+    /// Returns the configuration number in a cluster file; `None` for the initial members.
     ///
     /// # Errors
     ///
@@ -411,12 +409,12 @@ impl Cluster {
 
 impl File {
     fn named(name: &str, node: Vec<FileNode>) -> File {
-        let (cluster, service, tls) = (name.to_owned(), FileService::Chat, Rights::default());
+        let (cluster, service, tls) = (name.to_owned(), FileService::Chat, Permissions::default());
         File { cluster, service, election: None, configuration: None, node, tls }
     }
 
     fn parse(text: &str) -> Result<File, String> {
-        toml::from_str(text).map_err(|error| one_line(text, &error))
+        toml::from_str(text).map_err(|error| describe_toml_error(text, &error))
     }
 }
 
@@ -458,7 +456,7 @@ fn read_as<T>(path: &Path, parse: impl Fn(&str) -> Result<T, String>) -> Result<
 #[must_use]
 pub fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let is_plain = host.chars().all(|letter| letter.is_ascii_graphic());
+    let is_plain = host.chars().all(|char| char.is_ascii_graphic());
     !host.is_empty() && is_plain && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
@@ -499,7 +497,7 @@ fn check_nodes(listed: Vec<FileNode>, configuration: Option<u32>) -> Result<Vec<
     Ok(nodes.into_values().collect())
 }
 
-fn one_line(text: &str, error: &toml::de::Error) -> String {
+fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let is_single = |line: &str| line.split('#').next().is_some_and(|it| it.trim() == "[node]");
     if let Some(line) = text.lines().position(is_single) {
         return format!("line {}: [node] needs double brackets: write [[node]]", line + 1);
@@ -578,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_one_line() {
+    fn errors_are_one_line() {
         let two = node(0, "a:1");
         let cases = [
             (String::new(), "1 to 63 nodes"),

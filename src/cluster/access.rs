@@ -1,5 +1,4 @@
-//! The part of the cluster file about certificates: the name of each member, and the rights of
-//! clients.
+//! The TLS settings in the cluster file: members' certificate names and clients' permissions.
 //!
 //! ```toml
 //! [tls]
@@ -40,24 +39,24 @@ pub struct Access {
 /// The table `[tls]`.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Rights {
+pub(super) struct Permissions {
     #[serde(default)]
     admins: BTreeSet<String>,
     #[serde(default)]
     denied: BTreeSet<String>,
 }
 
-impl Rights {
+impl Permissions {
     pub(super) fn check(&self) -> Result<(), String> {
         match self.admins.iter().chain(&self.denied).find(|name| !is_name(name)) {
-            Some(name) => Err(format!("[tls]: {name:?} {IS_NO_NAME}")),
+            Some(name) => Err(format!("[tls]: {name:?} {INVALID_NAME}")),
             None => Ok(()),
         }
     }
 }
 
 /// The error message for an invalid certificate name.
-const IS_NO_NAME: &str =
+const INVALID_NAME: &str =
     "cannot be in a certificate: use lower-case letters, digits, hyphens and dots";
 
 impl Access {
@@ -85,7 +84,7 @@ impl Access {
         for node in node {
             let Some(name) = node.tls_name else { continue };
             if !is_name(&name) {
-                return Err(format!("node {}: tls_name {name:?} {IS_NO_NAME}", node.id));
+                return Err(format!("node {}: tls_name {name:?} {INVALID_NAME}", node.id));
             }
             access.members.insert(NodeId(node.id), name);
         }
@@ -132,7 +131,7 @@ fn default_name(node: NodeId, cluster: &str) -> String {
 /// so only lower case is allowed.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
-    let is_lower = !text.contains(|letter: char| letter.is_ascii_uppercase());
+    let is_lower = !text.contains(|char: char| char.is_ascii_uppercase());
     is_lower && !text.ends_with('.') && DnsName::try_from(text).is_ok()
 }
 
@@ -168,8 +167,7 @@ mod tests {
         }
     }
 
-    /// Fails if an invalid name is accepted: its owner would not get the permissions that the file
-    /// lists.
+    /// Fails if an invalid name is accepted: its owner would not get the listed permissions.
     #[test]
     fn names_that_no_certificate_has_are_refused() {
         let read = |table: &str| {

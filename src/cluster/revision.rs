@@ -53,10 +53,10 @@ fn edit(text: &str, wanted: &File) -> String {
     let (mut blocks, mut place) = (Vec::new(), None);
     for (at, block) in split(text).into_iter().enumerate() {
         if at == 0 {
-            blocks.push(numbered(&block, wanted.configuration));
+            blocks.push(with_configuration(&block, wanted.configuration));
         } else if let Some(old) = member(&block) {
             let new = missing.remove(&old.id);
-            blocks.extend(new.map(|new| moved(&block, &old.address, &new.address)));
+            blocks.extend(new.map(|new| with_address(&block, &old.address, &new.address)));
             place = Some(blocks.len());
         } else {
             blocks.push(block);
@@ -112,7 +112,7 @@ fn member(block: &str) -> Option<FileNode> {
 }
 
 /// Returns the block of a member with its new address.
-fn moved(block: &str, old: &str, new: &str) -> String {
+fn with_address(block: &str, old: &str, new: &str) -> String {
     let replace = |line: &str| match line.trim_start().starts_with("address") {
         true => line.replacen(old, new, 1),
         false => line.to_owned(),
@@ -120,16 +120,15 @@ fn moved(block: &str, old: &str, new: &str) -> String {
     block.split_inclusive('\n').map(replace).collect()
 }
 
-/// Sets the key `configuration` in the first block of the file. A new key is inserted after the
-/// last setting.
-fn numbered(block: &str, configuration: Option<u32>) -> String {
+/// Sets the key `configuration` in the file's first block. A new key follows the last setting.
+fn with_configuration(block: &str, configuration: Option<u32>) -> String {
     let key = |line: &str| line.split_once('=').map(|(key, _)| key.trim().to_owned());
     let is_setting = |line: &&str| !line.trim_start().starts_with('#') && key(line).is_some();
     let is_number = |line: &&str| key(line).is_some_and(|key| key == "configuration");
     let number = configuration.map(|number| format!("configuration = {number}\n"));
     let lines: Vec<&str> = block.split_inclusive('\n').collect();
-    let kept = lines.iter().copied().filter(|line| !is_number(line));
-    let mut edited: Vec<String> = kept.map(str::to_owned).collect();
+    let others = lines.iter().copied().filter(|line| !is_number(line));
+    let mut edited: Vec<String> = others.map(str::to_owned).collect();
     let place = match lines.iter().position(is_number) {
         Some(place) => place,
         None => lines.iter().rposition(is_setting).map_or(0, |last| last + 1),

@@ -9,10 +9,10 @@ use std::fmt::Write;
 
 /// Appends bytes to a text. Characters that satisfy `must_escape` become `\u{..}`, and bytes that
 /// are not UTF-8 become `\x..`.
-pub fn print(text: &mut String, bytes: &[u8], is_written_out: impl Fn(char) -> bool) {
+pub fn print(text: &mut String, bytes: &[u8], must_escape: impl Fn(char) -> bool) {
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
-            if is_written_out(char) {
+            if must_escape(char) {
                 text.extend(char.escape_unicode());
             } else {
                 text.push(char);
@@ -52,7 +52,7 @@ pub fn print_plainly(text: &mut String, bytes: &[u8], is_ambiguous: impl Fn(&[u8
     let is_harmful = |char| is_harmful(char) && char != '\t';
     let mut plain = 0;
     for (at, byte) in bytes.iter().enumerate() {
-        if byte.is_ascii() && (is_ambiguous(&bytes[at..]) || written_out(&bytes[at..]).is_some()) {
+        if byte.is_ascii() && (is_ambiguous(&bytes[at..]) || parse_escape(&bytes[at..]).is_some()) {
             print(text, &bytes[plain..at], is_harmful);
             text.extend(char::from(*byte).escape_unicode());
             plain = at + 1;
@@ -68,7 +68,7 @@ pub fn read(text: &[u8]) -> Vec<u8> {
     while let Some(at) = rest.iter().position(|byte| *byte == b'\\') {
         bytes.extend_from_slice(&rest[..at]);
         rest = &rest[at..];
-        let (meant, length) = written_out(rest).unwrap_or((b"\\".to_vec(), 1));
+        let (meant, length) = parse_escape(rest).unwrap_or((b"\\".to_vec(), 1));
         bytes.extend_from_slice(&meant);
         rest = &rest[length..];
     }
@@ -78,12 +78,12 @@ pub fn read(text: &[u8]) -> Vec<u8> {
 
 /// Decodes the escape at the start of these bytes, and returns its meaning and its length. Returns
 /// `None` for an escape that `print` never writes, such as `\u{61}`.
-fn written_out(bytes: &[u8]) -> Option<(Vec<u8>, usize)> {
+fn parse_escape(bytes: &[u8]) -> Option<(Vec<u8>, usize)> {
     let rest = bytes.strip_prefix(b"\\")?;
     if let Some(rest) = rest.strip_prefix(b"x") {
         let byte = u8::from_str_radix(std::str::from_utf8(rest.get(..2)?).ok()?, 16).ok()?;
-        let is_so = !byte.is_ascii() && bytes.starts_with(format!("\\x{byte:02x}").as_bytes());
-        return is_so.then(|| (vec![byte], 4));
+        let is_exact = !byte.is_ascii() && bytes.starts_with(format!("\\x{byte:02x}").as_bytes());
+        return is_exact.then(|| (vec![byte], 4));
     }
     let digits = rest.strip_prefix(b"u{")?;
     let end = digits.iter().take(7).position(|byte| *byte == b'}')?;
@@ -91,8 +91,8 @@ fn written_out(bytes: &[u8]) -> Option<(Vec<u8>, usize)> {
     let char =
         char::from_u32(code).filter(|char| is_harmful(*char) || matches!(char, '\\' | ':'))?;
     let escaped = char.escape_unicode();
-    let is_so = bytes.starts_with(escaped.to_string().as_bytes());
-    is_so.then(|| (char.to_string().into_bytes(), escaped.len()))
+    let is_exact = bytes.starts_with(escaped.to_string().as_bytes());
+    is_exact.then(|| (char.to_string().into_bytes(), escaped.len()))
 }
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
 
     /// Fails if a backslash is escaped without need, or not escaped where it looks like an escape.
     #[test]
-    fn only_what_must_be_is_written_out() {
+    fn escapes_are_minimal() {
         let cases: [(&[u8], &str); 9] = [
             (b"see C:\\temp\tand more", "see C:\\temp\tand more"),
             (b"{\"a\": \"\\n\\u001b\"}", "{\"a\": \"\\n\\u001b\"}"),

@@ -92,8 +92,7 @@ pub fn decode(file: &[u8]) -> Result<String, Unreadable> {
     }
 }
 
-/// Converts a file like [`decode`], but leaves bytes that are not UTF-8 unchanged. No line end is
-/// added to the last line.
+/// Like [`decode`], but leaves invalid UTF-8 and zero bytes unchanged. Adds no final line end.
 ///
 /// # Errors
 ///
@@ -207,7 +206,7 @@ impl Lines {
     }
 
     /// Switches the line end to CR if the first line has a CR and no LF, and returns true if so.
-    fn turns_to_cr(&mut self, encoding: Encoding) -> bool {
+    fn switch_to_cr(&mut self, encoding: Encoding) -> bool {
         let cr = encoding.unit(b'\r');
         let turns = self.line == 1
             && self.end == b'\n'
@@ -247,7 +246,7 @@ impl Iterator for Lines {
                 Some(end) => end,
                 None if self.rest.is_empty() => return None,
                 None if self.is_over || self.rest.len() > self.max => {
-                    if self.turns_to_cr(encoding) {
+                    if self.switch_to_cr(encoding) {
                         continue;
                     }
                     if !self.is_over {
@@ -319,8 +318,7 @@ impl<R: Read> Iterator for Reader<R> {
                 Ok(count) => self.lines.feed(&self.piece[..count]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
                 Err(error) => {
-                    // The partial line in the buffer is dropped, because the rest of the line is
-                    // lost.
+                    // The buffered partial line is dropped, because its rest is lost.
                     self.lines = Lines { is_over: true, ..Lines::new(0) };
                     return Some(Err(error.into()));
                 }
@@ -431,9 +429,9 @@ mod tests {
 
     /// Fails if bytes that are not UTF-8 are replaced, or if a CR within a line ends the line.
     #[test]
-    fn what_people_said_stays_byte_for_byte() {
-        let said = b"sendMessage 0 \xff\xfe\0 caf\xe9 a\rb\n\xc3(";
-        assert_eq!(normalize(said).as_deref(), Ok(&said[..]));
+    fn normalize_preserves_invalid_bytes() {
+        let text = b"sendMessage 0 \xff\xfe\0 caf\xe9 a\rb\n\xc3(";
+        assert_eq!(normalize(text).as_deref(), Ok(&text[..]));
     }
 
     /// Fails if line numbers start at 0, or if binary data counts as text.

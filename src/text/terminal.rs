@@ -19,7 +19,7 @@ mod tests {
 
     /// Fails if `is_harmful` misses a character, or if invalid bytes are printed.
     #[test]
-    fn what_could_act_on_a_terminal_is_written_out() {
+    fn control_characters_are_escaped() {
         let cases: [(&[u8], &str); 11] = [
             (b"0 ann: hello\tthere", "0 ann: hello\tthere"),
             (

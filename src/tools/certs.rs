@@ -125,14 +125,13 @@ impl<'a> Folder<'a> {
         members
     }
 
-    /// Returns the clients that do not trust this authority yet, or whose certificate needs
-    /// renewal.
+    /// Returns the clients that do not trust this authority, or whose certificate needs renewal.
     pub(crate) fn outdated_clients(&self) -> Vec<String> {
         let mut clients = self.owners("client-");
         clients.retain(|name| {
             let folder = self.path.join(format!("client-{name}"));
             !matches!(self.authority.added_to(&folder.join("ca.crt")), Ok(None))
-                || !valid_until(&folder, name, Owner::Client).is_some_and(lasts)
+                || !valid_until(&folder, name, Owner::Client).is_some_and(needs_no_renewal)
         });
         clients
     }
@@ -163,20 +162,20 @@ impl<'a> Folder<'a> {
         // The new certificate is verified first, so that an unusable authority changes no file.
         let pair = self.authority.sign(name, owner, SystemTime::now() + VALIDITY)?;
         self.authority.verify(&pair, owner)?;
-        let mut is_kept = false;
+        let mut is_unchanged = false;
         let with_authority = self.authority.added_to(&trusted)?;
         if let Some(content) = &with_authority {
             // In the first step of a rotation, peers do not trust the new authority yet. The old
             // certificate therefore stays, even if it is due for renewal.
-            is_kept = valid_until(&folder, name, owner).is_some();
+            is_unchanged = valid_until(&folder, name, owner).is_some();
             fs::create_dir_all(&folder).map_err(failed(&folder))?;
             write(&trusted, content, 0o644)?;
         }
-        is_kept |= valid_until(&folder, name, owner).is_some_and(lasts);
-        if !is_kept {
+        is_unchanged |= valid_until(&folder, name, owner).is_some_and(needs_no_renewal);
+        if !is_unchanged {
             write_pair(&folder, kind, &pair)?;
         }
-        let renewal = match (is_kept, with_authority) {
+        let renewal = match (is_unchanged, with_authority) {
             (false, _) => Renewal::New,
             (true, Some(_)) => Renewal::KeptWithNewAuthority,
             (true, None) => Renewal::Kept,
@@ -194,12 +193,11 @@ fn valid_until(folder: &Path, name: &str, owner: Owner) -> Option<SystemTime> {
 }
 
 /// Whether a certificate with this expiry needs no renewal yet.
-fn lasts(expiry: SystemTime) -> bool {
+fn needs_no_renewal(expiry: SystemTime) -> bool {
     expiry > SystemTime::now() + RENEW_WITHIN
 }
 
-/// Lists the certificates in `folder` and in its direct subfolders, each with its file and the
-/// expiry of its chain.
+/// Lists the certificates in `folder` and its direct subfolders, with their files and expiry.
 pub(crate) fn list(folder: &Path) -> Result<Vec<(PathBuf, Certificate, Expiry)>, Error> {
     let mut found = Vec::new();
     for path in certificate_files(folder, true).map_err(failed(folder))? {

@@ -51,8 +51,7 @@ pub(crate) fn update(path: &Path, source: Option<&Path>, present: &Present) -> R
     Ok(true)
 }
 
-/// Replaces the content of a file, and preserves its owner and permissions. A symbolic link is
-/// followed.
+/// Replaces the content of a file, preserving its owner and permissions. Follows symbolic links.
 fn replace(path: &Path, content: &str) -> io::Result<()> {
     let Ok(old) = fs::metadata(path) else {
         disk::sync::replace(path, content.as_bytes())?;

@@ -86,11 +86,10 @@ impl DiskArchive {
         self.shared.failure.clone()
     }
 
-    /// Whether a store has archive folders. A node creates the folders when it first opens the
-    /// store.
-    pub(super) fn is_there(files: &dyn FileSystem, store: &Path) -> Result<bool, ArchiveError> {
-        let there = folders(store).map(|folder| is_folder(files, &folder));
-        Ok(there.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&true))
+    /// Whether a store has archive folders, which a node creates at its first start.
+    pub(super) fn exists(files: &dyn FileSystem, store: &Path) -> Result<bool, ArchiveError> {
+        let found = folders(store).map(|folder| is_folder(files, &folder));
+        Ok(found.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&true))
     }
 
     /// Like [`open`](DiskArchive::open), with the given file system and segment size.
@@ -121,7 +120,7 @@ impl DiskArchive {
         }
         let mut snapshots = Snapshots::new(Arc::clone(&files), &snapshots, fingerprint);
         let mut segments = Segments::new(files, &archive, fingerprint, segment_bytes);
-        go_to_newest(&mut segments, &snapshots)?;
+        seek_newest(&mut segments, &snapshots)?;
         snapshots.cut(segments.extent());
         let shared = Shared {
             path: store.to_owned(),
@@ -170,10 +169,10 @@ fn is_folder(files: &dyn FileSystem, path: &Path) -> Result<bool, ArchiveError> 
 
 /// Moves the end of the archive to the newest snapshot with complete entries. Falling back to the
 /// older snapshot is safe, because the log is trimmed only below that snapshot.
-fn go_to_newest(segments: &mut Segments, snapshots: &Snapshots) -> Result<(), ArchiveError> {
+fn seek_newest(segments: &mut Segments, snapshots: &Snapshots) -> Result<(), ArchiveError> {
     let mut first = None;
-    for snapshot in snapshots.whole()? {
-        match segments.find(snapshot.archive) {
+    for snapshot in snapshots.intact()? {
+        match segments.seek_to(snapshot.archive) {
             Ok(()) => return Ok(()),
             Err(error @ ArchiveError::Io { .. }) => return Err(error),
             Err(damaged @ ArchiveError::Damaged { .. }) => {
@@ -197,9 +196,9 @@ impl ArchiveStore for DiskArchive {
 
     fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ArchiveError> {
         self.write(|| {
-            let is_settled = entries.is_empty() || self.segments().is_settled();
-            if !is_settled {
-                self.snapshots().settle()?;
+            let has_appended = entries.is_empty() || self.segments().has_appended();
+            if !has_appended {
+                self.snapshots().remove_invalidated()?;
             }
             self.segments().append(entries, to)
         })
@@ -240,7 +239,7 @@ impl SnapshotStore for DiskArchive {
     }
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
-        let held = self.snapshots().held()?;
+        let held = self.snapshots().valid()?;
         Ok(held.into_iter().map(|snapshot| (snapshot.slot, snapshot.state)).collect())
     }
 }

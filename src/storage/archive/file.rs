@@ -11,14 +11,14 @@ use crate::paxos::Slot;
 
 /// A kind of file: an archive segment or a snapshot.
 #[derive(Debug)]
-pub(super) struct Kind {
+pub(super) struct FileKind {
     magic: [u8; 8],
     suffix: &'static str,
 }
 
-pub(super) const SEGMENT: Kind = Kind { magic: *b"INDELARC", suffix: "seg" };
+pub(super) const SEGMENT: FileKind = FileKind { magic: *b"INDELARC", suffix: "seg" };
 
-pub(super) const SNAPSHOT: Kind = Kind { magic: *b"INDELSNP", suffix: "snap" };
+pub(super) const SNAPSHOT: FileKind = FileKind { magic: *b"INDELSNP", suffix: "snap" };
 
 pub(super) const SEAL_BYTES: usize = 8 + 1 + 4;
 
@@ -27,7 +27,7 @@ const VERSION: u8 = 1;
 /// The number of digits of a slot in a file name. The number is fixed, so that names sort by slot.
 const DIGITS: usize = 20;
 
-impl Kind {
+impl FileKind {
     pub(super) fn path(&self, folder: &Path, slot: Slot) -> PathBuf {
         folder.join(format!("{:0DIGITS$}.{}", slot.0, self.suffix))
     }

@@ -1,5 +1,4 @@
-//! The file system interface of the archive. A node uses the real file system, and the simulator
-//! uses files in memory.
+//! The archive's file system interface: real files for a node, files in memory for the simulator.
 
 use std::ffi::OsString;
 use std::fmt::Debug;

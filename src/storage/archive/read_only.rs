@@ -23,9 +23,9 @@ pub struct ReadOnlyArchive(Arc<Mutex<Layers>>);
 struct Layers {
     path: PathBuf,
     /// The archive on disk; `None` for a store on which no node has run.
-    below: Option<DiskArchive>,
+    on_disk: Option<DiskArchive>,
     /// The entries that were appended in memory.
-    above: Vec<(Slot, Bytes)>,
+    in_memory: Vec<(Slot, Bytes)>,
     /// The extent of the archive, including the entries in memory.
     extent: Extent,
 }
@@ -46,17 +46,17 @@ impl ReadOnlyArchive {
         store: &Path,
         fingerprint: u32,
     ) -> Result<ReadOnlyArchive, ArchiveError> {
-        let below = match DiskArchive::is_there(&*files, store)? {
+        let on_disk = match DiskArchive::exists(&*files, store)? {
             true => Some(DiskArchive::read_in(files, store, fingerprint, SEGMENT_BYTES)?),
             false => None,
         };
-        Ok(ReadOnlyArchive::above(store, below))
+        Ok(ReadOnlyArchive::over(store, on_disk))
     }
 
-    pub(super) fn above(store: &Path, below: Option<DiskArchive>) -> ReadOnlyArchive {
-        let extent = below.as_ref().map(ArchiveStore::extent).unwrap_or_default();
-        let (path, above) = (store.to_owned(), Vec::new());
-        ReadOnlyArchive(Arc::new(Mutex::new(Layers { path, below, above, extent })))
+    pub(super) fn over(store: &Path, on_disk: Option<DiskArchive>) -> ReadOnlyArchive {
+        let extent = on_disk.as_ref().map(ArchiveStore::extent).unwrap_or_default();
+        let (path, in_memory) = (store.to_owned(), Vec::new());
+        ReadOnlyArchive(Arc::new(Mutex::new(Layers { path, on_disk, in_memory, extent })))
     }
 
     fn layers(&self) -> MutexGuard<'_, Layers> {
@@ -68,7 +68,7 @@ impl ReadOnlyArchive {
 impl Layers {
     /// The extent of the archive on disk.
     fn base(&self) -> Extent {
-        self.below.as_ref().map(ArchiveStore::extent).unwrap_or_default()
+        self.on_disk.as_ref().map(ArchiveStore::extent).unwrap_or_default()
     }
 }
 
@@ -77,7 +77,7 @@ impl ArchiveStore for ReadOnlyArchive {
         let mut layers = self.layers();
         for (slot, body) in entries {
             layers.extent = layers.extent.then(*slot, body);
-            layers.above.push((*slot, body.clone()));
+            layers.in_memory.push((*slot, body.clone()));
         }
         Ok(())
     }
@@ -88,16 +88,16 @@ impl ArchiveStore for ReadOnlyArchive {
 
     fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let layers = self.layers();
-        let mut page = match &layers.below {
-            Some(below) => below.page(from, bytes_max)?,
+        let mut page = match &layers.on_disk {
+            Some(on_disk) => on_disk.page(from, bytes_max)?,
             None => Vec::new(),
         };
         if page.last().is_some_and(|(last, _)| last.next() < layers.base().end) {
             return Ok(page);
         }
         let mut bytes: usize = page.iter().map(|(_, body)| body.len()).sum();
-        let first = layers.above.partition_point(|(slot, _)| *slot < from);
-        for (slot, body) in &layers.above[first..] {
+        let first = layers.in_memory.partition_point(|(slot, _)| *slot < from);
+        for (slot, body) in &layers.in_memory[first..] {
             bytes += body.len();
             if bytes > bytes_max && !page.is_empty() {
                 break;
@@ -110,32 +110,32 @@ impl ArchiveStore for ReadOnlyArchive {
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         let mut layers = self.layers();
         let base = layers.base();
-        let kept = match to.entries.checked_sub(base.entries) {
-            Some(kept) => usize::try_from(kept).unwrap_or(usize::MAX),
+        let retained = match to.entries.checked_sub(base.entries) {
+            Some(retained) => usize::try_from(retained).unwrap_or(usize::MAX),
             None => {
                 // The cut removes all entries in memory, and some of the entries on disk.
-                layers.below.as_mut().map_or(Ok(()), |below| below.cut(to))?;
+                layers.on_disk.as_mut().map_or(Ok(()), |on_disk| on_disk.cut(to))?;
                 0
             }
         };
         let base = layers.base();
-        let held = layers.above.iter().take(kept);
+        let held = layers.in_memory.iter().take(retained);
         let found = held.fold(base, |extent, (slot, body)| extent.then(*slot, body));
         if found != to {
             let what = format!("it goes to {found}, but {to} is asked for");
             return Err(ArchiveError::damaged(&layers.path, what));
         }
-        layers.above.truncate(kept);
+        layers.in_memory.truncate(retained);
         layers.extent = to;
         Ok(())
     }
 
     fn regain(&mut self) -> Result<bool, ArchiveError> {
         let mut layers = self.layers();
-        if !layers.above.is_empty() {
+        if !layers.in_memory.is_empty() {
             return Ok(false);
         }
-        let regained = layers.below.as_ref().map_or(Ok(false), DiskArchive::regain_unsynced)?;
+        let regained = layers.on_disk.as_ref().map_or(Ok(false), DiskArchive::regain_unsynced)?;
         layers.extent = layers.base();
         Ok(regained)
     }
@@ -152,6 +152,6 @@ impl SnapshotStore for ReadOnlyArchive {
     }
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
-        self.layers().below.as_ref().map_or(Ok(Vec::new()), SnapshotStore::kept)
+        self.layers().on_disk.as_ref().map_or(Ok(Vec::new()), SnapshotStore::kept)
     }
 }

@@ -91,7 +91,7 @@ impl Segment {
     }
 
     /// Reads up to an extent and checks its hash. Returns the file offset at the end of the extent.
-    pub(super) fn reach(&self, to: Extent) -> Result<u64, ArchiveError> {
+    pub(super) fn offset_of(&self, to: Extent) -> Result<u64, ArchiveError> {
         let (mut entries, mut extent) = (self.entries(), self.base);
         while extent.entries < to.entries
             && let Some(entry) = entries.next()
@@ -99,13 +99,13 @@ impl Segment {
             let (slot, body) = entry?;
             extent = extent.then(slot, body);
         }
-        if extent == to { Ok(entries.offset as u64) } else { Err(self.short(extent, to)) }
+        if extent == to { Ok(entries.offset as u64) } else { Err(self.extent_mismatch(extent, to)) }
     }
 
     /// Finds the complete entries that follow an extent. Returns the extent and the file offset at
     /// the end of the last complete entry.
-    pub(super) fn beyond(&self, from: Extent) -> Result<(Extent, u64), ArchiveError> {
-        let mut offset = self.reach(from)?;
+    pub(super) fn scan_after(&self, from: Extent) -> Result<(Extent, u64), ArchiveError> {
+        let mut offset = self.offset_of(from)?;
         let rest = Entries { segment: self, offset: offset as usize, end: from.end };
         let extent = rest.map_while(Result::ok).fold(from, |extent, (slot, body)| {
             offset += entry_bytes(body) as u64;
@@ -114,13 +114,13 @@ impl Segment {
         Ok((extent, offset))
     }
 
-    fn short(&self, found: Extent, to: Extent) -> ArchiveError {
+    fn extent_mismatch(&self, found: Extent, to: Extent) -> ArchiveError {
         let what = format!("it goes to {found}, but the snapshot names {to}");
         ArchiveError::damaged(&self.path, what)
     }
 
     /// Checks that the entries end at the start of the next segment, or at the end of the archive.
-    pub(super) fn ends_at(&self, end: Slot, expected: Slot) -> Result<(), ArchiveError> {
+    pub(super) fn check_end(&self, end: Slot, expected: Slot) -> Result<(), ArchiveError> {
         if end == expected {
             return Ok(());
         }

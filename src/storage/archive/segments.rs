@@ -34,13 +34,13 @@ pub(super) struct Segments {
     writer: Option<Arc<dyn OpenFile>>,
     /// Whether the last segment accepts appends, which it does only until the next sync or cut.
     is_open: bool,
-    unsynced: Vec<Written>,
+    unsynced: Vec<UnsyncedSegment>,
 }
 
 /// A segment with unsynced writes, and the file descriptor that wrote them. The kernel reports
 /// errors of delayed writes only on that descriptor.
 #[derive(Clone, Debug)]
-struct Written {
+struct UnsyncedSegment {
     start: Slot,
     file: Arc<dyn OpenFile>,
 }
@@ -50,7 +50,7 @@ struct Written {
 pub(super) struct Unsynced {
     files: Arc<dyn FileSystem>,
     folder: PathBuf,
-    written: Vec<Written>,
+    written: Vec<UnsyncedSegment>,
 }
 
 impl Segments {
@@ -85,8 +85,8 @@ impl Segments {
         entries: &[(Slot, Bytes)],
         to: Extent,
     ) -> Result<(), ArchiveError> {
-        if !self.is_settled() && !entries.is_empty() {
-            self.settle()?;
+        if !self.has_appended() && !entries.is_empty() {
+            self.remove_cut_data()?;
         }
         let bytes = entries.iter().map(|(_, body)| segment::entry_bytes(body)).sum::<usize>();
         let (mut batch, mut first) =
@@ -105,7 +105,7 @@ impl Segments {
     }
 
     /// Whether an append has happened since the archive was opened or cut.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn has_appended(&self) -> bool {
         self.writer.is_some()
     }
 
@@ -119,7 +119,7 @@ impl Segments {
     }
 
     /// Removes all data after the end of the archive, last file first, so a crash leaves no gap.
-    fn settle(&mut self) -> Result<(), ArchiveError> {
+    fn remove_cut_data(&mut self) -> Result<(), ArchiveError> {
         let mut above = self.list()?;
         above.drain(..above.partition_point(|start| *start < self.extent.end));
         for start in above.iter().rev() {
@@ -135,7 +135,7 @@ impl Segments {
         }
         let file = self.open_last(false)?;
         // Even a truncation to the same length may write the last block again.
-        if self.last_goes_on()? {
+        if self.has_trailing_data()? {
             // Without the sync, a power cut could leave both the cut entries and the next segment.
             let truncated = file.truncate(self.offset).and_then(|()| file.sync());
             truncated.map_err(|error| self.error(error))?;
@@ -143,8 +143,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Whether an entry fits into the last segment after a pending batch. The first entry of a
-    /// segment always fits.
+    /// Whether an entry fits into the last segment after `batch` bytes. A first entry always fits.
     fn fits(&self, batch: usize, entry: usize) -> bool {
         let end = self.offset + batch as u64;
         let is_first = end == segment::HEADER_BYTES as u64;
@@ -161,7 +160,7 @@ impl Segments {
     fn open_last(&mut self, is_new: bool) -> Result<Arc<dyn OpenFile>, ArchiveError> {
         let file = self.files.open(&self.path(), is_new).map_err(|error| self.error(error))?;
         self.writer = Some(Arc::clone(&file));
-        self.unsynced.push(Written { start: self.last(), file: Arc::clone(&file) });
+        self.unsynced.push(UnsyncedSegment { start: self.last(), file: Arc::clone(&file) });
         Ok(file)
     }
 
@@ -195,7 +194,7 @@ impl Segments {
                 page.push((slot, Bytes::copy_from_slice(body)));
             }
             let next = self.starts.get(index + 1).copied();
-            segment.ends_at(entries.end(), next.unwrap_or(self.extent.end))?;
+            segment.check_end(entries.end(), next.unwrap_or(self.extent.end))?;
         }
         Ok(page)
     }
@@ -215,18 +214,18 @@ impl Segments {
             let what = format!("it goes to {}, but {to} is asked for", self.extent);
             return Err(ArchiveError::damaged(&self.folder, what));
         }
-        self.find(to)
+        self.seek_to(to)
     }
 
     /// Moves the end of the archive to an extent, in either direction. Reads only the last segment.
-    pub(super) fn find(&mut self, to: Extent) -> Result<(), ArchiveError> {
+    pub(super) fn seek_to(&mut self, to: Extent) -> Result<(), ArchiveError> {
         let mut starts = self.list()?;
         starts.truncate(starts.partition_point(|start| *start < to.end));
         let offset = match starts.last() {
             _ if starts.first().is_some_and(|first| *first != Slot(0)) => {
                 return Err(ArchiveError::damaged(&self.folder, "its first segment is gone"));
             }
-            Some(last) => self.read(*last, u64::MAX)?.reach(to)?,
+            Some(last) => self.read(*last, u64::MAX)?.offset_of(to)?,
             None if to == Extent::default() => 0,
             None => {
                 let what = format!("there is nothing, but the snapshot names {to}");
@@ -264,7 +263,7 @@ impl Segments {
         if self.writer.is_some() {
             return Ok(None);
         }
-        if self.last_goes_on()? {
+        if self.has_trailing_data()? {
             return Ok(Some(self.last()));
         }
         let path = SEGMENT.path(&self.folder, self.extent.end);
@@ -275,10 +274,9 @@ impl Segments {
         }
     }
 
-    /// Moves the end of the archive past the complete entries of a segment. Returns whether the end
-    /// has moved.
+    /// Extends the archive by a segment's complete entries. Returns whether there were any.
     fn extend_into(&mut self, start: Slot) -> bool {
-        let beyond = self.read(start, u64::MAX).and_then(|segment| segment.beyond(self.extent));
+        let beyond = self.read(start, u64::MAX).and_then(|segment| segment.scan_after(self.extent));
         // These entries were never required to be durable, so damage is not an error here.
         let Some((extent, offset)) = beyond.ok().filter(|(to, _)| *to != self.extent) else {
             return false;
@@ -291,7 +289,7 @@ impl Segments {
     }
 
     /// Whether the last segment is longer than its valid part.
-    fn last_goes_on(&self) -> Result<bool, ArchiveError> {
+    fn has_trailing_data(&self) -> Result<bool, ArchiveError> {
         if self.starts.is_empty() {
             return Ok(false);
         }
@@ -329,7 +327,7 @@ impl Segments {
 
 impl Unsynced {
     pub(super) fn sync(&self) -> Result<(), ArchiveError> {
-        for Written { start, file } in &self.written {
+        for UnsyncedSegment { start, file } in &self.written {
             let path = SEGMENT.path(&self.folder, *start);
             file.sync().map_err(|error| ArchiveError::io(&path, error))?;
         }

@@ -1,7 +1,6 @@
 //! Snapshot files, each written under a temporary name and renamed. The two newest are retained.
 //!
-//! After its checksummed header, a file has the node's fingerprint, the slot, the archive's extent,
-//! and the state.
+//! Each file has a checksummed header, the node's fingerprint, the slot, the extent and the state.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,7 +40,7 @@ pub(super) struct Snapshots {
 }
 
 /// The number of retained snapshots. If the newer snapshot is damaged, the older one is used.
-const COUNT: usize = 2;
+const SNAPSHOTS_MAX: usize = 2;
 
 impl Snapshots {
     pub(super) fn new(files: Arc<dyn FileSystem>, folder: &Path, fingerprint: u32) -> Snapshots {
@@ -62,8 +61,8 @@ impl Snapshots {
     /// Deletes the snapshots that a cut has invalidated, before new entries are appended. If the
     /// new entries were equal to the old ones, the next start would take such a snapshot as proof
     /// that the entries are synced.
-    pub(super) fn settle(&mut self) -> Result<(), ArchiveError> {
-        let whole = self.whole()?.into_iter();
+    pub(super) fn remove_invalidated(&mut self) -> Result<(), ArchiveError> {
+        let whole = self.intact()?.into_iter();
         let cut = whole.filter(|it| it.archive.entries > self.entries).map(|it| it.slot);
         self.remove(&cut.collect::<Vec<_>>()).map_err(|error| self.error(error))
     }
@@ -76,7 +75,7 @@ impl Snapshots {
         archive: Extent,
         state: &[u8],
     ) -> Result<(), ArchiveError> {
-        let older = self.held()?.into_iter().map(|older| older.slot).find(|older| *older < slot);
+        let older = self.valid()?.into_iter().map(|older| older.slot).find(|older| *older < slot);
         self.remove_temporaries().map_err(|error| self.error(error))?;
         let fingerprint = self.fingerprint;
         let state = Bytes::copy_from_slice(state);
@@ -89,9 +88,9 @@ impl Snapshots {
         self.remove_all_but([Some(slot), older]).map_err(|error| self.error(error))
     }
 
-    fn remove_all_but(&self, keep: [Option<Slot>; COUNT]) -> io::Result<()> {
+    fn remove_all_but(&self, retained: [Option<Slot>; SNAPSHOTS_MAX]) -> io::Result<()> {
         let mut others = SNAPSHOT.list(&*self.files, &self.folder)?;
-        others.retain(|slot| !keep.contains(&Some(*slot)));
+        others.retain(|slot| !retained.contains(&Some(*slot)));
         self.remove(&others)
     }
 
@@ -105,15 +104,15 @@ impl Snapshots {
     }
 
     /// The two newest valid snapshots of the current history, newest first.
-    pub(super) fn held(&self) -> Result<Vec<Snapshot>, ArchiveError> {
-        let mut held = self.whole()?;
+    pub(super) fn valid(&self) -> Result<Vec<Snapshot>, ArchiveError> {
+        let mut held = self.intact()?;
         held.retain(|snapshot| snapshot.archive.entries <= self.entries);
-        held.truncate(COUNT);
+        held.truncate(SNAPSHOTS_MAX);
         Ok(held)
     }
 
     /// All undamaged snapshots, newest first. Logs a warning for each damaged snapshot.
-    pub(super) fn whole(&self) -> Result<Vec<Snapshot>, ArchiveError> {
+    pub(super) fn intact(&self) -> Result<Vec<Snapshot>, ArchiveError> {
         let slots = SNAPSHOT.list(&*self.files, &self.folder).map_err(|error| self.error(error))?;
         let mut whole = Vec::new();
         for slot in slots.into_iter().rev() {

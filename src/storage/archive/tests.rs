@@ -26,21 +26,21 @@ const FINGERPRINT: u32 = 0x1234_5678;
 /// The maximum size of a segment: its header and about ten entries of [`entries`].
 const SEGMENT_BYTES: u64 = 300;
 
-struct Case {
+struct TestArchive {
     folder: tempfile::TempDir,
 }
 
-impl Case {
-    fn fresh() -> Case {
+impl TestArchive {
+    fn fresh() -> TestArchive {
         let folder = tempfile::tempdir().expect("a folder");
         DiskArchive::format(folder.path()).expect("formatted");
-        Case { folder }
+        TestArchive { folder }
     }
 
     /// Creates an archive with `count` entries and a snapshot at its end.
-    fn kept(count: u64) -> Case {
-        let case = Case::fresh();
-        append_and_keep(&mut case.open_archive(), 0..count);
+    fn with_snapshot(count: u64) -> TestArchive {
+        let case = TestArchive::fresh();
+        append_and_snapshot(&mut case.open_archive(), 0..count);
         case
     }
 
@@ -98,7 +98,7 @@ fn entries(numbers: std::ops::Range<u64>) -> Vec<(Slot, Bytes)> {
 }
 
 /// Appends entries, and stores a snapshot at the new end of the archive.
-fn append_and_keep(archive: &mut DiskArchive, numbers: std::ops::Range<u64>) {
+fn append_and_snapshot(archive: &mut DiskArchive, numbers: std::ops::Range<u64>) {
     archive.append(&entries(numbers)).expect("appended");
     let extent = archive.extent();
     archive.keep(extent.end, extent, &state(extent)).expect("kept");
@@ -123,9 +123,9 @@ fn assert_holds(archive: &DiskArchive, count: u64) {
 /// Fails if the disk violates the common contract, if a page is wrong at a segment border, or if
 /// stored entries are missing after a restart.
 #[test]
-fn the_disk_keeps_the_contract() {
+fn the_disk_archive_meets_the_contract() {
     for segment_bytes in [1, SEGMENT_BYTES, 1 << 20] {
-        let case = Case::fresh();
+        let case = TestArchive::fresh();
         let open =
             || DiskArchive::open_in(Arc::new(Os), case.folder.path(), FINGERPRINT, segment_bytes);
         let tear = || {
@@ -140,7 +140,7 @@ fn the_disk_keeps_the_contract() {
 /// Fails if the file format changes without a new version: a node could not read its history.
 #[test]
 fn the_files_are_as_they_were() {
-    let case = Case::fresh();
+    let case = TestArchive::fresh();
     let mut archive = case.open_archive();
     archive.append(&entries(0..1)).expect("appended");
     archive.keep(Slot(9), archive.extent(), b"state").expect("kept");
@@ -159,8 +159,8 @@ fn the_files_are_as_they_were() {
 
 /// Fails if `append` never starts a new segment, or ignores the header when it computes the size.
 #[test]
-fn segments_keep_to_their_size() {
-    let case = Case::kept(100);
+fn segments_stay_within_their_size_limit() {
+    let case = TestArchive::with_snapshot(100);
     let sizes = case.segments().into_iter().map(|path| fs::metadata(path).expect("there").len());
     let sizes: Vec<u64> = sizes.collect();
     assert!(sizes.len() > 5, "{sizes:?}");
@@ -171,8 +171,8 @@ fn segments_keep_to_their_size() {
 /// Fails if opening or a page read touches other segments than it needs. A query about yesterday
 /// would then read years of history.
 #[test]
-fn other_segments_are_not_looked_at() {
-    let case = Case::kept(100);
+fn unneeded_segments_are_not_read() {
+    let case = TestArchive::with_snapshot(100);
     let segments = case.segments();
     let last = segments.len() - 1;
     for other in &segments[..last] {
@@ -187,24 +187,24 @@ fn other_segments_are_not_looked_at() {
 /// Fails if clones do not share their state: the snapshot writer would then sync nothing.
 #[test]
 fn clones_are_the_same_archive() {
-    let case = Case::fresh();
-    let (mut archive, mut keeper) = (case.open_archive(), case.open_archive());
+    let case = TestArchive::fresh();
+    let (mut archive, mut writer) = (case.open_archive(), case.open_archive());
     let mut boxed = archive.clone_box();
     boxed.append(&entries(0..9)).expect("appended");
     assert_holds(&archive, 9);
-    assert_eq!(keeper.extent(), extent(0), "another archive");
-    keeper = archive.clone();
-    keeper.keep(Slot(30), extent(9), b"nine").expect("kept");
+    assert_eq!(writer.extent(), extent(0), "another archive");
+    writer = archive.clone();
+    writer.keep(Slot(30), extent(9), b"nine").expect("kept");
     archive.append(&entries(9..11)).expect("appended");
-    assert_holds(&keeper, 11);
-    drop((archive, boxed, keeper));
+    assert_holds(&writer, 11);
+    drop((archive, boxed, writer));
     assert_holds(&case.open_archive(), 9);
 }
 
 /// Fails if the archive accepts writes after an error. The failed write would count as complete.
 #[test]
 fn an_error_of_the_disk_is_final() {
-    let case = Case::fresh();
+    let case = TestArchive::fresh();
     let mut archive = case.open_archive();
     fs::remove_dir(case.archive()).expect("removed");
     let failed = archive.append(&entries(0..3)).expect_err("there is no folder");
@@ -221,5 +221,5 @@ fn an_error_of_the_disk_is_final() {
 #[test]
 #[should_panic(expected = "what a snapshot names is appended before")]
 fn a_snapshot_is_not_ahead_of_its_archive() {
-    let _ = Case::kept(5).open_archive().store(Slot(100), extent(6), b"");
+    let _ = TestArchive::with_snapshot(5).open_archive().store(Slot(100), extent(6), b"");
 }

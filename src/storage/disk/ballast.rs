@@ -62,7 +62,7 @@ mod tests {
 
     /// Fails if the last part is not written, or is written in full.
     #[test]
-    fn what_cannot_be_reserved_is_written() {
+    fn the_fallback_writes_the_exact_size() {
         let file = tempfile::tempfile().expect("a file");
         fill(&file, (2 << 20) + 5).expect("room");
         let metadata = file.metadata().expect("there");

@@ -29,7 +29,7 @@ use super::{stderr, verdict};
 const EX_IOERR: i32 = 74;
 
 /// The maximum time for writing the last line to standard error.
-const LAST_LINE: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A file whose syncs are counted until the registration is dropped.
 #[derive(Debug)]
@@ -128,7 +128,7 @@ pub fn fail(line: &str) -> ! {
         halt_if_failed();
     }
     stderr::write(format!("indelible: {line}\n").as_bytes());
-    stderr::flush(LAST_LINE);
+    stderr::flush(FLUSH_TIMEOUT);
     std::process::exit(EX_IOERR);
 }
 

@@ -21,7 +21,7 @@ pub enum Refusal {
 }
 
 /// The maximum wait for an exiting process to release the lock.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Lock {
     /// Takes the exclusive lock. Waits up to a second, in case the holder is about to exit.
@@ -38,12 +38,12 @@ impl Lock {
             .open(path)
             .map_err(Refusal::Io)?;
         wait(&mut file, File::try_lock)?;
-        let say = |file: &mut File| {
+        let write_pid = |file: &mut File| {
             file.set_len(0)?;
             file.rewind()?;
             writeln!(file, "{}", std::process::id())
         };
-        say(&mut file).map_err(Refusal::Io)?;
+        write_pid(&mut file).map_err(Refusal::Io)?;
         Ok(Lock { _file: file })
     }
 
@@ -83,7 +83,7 @@ impl Lock {
 
 /// Retries a lock for up to a second, in case its holder is about to exit.
 fn wait(file: &mut File, take: fn(&File) -> Result<(), TryLockError>) -> Result<(), Refusal> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         match take(file) {
             Ok(()) => return Ok(()),
@@ -92,7 +92,7 @@ fn wait(file: &mut File, take: fn(&File) -> Result<(), TryLockError>) -> Result<
                 let mut holder = String::new();
                 // The process id is only for the error message, so a read error is ignored.
                 let _ = file.read_to_string(&mut holder);
-                return Err(Refusal::Held(holder.trim().parse().ok().filter(|pid| runs(*pid))));
+                return Err(Refusal::Held(holder.trim().parse().ok().filter(|pid| exists(*pid))));
             }
             Err(TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(10)),
         }
@@ -101,7 +101,7 @@ fn wait(file: &mut File, take: fn(&File) -> Result<(), TryLockError>) -> Result<
 
 /// Whether a process with this id exists. Readers do not write their id into the lock file, so the
 /// file may name a process that ended long ago.
-fn runs(pid: u32) -> bool {
+fn exists(pid: u32) -> bool {
     Path::new("/proc").join(pid.to_string()).exists()
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_is_refused_and_told_who_holds_it() {
+    fn a_second_lock_fails_and_names_the_holder() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("lock");
         assert!(Lock::is_free(&path).expect("it can be asked"));

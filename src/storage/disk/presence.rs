@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub struct Presence {
     files: Vec<(PathBuf, Inode)>,
-    looked: Instant,
+    checked_at: Instant,
 }
 
 /// The device and inode number, which together identify a file.
 type Inode = (u64, u64);
 
 /// The minimum time between two checks.
-const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Presence {
     /// Records the inodes of the given files, which must exist.
@@ -30,19 +30,19 @@ impl Presence {
     pub fn of(files: impl IntoIterator<Item = PathBuf>) -> io::Result<Presence> {
         let known = |path: PathBuf| inode(&path).map(|inode| (path, inode));
         let files = files.into_iter().map(known).collect::<io::Result<_>>()?;
-        Ok(Presence { files, looked: Instant::now() })
+        Ok(Presence { files, checked_at: Instant::now() })
     }
 
     /// Returns the first file that was deleted, moved or replaced. Checks at most once per second.
     pub fn missing(&mut self) -> Option<&Path> {
-        if self.looked.elapsed() < PAUSE {
+        if self.checked_at.elapsed() < CHECK_INTERVAL {
             return None;
         }
-        self.looked = Instant::now();
-        self.look()
+        self.checked_at = Instant::now();
+        self.find_missing()
     }
 
-    fn look(&self) -> Option<&Path> {
+    fn find_missing(&self) -> Option<&Path> {
         let is_missing = |(path, then): &&(PathBuf, Inode)| match inode(path) {
             Ok(now) => now != *then,
             // Other errors do not prove that the file is missing.
@@ -70,12 +70,12 @@ mod tests {
         fs::write(&path, "first").expect("written");
         let presence = Presence::of([path.clone()]).expect("it is there");
         fs::write(&path, "changed").expect("written");
-        assert_eq!(presence.look(), None);
+        assert_eq!(presence.find_missing(), None);
         fs::rename(&path, &other).expect("moved");
-        assert_eq!(presence.look(), Some(path.as_path()));
+        assert_eq!(presence.find_missing(), Some(path.as_path()));
         fs::write(&path, "first").expect("written");
-        assert_eq!(presence.look(), Some(path.as_path()), "another file");
+        assert_eq!(presence.find_missing(), Some(path.as_path()), "another file");
         fs::rename(&other, &path).expect("moved back");
-        assert_eq!(presence.look(), None);
+        assert_eq!(presence.find_missing(), None);
     }
 }

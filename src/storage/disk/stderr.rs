@@ -18,7 +18,7 @@ use std::time::Duration;
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
 /// The retry interval while a non-blocking standard error returns `WouldBlock`.
-const PAUSE: Duration = Duration::from_millis(10);
+const BACKOFF: Duration = Duration::from_millis(10);
 
 /// The stack size of the writing thread, which needs little.
 const STACK_BYTES: usize = 64 << 10;
@@ -36,9 +36,9 @@ pub fn write(lines: &[u8]) {
 }
 
 /// Waits until all queued lines are written, but at most for `timeout`.
-pub fn flush(patience: Duration) {
+pub fn flush(timeout: Duration) {
     if let Some(Some(queue)) = STDERR.get() {
-        queue.flush(patience);
+        queue.flush(timeout);
     }
 }
 
@@ -81,10 +81,10 @@ impl Queue {
         self.0.changed.notify_all();
     }
 
-    fn flush(&self, patience: Duration) {
+    fn flush(&self, timeout: Duration) {
         let is_busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.lines.is_empty();
         // Lines that are still queued after the timeout are lost.
-        let _ = self.0.changed.wait_timeout_while(self.waiting(), patience, is_busy);
+        let _ = self.0.changed.wait_timeout_while(self.waiting(), timeout, is_busy);
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
@@ -103,9 +103,9 @@ impl Queue {
             let mut dropped = mem::take(&mut waiting.dropped);
             waiting.is_writing = true;
             drop(waiting);
-            let unwritten = write_patiently(&mut file, &lines);
+            let unwritten = write_with_retries(&mut file, &lines);
             dropped += count(&lines[lines.len() - unwritten..]);
-            if dropped > 0 && write_patiently(&mut file, report(dropped).as_bytes()) == 0 {
+            if dropped > 0 && write_with_retries(&mut file, report(dropped).as_bytes()) == 0 {
                 dropped = 0;
             }
             lines.clear();
@@ -124,13 +124,13 @@ fn report(dropped: usize) -> String {
 }
 
 /// Writes all bytes, however long it takes. Returns the number of bytes that could not be written.
-fn write_patiently(file: &mut impl Write, mut bytes: &[u8]) -> usize {
+fn write_with_retries(file: &mut impl Write, mut bytes: &[u8]) -> usize {
     while !bytes.is_empty() {
         match file.write(bytes) {
             Ok(0) => break,
             Ok(written) => bytes = &bytes[written..],
             Err(error) if error.kind() == ErrorKind::Interrupted => (),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(PAUSE),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(BACKOFF),
             Err(_) => break,
         }
     }
@@ -148,7 +148,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// A pipe that blocks until somebody reads, and fails once its reader is gone.
     struct Pipe(SyncSender<Vec<u8>>);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     fn read(reader: &Receiver<Vec<u8>>) -> String {
-        let bytes = reader.recv_timeout(PATIENCE).expect("written");
+        let bytes = reader.recv_timeout(TIMEOUT).expect("written");
         String::from_utf8(bytes).expect("text")
     }
 
@@ -186,7 +186,7 @@ mod tests {
         (0..4096).for_each(|_| queue.push(&line));
         let start = Instant::now();
         queue.flush(Duration::from_millis(50));
-        assert!(start.elapsed() < PATIENCE, "nobody reads, and the process can end");
+        assert!(start.elapsed() < TIMEOUT, "nobody reads, and the process can end");
         let mut text = String::new();
         while !text.ends_with("could not take more\n") {
             text.push_str(&read(&reader));
@@ -206,7 +206,7 @@ mod tests {
         drop(reader);
         for _ in 0..3 {
             queue.push(b"lost\n");
-            queue.flush(PATIENCE);
+            queue.flush(TIMEOUT);
         }
         assert_eq!(queue.waiting().dropped, 3);
     }

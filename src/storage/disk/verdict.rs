@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_error_is_told_with_what_can_be_done_about_it() {
+    fn each_error_names_its_remedy() {
         let cases = [
             (Errno::NOSPC, "the disk is full"),
             (Errno::DQUOT, "the disk is full"),
@@ -62,8 +62,8 @@ mod tests {
             (Errno::ACCESS, "Permission denied"),
         ];
         for (errno, words) in cases {
-            let said = line(Path::new("/s/log"), &errno.into());
-            assert!(said.starts_with(&format!("/s/log: {words}")), "{said}");
+            let message = line(Path::new("/s/log"), &errno.into());
+            assert!(message.starts_with(&format!("/s/log: {words}")), "{message}");
         }
     }
 }

@@ -46,8 +46,7 @@ impl Contents {
         Ok(Contents { identity, service, records, recovery, _lock: lock })
     }
 
-    /// Reads the initial members of a store's cluster; `None` if the file `members` is missing or
-    /// damaged.
+    /// Reads the cluster's initial members; `None` if the file `members` is missing or damaged.
     pub(crate) fn first_members(path: &Path) -> Option<Vec<NodeId>> {
         Some(super::members::read(path).ok()??.0.into_keys().collect())
     }

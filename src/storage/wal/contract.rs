@@ -91,14 +91,14 @@ mod tests {
     }
 
     #[test]
-    fn memory_keeps_the_contract() {
+    fn the_memory_log_meets_the_contract() {
         let shared = Shared::default();
         run(|| shared.clone());
     }
 
     /// Covers both commit modes, and a change between them at each start.
     #[test]
-    fn the_store_keeps_the_contract() {
+    fn the_store_meets_the_contract() {
         use CommitMode::{Sled, Tail};
         for modes in [[Tail, Tail], [Sled, Sled], [Tail, Sled]] {
             let folder = tempfile::tempdir().expect("a folder");

@@ -1,5 +1,5 @@
 //! The interface between the journal and the operating system: the tail file, sled, and the
-//! checkpointer thread. [`Folder`] is the real implementation, and `sim` has a simulated one.
+//! checkpointer thread. [`OsDevice`] is the real implementation, and `sim` has a simulated one.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -25,7 +25,7 @@ pub(super) const BLOCK_BYTES: usize = 4 << 10;
 /// The size of one area of the tail file's ring. Tests use small areas, so that the ring wraps.
 pub(super) const AREA_BYTES: usize = if cfg!(test) { 256 << 10 } else { 2 << 20 };
 
-/// The number of zero bytes that [`Folder::create_tail_in_pieces`] writes between two syncs.
+/// The number of zero bytes that [`OsDevice::create_tail_in_pieces`] writes between two syncs.
 const PIECE_BYTES: usize = 128 << 10;
 
 /// The operating system services that a journal needs: the tail file, a thread and randomness.
@@ -94,13 +94,13 @@ pub(super) fn write_zeros(file: &dyn TailFile, bytes: Range<usize>) -> io::Resul
 
 /// The folder of a store.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct OsDevice {
     tail: PathBuf,
 }
 
-impl Folder {
-    pub(super) fn new(store: &Path) -> Folder {
-        Folder { tail: store.join("tail") }
+impl OsDevice {
+    pub(super) fn new(store: &Path) -> OsDevice {
+        OsDevice { tail: store.join("tail") }
     }
 
     /// Creates the tail file with many short syncs. Short syncs take longer in total than one long
@@ -121,7 +121,7 @@ impl Folder {
     }
 }
 
-impl Device for Folder {
+impl Device for OsDevice {
     fn tail_path(&self) -> &Path {
         &self.tail
     }
@@ -173,7 +173,7 @@ impl Device for Folder {
                 }
             }
         })?;
-        Ok(Box::new(Thread { steps: Some(steps), outcomes, handle: Some(handle) }))
+        Ok(Box::new(WorkerThread { steps: Some(steps), outcomes, handle: Some(handle) }))
     }
 }
 
@@ -192,7 +192,7 @@ impl TailFile for File {
 }
 
 #[derive(Debug)]
-struct Thread {
+struct WorkerThread {
     steps: Option<Sender<Step>>,
     outcomes: Receiver<Result<(), Error>>,
     handle: Option<JoinHandle<()>>,
@@ -200,7 +200,7 @@ struct Thread {
 
 const PANICKED: &str = "sled does not panic while it is written to";
 
-impl Worker for Thread {
+impl Worker for WorkerThread {
     fn begin(&mut self, step: Step) {
         self.steps.as_ref().expect("there until the end").send(step).expect(PANICKED);
     }
@@ -217,7 +217,7 @@ impl Worker for Thread {
     }
 }
 
-impl Drop for Thread {
+impl Drop for WorkerThread {
     fn drop(&mut self) {
         self.steps = None;
         if let Some(handle) = self.handle.take() {

@@ -43,8 +43,7 @@ enum StoreKind {
     First,
     /// A store that a node creates by itself, which votes after all other members have answered.
     Founding,
-    /// A new store in a running cluster, which votes only after recovering the other members'
-    /// votes.
+    /// A new store in a running cluster, which votes only after recovery from the other members.
     Replacement,
     /// A store that begins with the state of a backup.
     Restored,
@@ -82,8 +81,8 @@ impl ClusterFacts {
     fn records(&self, own: NodeId) -> Vec<Record> {
         let mut records = vec![Record::Standing { pledges: 0, votes: false }];
         let Some((at, members)) = &self.present else { return records };
-        let voters = members.seats.iter().filter(|seat| seat.votes);
-        let first = voters.map(|seat| (seat.id, seat.store));
+        let voters = members.seats.iter().filter(|member| member.votes);
+        let first = voters.map(|member| (member.id, member.store));
         let mut newest = BTreeMap::new();
         for (node, store) in first.chain(members.stores.iter().copied()) {
             newest.entry(node).and_modify(|known| *known = store.max(*known)).or_insert(store);
@@ -110,10 +109,10 @@ impl Store {
         path.join("identity").exists() && !is_unfinished(path)
     }
 
-    /// Whether a store can be created in this folder: it has no store files, or an unfinished
-    /// store.
+    /// Whether a store can be created here: the folder has no store files, or an unfinished store.
     pub(crate) fn is_vacant(path: &Path) -> bool {
-        is_unfinished(path) || !PARTS.iter().chain(&FILLED).any(|part| path.join(part).exists())
+        is_unfinished(path)
+            || !STORE_FILES.iter().chain(&RESTORED_FILES).any(|part| path.join(part).exists())
     }
 
     /// Creates the first store of a member. A node never creates such a store by itself: an
@@ -167,8 +166,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Fails if a store exists already, or if the disk is full. An unfinished store is created
-    /// again.
+    /// Fails if a finished store exists, or if the disk is full. An unfinished one is recreated.
     pub fn format_replacement(
         path: &Path,
         identity: &Identity,
@@ -241,7 +239,7 @@ impl Store {
             return Err(Error::UnfinishedReplacement(path.to_owned()).into());
         }
         let is_there = |part: &&str| path.join(part).exists();
-        if !is_there(&UNFINISHED_RESTORE) && FILLED.iter().any(is_there) {
+        if !is_there(&UNFINISHED_RESTORE) && RESTORED_FILES.iter().any(is_there) {
             return Err(Error::Exists(path.to_owned()).into());
         }
         let kind = (StoreKind::Restored, AcceptorState::default().trim(state.slot));
@@ -249,9 +247,8 @@ impl Store {
             members::write(path, members)?;
             restored::write(path, state)?;
             fill().inspect_err(|_| {
-                // Frees the space. Errors are harmless, because the store stays marked as
-                // unfinished.
-                let _ = remove(path, &FILLED).and_then(|()| remove(path, &PARTS));
+                // Frees the space. Errors are harmless, since the store stays marked unfinished.
+                let _ = remove(path, &RESTORED_FILES).and_then(|()| remove(path, &STORE_FILES));
             })
         })
         .map(drop)
@@ -286,30 +283,31 @@ fn make<E: From<Error>>(
     fs::create_dir_all(path).map_err(io)?;
     let lock = take_lock(path)?;
     if path.join(UNFINISHED_RESTORE).exists() {
-        remove(path, &FILLED).map_err(io)?;
+        remove(path, &RESTORED_FILES).map_err(io)?;
     }
     if is_unfinished(path) {
-        remove(path, &PARTS).and_then(|()| remove(path, &["tail", REPLACEMENT])).map_err(io)?;
-    } else if PARTS.iter().any(|part| path.join(part).exists()) {
+        remove(path, &STORE_FILES)
+            .and_then(|()| remove(path, &["tail", REPLACEMENT]))
+            .map_err(io)?;
+    } else if STORE_FILES.iter().any(|part| path.join(part).exists()) {
         return Err(Error::Exists(path.to_owned()).into());
     }
     let unfinished = path.join(kind.marker());
     File::create(&unfinished).map_err(io)?;
     sync::folder(path).map_err(io)?;
     ballast::hold(&path.join("ballast"), options.ballast_bytes).map_err(io)?;
-    let water = path.join("high-water");
-    HighWater::create(&water)?;
+    let high_water_path = path.join("high-water");
+    HighWater::create(&high_water_path)?;
     let log = SledLog::open(&path.join("log"))?;
     if !records.is_empty() {
         let mut encoder = LogEncoder::fresh(identity.fingerprint());
         let commit = encoder.write(&records);
         log.append(commit.first, &commit.values)?;
-        HighWater::open(&water)?.raise(encoder.mark(), &water)?;
+        HighWater::open(&high_water_path)?.raise(encoder.mark(), &high_water_path)?;
     }
     fill()?;
     identity.write(&path.join("identity"), kind == StoreKind::Founding)?;
-    // The marker is removed last, since its removal completes the store. Opening syncs the folder
-    // again.
+    // Removing the marker completes the store, so it comes last. Opening syncs the folder again.
     if kind.marker() != StoreKind::First.marker() {
         remove_if_there(&path.join(StoreKind::First.marker())).map_err(io)?;
     }
@@ -323,10 +321,11 @@ fn make<E: From<Error>>(
 }
 
 /// The files and folders of a store, except the lock.
-const PARTS: [&str; 4] = ["log", "high-water", "ballast", "identity"];
+const STORE_FILES: [&str; 4] = ["log", "high-water", "ballast", "identity"];
 
 /// The files and folders that only a restored store has before its first start.
-const FILLED: [&str; 5] = ["archive", "snapshots", "members", "restored", service::FILE_NAME];
+const RESTORED_FILES: [&str; 5] =
+    ["archive", "snapshots", "members", "restored", service::FILE_NAME];
 
 fn remove(path: &Path, parts: &[&str]) -> io::Result<()> {
     parts.iter().try_for_each(|part| remove_if_there(&path.join(part)))

@@ -12,24 +12,24 @@
 //! | 8 | number of this value |
 //! | 4 | index of this value in the group |
 //! | 4 | number of values in the group |
-//! | .. | a part of the encoded [`Before`] and records |
+//! | .. | a part of the encoded [`Summary`] and records |
 
 use std::io;
 
 use bytes::BufMut;
 
-use super::repair::Before;
+use super::repair::Summary;
 use super::tail::Fill;
 use crate::paxos::{Command, Record};
 use crate::wire::codec;
 use crate::wire::protocol::{self, Since};
 
 /// The version of values that release 0.1.0 reads, and the oldest that this program reads.
-const OLDEST: u8 = 2;
+const OLDEST_VERSION: u8 = 2;
 
 /// The version of a signpost (see `journal`), and of commits with a command that release 0.1.0 does
 /// not support. Release 0.1.0 refuses such a store as too new, not as damaged.
-const LATER: u8 = 3;
+const EXTENDED_VERSION: u8 = 3;
 
 /// The newest supported version, used for a signpost while the tail's ring is enlarged. Release
 /// 0.2.0 would overwrite the enlarged ring in the wrong order, so it must refuse the store.
@@ -43,7 +43,7 @@ pub(super) const VALUE_BYTES_MAX: usize = 64 << 10;
 const HEADER_BYTES: usize = 25;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(super) enum ValueError {
     /// The value is too short, or its checksum does not match.
     Checksum,
     /// The value has an unsupported version.
@@ -56,38 +56,38 @@ pub(super) enum Flaw {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Part<'a> {
-    pub(super) place: u32,
-    pub(super) places: u32,
+    pub(super) index: u32,
+    pub(super) count: u32,
     pub(super) body: &'a [u8],
 }
 
 /// Encodes a commit as values. The first value gets the number `first`.
-pub(super) fn lay_out(
-    before: Before,
+pub(super) fn encode(
+    before: Summary,
     records: &[Record],
     first: u64,
     fingerprint: u32,
 ) -> Vec<Vec<u8>> {
     let content = (before, records);
-    let mut values = Values { values: Vec::new(), left: codec::length(&content) };
+    let mut values = ValueWriter { values: Vec::new(), left: codec::length(&content) };
     codec::encode_into(&mut values, &content);
-    let Values { mut values, .. } = values;
-    let places = values.len() as u32;
-    let version = if records.iter().all(is_old) { OLDEST } else { LATER };
-    for (value, (place, number)) in values.iter_mut().zip((0..).zip(first..)) {
-        seal(version, fingerprint, number, (place, places), value);
+    let ValueWriter { mut values, .. } = values;
+    let count = values.len() as u32;
+    let version = if records.iter().all(is_old) { OLDEST_VERSION } else { EXTENDED_VERSION };
+    for (value, (index, number)) in values.iter_mut().zip((0..).zip(first..)) {
+        seal(version, fingerprint, number, (index, count), value);
     }
     values
 }
 
 /// A writer that splits its bytes into values, and reserves space for a header in each value.
-struct Values {
+struct ValueWriter {
     values: Vec<Vec<u8>>,
     /// The number of bytes still to come.
     left: usize,
 }
 
-impl io::Write for Values {
+impl io::Write for ValueWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.values.last().is_none_or(|value| value.len() == VALUE_BYTES_MAX) {
             let mut value = Vec::with_capacity(VALUE_BYTES_MAX.min(HEADER_BYTES + self.left));
@@ -110,7 +110,7 @@ impl io::Write for Values {
 /// group size is 0. Release 0.1.0 refuses a store with a signpost as a newer format.
 pub(super) fn signpost(number: u64, fingerprint: u32, fill: Fill) -> Vec<u8> {
     let (version, mut value) = match fill.long_from {
-        None => (LATER, codec::encode_behind(HEADER_BYTES, &(fill.run, fill.count))),
+        None => (EXTENDED_VERSION, codec::encode_behind(HEADER_BYTES, &(fill.run, fill.count))),
         Some(from) => (VERSION, codec::encode_behind(HEADER_BYTES, &(fill.run, fill.count, from))),
     };
     seal(version, fingerprint, number, (0, 0), &mut value);
@@ -120,9 +120,9 @@ pub(super) fn signpost(number: u64, fingerprint: u32, fill: Fill) -> Vec<u8> {
 /// Decodes a signpost and returns the tail fill that it points to; `None` for any other value.
 pub(super) fn fill_of_signpost(value: &[u8], number: u64, fingerprint: u32) -> Option<Fill> {
     // Values of the oldest version are never signposts, so most values skip the checksum here.
-    let version = *value.first().filter(|version| **version >= LATER)?;
-    let part = examine(value, number, fingerprint).ok().filter(|part| part.places == 0)?;
-    if version == LATER {
+    let version = *value.first().filter(|version| **version >= EXTENDED_VERSION)?;
+    let part = verify(value, number, fingerprint).ok().filter(|part| part.count == 0)?;
+    if version == EXTENDED_VERSION {
         let (run, count) = codec::decode(part.body).ok()?;
         return Some(Fill { run, count, long_from: None });
     }
@@ -131,12 +131,12 @@ pub(super) fn fill_of_signpost(value: &[u8], number: u64, fingerprint: u32) -> O
 }
 
 /// Writes the header of a value.
-fn seal(version: u8, fingerprint: u32, number: u64, (place, places): (u32, u32), value: &mut [u8]) {
+fn seal(version: u8, fingerprint: u32, number: u64, (index, count): (u32, u32), value: &mut [u8]) {
     let mut header = &mut value[5..HEADER_BYTES];
     header.put_u32_le(fingerprint);
     header.put_u64_le(number);
-    header.put_u32_le(place);
-    header.put_u32_le(places);
+    header.put_u32_le(index);
+    header.put_u32_le(count);
     let checksum = checksum(version, &value[5..]);
     value[0] = version;
     value[1..5].copy_from_slice(&checksum.to_le_bytes());
@@ -145,7 +145,7 @@ fn seal(version: u8, fingerprint: u32, number: u64, (place, places): (u32, u32),
 /// Computes the checksum of a value. Versions after the oldest include the version byte.
 fn checksum(version: u8, rest: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    if version > OLDEST {
+    if version > OLDEST_VERSION {
         hasher.update(&[version]);
     }
     hasher.update(rest);
@@ -173,43 +173,43 @@ fn is_old(record: &Record) -> bool {
 }
 
 /// Verifies the header and checksum of the value with key `number`, and returns its content.
-pub(super) fn examine(value: &[u8], number: u64, fingerprint: u32) -> Result<Part<'_>, Flaw> {
-    let (header, body) = value.split_at_checked(HEADER_BYTES).ok_or(Flaw::Checksum)?;
-    if !(OLDEST..=VERSION).contains(&header[0]) {
-        return Err(Flaw::Version(header[0]));
+pub(super) fn verify(value: &[u8], number: u64, fingerprint: u32) -> Result<Part<'_>, ValueError> {
+    let (header, body) = value.split_at_checked(HEADER_BYTES).ok_or(ValueError::Checksum)?;
+    if !(OLDEST_VERSION..=VERSION).contains(&header[0]) {
+        return Err(ValueError::Version(header[0]));
     }
     if header[1..5] != checksum(header[0], &value[5..]).to_le_bytes() {
-        return Err(Flaw::Checksum);
+        return Err(ValueError::Checksum);
     }
     let word = |at: usize| {
         let bytes = [header[at], header[at + 1], header[at + 2], header[at + 3]];
         u32::from_le_bytes(bytes)
     };
     if word(5) != fingerprint {
-        return Err(Flaw::Foreign);
+        return Err(ValueError::Foreign);
     }
     let own = u64::from(word(9)) | u64::from(word(13)) << 32;
     if own != number {
-        return Err(Flaw::Misplaced(own));
+        return Err(ValueError::Misplaced(own));
     }
-    Ok(Part { place: word(17), places: word(21), body })
+    Ok(Part { index: word(17), count: word(21), body })
 }
 
 /// Skips the leading values that belong to an incomplete group. A trim deletes values in ascending
 /// order, and a crash can stop it within a group. The caller checks against the trim record that
 /// the skipped values may be missing.
-pub(super) fn behind_broken_head<V: AsRef<[u8]>>(
+pub(super) fn skip_partial_group<V: AsRef<[u8]>>(
     values: &[(u64, V)],
     fingerprint: u32,
 ) -> &[(u64, V)] {
     let is_inner = |(number, value): &&(u64, V)| {
-        examine(value.as_ref(), *number, fingerprint).is_ok_and(|part| part.place > 0)
+        verify(value.as_ref(), *number, fingerprint).is_ok_and(|part| part.index > 0)
     };
     &values[values.iter().take_while(is_inner).count()..]
 }
 
 /// Decodes the joined parts of a complete group.
-pub(super) fn decode(encoded: &[u8]) -> Result<(Before, Vec<Record>), codec::Malformed> {
+pub(super) fn decode(encoded: &[u8]) -> Result<(Summary, Vec<Record>), codec::Malformed> {
     codec::decode(encoded)
 }
 
@@ -226,18 +226,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_laid_out_comes_back_at_every_size_around_the_limit() {
+    fn commits_round_trip_at_every_size_around_the_limit() {
         for bytes in [0, 100, 65_000, 65_460, 65_500, 65_536, 66_000, 200_000] {
             let records = big(bytes);
-            let values = lay_out(Before::default(), &records, 7, 99);
+            let values = encode(Summary::default(), &records, 7, 99);
             let mut encoded = Vec::new();
-            for (place, value) in values.iter().enumerate() {
+            for (index, value) in values.iter().enumerate() {
                 assert!(value.len() <= VALUE_BYTES_MAX);
-                let part = examine(value, 7 + place as u64, 99).expect("whole");
-                assert_eq!((part.place, part.places), (place as u32, values.len() as u32));
+                let part = verify(value, 7 + index as u64, 99).expect("whole");
+                assert_eq!((part.index, part.count), (index as u32, values.len() as u32));
                 encoded.extend_from_slice(part.body);
             }
-            assert_eq!(decode(&encoded).expect("records"), (Before::default(), records));
+            assert_eq!(decode(&encoded).expect("records"), (Summary::default(), records));
         }
     }
 
@@ -249,28 +249,28 @@ mod tests {
             let (ballot, first) = (testing::ballot(0, 0), Slot(0));
             let commands = vec![Command::Noop, command];
             let records = [Record::Accepted(Run { ballot, after: first, first, commands })];
-            let value = &lay_out(Before::default(), &records, 7, 99)[0];
-            assert!(examine(value, 7, 99).is_ok());
+            let value = &encode(Summary::default(), &records, 7, 99)[0];
+            assert!(verify(value, 7, 99).is_ok());
             value[0]
         };
         assert_eq!(version(testing::command(1)), 2);
         let Command::Request(request) = testing::command(1) else { unreachable!("a request") };
         assert_eq!(version(Command::RequestAfter(vec![ClientId(1)], request)), 3);
-        let mut value = lay_out(Before::default(), &big(0), 7, 99).remove(0);
+        let mut value = encode(Summary::default(), &big(0), 7, 99).remove(0);
         value[0] = 5;
-        assert_eq!(examine(&value, 7, 99), Err(Flaw::Version(5)));
+        assert_eq!(verify(&value, 7, 99), Err(ValueError::Version(5)));
     }
 
     #[test]
-    fn every_flaw_has_its_name() {
-        let value = &lay_out(Before::default(), &big(0), 7, 99)[0];
-        assert_eq!(examine(value, 8, 99), Err(Flaw::Misplaced(7)));
-        assert_eq!(examine(value, 7, 98), Err(Flaw::Foreign));
-        assert_eq!(examine(&value[..10], 7, 99), Err(Flaw::Checksum));
+    fn each_kind_of_damage_has_its_own_error() {
+        let value = &encode(Summary::default(), &big(0), 7, 99)[0];
+        assert_eq!(verify(value, 8, 99), Err(ValueError::Misplaced(7)));
+        assert_eq!(verify(value, 7, 98), Err(ValueError::Foreign));
+        assert_eq!(verify(&value[..10], 7, 99), Err(ValueError::Checksum));
         for bit in 0..value.len() * 8 {
             let mut flipped = value.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(examine(&flipped, 7, 99).is_err(), "bit {bit}");
+            assert!(verify(&flipped, 7, 99).is_err(), "bit {bit}");
         }
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct HighWater {
 }
 
 /// The maximum time between two writes of the file while commits continue.
-const AGE_MAX: Duration = Duration::from_secs(1);
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl HighWater {
     /// Creates the file of a new store, with an initial mark.
@@ -51,7 +51,7 @@ impl HighWater {
 
     /// Whether `mark` must be written to the file before the latest commit is acknowledged.
     pub(super) fn is_due(&self, mark: Mark) -> bool {
-        mark.is_due_after(self.written) || self.at.elapsed() >= AGE_MAX
+        mark.is_due_after(self.written) || self.at.elapsed() >= WRITE_INTERVAL
     }
 
     /// Writes and syncs the mark, unless the file already holds it.

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 
 use super::error::Error;
-use super::sealed::Kind;
+use super::sealed::SealedFile;
 use crate::cluster::{ALL, Service, describe_identity, split_identity};
 use crate::paxos::{Config, Incarnation, NodeId};
 use crate::wire::codec;
@@ -26,10 +26,10 @@ pub struct Identity {
 }
 
 /// The file `identity`. Its format version covers the whole store, including sled's segment size.
-const FILE: Kind = Kind { magic: b"INDELSTO", format: 1, name: "identity" };
+const FILE: SealedFile = SealedFile { magic: b"INDELSTO", format: 1, name: "identity" };
 
 /// The file `identity` of a founding store.
-const FOUNDING: Kind = Kind { format: 2, ..FILE };
+const FOUNDING: SealedFile = SealedFile { format: 2, ..FILE };
 
 impl Identity {
     /// Creates the identity of a new store.
@@ -87,8 +87,7 @@ impl Identity {
         })
     }
 
-    /// A checksum of the identity. Each log value contains it, so that values from another store
-    /// are detected.
+    /// A checksum of the identity, stored in each log value to detect values from another store.
     pub(crate) fn fingerprint(&self) -> u32 {
         crc32fast::hash(&codec::encode(self))
     }

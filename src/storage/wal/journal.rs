@@ -2,8 +2,7 @@
 //!
 //! A commit is acknowledged once it is synced in the tail, a ring of areas. A *fill* is one use of
 //! an area. Shortly before an area is reused, a thread moves its fill to sled, in one [`Step`].
-//! Most values are trimmed by then, and are not moved. An area is reused only after its step is on
-//! disk.
+//! Most values are trimmed by then, and are not moved. Reuse waits until that step is on disk.
 //!
 //! A *signpost* is a value in sled that points to the oldest fill in the tail. Its key is the
 //! number of the tail's first value, and all higher keys in sled are ignored. A step writes the
@@ -27,7 +26,7 @@ use super::error::Error;
 use super::group;
 use super::log_codec::EncodedCommit;
 use super::sled_log::SEGMENT_BYTES;
-use super::tail::{self, Fill, Place, Preallocation, Tail};
+use super::tail::{self, Fill, Preallocation, Tail, ValueLocation};
 
 const LOG_TARGET: &str = "indelible::wal::journal";
 
@@ -51,13 +50,13 @@ impl Step {
 }
 
 /// The content of a log as read at startup, before any write.
-pub(super) struct Found<V> {
+pub(super) struct LoadedLog<V> {
     /// All values with their numbers, in ascending order.
     pub(super) values: Vec<(u64, V)>,
     device: Box<dyn Device>,
     fingerprint: u32,
     /// The positions of the values in the tail, by sequence number.
-    waiting: BTreeMap<u64, Place>,
+    in_tail: BTreeMap<u64, ValueLocation>,
     fills: VecDeque<(u64, Fill)>,
     /// The last fill, and the number of bytes used in its area.
     last: Option<(Fill, usize)>,
@@ -75,9 +74,8 @@ pub(super) struct Journal {
     /// Whether commits bypass the tail.
     commits_to_sled: bool,
     /// The positions of the untrimmed values in the tail, by sequence number.
-    waiting: BTreeMap<u64, Place>,
-    /// The fills in the tail, each with the number of its first value. Without any fill, sled holds
-    /// the whole log.
+    in_tail: BTreeMap<u64, ValueLocation>,
+    /// The fills in the tail, each with its first value's number. Empty if sled has the whole log.
     fills: VecDeque<(u64, Fill)>,
     /// The current signpost in sled: the number of the tail's first value, and its fill.
     signpost: Option<(u64, Fill)>,
@@ -90,12 +88,12 @@ pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
     device: Box<dyn Device>,
     values: Vec<(u64, V)>,
     fingerprint: u32,
-) -> Result<Found<V>, Error> {
-    let mut found = Found {
+) -> Result<LoadedLog<V>, Error> {
+    let mut found = LoadedLog {
         values,
         device,
         fingerprint,
-        waiting: BTreeMap::new(),
+        in_tail: BTreeMap::new(),
         fills: VecDeque::new(),
         last: None,
         ignored: Vec::new(),
@@ -117,13 +115,13 @@ pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
         newest.extend((record.first..).zip(record.values));
     }
     for (number, (place, value)) in newest {
-        found.waiting.insert(number, place);
+        found.in_tail.insert(number, place);
         found.values.push((number, value.into()));
     }
     Ok(found)
 }
 
-impl<V> Found<V> {
+impl<V> LoadedLog<V> {
     /// Opens the log for writing. Deletes the `torn` values of an incomplete commit, and the values
     /// that an interrupted trim has `left` behind.
     pub(super) fn open(
@@ -132,7 +130,7 @@ impl<V> Found<V> {
         torn: Range<u64>,
         left: Range<u64>,
     ) -> Result<Journal, Error> {
-        let Found { device, fingerprint, mut waiting, fills, last, ignored, .. } = self;
+        let LoadedLog { device, fingerprint, mut in_tail, fills, last, ignored, .. } = self;
         let path = device.tail_path();
         if !torn.is_empty() && last.is_some() {
             return Err(Error::damaged(path, "a complete record holds an incomplete commit"));
@@ -150,7 +148,7 @@ impl<V> Found<V> {
             fingerprint,
             sled,
             commits_to_sled: false,
-            waiting: waiting.split_off(&left.end),
+            in_tail: in_tail.split_off(&left.end),
             fills,
             signpost,
             trimmed: left.end..left.end,
@@ -180,7 +178,7 @@ impl Journal {
     /// Sets whether the following commits bypass the tail. An error is fatal.
     pub(super) fn commit_to_sled(&mut self, is_on: bool) -> Result<(), Error> {
         self.commits_to_sled = is_on;
-        if is_on { self.leave_tail(Vec::new()) } else { Ok(()) }
+        if is_on { self.drain_tail(Vec::new()) } else { Ok(()) }
     }
 
     fn append_to_sled(&mut self, commit: EncodedCommit) -> Result<(), Error> {
@@ -194,22 +192,22 @@ impl Journal {
     fn append_to_tail(&mut self, commit: EncodedCommit) -> Result<(), Error> {
         let EncodedCommit { first, values, trimmed } = commit;
         if self.fills.is_empty() {
-            self.turn(first)?;
+            self.next_fill(first)?;
             // The signpost must be on disk before the tail holds anything.
             self.sled.wait()?;
         }
         let mut places = self.tail.append(first, &values)?;
         if places.is_none() {
-            self.turn(first)?;
+            self.next_fill(first)?;
             places = self.tail.append(first, &values)?;
         }
         self.trimmed.end = trimmed.end;
         if !trimmed.is_empty() {
-            self.waiting = self.waiting.split_off(&trimmed.end);
+            self.in_tail = self.in_tail.split_off(&trimmed.end);
         }
         // A commit that is longer than an area goes directly to sled, with all commits before it.
-        let Some(places) = places else { return self.leave_tail((first..).zip(values).collect()) };
-        self.waiting.extend((first..).zip(places));
+        let Some(places) = places else { return self.drain_tail((first..).zip(values).collect()) };
+        self.in_tail.extend((first..).zip(places));
         Ok(())
     }
 
@@ -221,15 +219,15 @@ impl Journal {
     /// Whether the disk has room to move all values to sled, which writes each value up to three
     /// times. A full disk during a write to sled ends the process.
     fn has_room(&self) -> bool {
-        let bytes: usize = self.waiting.values().map(Place::len).sum();
+        let bytes: usize = self.in_tail.values().map(ValueLocation::len).sum();
         self.device.free_bytes() > (3 * bytes + 2 * SEGMENT_BYTES) as u64
     }
 
     /// Advances the tail to its next area, whose first value will have the number `first`.
-    fn turn(&mut self, first: u64) -> Result<(), Error> {
+    fn next_fill(&mut self, first: u64) -> Result<(), Error> {
         // The pending step frees the next area, so it must finish first.
         self.sled.wait()?;
-        let fill = self.tail.turn();
+        let fill = self.tail.next_fill();
         self.fills.push_back((first, fill));
         self.free_next_area()
     }
@@ -245,7 +243,7 @@ impl Journal {
         while self.fills.get(1).is_some_and(|(next, _)| *next <= self.trimmed.end) {
             self.fills.pop_front();
         }
-        while self.fills.pop_front_if(|(_, older)| newest.is_followed_into(*older)).is_some() {}
+        while self.fills.pop_front_if(|(_, older)| newest.next_overwrites(*older)).is_some() {}
         let preallocation = self.tail.next_preallocation();
         let step = self.next_step(self.fills.front().copied(), Vec::new())?;
         self.sled.begin(Step { preallocation, ..step })
@@ -258,14 +256,14 @@ impl Journal {
         else {
             return false;
         };
-        let moved: usize = self.waiting.range(..end).map(|(_, place)| place.len()).sum();
-        newest.is_followed_into(*oldest)
+        let moved: usize = self.in_tail.range(..end).map(|(_, place)| place.len()).sum();
+        newest.next_overwrites(*oldest)
             && moved > self.device.area_bytes() / 3
             && self.device.free_bytes() > 4 * growth as u64
     }
 
     /// Moves all values from the tail to sled, followed by the values in `newest`.
-    fn leave_tail(&mut self, newest: Vec<(u64, Vec<u8>)>) -> Result<(), Error> {
+    fn drain_tail(&mut self, newest: Vec<(u64, Vec<u8>)>) -> Result<(), Error> {
         self.fills.clear();
         self.sled.wait()?;
         let step = self.next_step(None, newest)?;
@@ -284,8 +282,8 @@ impl Journal {
         self.trimmed = first..first;
         let mut values = BTreeMap::new();
         if before != signpost {
-            let rest = signpost.map(|(number, _)| self.waiting.split_off(&number));
-            let moved = mem::replace(&mut self.waiting, rest.unwrap_or_default());
+            let rest = signpost.map(|(number, _)| self.in_tail.split_off(&number));
+            let moved = mem::replace(&mut self.in_tail, rest.unwrap_or_default());
             values.extend(before.map(|(number, _)| (number, None)));
             for (number, place) in moved {
                 values.insert(number, Some(self.tail.value(&place)?));
@@ -310,7 +308,7 @@ impl Drop for Journal {
                 target: LOG_TARGET,
                 "{path}: the disk is too full for a store that release 0.1.0 can open"
             );
-        } else if let Err(error) = self.leave_tail(Vec::new()) {
+        } else if let Err(error) = self.drain_tail(Vec::new()) {
             tracing::warn!(target: LOG_TARGET, "{error}");
         }
     }
@@ -322,7 +320,7 @@ mod tests {
     use std::os::unix::fs::FileExt;
     use std::path::{Path, PathBuf};
 
-    use super::super::device::{BLOCK_BYTES, Folder};
+    use super::super::device::{BLOCK_BYTES, OsDevice};
     use super::super::sled_log::SledLog;
     use super::super::tests::copy_folder;
     use super::*;
@@ -330,15 +328,15 @@ mod tests {
 
     const FINGERPRINT: u32 = 7;
 
-    fn read(path: &Path) -> (Found<sled::IVec>, Box<SledLog>) {
+    fn read(path: &Path) -> (LoadedLog<sled::IVec>, Box<SledLog>) {
         let sled = SledLog::open(&path.join("log")).expect("opens");
         let values = sled.values().expect("read");
-        let found = super::read(Box::new(Folder::new(path)), values, FINGERPRINT);
+        let found = super::read(Box::new(OsDevice::new(path)), values, FINGERPRINT);
         (found.expect("read"), Box::new(sled))
     }
 
     /// A log and its expected content.
-    struct Case {
+    struct TestJournal {
         folder: tempfile::TempDir,
         journal: Journal,
         written: Vec<(u64, Vec<u8>)>,
@@ -346,14 +344,14 @@ mod tests {
         first: u64,
     }
 
-    impl Case {
-        fn new() -> Case {
+    impl TestJournal {
+        fn new() -> TestJournal {
             let folder = tempfile::tempdir().expect("a folder");
             let path = folder.path().join("store");
             fs::create_dir(&path).expect("made");
             let (found, sled) = read(&path);
             let journal = found.open(sled, 0..0, 0..0).expect("opens");
-            Case { folder, journal, written: Vec::new(), first: 0 }
+            TestJournal { folder, journal, written: Vec::new(), first: 0 }
         }
 
         /// Writes a commit with values of these lengths, which trims all values before `trimmed`.
@@ -384,7 +382,7 @@ mod tests {
             }
         }
 
-        fn open<V>(&self, (found, sled): (Found<V>, Box<SledLog>)) -> Journal {
+        fn open<V>(&self, (found, sled): (LoadedLog<V>, Box<SledLog>)) -> Journal {
             let lowest = found.values.first().map_or(0, |(number, _)| *number);
             found.open(sled, 0..0, lowest.min(self.first)..self.first).expect("opens")
         }
@@ -401,12 +399,12 @@ mod tests {
     /// valid, or if values after a signpost are used.
     #[test]
     fn a_step_can_be_interrupted_anywhere() {
-        let mut case = Case::new();
+        let mut case = TestJournal::new();
         for round in 0..3 {
             for count in 0..4 {
                 case.commit(&vec![900; 1 + count % 2], 0);
             }
-            case.journal.turn(case.written.len() as u64).expect("begun");
+            case.journal.next_fill(case.written.len() as u64).expect("begun");
             case.commit(&[500], case.written.len() as u64 - 5);
             let (_folder, path) = case.killed();
             case.journal.fills.pop_front();
@@ -433,7 +431,7 @@ mod tests {
     #[test]
     fn all_acknowledged_commits_are_found_after_a_kill() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let mut case = Case::new();
+        let mut case = TestJournal::new();
         for round in 0..count(9, 30) {
             for _ in 0..rng.usize(1..12) {
                 let places = if rng.u8(..) < 8 { 9 } else { rng.usize(1..4) };
@@ -450,18 +448,17 @@ mod tests {
                 case.folder = folder;
             }
         }
-        let Case { folder, journal, written, .. } = case;
+        let TestJournal { folder, journal, written, .. } = case;
         drop(journal);
         let sled = SledLog::open(&folder.path().join("store/log")).expect("opens");
         let last = sled.values().expect("read").last().map(|(number, _)| number + 1);
         assert_eq!(last, Some(written.len() as u64), "no signpost is left");
     }
 
-    /// This test fails if a log continues before an interrupted step is repeated: its area would be
-    /// overwritten.
+    /// Fails if an interrupted step is not repeated first: its area would be overwritten.
     #[test]
     fn an_interrupted_step_is_repeated() {
-        let mut case = Case::new();
+        let mut case = TestJournal::new();
         for round in 0..count(20, 50) {
             let (folder, path) = case.killed();
             let newest = case.journal.fills.back().copied();
@@ -484,8 +481,8 @@ mod tests {
     /// another area, or if the enlarged ring overwrites values before they are in sled.
     #[test]
     fn the_ring_grows_for_long_values() {
-        let is_long = |case: &Case| case.journal.fills[0].1.long_from.is_some();
-        let mut case = Case::new();
+        let is_long = |case: &TestJournal| case.journal.fills[0].1.long_from.is_some();
+        let mut case = TestJournal::new();
         (0..600).for_each(|_| case.commit(&[100], 0));
         assert!(!is_long(&case));
         // Each commit fills an area.
@@ -502,19 +499,18 @@ mod tests {
     /// Fails if a value that was corrupted in the tail is copied to sled.
     #[test]
     fn a_changed_tail_is_not_moved() {
-        let mut case = Case::new();
+        let mut case = TestJournal::new();
         case.commit(&[300], 0);
         let tail = OpenOptions::new().write(true).open(case.folder.path().join("store/tail"));
         tail.expect("opens").write_all_at(&[0], 100).expect("written");
-        let error = case.journal.leave_tail(Vec::new()).expect_err("damaged");
+        let error = case.journal.drain_tail(Vec::new()).expect_err("damaged");
         assert!(error.to_string().contains("it has changed since it was written"), "{error}");
     }
 
-    /// This test fails if a part of an incomplete record is used, or if such a record hides the
-    /// records before it.
+    /// Fails if a part of an incomplete record is used, or if that record hides earlier records.
     #[test]
     fn only_the_torn_commit_is_missing() {
-        let mut case = Case::new();
+        let mut case = TestJournal::new();
         let tail = case.folder.path().join("store/tail");
         let used = || {
             let content = fs::read(&tail).expect("read");

@@ -16,12 +16,11 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::group::{self, Flaw};
-use super::repair::{self, Before, Gap};
+use super::group::{self, ValueError};
+use super::repair::{self, Gap, Summary};
 use crate::paxos::{AcceptorState, Ballot, Record, Slot};
 
-/// A lower bound on the content of a log. The mark is stored outside the log, so that a loss is
-/// detected.
+/// The high-water mark: a lower bound on a log's content, stored outside it to detect losses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
     /// The number of the next value.
@@ -46,7 +45,7 @@ pub(crate) struct LogEncoder {
     first: u64,
     mark: Mark,
     /// The summary of all earlier commits, which the next commit will contain.
-    before: Before,
+    before: Summary,
     /// The commits in the log: the number of the first value of each, and the slot after the
     /// highest slot that the commit mentions.
     commits: VecDeque<(u64, Slot)>,
@@ -58,8 +57,7 @@ pub(crate) struct EncodedCommit {
     pub(crate) first: u64,
     /// The new values, to be written in order.
     pub(crate) values: Vec<Vec<u8>>,
-    /// The values that a trim removes. They are deleted in ascending order after the new values are
-    /// on disk.
+    /// The values that a trim removes: deleted in ascending order once the new values are on disk.
     pub(crate) trimmed: Range<u64>,
 }
 
@@ -81,19 +79,19 @@ pub(crate) struct DecodedLog {
 #[derive(Clone, Debug)]
 pub(super) struct Group {
     pub(super) number: u64,
-    pub(super) before: Before,
+    pub(super) before: Summary,
     pub(super) records: Vec<Record>,
 }
 
 impl Group {
     /// The summary of all commits up to and including this group, as stored in the next commit.
-    pub(super) fn after(&self) -> Before {
+    pub(super) fn after(&self) -> Summary {
         self.before.then(&self.records)
     }
 
     /// The slot after the highest slot that this commit mentions.
     fn end(&self) -> Slot {
-        Before::default().then(&self.records).end()
+        Summary::default().then(&self.records).end()
     }
 }
 
@@ -108,7 +106,7 @@ pub(crate) enum Fault {
 
 impl LogEncoder {
     pub(crate) fn fresh(fingerprint: u32) -> LogEncoder {
-        let (mark, before, commits) = (Mark::default(), Before::default(), VecDeque::new());
+        let (mark, before, commits) = (Mark::default(), Summary::default(), VecDeque::new());
         LogEncoder { fingerprint, first: 0, mark, before, commits }
     }
 
@@ -119,9 +117,9 @@ impl LogEncoder {
 
     pub(crate) fn write(&mut self, records: &[Record]) -> EncodedCommit {
         let (first, held) = (self.mark.next, self.first);
-        self.commits.push_back((first, Before::default().then(records).end()));
+        self.commits.push_back((first, Summary::default().then(records).end()));
         let records = self.trim(records);
-        let values = group::lay_out(self.before, &records, first, self.fingerprint);
+        let values = group::encode(self.before, &records, first, self.fingerprint);
         self.before = self.before.then(&records);
         self.mark.next += values.len() as u64;
         let promised = records.iter().filter_map(Record::promised).max();
@@ -162,7 +160,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     written: Mark,
 ) -> Result<DecodedLog, Fault> {
     let lowest = values.first().map_or(0, |(number, _)| *number);
-    let rest = group::behind_broken_head(values, fingerprint);
+    let rest = group::skip_partial_group(values, fingerprint);
     let whole_from = rest.first().map_or(lowest, |(number, _)| *number);
     let Scan { mut groups, mut gaps, next } = scan(rest, whole_from, fingerprint)?;
     if next < written.next {
@@ -179,7 +177,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     groups.drain(..gone);
     gaps.retain(|gap| gap.values.end > first);
     gaps.iter_mut().for_each(|gap| gap.at = gap.at.saturating_sub(gone));
-    let before = groups.last().map_or_else(Before::default, Group::after);
+    let before = groups.last().map_or_else(Summary::default, Group::after);
     repair::fill_gaps(&mut groups, &gaps, written)?;
     let commits = groups.iter().map(|group| (group.number, group.end())).collect();
     let numbered = |Group { number, records, .. }: Group| {
@@ -231,7 +229,7 @@ fn next_whole<V: AsRef<[u8]>>(rest: &[(u64, V)], from: u64, fingerprint: u32) ->
     (0..rest.len()).find(|at| {
         let (number, value) = &rest[*at];
         let begins =
-            group::examine(value.as_ref(), *number, fingerprint).is_ok_and(|part| part.place == 0);
+            group::verify(value.as_ref(), *number, fingerprint).is_ok_and(|part| part.index == 0);
         let is_whole = || matches!(read_group(&rest[*at..], *number, fingerprint), Ok(Some(_)));
         *number > from && begins && is_whole()
     })
@@ -249,45 +247,45 @@ fn read_group<V: AsRef<[u8]>>(
     fingerprint: u32,
 ) -> Result<Option<(Group, u64)>, Fault> {
     let mut encoded = Vec::new();
-    let mut places = 1;
-    let mut place = 0;
-    while place < places {
-        let Some((number, value)) = rest.get(place as usize) else { return Ok(None) };
-        let expected = next + u64::from(place);
+    let mut count = 1;
+    let mut index = 0;
+    while index < count {
+        let Some((number, value)) = rest.get(index as usize) else { return Ok(None) };
+        let expected = next + u64::from(index);
         if *number != expected {
             let what = format!("value {expected} is missing, {number} follows");
             return Err(Fault::Damaged(what));
         }
-        match group::examine(value.as_ref(), expected, fingerprint) {
-            Ok(part) if part.place == place => {
-                places = part.places;
+        match group::verify(value.as_ref(), expected, fingerprint) {
+            Ok(part) if part.index == index => {
+                count = part.count;
                 encoded.extend_from_slice(part.body);
             }
             Ok(part) => {
-                let what = format!("value {expected} is part {} of its commit", part.place);
+                let what = format!("value {expected} is part {} of its commit", part.index);
                 return Err(Fault::Damaged(what));
             }
             // A torn write at the very end counts as never acknowledged. If the write was
             // acknowledged, the high-water mark shows the loss.
-            Err(Flaw::Checksum) if place as usize + 1 == rest.len() => return Ok(None),
-            Err(flaw) => return Err(flawed(expected, &flaw)),
+            Err(ValueError::Checksum) if index as usize + 1 == rest.len() => return Ok(None),
+            Err(invalid) => return Err(to_fault(expected, &invalid)),
         }
-        place += 1;
+        index += 1;
     }
     match group::decode(&encoded) {
         Ok((before, records)) => {
-            Ok(Some((Group { number: next, before, records }, u64::from(places))))
+            Ok(Some((Group { number: next, before, records }, u64::from(count))))
         }
         Err(error) => Err(Fault::Damaged(format!("value {next}: {error}"))),
     }
 }
 
-fn flawed(number: u64, flaw: &Flaw) -> Fault {
-    let what = match flaw {
-        Flaw::Version(found) => return Fault::Newer(*found),
-        Flaw::Checksum => "fails its checksum".to_owned(),
-        Flaw::Foreign => "belongs to another store".to_owned(),
-        Flaw::Misplaced(own) => format!("is really value {own}"),
+fn to_fault(number: u64, invalid: &ValueError) -> Fault {
+    let what = match invalid {
+        ValueError::Version(found) => return Fault::Newer(*found),
+        ValueError::Checksum => "fails its checksum".to_owned(),
+        ValueError::Foreign => "belongs to another store".to_owned(),
+        ValueError::Misplaced(own) => format!("is really value {own}"),
     };
     Fault::Damaged(format!("value {number} {what}"))
 }

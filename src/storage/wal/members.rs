@@ -8,11 +8,11 @@
 use std::path::Path;
 
 use super::error::Error;
-use super::sealed::Kind;
+use super::sealed::SealedFile;
 use crate::paxos::{AcceptorState, Config, Incarnation, NodeId, Slot};
 use crate::wire::introduction::Members;
 
-const FILE: Kind = Kind { magic: b"INDELMEM", format: 1, name: "members" };
+const FILE: SealedFile = SealedFile { magic: b"INDELMEM", format: 1, name: "members" };
 
 /// Writes the list of members into a new store.
 pub(super) fn write(store: &Path, members: &Members) -> Result<(), Error> {
@@ -32,8 +32,8 @@ pub(super) fn admit(store: &Path, config: &Config, state: &AcceptorState) -> Res
     let path = store.join("members");
     let listed = Members::of(config);
     match read(store)? {
-        Some(kept) if kept == listed => Ok(()),
-        Some(kept) => Err(refusal(store, &listed, format!("belongs to a cluster of {kept}"))),
+        Some(saved) if saved == listed => Ok(()),
+        Some(saved) => Err(refusal(store, &listed, format!("belongs to a cluster of {saved}"))),
         None => {
             if let Some(evidence) = contradiction(config, state) {
                 return Err(refusal(store, &listed, evidence));
@@ -78,7 +78,7 @@ mod tests {
 
     /// Fails if each start replaces the list, or if the comparison ignores witnesses.
     #[test]
-    fn a_store_keeps_the_members_of_its_first_start() {
+    fn a_store_records_the_members_of_its_first_start() {
         let folder = tempfile::tempdir().expect("a folder");
         let state = AcceptorState::default();
         assert_eq!(refused(folder.path(), &config(3, &[]), &state), None);
@@ -105,7 +105,7 @@ mod tests {
     /// Fails if a list is stored without a check against the log. Also fails if a member that was
     /// silent until now, or an empty log, counts as a contradiction.
     #[test]
-    fn a_log_without_a_list_shows_which_cannot_be_right() {
+    fn members_that_contradict_the_log_are_refused() {
         let state = |records: Vec<Record>| AcceptorState::default().then(records);
         let met = |id| Record::Incarnation { node: NodeId(id), incarnation: Incarnation(3) };
         let decided = Record::Learned { first: Slot(0), commands: vec![Command::Noop] };

@@ -1,6 +1,6 @@
 //! Tolerates damage in the middle of a log, if the intact commits prove that the loss is safe.
 //!
-//! Each commit contains a summary of all earlier commits ([`Before`]): their highest slot, their
+//! Each commit contains a summary of all earlier commits ([`Summary`]): their highest slot, their
 //! number of commitments (promises and votes), their highest accepted ballot, and their number of
 //! irreplaceable records. The summaries before and after a damaged commit therefore bound its
 //! content. The loss of a commit is safe under two conditions:
@@ -24,12 +24,12 @@ use crate::paxos::{AcceptorState, Ballot, Record, Slot};
 
 /// The summary of all earlier commits that each commit contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Before {
+pub(crate) struct Summary {
     /// The slot after the highest slot that the commits mention.
     end: Slot,
     /// The number of irreplaceable records, which no peer can supply again.
-    vital: u32,
-    pledges: u64,
+    irreplaceable: u32,
+    commitments: u64,
     /// The highest ballot in which a run was accepted.
     accepted_in: Option<Ballot>,
 }
@@ -44,10 +44,10 @@ pub(super) struct Gap {
     pub(super) at: usize,
 }
 
-impl Before {
+impl Summary {
     /// Returns this summary, extended by the records of one more commit.
-    pub(super) fn then(mut self, records: &[Record]) -> Before {
-        records.iter().for_each(|record| self.note(record));
+    pub(super) fn then(mut self, records: &[Record]) -> Summary {
+        records.iter().for_each(|record| self.add_record(record));
         self
     }
 
@@ -56,33 +56,33 @@ impl Before {
         self.end
     }
 
-    fn note(&mut self, record: &Record) {
+    fn add_record(&mut self, record: &Record) {
         match record {
-            Record::Promised(_) => self.pledges += 1,
+            Record::Promised(_) => self.commitments += 1,
             Record::Accepted(run) => {
-                self.pledges += 1;
+                self.commitments += 1;
                 self.end = self.end.max(run.end());
                 self.accepted_in = self.accepted_in.max(Some(run.ballot));
             }
             Record::Learned { first, commands } => {
                 self.end = self.end.max(first.plus(commands.len() as u64));
             }
-            Record::Incarnation { .. } | Record::Members { .. } => self.vital += 1,
+            Record::Incarnation { .. } | Record::Members { .. } => self.irreplaceable += 1,
             Record::Trimmed { chain, .. } => {
-                self.vital += 1;
+                self.irreplaceable += 1;
                 self.accepted_in = self.accepted_in.max(chain.map(|chain| chain.ballot));
             }
             Record::Standing { pledges, .. } => {
-                self.vital += 1;
-                self.pledges = *pledges;
+                self.irreplaceable += 1;
+                self.commitments = *pledges;
             }
             Record::Testified { .. } => {
-                self.vital += 1;
-                self.pledges += 1;
+                self.irreplaceable += 1;
+                self.commitments += 1;
             }
             Record::Imported { chain, accepted, .. } => {
-                self.vital += 1;
-                self.pledges += 1;
+                self.irreplaceable += 1;
+                self.commitments += 1;
                 let end = accepted.last().map(|pvalue| pvalue.slot.next());
                 self.end = self.end.max(end.unwrap_or_default());
                 self.accepted_in = self.accepted_in.max(chain.map(|chain| chain.ballot));
@@ -96,8 +96,7 @@ impl Before {
     }
 }
 
-/// Replaces each gap with a `Record::Lost` that bounds the loss. Appends the promise from the
-/// high-water file.
+/// Replaces each gap with a `Record::Lost`, and appends the promise from the high-water file.
 ///
 /// # Errors
 ///
@@ -108,17 +107,17 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
         let after = groups.get(gap.at).expect("whole groups lie behind a gap").before;
         let before = match gap.at.checked_sub(1) {
             Some(at) => groups[at].after(),
-            None if gap.values.start == 0 => Before::default(),
+            None if gap.values.start == 0 => Summary::default(),
             None => return Err(gap.fatal("nothing before it tells what it was")),
         };
-        if before.vital != after.vital {
+        if before.irreplaceable != after.irreplaceable {
             return Err(gap.fatal("it held what only this node knew"));
         }
         let lost = Record::Lost {
             below: after.end,
             promised: None,
-            accepted_in: after.accepted_in.filter(|_| before.pledges != after.pledges),
-            pledges: after.pledges,
+            accepted_in: after.accepted_in.filter(|_| before.commitments != after.commitments),
+            pledges: after.commitments,
         };
         end = end.max(after.end);
         groups.insert(gap.at, Group { number: gap.values.start, before, records: vec![lost] });
@@ -129,7 +128,7 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
         below: Slot(0),
         promised: written.promised,
         accepted_in: None,
-        pledges: before.pledges,
+        pledges: before.commitments,
     };
     groups.push(Group { number, before, records: vec![promised] });
     let state = AcceptorState::replay(groups.iter().flat_map(|group| group.records.clone()));

@@ -6,10 +6,10 @@
 use std::path::Path;
 
 use super::error::Error;
-use super::sealed::Kind;
+use super::sealed::SealedFile;
 use crate::paxos::Digest;
 
-const FILE: Kind = Kind { magic: b"INDELRES", format: 1, name: "restored" };
+const FILE: SealedFile = SealedFile { magic: b"INDELRES", format: 1, name: "restored" };
 
 pub(super) fn read(store: &Path) -> Result<Option<Digest>, Error> {
     FILE.read(&store.join("restored"))

@@ -11,14 +11,14 @@ use super::error::Error;
 use crate::storage::disk::sync;
 use crate::wire::codec;
 
-pub(super) struct Kind {
+pub(super) struct SealedFile {
     pub(super) magic: &'static [u8; 8],
     pub(super) format: u8,
     /// The name of the content for messages, such as `identity`.
     pub(super) name: &'static str,
 }
 
-impl Kind {
+impl SealedFile {
     /// Replaces the whole file durably.
     pub(super) fn write(&self, path: &Path, value: &impl Serialize) -> Result<(), Error> {
         let body = codec::encode(value);

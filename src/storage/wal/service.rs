@@ -14,13 +14,13 @@
 use std::path::Path;
 
 use super::error::Error;
-use super::sealed::Kind;
+use super::sealed::SealedFile;
 use crate::cluster::Service;
 use crate::paxos::{AcceptorState, Slot};
 
 pub(super) const FILE_NAME: &str = "service-name";
 
-const FILE: Kind = Kind { magic: b"INDELSVC", format: 1, name: "service name" };
+const FILE: SealedFile = SealedFile { magic: b"INDELSVC", format: 1, name: "service name" };
 
 /// Reads the name of the service; `None` if the store records none.
 pub(super) fn read(store: &Path) -> Result<Option<String>, Error> {
@@ -80,7 +80,7 @@ mod tests {
     /// Fails if a later start replaces the record, if the refusal lacks a name, or if a state
     /// machine without a name is refused.
     #[test]
-    fn a_store_keeps_the_service_of_its_first_start() {
+    fn a_store_records_the_service_of_its_first_start() {
         let folder = tempfile::tempdir().expect("a folder");
         let start = |service| admit(folder.path(), "room", service, &with(Command::Noop));
         start("kv").expect("the first start");

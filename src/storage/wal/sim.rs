@@ -29,7 +29,7 @@ use machine::{Faults, Machine};
 const FINGERPRINT: u32 = 7;
 
 /// The number of process lifetimes with faults. One lifetime without faults follows.
-const LIVES: usize = 8;
+const LIFETIMES: usize = 8;
 
 const BALLOT: Ballot = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
 
@@ -74,7 +74,7 @@ pub(crate) fn run(seed: u64, trace: Option<&mut Vec<String>>) -> Result<Counts, 
     // Only lifetimes with many commits wrap around the enlarged ring of the tail.
     let commits_max = if seed % 4 == 3 { 320 } else { 80 };
     let mut world = World { rng, machine, trims, commits_max, model: Model::default() };
-    let lives = || (0..=LIVES).try_for_each(|life| world.live(life == LIVES));
+    let lives = || (0..=LIFETIMES).try_for_each(|life| world.run_lifetime(life == LIFETIMES));
     // Suppress the journal's warnings about simulated faults.
     let quietly = || tracing::dispatcher::with_default(&tracing::Dispatch::none(), lives);
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(quietly));
@@ -125,7 +125,7 @@ impl From<Error> for End {
 
 impl World {
     /// Runs one lifetime of the process, from the start to a stop, an error or a crash.
-    fn live(&mut self, is_last: bool) -> Result<(), Violation> {
+    fn run_lifetime(&mut self, is_last: bool) -> Result<(), Violation> {
         let faults = Faults {
             crash: pick(&mut self.rng, [0.0, 0.005, 0.02, 0.1]),
             error: pick(&mut self.rng, [0.0, 0.005, 0.02, 0.1]),
@@ -174,7 +174,7 @@ impl World {
 
     fn work(&mut self, journal: &mut Journal, mut encoder: LogEncoder) -> Result<(), End> {
         if self.rng.u8(..4) == 0 {
-            self.machine.state().note(format_args!("commits to sled from now on"));
+            self.machine.state().trace_event(format_args!("commits to sled from now on"));
             journal.commit_to_sled(true)?;
         }
         for _ in 0..self.rng.usize(..self.commits_max) {
@@ -185,7 +185,7 @@ impl World {
             self.check_failure("a commit is acknowledged")?;
             self.model.acknowledge();
             let mut state = self.machine.state();
-            state.note(format_args!("acknowledges values {first}+{count}"));
+            state.trace_event(format_args!("acknowledges values {first}+{count}"));
             state.counts.commits += 1;
             drop(state);
             if self.rng.u8(..4) == 0 {

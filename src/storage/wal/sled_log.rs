@@ -48,7 +48,7 @@ pub(super) const SEGMENT_BYTES: usize = 8 << 20;
 const CACHE_BYTES: u64 = 16 << 20;
 
 /// The maximum time to wait for the lock of a dropped instance.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The key of the padding. No value of the log has this key, since those keys have 8 bytes.
 const PADDING: &[u8] = b"probe";
@@ -104,7 +104,7 @@ impl SledLog {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(&path).map_err(|error| Error::io(&path, error))?;
-        settle(folder)?;
+        drop_caches(folder)?;
         sync::read_through(&path).map_err(|error| Error::io(&path, error))?;
         std::thread::Builder::new().spawn(|| ()).map_err(io)?;
         let registration = hook::register(&path, file).map_err(io)?;
@@ -117,8 +117,8 @@ impl SledLog {
         let log = SledLog { folder: folder.to_owned(), db, registration };
         *OPEN.lock().unwrap_or_else(PoisonError::into_inner) = Some(folder.to_owned());
         // The first write walks a tree that may be damaged, so it may panic.
-        quietly(|| log.check_hook()).unwrap_or_else(|said| {
-            Err(open_error(folder, "sled panicked at the first write", &said))
+        catch_panic(|| log.check_hook()).unwrap_or_else(|message| {
+            Err(open_error(folder, "sled panicked at the first write", &message))
         })?;
         sync::folder(folder).map_err(io)?;
         Ok(log)
@@ -158,8 +158,8 @@ impl SledLog {
             });
             pairs.collect()
         };
-        quietly(read).unwrap_or_else(|said| {
-            Err(open_error(&self.folder, "sled panicked at its values", &said))
+        catch_panic(read).unwrap_or_else(|message| {
+            Err(open_error(&self.folder, "sled panicked at its values", &message))
         })
     }
 
@@ -183,8 +183,7 @@ impl SledLog {
         Ok(())
     }
 
-    /// Checks that a flush of sled calls the sync hook. Without the hook, no write is known to be
-    /// durable.
+    /// Checks that a flush of sled calls the sync hook, without which writes are not durable.
     fn check_hook(&self) -> Result<(), Error> {
         let before = self.registration.syncs();
         self.pad_and_flush()?;
@@ -215,32 +214,32 @@ fn from_sled(folder: &Path, error: sled::Error) -> Error {
         sled::Error::CollectionNotFound(_)
         | sled::Error::Unsupported(_)
         | sled::Error::ReportableBug(_) => {
-            let said = error.to_string();
-            open_error(folder, &said, &said)
+            let message = error.to_string();
+            open_error(folder, &message, &message)
         }
     }
 }
 
 /// The error for a log that sled cannot read: damage, unless sled's message shows another cause.
-fn open_error(folder: &Path, what: &str, said: &str) -> Error {
-    match external_cause(said) {
+fn open_error(folder: &Path, what: &str, message: &str) -> Error {
+    match external_cause(message) {
         Some(error) => Error::io(folder, error),
         None => Error::damaged(folder, what),
     }
 }
 
 /// Returns the system error behind a sled failure; `None` if the log itself may be damaged.
-fn external_cause(said: &str) -> Option<io::Error> {
+fn external_cause(message: &str) -> Option<io::Error> {
     let sound = "this says nothing about the store, which may be sound";
-    if said.contains("failed to allocate") {
+    if message.contains("failed to allocate") {
         let why = format!("too little memory to read the log: {sound}; start again with more");
         return Some(io::Error::new(io::ErrorKind::OutOfMemory, why));
     }
-    if said.contains("IO thread unexpectedly panicked") {
+    if message.contains("IO thread unexpectedly panicked") {
         let why = format!("sled fails since it read another log: {sound}; look at it alone");
         return Some(io::Error::other(why));
     }
-    system_error(said)
+    system_error(message)
 }
 
 /// Opens sled, and retries while a dropped instance still holds the lock.
@@ -250,12 +249,12 @@ fn open_with_retry(folder: &Path) -> Result<sled::Db, Error> {
         .segment_size(SEGMENT_BYTES)
         .cache_capacity(CACHE_BYTES)
         .flush_every_ms(None);
-    let until = Instant::now() + LOCK_PATIENCE;
+    let until = Instant::now() + LOCK_TIMEOUT;
     loop {
-        let opened = quietly(|| config.open());
-        match opened
-            .map_err(|said| open_error(folder, "sled panicked while it opened the log", &said))?
-        {
+        let opened = catch_panic(|| config.open());
+        match opened.map_err(|message| {
+            open_error(folder, "sled panicked while it opened the log", &message)
+        })? {
             Ok(db) => return Ok(db),
             Err(error) if is_lock(&error) && Instant::now() < until => {
                 std::thread::sleep(Duration::from_millis(10));
@@ -304,7 +303,7 @@ fn refuse_blobs(folder: &Path) -> Result<(), Error> {
 }
 
 /// Syncs sled's files and evicts them from the page cache, so that reads come from the disk.
-fn settle(folder: &Path) -> Result<(), Error> {
+fn drop_caches(folder: &Path) -> Result<(), Error> {
     for name in ["db", "conf"] {
         let path = folder.join(name);
         if path.exists() {
@@ -323,18 +322,18 @@ fn settle(folder: &Path) -> Result<(), Error> {
 /// Runs code that may panic on damaged files, and returns a panic's message as the error. The
 /// message may come from a thread of sled. This thread's panic is not printed, because the caller
 /// reports an error with the remedy instead.
-fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     use std::cell::Cell;
     use std::sync::Once;
     thread_local!(static QUIET: Cell<bool> = const { Cell::new(false) });
-    static SAID: Mutex<String> = Mutex::new(String::new());
+    static PANIC: Mutex<String> = Mutex::new(String::new());
     static INSTALL: Once = Once::new();
     INSTALL.call_once(|| {
         let loud = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             let is_sled = std::thread::current().name().is_some_and(|it| it.starts_with("sled-"));
             if QUIET.get() || is_sled {
-                *SAID.lock().unwrap_or_else(PoisonError::into_inner) += &panic.to_string();
+                *PANIC.lock().unwrap_or_else(PoisonError::into_inner) += &panic.to_string();
             }
             if !QUIET.get() {
                 loud(panic);
@@ -344,7 +343,7 @@ fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     QUIET.set(true);
     let outcome = catch_unwind(AssertUnwindSafe(run));
     QUIET.set(false);
-    outcome.map_err(|_| std::mem::take(&mut *SAID.lock().unwrap_or_else(PoisonError::into_inner)))
+    outcome.map_err(|_| std::mem::take(&mut *PANIC.lock().unwrap_or_else(PoisonError::into_inner)))
 }
 
 impl Drop for SledLog {
@@ -365,16 +364,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_is_an_answer() {
-        assert_eq!(quietly(|| 7), Ok(7));
-        let said = quietly(|| -> u8 { panic!("as sled does on a damaged file") });
-        assert!(said.is_err_and(|said| said.contains("as sled does")));
+    fn a_panic_is_returned_as_an_error() {
+        assert_eq!(catch_panic(|| 7), Ok(7));
+        let message = catch_panic(|| -> u8 { panic!("as sled does on a damaged file") });
+        assert!(message.is_err_and(|message| message.contains("as sled does")));
     }
 
     /// Fails if a panic because of missing memory, file descriptors or permissions counts as
     /// damage, or if damage counts as one of these.
     #[test]
-    fn only_what_nothing_else_explains_is_damage() {
+    fn system_errors_are_not_reported_as_damage() {
         let folder = Path::new("/s/log");
         let causes = [
             ("failed to allocate Arc", "too little memory"),
@@ -382,8 +381,8 @@ mod tests {
             ("Os { code: 13, kind: PermissionDenied }", "ermission denied"),
             ("IO thread unexpectedly panicked. please report", "look at it alone"),
         ];
-        for (said, cause) in causes {
-            let error = open_error(folder, "sled panicked", said);
+        for (message, cause) in causes {
+            let error = open_error(folder, "sled panicked", message);
             let line = error.to_string();
             assert!(matches!(error, Error::Io { .. }) && line.contains(cause), "{line}");
             assert!(!line.contains("damaged") && !line.contains("replace"), "{line}");
@@ -405,15 +404,15 @@ mod tests {
     }
 
     #[test]
-    fn what_sled_logs_is_told_with_the_folder_and_what_to_do() {
+    fn sled_errors_name_the_folder_and_the_remedy() {
         let folder = Path::new("/s/log");
         let full = "hit error while writing iobuf with lsn 7: Io(Os { code: 28, kind: StorageFull, \
                     message: \"No space left on device\" })";
-        let said = explain(folder, full);
-        assert!(said.starts_with("/s/log: the disk is full (No space left"), "{said}");
-        assert!(said.contains("remove the file `ballast`"), "{said}");
-        let said = explain(folder, "something else");
-        assert!(said.starts_with("/s/log: sled: something else; this node stops"), "{said}");
+        let message = explain(folder, full);
+        assert!(message.starts_with("/s/log: the disk is full (No space left"), "{message}");
+        assert!(message.contains("remove the file `ballast`"), "{message}");
+        let message = explain(folder, "something else");
+        assert!(message.starts_with("/s/log: sled: something else; this node stops"), "{message}");
     }
 
     #[test]

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::device::Folder;
+use super::device::OsDevice;
 use super::error::Error;
 use super::format::read_identity;
 use super::group;
@@ -124,8 +124,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Fails if there is no store, if another process uses it, or if acknowledged data is missing
-    /// or damaged.
+    /// Fails if the store is missing or in use, or if acknowledged data is missing or damaged.
     pub fn open(path: &Path) -> Result<Store, Error> {
         Store::open_copy(path, path)
     }
@@ -146,19 +145,19 @@ impl Store {
     ) -> Result<Store, Error> {
         let began = Instant::now();
         let (identity, is_founding) = read_identity(path)?;
-        let water = path.join("high-water");
-        let files = [water.clone(), path.join("log").join("db")];
+        let high_water_path = path.join("high-water");
+        let files = [high_water_path.clone(), path.join("log").join("db")];
         for file in &files {
             if !file.try_exists().map_err(|error| Error::io(file, error))? {
                 return Err(Error::damaged(path, "`high-water` or `log/db` is gone"));
             }
         }
-        sync::drop_cache(&water).map_err(|error| Error::io(&water, error))?;
-        let high_water = HighWater::open(&water)?;
+        sync::drop_cache(&high_water_path).map_err(|error| Error::io(&high_water_path, error))?;
+        let high_water = HighWater::open(&high_water_path)?;
         let restored = restored::read(path)?;
         let sled = sled.map_or_else(|| SledLog::open(&path.join("log")), Ok)?;
-        let found =
-            journal::read(Box::new(Folder::new(path)), sled.values()?, identity.fingerprint())?;
+        let device = Box::new(OsDevice::new(path));
+        let found = journal::read(device, sled.values()?, identity.fingerprint())?;
         let decoded = log_codec::read(&found.values, identity.fingerprint(), high_water.written());
         let decoded = decoded.map_err(|fault| refusal(path, fault))?;
         let DecodedLog { records, encoder, torn, left, lost } = decoded;
@@ -169,7 +168,7 @@ impl Store {
             bytes: found.values.iter().map(|(_, value)| value.as_ref().len() as u64).sum(),
             took: Duration::ZERO,
         };
-        warn(name, &lost, recovery.cut);
+        log_losses(name, &lost, recovery.cut);
         let log = found.open(Box::new(sled), torn, left)?;
         let files = files.into_iter().chain([path.join("tail")]);
         let presence = Presence::of(files).map_err(|error| Error::io(path, error))?;
@@ -388,7 +387,7 @@ fn refusal(path: &Path, fault: Fault) -> Error {
 }
 
 /// Logs the damaged values of a store, and the values of an incomplete commit.
-fn warn(store: &Path, lost: &[Range<u64>], cut: u64) {
+fn log_losses(store: &Path, lost: &[Range<u64>], cut: u64) {
     for values in lost {
         tracing::warn!(
             target: LOG_TARGET,

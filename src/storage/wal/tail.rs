@@ -31,7 +31,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::device::{AREA_BYTES, BLOCK_BYTES, Device, Folder, TailFile, write_zeros};
+use super::device::{AREA_BYTES, BLOCK_BYTES, Device, OsDevice, TailFile, write_zeros};
 use super::error::Error;
 
 /// The number of areas in the ring. With short commands the ring holds more than the untrimmed log,
@@ -61,7 +61,7 @@ pub(super) struct Fill {
 
 /// The byte range of a value in the tail file, and the checksum of the value.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct ValueLocation {
     bytes: Range<usize>,
     checksum: u32,
 }
@@ -93,17 +93,17 @@ pub(super) struct Preallocation {
 
 /// A commit that was found in the tail.
 #[derive(Debug)]
-pub(super) struct Record {
+pub(super) struct TailRecord {
     pub(super) fill: Fill,
     /// The end of the record in its area.
     pub(super) end: usize,
     pub(super) first: u64,
-    pub(super) values: Vec<(Place, Vec<u8>)>,
+    pub(super) values: Vec<(ValueLocation, Vec<u8>)>,
 }
 
-impl Place {
-    fn of(value: &[u8], at: usize) -> Place {
-        Place { bytes: at..at + value.len(), checksum: crc32fast::hash(value) }
+impl ValueLocation {
+    fn of(value: &[u8], at: usize) -> ValueLocation {
+        ValueLocation { bytes: at..at + value.len(), checksum: crc32fast::hash(value) }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -126,7 +126,7 @@ impl Fill {
     }
 
     /// Whether the fill after this one will overwrite the area of `older`.
-    pub(super) fn is_followed_into(self, older: Fill) -> bool {
+    pub(super) fn next_overwrites(self, older: Fill) -> bool {
         (self.count - older.count) as usize + 1 >= self.areas()
     }
 }
@@ -152,7 +152,7 @@ impl Tail {
     }
 
     /// Advances to the next area of the ring, and returns the id of the new fill.
-    pub(super) fn turn(&mut self) -> Fill {
+    pub(super) fn next_fill(&mut self) -> Fill {
         self.fill.count += 1;
         self.used = 0;
         self.fill
@@ -173,7 +173,7 @@ impl Tail {
     }
 
     /// Reads a value from the tail file. The page cache usually has it, so no copy is held.
-    pub(super) fn value(&self, place: &Place) -> Result<Vec<u8>, Error> {
+    pub(super) fn value(&self, place: &ValueLocation) -> Result<Vec<u8>, Error> {
         let mut value = vec![0; place.len()];
         let read = self.file.read(&mut value, place.bytes.start);
         read.map_err(|error| Error::io(&self.path, error))?;
@@ -203,7 +203,7 @@ impl Tail {
         &mut self,
         first: u64,
         values: &[Vec<u8>],
-    ) -> Result<Option<Vec<Place>>, Error> {
+    ) -> Result<Option<Vec<ValueLocation>>, Error> {
         let length = values.iter().map(|value| 4 + value.len()).sum::<usize>();
         let bytes = (HEADER_BYTES + length).next_multiple_of(BLOCK_BYTES);
         if self.used + bytes > self.area_bytes {
@@ -219,7 +219,7 @@ impl Tail {
         self.record.extend_from_slice(&first.to_le_bytes());
         for value in values {
             self.record.extend_from_slice(&(value.len() as u32).to_le_bytes());
-            places.push(Place::of(value, at + self.record.len()));
+            places.push(ValueLocation::of(value, at + self.record.len()));
             self.record.extend_from_slice(value);
         }
         let checksum = crc32fast::hash(&self.record[4..]);
@@ -243,13 +243,13 @@ impl Preallocation {
 
 /// Creates the tail file of the new store at `path`, with many short syncs.
 pub(super) fn create_in_pieces(path: &Path) -> Result<(), Error> {
-    let folder = Folder::new(path);
+    let folder = OsDevice::new(path);
     let created = folder.create_tail_in_pieces(FIRST_AREAS * AREA_BYTES);
     created.map_err(|error| Error::io(folder.tail_path(), error))
 }
 
 /// Reads the complete records of the fill `from` and of later fills, sorted by sequence number.
-pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<Record>, Error> {
+pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, Error> {
     let path = device.tail_path();
     let content = match device.read_tail() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -264,7 +264,7 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<Record>, Error
             let record = parse(&area[at..], index * device.area_bytes() + at, from);
             let length = record.as_ref().map_or(1, |record| record.end);
             at = (at + length).next_multiple_of(OLD_ALIGNMENT);
-            records.extend(record.map(|record| Record { end: at, ..record }));
+            records.extend(record.map(|record| TailRecord { end: at, ..record }));
         }
     }
     records.sort_unstable_by_key(|record| record.first);
@@ -273,7 +273,7 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<Record>, Error
 
 /// Parses the record at the start of `bytes`, which begin at file offset `at`. The field `end` of
 /// the result is the record's length.
-fn parse(bytes: &[u8], at: usize, from: Fill) -> Option<Record> {
+fn parse(bytes: &[u8], at: usize, from: Fill) -> Option<TailRecord> {
     let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
     let fill = Fill { count: word(&header[16..])?, ..from };
     if header[8..16] != from.run.to_le_bytes() || fill.count < from.count {
@@ -288,11 +288,11 @@ fn parse(bytes: &[u8], at: usize, from: Fill) -> Option<Record> {
     while let Some(length) = word(body) {
         let (value, next) = body[4..].split_at_checked(length as usize)?;
         let end = at + HEADER_BYTES + rest_bytes - next.len();
-        values.push((Place::of(value, end - value.len()), value.to_vec()));
+        values.push((ValueLocation::of(value, end - value.len()), value.to_vec()));
         body = next;
     }
     let first = u64::from_le_bytes(header[20..].try_into().ok()?);
-    Some(Record { fill, end: HEADER_BYTES + length, first, values })
+    Some(TailRecord { fill, end: HEADER_BYTES + length, first, values })
 }
 
 fn word(bytes: &[u8]) -> Option<u32> {
@@ -310,21 +310,21 @@ mod tests {
     #[test]
     fn only_complete_records_of_these_fills_count() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (path, device) = (folder.path().join("tail"), Folder::new(folder.path()));
+        let (path, device) = (folder.path().join("tail"), OsDevice::new(folder.path()));
         let numbers = |fill| -> Vec<u64> {
             read(&device, fill).expect("read").iter().map(|record| record.first).collect()
         };
         let mut tail = Tail::open(&device, None).expect("made");
-        let first = tail.turn();
+        let first = tail.next_fill();
         assert!(tail.append(0, &[vec![1; 1000], vec![2; 100]]).expect("written").is_some());
         assert!(tail.append(2, &[vec![3; 1000]]).expect("written").is_some());
         assert!(tail.append(3, &[vec![0; AREA_BYTES - 2000]]).expect("no room").is_none());
         assert_eq!(numbers(first), [0, 2]);
         let mut last = first;
         for number in 3..3 + AREAS as u64 {
-            assert_eq!(last.is_followed_into(first), number == 2 + AREAS as u64);
+            assert_eq!(last.next_overwrites(first), number == 2 + AREAS as u64);
             tail.next_preallocation().map_or(Ok(()), |it| it.run()).expect("written");
-            last = tail.turn();
+            last = tail.next_fill();
             assert!(tail.append(number, &[vec![4; 10]]).expect("written").is_some());
         }
         let expected: Vec<u64> = (2..3 + AREAS as u64).collect();
@@ -340,16 +340,16 @@ mod tests {
         }
         fs::write(&path, content).expect("written");
         let mut tail = Tail::open(&device, None).expect("opens");
-        assert!(numbers(tail.turn()).is_empty(), "another run");
+        assert!(numbers(tail.next_fill()).is_empty(), "another run");
     }
 
     /// Fails if packed records are not read, or if the first write after them touches their block.
     #[test]
     fn a_tail_of_release_0_2_0_continues_in_the_next_block() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (path, device) = (folder.path().join("tail"), Folder::new(folder.path()));
+        let (path, device) = (folder.path().join("tail"), OsDevice::new(folder.path()));
         let mut tail = Tail::open(&device, None).expect("made");
-        let fill = tail.turn();
+        let fill = tail.next_fill();
         (0..3).for_each(|first| {
             assert!(tail.append(first, &[vec![1; 99]]).expect("written").is_some())
         });

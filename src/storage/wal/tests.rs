@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::group;
-use super::repair::Before;
+use super::repair::Summary;
 use super::sled_log::{SEGMENT_BYTES, SledLog};
 use super::{Contents, Error, Identity, Options, Store};
 use crate::paxos::{
@@ -23,26 +23,26 @@ mod torn;
 
 const NODE: NodeId = NodeId(2);
 
-struct Case {
+struct TestStore {
     _folder: tempfile::TempDir,
     path: PathBuf,
 }
 
-impl Case {
-    fn fresh() -> Case {
-        Case::of(&identity(NODE))
+impl TestStore {
+    fn fresh() -> TestStore {
+        TestStore::of(&identity(NODE))
     }
 
-    fn of(identity: &Identity) -> Case {
+    fn of(identity: &Identity) -> TestStore {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("store");
         Store::format(&path, identity, Options { ballast_bytes: 0 }).expect("formatted");
-        Case { _folder: folder, path }
+        TestStore { _folder: folder, path }
     }
 
     /// Creates a store with these acknowledged commits. The high-water file covers all commits.
-    fn with(commits: &[Vec<Record>]) -> Case {
-        let case = Case::fresh();
+    fn with(commits: &[Vec<Record>]) -> TestStore {
+        let case = TestStore::fresh();
         case.commit(commits);
         case
     }
@@ -77,11 +77,11 @@ impl Case {
         }
     }
 
-    fn copy(&self) -> Case {
+    fn copy(&self) -> TestStore {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("store");
         copy_folder(&self.path, &path);
-        Case { _folder: folder, path }
+        TestStore { _folder: folder, path }
     }
 }
 
@@ -132,7 +132,7 @@ fn flip(path: &Path, at: u64, bit: u8) {
 /// Fails without `remove_generating`: a store that was killed during its start would never open.
 #[test]
 fn an_unfinished_snapshot_of_sled_is_removed() {
-    let case = Case::with(&slots(0..3));
+    let case = TestStore::with(&slots(0..3));
     // sled reads the last snapshot by name, and a new snapshot covers more than the earlier ones.
     let planted = case.file("log").join("snap.0000000000FFFFFF.generating");
     for half in [b"".as_slice(), b"half a snapshot"] {
@@ -150,7 +150,7 @@ fn values_at_the_limit_stay_in_the_log() {
     let commits: Vec<_> = (0..count(12, 60))
         .map(|n| accepted(1, n, [limit - 60, limit - 4, limit, 5 * limit][n as usize % 4]))
         .collect();
-    let case = Case::with(&commits);
+    let case = TestStore::with(&commits);
     let blobs = case.file("log").join("blobs");
     assert_eq!(fs::read_dir(&blobs).map_or(0, Iterator::count), 0, "a page left the log");
     assert_eq!(case.open().expect("opens").load().expect("loads"), state(&commits));
@@ -159,7 +159,7 @@ fn values_at_the_limit_stay_in_the_log() {
 /// Checks that the blob limit is as `group` expects, and that a page outside the log is refused.
 #[test]
 fn above_the_blob_limit_sled_writes_beside_its_log_and_that_is_refused() {
-    let case = Case::fresh();
+    let case = TestStore::fresh();
     let blobs = case.file("log").join("blobs");
     let count = || fs::read_dir(&blobs).map_or(0, Iterator::count);
     let log = case.log();
@@ -173,7 +173,7 @@ fn above_the_blob_limit_sled_writes_beside_its_log_and_that_is_refused() {
 
 #[test]
 fn a_missing_beginning_is_refused() {
-    let case = Case::with(&slots(0..6));
+    let case = TestStore::with(&slots(0..6));
     case.log().change(gone(0..2)).expect("removed");
     assert_eq!(case.damage(), "values 0..2 are missing");
 }
@@ -181,10 +181,10 @@ fn a_missing_beginning_is_refused() {
 /// Fails without the high-water file: a lost tail would not be detected.
 #[test]
 fn a_lost_tail_is_refused() {
-    let case = Case::with(&slots(0..6));
+    let case = TestStore::with(&slots(0..6));
     case.log().change(gone(5..6)).expect("removed");
     assert_eq!(case.damage(), "it ends at value 5, but 6 were acknowledged");
-    let case = Case::with(&slots(0..2));
+    let case = TestStore::with(&slots(0..2));
     case.log().change(gone(0..2)).expect("removed");
     assert_eq!(case.damage(), "it ends at value 0, but 2 were acknowledged", "nothing is left");
 }
@@ -192,7 +192,7 @@ fn a_lost_tail_is_refused() {
 /// Checks a log that was rolled back without its high-water file.
 #[test]
 fn an_older_log_is_refused() {
-    let case = Case::with(&slots(0..3));
+    let case = TestStore::with(&slots(0..3));
     let older = case.copy();
     case.commit(&slots(3..5));
     fs::remove_dir_all(case.file("log")).expect("removed");
@@ -202,8 +202,8 @@ fn an_older_log_is_refused() {
 
 #[test]
 fn a_lost_promise_is_refused_however_long_the_log_is() {
-    let high = Case::with(&[vec![Record::Promised(ballot(9, 1))]]);
-    let low = Case::with(&slots(0..5));
+    let high = TestStore::with(&[vec![Record::Promised(ballot(9, 1))]]);
+    let low = TestStore::with(&slots(0..5));
     fs::copy(high.file("high-water"), low.file("high-water")).expect("copied");
     assert_eq!(low.damage(), "it has lost a promise that left this node");
 }
@@ -211,7 +211,7 @@ fn a_lost_promise_is_refused_however_long_the_log_is() {
 /// Fails if a commit with a promise returns before the high-water file covers the promise.
 #[test]
 fn a_promise_is_covered_by_the_high_water_file_when_its_commit_returns() {
-    let case = Case::fresh();
+    let case = TestStore::fresh();
     let before = fs::read(case.file("high-water")).expect("read");
     let mut store = case.open().expect("opens");
     store.commit(&[Record::Promised(ballot(1, 2))]).expect("committed");
@@ -224,7 +224,7 @@ fn a_promise_is_covered_by_the_high_water_file_when_its_commit_returns() {
 
 #[test]
 fn a_high_water_file_that_is_gone_blank_or_spoilt_is_refused() {
-    let case = Case::with(&slots(0..2));
+    let case = TestStore::with(&slots(0..2));
     let water = case.file("high-water");
     let spoilt = case.copy();
     for at in [0, 4096] {
@@ -239,7 +239,7 @@ fn a_high_water_file_that_is_gone_blank_or_spoilt_is_refused() {
 
 #[test]
 fn a_log_that_is_gone_is_damage_not_a_fresh_one() {
-    let case = Case::with(&slots(0..2));
+    let case = TestStore::with(&slots(0..2));
     fs::remove_dir_all(case.file("log")).expect("removed");
     assert_eq!(case.damage(), "`high-water` or `log/db` is gone");
     assert!(!case.file("log").exists(), "nothing was made in its place");
@@ -248,7 +248,7 @@ fn a_log_that_is_gone_is_damage_not_a_fresh_one() {
 /// Checks a store that contains the log of another node.
 #[test]
 fn another_nodes_log_is_refused() {
-    let (ours, theirs) = (Case::with(&slots(0..3)), Case::of(&identity(NodeId(1))));
+    let (ours, theirs) = (TestStore::with(&slots(0..3)), TestStore::of(&identity(NodeId(1))));
     theirs.commit(&slots(0..3));
     fs::remove_dir_all(ours.file("log")).expect("removed");
     copy_folder(&theirs.file("log"), &ours.file("log"));
@@ -257,25 +257,25 @@ fn another_nodes_log_is_refused() {
 
 #[test]
 fn another_nodes_or_clusters_store_is_refused_by_name() {
-    let case = Case::fresh();
-    let said = |opened: Result<Store, Error>| match opened {
+    let case = TestStore::fresh();
+    let message = |opened: Result<Store, Error>| match opened {
         Err(error @ Error::Foreign { .. }) => error.to_string(),
         other => panic!("not refused as foreign: {other:?}"),
     };
-    let node = said(Store::open_as(&case.path, "room", NodeId(1)));
+    let node = message(Store::open_as(&case.path, "room", NodeId(1)));
     let whose = "belongs to node 2 of cluster \"room\", not to node 1 of cluster \"room\"";
     assert!(node.ends_with(whose), "{node}");
-    assert!(said(Store::open_as(&case.path, "hall", NODE)).contains("cluster \"hall\""));
+    assert!(message(Store::open_as(&case.path, "hall", NODE)).contains("cluster \"hall\""));
     Store::open_as(&case.path, "room", NODE).expect("its own");
 }
 
 #[test]
 fn a_newer_format_is_refused_by_number() {
-    let newer = |case: &Case| match case.open() {
+    let newer = |case: &TestStore| match case.open() {
         Err(Error::Newer { found, known, .. }) => (found, known),
         other => panic!("not refused as newer: {other:?}"),
     };
-    let case = Case::with(&slots(0..2));
+    let case = TestStore::with(&slots(0..2));
     let log = case.log();
     let mut value = log.values().expect("read")[1].1.to_vec();
     value[0] = 7;
@@ -290,7 +290,7 @@ fn a_newer_format_is_refused_by_number() {
 
 #[test]
 fn what_exists_is_never_formatted_and_what_does_not_is_never_opened() {
-    let case = Case::with(&slots(0..2));
+    let case = TestStore::with(&slots(0..2));
     let again = Store::format(&case.path, &identity(NODE), Options { ballast_bytes: 0 });
     assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
     assert_eq!(case.open().expect("opens").load().expect("loads"), state(&slots(0..2)));
@@ -304,8 +304,8 @@ fn what_exists_is_never_formatted_and_what_does_not_is_never_opened() {
 }
 
 #[test]
-fn the_second_opening_is_refused_and_told_the_process() {
-    let case = Case::fresh();
+fn a_second_open_fails_and_names_the_process() {
+    let case = TestStore::fresh();
     let first = case.open().expect("opens");
     let Err(Error::Locked { pid, .. }) = case.open() else { panic!("it opened twice") };
     assert_eq!(pid, Some(std::process::id()));
@@ -316,9 +316,9 @@ fn the_second_opening_is_refused_and_told_the_process() {
 /// Fails if incomplete groups are accepted: a node would then vote on half a run.
 #[test]
 fn a_group_that_is_not_whole_is_cut_and_reported() {
-    let case = Case::with(&slots(0..4));
-    let values = group::lay_out(
-        Before::default(),
+    let case = TestStore::with(&slots(0..4));
+    let values = group::encode(
+        Summary::default(),
         &accepted(1, 4, 200_000),
         4,
         identity(NODE).fingerprint(),
@@ -350,13 +350,13 @@ fn deletes_that_a_crash_interrupted_are_finished() {
     };
     let big = accepted(1, 0, 200_000);
     let values =
-        group::lay_out(Before::default(), &big, 0, identity(NODE).fingerprint()).len() as u64;
-    let whole = Case::with(&[big, vec![trim(values)]]);
+        group::encode(Summary::default(), &big, 0, identity(NODE).fingerprint()).len() as u64;
+    let whole = TestStore::with(&[big, vec![trim(values)]]);
     assert_eq!(whole.open().expect("opens").recovery().records, 1);
     for count in 1..=values {
-        let case = Case::with(&[accepted(1, 0, 200_000)]);
-        let commit = group::lay_out(
-            Before::default(),
+        let case = TestStore::with(&[accepted(1, 0, 200_000)]);
+        let commit = group::encode(
+            Summary::default(),
             &[trim(values)],
             values,
             identity(NODE).fingerprint(),
@@ -376,7 +376,7 @@ fn deletes_that_a_crash_interrupted_are_finished() {
 /// Checks a log whose first group is incomplete, although no trim explains the missing values.
 #[test]
 fn a_group_without_its_beginning_is_refused() {
-    let case = Case::with(&[accepted(1, 0, 200_000), accepted(1, 60_000, 10)]);
+    let case = TestStore::with(&[accepted(1, 0, 200_000), accepted(1, 60_000, 10)]);
     case.log().change(gone(0..1)).expect("removed");
     assert!(case.damage().ends_with("are missing"));
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use super::Invariant;
 use super::compare::{Book, Failed};
 use super::configurations::Configurations;
-use super::ledger::Ledger;
 use super::refuted::{Exhibit, Refuted, body, value};
+use super::store_log::Ledger;
 use crate::paxos::{Command, Slot};
 use crate::rsm::ArchiveError;
 use crate::services::chat::Message;
@@ -40,15 +40,15 @@ pub(super) fn merge(
     acknowledged: &[Acknowledged],
 ) -> Result<u64, Failed> {
     let cursors = books.iter().map(Cursor::new).collect();
-    let mut merge = Merge { service, books, configurations, cursors, told: acknowledged };
+    let mut merge = Merge { service, books, configurations, cursors, unchecked: acknowledged };
     let mut entries = 0;
     while let Some(slot) = merge.next_slot()? {
-        merge.stand(Some(slot), &[])?;
+        merge.check_acks(Some(slot), &[])?;
         let bodies = merge.take(slot)?;
         entries += 1;
-        merge.stand(Some(slot.next()), &bodies)?;
+        merge.check_acks(Some(slot.next()), &bodies)?;
     }
-    merge.stand(None, &[])?;
+    merge.check_acks(None, &[])?;
     Ok(entries)
 }
 
@@ -85,7 +85,7 @@ struct Merge<'b, 'a> {
     configurations: &'b Configurations,
     cursors: Vec<Cursor<'b, 'a>>,
     /// The acknowledgements that are not checked yet, sorted by slot.
-    told: &'b [Acknowledged],
+    unchecked: &'b [Acknowledged],
 }
 
 impl Merge<'_, '_> {
@@ -130,53 +130,52 @@ impl Merge<'_, '_> {
 
     /// Checks that a majority holds each acknowledged line below a slot, or all remaining lines for
     /// `None`. `bodies` are the archive entries of the slot just before, if it has any.
-    fn stand(&mut self, below: Option<Slot>, bodies: &[Option<Bytes>]) -> Result<(), Refuted> {
-        while let Some((first, rest)) = self.told.split_first()
+    fn check_acks(&mut self, below: Option<Slot>, bodies: &[Option<Bytes>]) -> Result<(), Refuted> {
+        while let Some((first, rest)) = self.unchecked.split_first()
             && below.is_none_or(|below| first.slot < below)
         {
-            let stands = |(at, book): &(usize, &Book<'_>)| self.holds(*at, book, first, bodies);
-            let keepers = self.configurations.keepers(first.slot);
-            let books = self.books.iter().enumerate().filter(|(at, _)| keepers.has(*at));
-            let (on, others): (Vec<_>, Vec<_>) = books.partition(stands);
+            let holds_line = |(at, book): &(usize, &Book<'_>)| self.holds(*at, book, first, bodies);
+            let holders = self.configurations.holders(first.slot);
+            let books = self.books.iter().enumerate().filter(|(at, _)| holders.has(*at));
+            let (on, others): (Vec<_>, Vec<_>) = books.partition(holds_line);
             // A replacement store may still be fetching the line, so it may count as holding it.
             let lost = others.iter().filter(|(_, book)| {
                 book.applied <= first.slot && first.slot < book.ledger.lost_below()
             });
-            let (members, absent) = (keepers.members as usize, keepers.absent() as usize);
+            let (members, absent) = (holders.members as usize, holders.absent() as usize);
             if (on.len() + absent + lost.count()) * 2 <= members {
                 return Err(self.missing(first, on.len(), bodies));
             }
-            self.told = rest;
+            self.unchecked = rest;
         }
         Ok(())
     }
 
-    /// Whether a store holds an acknowledged line: in its archive, or in its log if not yet
-    /// applied.
+    /// Whether a store has an acknowledged line in its archive or, if not yet applied, in its log.
     fn holds(
         &self,
         at: usize,
         book: &Book<'_>,
-        told: &Acknowledged,
+        ack: &Acknowledged,
         bodies: &[Option<Bytes>],
     ) -> bool {
         let held = match bodies.get(at) {
             Some(Some(body)) => (self.service.message_of_entry)(body),
-            Some(None) | None if told.slot < book.applied => None,
+            Some(None) | None if ack.slot < book.applied => None,
             Some(None) | None => {
-                let vote = book.ledger.state().vote(told.slot);
+                let vote = book.ledger.state().vote(ack.slot);
                 vote.and_then(|vote| (self.service.message_of_command)(request(&vote.command)?))
             }
         };
-        let told = Message::read(told.line.as_bytes()).map(|(_, message)| message);
-        told.zip(held).is_some_and(|(told, held)| told.is_like(&held))
+        let ack = Message::read(ack.line.as_bytes()).map(|(_, message)| message);
+        ack.zip(held).is_some_and(|(ack, held)| ack.is_like(&held))
     }
 
-    fn missing(&self, told: &Acknowledged, on: usize, bodies: &[Option<Bytes>]) -> Refuted {
-        let Acknowledged { slot, line, place } = told;
+    fn missing(&self, ack: &Acknowledged, on: usize, bodies: &[Option<Bytes>]) -> Refuted {
+        let Acknowledged { slot, line, place } = ack;
         let why = format!(
             "\"{line}\" (line {place} of the acknowledgements) stands on {on} of {} members",
-            self.configurations.keepers(*slot).members
+            self.configurations.holders(*slot).members
         );
         let shown = |(at, book): (usize, &Book<'_>)| {
             if *slot < book.applied {
@@ -184,7 +183,7 @@ impl Merge<'_, '_> {
             }
             let vote = book.ledger.state().vote(*slot);
             let held = vote.map_or("nothing".to_owned(), |vote| value(*slot, &vote.command));
-            book.ledger.note(format!("its log has {held} in slot {slot}"))
+            book.ledger.remark(format!("its log has {held} in slot {slot}"))
         };
         let exhibits = self.books.iter().enumerate().map(shown).collect();
         Refuted { invariant: Invariant::Acknowledged, why, exhibits }
@@ -194,15 +193,15 @@ impl Merge<'_, '_> {
         let held = bodies.get(at).and_then(Option::as_ref);
         let line = held.and_then(|it| (self.service.message_of_entry)(it)).map(|it| it.encode());
         let held = line.as_ref().or(held).map_or("no entry".to_owned(), |it| body(slot, it));
-        let ledger = &self.books[at].ledger;
-        ledger.note(format!("its archive has {held} in slot {slot}"))
+        let log = &self.books[at].ledger;
+        log.remark(format!("its archive has {held} in slot {slot}"))
     }
 }
 
 /// The command that a log reports as decided in a slot, if it still holds the slot.
-fn decided<'l>(ledger: &'l Ledger<'_>, slot: Slot) -> Option<&'l Command> {
-    let is_known = ledger.trimmed() <= slot && slot < ledger.mark();
-    ledger.state().vote(slot).filter(|_| is_known).map(|vote| &vote.command)
+fn decided<'l>(log: &'l Ledger<'_>, slot: Slot) -> Option<&'l Command> {
+    let is_known = log.trimmed() <= slot && slot < log.mark();
+    log.state().vote(slot).filter(|_| is_known).map(|vote| &vote.command)
 }
 
 fn request(command: &Command) -> Option<&Bytes> {

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use super::Invariant;
 use super::archives::{self, Acknowledged};
 use super::configurations::Configurations;
-use super::ledger::{Ledger, Read};
 use super::refuted::Refuted;
 use super::slots::{self, Slots};
+use super::store_log::{Ledger, Read};
 use crate::paxos::{Digest, NodeId, Record, Slot};
 use crate::rsm::{ArchiveError, ArchiveStore, Rolling};
 use crate::services::table::{self, ServiceSpec};
@@ -99,56 +99,56 @@ pub(crate) fn compare_as(
     let mut nodes: Vec<_> = books.iter().map(|book| book.ledger.node()).collect();
     nodes.sort_unstable();
     nodes.dedup();
-    let ledgers: Vec<&Ledger<'_>> = books.iter().map(|book| &book.ledger).collect();
-    let has_changed = ledgers.iter().any(|ledger| ledger.state().members().is_some());
+    let logs: Vec<&Ledger<'_>> = books.iter().map(|book| &book.ledger).collect();
+    let has_changed = logs.iter().any(|log| log.state().members().is_some());
     let is_member = |node: &NodeId| node.0 < members || has_changed;
     let is_sound = nodes.len() == books.len() && nodes.iter().all(is_member);
     assert!(is_sound, "a store for a member, one at most: {nodes:?} of {members}");
-    let configurations = Configurations::new(members, &ledgers);
-    are_newest(&ledgers)?;
-    remember_no_more(&ledgers)?;
+    let configurations = Configurations::new(members, &logs);
+    check_not_replaced(&logs)?;
+    check_commitments(&logs)?;
     let ends = books.iter().map(|book| book.applied.max(book.ledger.mark()));
     let decided = ends.max().unwrap_or_default();
-    let slots = slots::sweep(&ledgers, &configurations, decided)?;
+    let slots = slots::sweep(&logs, &configurations, decided)?;
     acknowledged.sort_by_key(|it| it.slot);
     let entries = archives::merge(service, books, &configurations, &acknowledged)?;
-    let states = states(books)?;
+    let states = check_states(books)?;
     let mut read = Read::default();
-    ledgers.iter().for_each(|ledger| read.add(ledger.counts()));
+    logs.iter().for_each(|log| read.add(log.counts()));
     let (stores, acknowledged) = (books.len() as u64, acknowledged.len() as u64);
     let members = configurations.last().members as u16;
     Ok(Proof { members, stores, read, slots, entries, states, acknowledged })
 }
 
 /// Checks that no store has been replaced. Votes from a replaced store do not count.
-fn are_newest(ledgers: &[&Ledger<'_>]) -> Result<(), Failed> {
-    for ledger in ledgers {
+fn check_not_replaced(logs: &[&Ledger<'_>]) -> Result<(), Failed> {
+    for log in logs {
         let knows =
-            |it: &&&Ledger<'_>| it.state().incarnation(ledger.node()) > Some(ledger.incarnation());
-        if let Some(by) = ledgers.iter().find(knows) {
-            let (store, by) = (ledger.name().to_owned(), by.name().to_owned());
-            return Err(Failed::Replaced { store, node: ledger.node(), by });
+            |it: &&&Ledger<'_>| it.state().incarnation(log.node()) > Some(log.incarnation());
+        if let Some(by) = logs.iter().find(knows) {
+            let (store, by) = (log.name().to_owned(), by.name().to_owned());
+            return Err(Failed::Replaced { store, node: log.node(), by });
         }
     }
     Ok(())
 }
 
 /// Checks that no peer has recorded more promises and votes of a store than the store holds.
-fn remember_no_more(ledgers: &[&Ledger<'_>]) -> Result<(), Refuted> {
-    for ledger in ledgers {
-        let made = ledger.state().pledges();
-        for other in ledgers {
-            let heard = other.state().heard(ledger.node(), ledger.incarnation());
-            if heard > made {
-                let (store, by) = (ledger.name(), other.name());
-                let why = format!("{store} holds {made} pledges, but {by} was told of {heard}");
-                let told = |(_, record): &(u64, Record)| match record {
-                    Record::Heard { pledges, .. } => *pledges == heard,
+fn check_commitments(logs: &[&Ledger<'_>]) -> Result<(), Refuted> {
+    for log in logs {
+        let made = log.state().pledges();
+        for other in logs {
+            let reported = other.state().heard(log.node(), log.incarnation());
+            if reported > made {
+                let (store, by) = (log.name(), other.name());
+                let why = format!("{store} holds {made} pledges, but {by} was told of {reported}");
+                let report = |(_, record): &(u64, Record)| match record {
+                    Record::Heard { pledges, .. } => *pledges == reported,
                     _ => false,
                 };
-                let told = other.records().iter().position(told);
-                let mut exhibits = vec![ledger.note(format!("it has made {made} pledges"))];
-                exhibits.extend(told.map(|at| other.exhibit(at, None)));
+                let report = other.records().iter().position(report);
+                let mut exhibits = vec![log.remark(format!("it has made {made} pledges"))];
+                exhibits.extend(report.map(|at| other.exhibit(at, None)));
                 return Err(Refuted { invariant: Invariant::Pledges, why, exhibits });
             }
         }
@@ -158,7 +158,7 @@ fn remember_no_more(ledgers: &[&Ledger<'_>]) -> Result<(), Refuted> {
 
 /// Checks R3: snapshots at equal slots are equal, and so are states. Returns the number of
 /// snapshots and states that were compared with those of another store.
-fn states(books: &[Book<'_>]) -> Result<u64, Refuted> {
+fn check_states(books: &[Book<'_>]) -> Result<u64, Refuted> {
     let mut compared = 0;
     let mut snapshots: BTreeMap<Slot, (usize, &Bytes)> = BTreeMap::new();
     let mut states: BTreeMap<Slot, (usize, Digest)> = BTreeMap::new();
@@ -167,7 +167,7 @@ fn states(books: &[Book<'_>]) -> Result<u64, Refuted> {
             let (one, first) = *snapshots.entry(*slot).or_insert((at, bytes));
             compared += u64::from(one != at);
             if first != bytes {
-                let words = |bytes: &Bytes| {
+                let text = |bytes: &Bytes| {
                     let mut hash = Rolling::default();
                     hash.mix(bytes);
                     let hash = hash.value();
@@ -177,7 +177,7 @@ fn states(books: &[Book<'_>]) -> Result<u64, Refuted> {
                     )
                 };
                 let exhibits =
-                    vec![books[one].ledger.note(words(first)), book.ledger.note(words(bytes))];
+                    vec![books[one].ledger.remark(text(first)), book.ledger.remark(text(bytes))];
                 let why = format!("two snapshots differ at slot {slot}");
                 return Err(Refuted { invariant: Invariant::R3, why, exhibits });
             }
@@ -185,9 +185,9 @@ fn states(books: &[Book<'_>]) -> Result<u64, Refuted> {
         let (one, first) = *states.entry(book.digest.slot).or_insert((at, book.digest));
         compared += u64::from(one != at);
         if first != book.digest {
-            let words = |it: Digest| format!("its state at slot {} is {:016x}", it.slot, it.hash);
+            let text = |it: Digest| format!("its state at slot {} is {:016x}", it.slot, it.hash);
             let exhibits =
-                vec![books[one].ledger.note(words(first)), book.ledger.note(words(book.digest))];
+                vec![books[one].ledger.remark(text(first)), book.ledger.remark(text(book.digest))];
             let why = format!("two states differ at slot {}", first.slot);
             return Err(Refuted { invariant: Invariant::R3, why, exhibits });
         }

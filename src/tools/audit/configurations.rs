@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::ledger::Ledger;
+use super::store_log::Ledger;
 use crate::paxos::{Ballot, Incarnation, Members, NodeId, Record, Slot};
 
 /// The members of all configurations, in order.
@@ -31,10 +31,10 @@ pub(super) struct Configuration {
 
 impl Configurations {
     /// Reads the reconfigurations in all logs. `members` is the initial size of the cluster.
-    pub(super) fn new(members: u16, ledgers: &[&Ledger<'_>]) -> Configurations {
+    pub(super) fn new(members: u16, logs: &[&Ledger<'_>]) -> Configurations {
         let mut lists: BTreeMap<Slot, &Members> = BTreeMap::new();
         let mut led = 0;
-        for (_, record) in ledgers.iter().flat_map(|ledger| ledger.records()) {
+        for (_, record) in logs.iter().flat_map(|log| log.records()) {
             match record {
                 Record::Members { at, members } => drop(lists.insert(*at, members)),
                 Record::Accepted(run) => led = run.ballot.configuration().max(led),
@@ -42,7 +42,8 @@ impl Configurations {
             }
         }
         let first = lists.values().next().filter(|list| list.number == 1);
-        let first: Vec<NodeId> = (0..first.map_or(members, |it| before(it))).map(NodeId).collect();
+        let first: Vec<NodeId> =
+            (0..first.map_or(members, |it| initial_size(it))).map(NodeId).collect();
         let later = |(at, list): (&Slot, &&Members)| -> (Slot, u32, Vec<NodeId>) {
             (*at, list.number, list.voters().collect())
         };
@@ -53,8 +54,8 @@ impl Configurations {
             if let Some(last) = all.last_mut() {
                 last.number = last.number.filter(|last| last + 1 == number);
             }
-            let is_voter = |(_, ledger): &(usize, &&Ledger<'_>)| voters.contains(&ledger.node());
-            let present = ledgers.iter().enumerate().filter(is_voter);
+            let is_voter = |(_, log): &(usize, &&Ledger<'_>)| voters.contains(&log.node());
+            let present = logs.iter().enumerate().filter(is_voter);
             let present = present.map(|(at, _)| 1_u64 << at).sum();
             let members = voters.len() as u32;
             all.push(Configuration { since, number: Some(number), members, present });
@@ -70,7 +71,7 @@ impl Configurations {
 
     /// The configuration of which a majority must hold a decided slot. That is the slot's own
     /// configuration, or the last one that has had a leader, if later.
-    pub(super) fn keepers(&self, slot: Slot) -> &Configuration {
+    pub(super) fn holders(&self, slot: Slot) -> &Configuration {
         &self.all[self.place(slot).max(self.led)]
     }
 
@@ -91,8 +92,8 @@ impl Configurations {
 
 /// Derives the initial cluster size from the first reconfiguration, which has either removed a
 /// member or added a learner.
-fn before(first: &Members) -> u16 {
-    let has_joined = first.seats.iter().any(|seat| seat.store != Incarnation::NONE);
+fn initial_size(first: &Members) -> u16 {
+    let has_joined = first.seats.iter().any(|member| member.store != Incarnation::NONE);
     first.next_id.0 - u16::from(has_joined)
 }
 
@@ -108,8 +109,8 @@ impl Configuration {
     }
 
     /// Whether the log at this index belongs to a member.
-    pub(super) fn has(&self, ledger: usize) -> bool {
-        self.present >> ledger & 1 == 1
+    pub(super) fn has(&self, log: usize) -> bool {
+        self.present >> log & 1 == 1
     }
 
     /// The number of members whose store is not part of the audit.
@@ -118,12 +119,12 @@ impl Configuration {
     }
 
     /// Counts the members in a bit mask of logs.
-    pub(super) fn count(&self, ledgers: u64) -> u32 {
-        (ledgers & self.present).count_ones()
+    pub(super) fn count(&self, logs: u64) -> u32 {
+        (logs & self.present).count_ones()
     }
 
     /// Whether a bit mask of logs covers a majority of the members.
-    pub(super) fn is_majority(&self, ledgers: u64) -> bool {
-        self.count(ledgers) * 2 > self.members
+    pub(super) fn is_majority(&self, logs: u64) -> bool {
+        self.count(logs) * 2 > self.members
     }
 }

@@ -23,11 +23,11 @@
 mod archives;
 mod compare;
 mod configurations;
-mod ledger;
 mod reader;
 mod refuted;
 mod slots;
 mod store_facts;
+mod store_log;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]
@@ -37,9 +37,9 @@ pub use archives::Acknowledged;
 #[cfg(feature = "sim")]
 pub(crate) use compare::compare_as;
 pub use compare::{Book, Failed, Proof, compare};
-pub use ledger::{Ledger, Read};
 pub use refuted::{Exhibit, Place, Refuted};
 pub use slots::Slots;
+pub use store_log::{Ledger, Read};
 
 /// An invariant that the audit proves or refutes. PMMC is *Paxos Made Moderately Complex*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,13 +6,13 @@
 //! records that it cannot check, and reports no violation.
 
 use super::Invariant;
-use super::ledger::Ledger;
 use super::refuted::{self, Refuted};
+use super::store_log::Ledger;
 use crate::paxos::{Ballot, Chain, Incarnation, NodeId, Record, Run, Slot};
 
 /// The state of a reader that moves forward through a log.
 pub(super) struct Reader<'a> {
-    pub(super) ledger: Ledger<'a>,
+    pub(super) log: Ledger<'a>,
     /// The slot below which values may be missing without any record of the loss.
     gone_below: Slot,
     /// Whether the whole acceptor state is known: the log is untrimmed, or a trim has restated it.
@@ -28,92 +28,92 @@ pub(super) struct Reader<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BeforeTrim {
     pub(super) at: usize,
-    pub(super) pledges: u64,
+    pub(super) commitments: u64,
     pub(super) is_fit: bool,
     pub(super) was_whole: bool,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(ledger: Ledger<'a>) -> Reader<'a> {
-        let records = ledger.records();
+    pub(super) fn new(log: Ledger<'a>) -> Reader<'a> {
+        let records = log.records();
         let is_whole = records.first().is_none_or(|(number, _)| *number == 0);
         let trims = records.iter().filter_map(|(_, record)| record.trimmed_below());
         let gone_below = if is_whole { Slot(0) } else { trims.max().unwrap_or_default() };
         let (knows_chain, knows_mark) = (is_whole, is_whole);
-        Reader { ledger, gone_below, is_whole, knows_chain, knows_mark, before_trim: None }
+        Reader { log, gone_below, is_whole, knows_chain, knows_mark, before_trim: None }
     }
 
     pub(super) fn read(mut self) -> Result<Ledger<'a>, Refuted> {
-        for (at, (number, record)) in self.ledger.records().iter().enumerate() {
-            self.check_restated(|before| self.ledger.records()[before.at].0 == *number)?;
+        for (at, (number, record)) in self.log.records().iter().enumerate() {
+            self.check_restated(|before| self.log.records()[before.at].0 == *number)?;
             self.take(at, record)?;
         }
         self.check_restated(|_| false)?;
-        if self.ledger.state.known() < self.ledger.mark() {
-            self.ledger.lose_below(self.ledger.mark());
+        if self.log.state.known() < self.log.mark() {
+            self.log.lose_below(self.log.mark());
         }
-        Ok(self.ledger)
+        Ok(self.log)
     }
 
     fn take(&mut self, at: usize, record: &Record) -> Result<(), Refuted> {
-        let before = self.ledger.state.mark();
+        let before = self.log.state.mark();
         match record {
             Record::Promised(ballot) => self.promised(at, *ballot)?,
-            Record::Accepted(run) => self.accepted(at, run)?,
+            Record::Accepted(run) => self.on_accepted(at, run)?,
             Record::Learned { first, commands } => {
-                self.learned(at, *first, first.plus(commands.len() as u64))?;
+                self.on_learned(at, *first, first.plus(commands.len() as u64))?;
             }
-            Record::Decided(mark) => self.decided(at, *mark)?,
+            Record::Decided(mark) => self.on_decided(at, *mark)?,
             Record::Incarnation { node, incarnation }
             | Record::Heard { node, incarnation, .. }
             | Record::Moved { node, incarnation, .. } => {
-                self.met(at, *node, *incarnation, "a store of node")?;
+                self.check_incarnation(at, *node, *incarnation, "a store of node")?;
             }
             Record::Testified { node, incarnation } => {
-                self.met(at, *node, *incarnation, "a store of node")?;
-                self.votes(at)?;
+                self.check_incarnation(at, *node, *incarnation, "a store of node")?;
+                self.check_may_vote(at)?;
             }
             Record::Trimmed { below, mark, promised, chain, incarnations, first_record: _ } => {
                 self.trimmed(at, (*below, *mark), *promised, *chain)?;
-                self.restates_stores(at, incarnations)?;
+                self.check_restated_stores(at, incarnations)?;
             }
-            Record::Standing { pledges, votes } => self.standing(at, *pledges, *votes)?,
+            Record::Standing { pledges, votes } => self.on_status(at, *pledges, *votes)?,
             // The record of repaired damage gives an upper bound for the lost slots.
             Record::Lost { below, .. } => {
                 (self.is_whole, self.knows_chain, self.knows_mark) = (false, false, false);
                 self.gone_below = self.gone_below.max(*below);
-                self.ledger.lose_below(*below);
+                self.log.lose_below(*below);
             }
             Record::Imported { promised, chain, accepted } => {
                 let ballots = accepted.iter().map(|pvalue| pvalue.ballot);
                 let highest = ballots.chain(chain.map(|chain| chain.ballot)).max();
-                self.imported(at, *promised, highest)?;
+                self.check_import(at, *promised, highest)?;
             }
             Record::Members { .. } => (),
         }
-        self.ledger.read.records += 1;
-        let state = std::mem::take(&mut self.ledger.state);
-        self.ledger.state = state.then([record.clone()]);
+        self.log.read.records += 1;
+        let state = std::mem::take(&mut self.log.state);
+        self.log.state = state.then([record.clone()]);
         if matches!(record, Record::Imported { .. }) {
-            self.ledger.lose_below(self.ledger.state.end());
+            self.log.lose_below(self.log.state.end());
         }
-        self.no_gap(at, before)
+        self.check_no_gap(at, before)
     }
 
     fn promised(&mut self, at: usize, ballot: Ballot) -> Result<(), Refuted> {
-        self.ledger.read.promises += 1;
-        self.votes(at)?;
-        self.grows(at, Some(ballot), Invariant::A1)
+        self.log.read.promises += 1;
+        self.check_may_vote(at)?;
+        self.check_promise(at, Some(ballot), Invariant::A1)
     }
 
     /// Checks that a ballot is not below the promise.
-    pub(super) fn grows(
+    pub(super) fn check_promise(
         &self,
         at: usize,
         to: Option<Ballot>,
         invariant: Invariant,
     ) -> Result<(), Refuted> {
-        let Some(promised) = self.ledger.state.promised().filter(|it| Some(*it) > to) else {
+        let Some(promised) = self.log.state.promised().filter(|it| Some(*it) > to) else {
             return Ok(());
         };
         let to = to.map_or("nothing".to_owned(), |ballot| format!("ballot {ballot}"));
@@ -123,11 +123,11 @@ impl<'a> Reader<'a> {
         self.refute(invariant, why, self.earlier(at, made), at)
     }
 
-    fn accepted(&mut self, at: usize, run: &Run) -> Result<(), Refuted> {
-        self.ledger.read.runs += 1;
-        self.votes(at)?;
-        self.grows(at, Some(run.ballot), Invariant::A2)?;
-        let (state, after) = (&self.ledger.state, run.after);
+    fn on_accepted(&mut self, at: usize, run: &Run) -> Result<(), Refuted> {
+        self.log.read.runs += 1;
+        self.check_may_vote(at)?;
+        self.check_promise(at, Some(run.ballot), Invariant::A2)?;
+        let (state, after) = (&self.log.state, run.after);
         let chain = state.chain().filter(|chain| chain.ballot == run.ballot);
         let follows = chain.is_some_and(|chain| chain.end == after) || after <= state.mark();
         let is_sound = !run.commands.is_empty() && after <= run.first;
@@ -142,13 +142,13 @@ impl<'a> Reader<'a> {
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::Runs, why, self.earlier(at, last), at);
         }
-        self.ledger.read.unfollowed += u64::from(!follows);
+        self.log.read.unfollowed += u64::from(!follows);
         self.knows_chain = true;
         Ok(())
     }
 
-    fn learned(&mut self, at: usize, first: Slot, end: Slot) -> Result<(), Refuted> {
-        let mark = self.ledger.state.mark();
+    fn on_learned(&mut self, at: usize, first: Slot, end: Slot) -> Result<(), Refuted> {
+        let mark = self.log.state.mark();
         if self.knows_mark && first > mark {
             let why = format!("slots {mark}..{first} are left out of what is learned");
             let marked = |record: &Record| record.mark().is_some();
@@ -156,18 +156,18 @@ impl<'a> Reader<'a> {
         }
         // A decided value is learned again only after damage, which may have removed a vote too.
         if !self.knows_mark || first < mark {
-            self.ledger.lose_below(end);
+            self.log.lose_below(end);
         }
         Ok(())
     }
 
-    fn decided(&mut self, at: usize, mark: Slot) -> Result<(), Refuted> {
+    fn on_decided(&mut self, at: usize, mark: Slot) -> Result<(), Refuted> {
         self.knows_mark = true;
-        self.rises(at, mark)
+        self.check_mark(at, mark)
     }
 
-    fn rises(&self, at: usize, to: Slot) -> Result<(), Refuted> {
-        let mark = self.ledger.state.mark();
+    fn check_mark(&self, at: usize, to: Slot) -> Result<(), Refuted> {
+        let mark = self.log.state.mark();
         if mark <= to {
             return Ok(());
         }
@@ -176,14 +176,14 @@ impl<'a> Reader<'a> {
         self.refute(Invariant::R4, why, self.earlier(at, made), at)
     }
 
-    pub(super) fn met(
+    pub(super) fn check_incarnation(
         &self,
         at: usize,
         node: NodeId,
         incarnation: Incarnation,
         what: &str,
     ) -> Result<(), Refuted> {
-        let Some(known) = self.ledger.state.incarnation(node).filter(|it| *it > incarnation) else {
+        let Some(known) = self.log.state.incarnation(node).filter(|it| *it > incarnation) else {
             return Ok(());
         };
         let (id, older, newer) = (node.0, incarnation.0, known.0);
@@ -200,10 +200,10 @@ impl<'a> Reader<'a> {
         promised: Option<Ballot>,
         chain: Option<Chain>,
     ) -> Result<(), Refuted> {
-        self.ledger.read.trims += 1;
-        self.grows(at, promised, Invariant::A1)?;
-        self.rises(at, mark)?;
-        let known = self.ledger.state.chain();
+        self.log.read.trims += 1;
+        self.check_promise(at, promised, Invariant::A1)?;
+        self.check_mark(at, mark)?;
+        let known = self.log.state.chain();
         if !self.restates(known, chain) {
             let words = |chain: Option<Chain>| chain.map_or("none".to_owned(), refuted::chain);
             let why = format!("a trim restates the runs {}, not {}", words(chain), words(known));
@@ -214,9 +214,9 @@ impl<'a> Reader<'a> {
             let why = format!("slots {mark}..{below} are trimmed, and not decided");
             return self.refute(Invariant::A3, why, None, at);
         }
-        let state = &self.ledger.state;
-        let (pledges, is_fit, was_whole) = (state.pledges(), state.is_fit(), self.is_whole);
-        self.before_trim = Some(BeforeTrim { at, pledges, is_fit, was_whole });
+        let state = &self.log.state;
+        let (commitments, is_fit, was_whole) = (state.pledges(), state.is_fit(), self.is_whole);
+        self.before_trim = Some(BeforeTrim { at, commitments, is_fit, was_whole });
         if !was_whole {
             self.gone_below = self.gone_below.max(mark);
         }
@@ -241,11 +241,11 @@ impl<'a> Reader<'a> {
     /// Checks that every slot from `before` to the decided mark holds a value. Exempts slots that
     /// may have been damaged and then trimmed, since the node may not have fetched their values
     /// again yet.
-    fn no_gap(&self, at: usize, before: Slot) -> Result<(), Refuted> {
+    fn check_no_gap(&self, at: usize, before: Slot) -> Result<(), Refuted> {
         if !self.is_whole {
             return Ok(());
         }
-        let state = &self.ledger.state;
+        let state = &self.log.state;
         let mut next = before.max(state.trimmed()).max(self.gone_below);
         for (slot, _) in state.votes(next).take_while(|(slot, _)| *slot < state.mark()) {
             if slot > next {
@@ -262,7 +262,7 @@ impl<'a> Reader<'a> {
 
     /// The last record before `at` that satisfies a condition.
     pub(super) fn earlier(&self, at: usize, is_such: impl Fn(&Record) -> bool) -> Option<usize> {
-        self.ledger.records()[..at].iter().rposition(|(_, record)| is_such(record))
+        self.log.records()[..at].iter().rposition(|(_, record)| is_such(record))
     }
 
     pub(super) fn refute(
@@ -273,7 +273,7 @@ impl<'a> Reader<'a> {
         at: usize,
     ) -> Result<(), Refuted> {
         let shown = earlier.into_iter().chain([at]);
-        let exhibits = shown.map(|at| self.ledger.exhibit(at, None)).collect();
+        let exhibits = shown.map(|at| self.log.exhibit(at, None)).collect();
         Err(Refuted { invariant, why, exhibits })
     }
 }

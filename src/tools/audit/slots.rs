@@ -7,8 +7,8 @@ use std::collections::HashMap;
 
 use super::Invariant;
 use super::configurations::{Configuration, Configurations};
-use super::ledger::Ledger;
 use super::refuted::{Exhibit, Refuted, value};
+use super::store_log::Ledger;
 use crate::paxos::{Ballot, ClientId, Command, PValue, Record, RequestNumber, Slot};
 
 /// The evidence for the slots below the highest decided mark.
@@ -32,32 +32,31 @@ pub struct Slots {
     pub requests: u64,
 }
 
-/// Compares all logs slot by slot. Some log or archive reports every slot below `decided` as
-/// decided.
+/// Compares all logs slot by slot. `decided` is the highest decided mark of any log or archive.
 pub(super) fn sweep(
-    ledgers: &[&Ledger<'_>],
+    logs: &[&Ledger<'_>],
     configurations: &Configurations,
     decided: Slot,
 ) -> Result<Slots, Refuted> {
-    let mut pieces = pieces(ledgers);
-    pieces.sort_by_key(|piece| piece.first);
+    let mut spans = spans(logs);
+    spans.sort_by_key(|span| span.first);
     let found = Slots { decided: decided.0, ..Slots::default() };
     let requests = HashMap::new();
-    let mut sweep = Sweep { ledgers, configurations, decided, found, requests };
-    let (mut slot, mut ahead, mut here) = (Slot(0), pieces.iter().peekable(), Vec::new());
+    let mut sweep = Sweep { logs, configurations, decided, found, requests };
+    let (mut slot, mut ahead, mut here) = (Slot(0), spans.iter().peekable(), Vec::new());
     loop {
-        while let Some(piece) = ahead.next_if(|piece| piece.first <= slot) {
-            here.push(piece);
+        while let Some(span) = ahead.next_if(|span| span.first <= slot) {
+            here.push(span);
         }
-        here.retain(|piece: &&Piece<'_>| slot < piece.end());
+        here.retain(|span: &&Span<'_>| slot < span.end());
         if !here.is_empty() {
             sweep.slot(slot, &here)?;
             slot = slot.next();
             continue;
         }
-        let first = ahead.peek().map(|piece| piece.first);
+        let first = ahead.peek().map(|span| span.first);
         let next = first.unwrap_or(decided.max(slot));
-        sweep.silent(slot, next)?;
+        sweep.check_unrecorded(slot, next)?;
         if first.is_none() {
             return Ok(sweep.found);
         }
@@ -66,9 +65,9 @@ pub(super) fn sweep(
 }
 
 /// A contiguous range of slots in one record.
-struct Piece<'a> {
+struct Span<'a> {
     /// The index of the log. The field `at` is the index of the record in that log.
-    ledger: usize,
+    log: usize,
     at: usize,
     /// The ballot in which the values were accepted; `None` if they were learned.
     ballot: Option<Ballot>,
@@ -78,7 +77,7 @@ struct Piece<'a> {
     commands: &'a [Command],
 }
 
-impl Piece<'_> {
+impl Span<'_> {
     fn end(&self) -> Slot {
         self.first.plus(self.commands.len() as u64)
     }
@@ -88,32 +87,32 @@ impl Piece<'_> {
     }
 }
 
-fn pieces<'a>(ledgers: &[&Ledger<'a>]) -> Vec<Piece<'a>> {
-    let mut pieces = Vec::new();
-    for (ledger, its) in ledgers.iter().enumerate() {
+fn spans<'a>(logs: &[&Ledger<'a>]) -> Vec<Span<'a>> {
+    let mut spans = Vec::new();
+    for (log, its) in logs.iter().enumerate() {
         for (at, (_, record)) in its.records().iter().enumerate() {
             match record {
                 Record::Accepted(run) => {
                     let (ballot, commands) = (Some(run.ballot), run.commands.as_slice());
                     let (is_vote, first) = (true, run.first);
-                    pieces.push(Piece { ledger, at, ballot, is_vote, first, commands });
+                    spans.push(Span { log, at, ballot, is_vote, first, commands });
                 }
                 Record::Learned { first, commands } => {
                     let (ballot, is_vote, first) = (None, false, *first);
-                    pieces.push(Piece { ledger, at, ballot, is_vote, first, commands });
+                    spans.push(Span { log, at, ballot, is_vote, first, commands });
                 }
                 Record::Imported { promised, accepted, .. } => {
-                    pieces.extend(accepted.iter().map(|PValue { ballot, slot, command }| {
+                    spans.extend(accepted.iter().map(|PValue { ballot, slot, command }| {
                         let (ballot, first) = (Some(*ballot), *slot);
                         let commands = std::slice::from_ref(command);
-                        Piece { ledger, at, ballot, is_vote: ballot >= *promised, first, commands }
+                        Span { log, at, ballot, is_vote: ballot >= *promised, first, commands }
                     }));
                 }
                 _ => (),
             }
         }
     }
-    pieces
+    spans
 }
 
 /// The value of one ballot in a slot, and the stores that accepted it.
@@ -122,11 +121,11 @@ struct Tally<'p> {
     command: &'p Command,
     /// A bit mask of the logs that accepted the value.
     voters: u64,
-    first: &'p Piece<'p>,
+    first: &'p Span<'p>,
 }
 
 struct Sweep<'l, 'a> {
-    ledgers: &'l [&'l Ledger<'a>],
+    logs: &'l [&'l Ledger<'a>],
     configurations: &'l Configurations,
     decided: Slot,
     found: Slots,
@@ -136,53 +135,53 @@ struct Sweep<'l, 'a> {
 
 impl<'l> Sweep<'l, '_> {
     /// Checks a slot that at least one record mentions.
-    fn slot(&mut self, slot: Slot, here: &[&Piece<'_>]) -> Result<(), Refuted> {
+    fn slot(&mut self, slot: Slot, here: &[&Span<'_>]) -> Result<(), Refuted> {
         let tallies = self.tally(slot, here)?;
         let decided = self.value(slot)?;
-        self.binds(slot, here, &tallies, decided)?;
+        self.check_chosen_value(slot, here, &tallies, decided)?;
         if slot < self.decided {
             let command = decided.map(|(_, command)| command);
             let configuration = self.configurations.of(slot);
             let votes = tallies.iter().filter(|it| configuration.is_own(it.ballot));
             let votes = votes.filter(|it| command.is_none_or(|command| command == it.command));
             let masks: Vec<u64> = votes.map(|tally| tally.voters).collect();
-            self.majority(slot, &masks, here, 1)?;
-            if let Some((ledger, command)) = decided
+            self.check_majority(slot, &masks, here, 1)?;
+            if let Some((log, command)) = decided
                 && let Some(request) = command.request()
             {
-                self.once(slot, ledger, (request.client, request.number))?;
+                self.check_decided_once(slot, log, (request.client, request.number))?;
             }
         }
         Ok(())
     }
 
     /// Checks slots that no record mentions.
-    fn silent(&mut self, from: Slot, to: Slot) -> Result<(), Refuted> {
+    fn check_unrecorded(&mut self, from: Slot, to: Slot) -> Result<(), Refuted> {
         let mut slot = from;
         let to = to.min(self.decided);
         while slot < to {
-            let ends = self.ledgers.iter().flat_map(|it| [it.trimmed(), it.unknown_below()]);
+            let ends = self.logs.iter().flat_map(|it| [it.trimmed(), it.unknown_below()]);
             let ends = ends.chain(self.configurations.changes());
             let next = ends.filter(|end| *end > slot).chain([to]).min().unwrap_or(to);
-            self.majority(slot, &[], &[], next.since(slot))?;
+            self.check_majority(slot, &[], &[], next.since(slot))?;
             slot = next;
         }
         Ok(())
     }
 
     /// Groups the votes for a slot by ballot, and checks that each ballot has one value (A4).
-    fn tally<'p>(&mut self, slot: Slot, here: &[&'p Piece<'p>]) -> Result<Vec<Tally<'p>>, Refuted> {
+    fn tally<'p>(&mut self, slot: Slot, here: &[&'p Span<'p>]) -> Result<Vec<Tally<'p>>, Refuted> {
         let mut tallies: Vec<Tally<'p>> = Vec::new();
-        for piece in here {
-            let Some(ballot) = piece.ballot else { continue };
-            let (command, voter) = (piece.command(slot), u64::from(piece.is_vote) << piece.ledger);
-            self.found.votes += u64::from(piece.is_vote);
+        for span in here {
+            let Some(ballot) = span.ballot else { continue };
+            let (command, voter) = (span.command(slot), u64::from(span.is_vote) << span.log);
+            self.found.votes += u64::from(span.is_vote);
             match tallies.iter_mut().find(|tally| tally.ballot == ballot) {
-                None => tallies.push(Tally { ballot, command, voters: voter, first: piece }),
+                None => tallies.push(Tally { ballot, command, voters: voter, first: span }),
                 Some(tally) if tally.command == command => tally.voters |= voter,
                 Some(tally) => {
                     let why = format!("ballot {ballot} has two values in slot {slot}");
-                    let exhibits = vec![self.exhibit(tally.first, slot), self.exhibit(piece, slot)];
+                    let exhibits = vec![self.exhibit(tally.first, slot), self.exhibit(span, slot)];
                     return Err(Refuted { invariant: Invariant::A4, why, exhibits });
                 }
             }
@@ -194,11 +193,11 @@ impl<'l> Sweep<'l, '_> {
     /// Returns the decided value of a slot and the first log with it. Checks that logs agree (R1).
     fn value(&self, slot: Slot) -> Result<Option<(usize, &'l Command)>, Refuted> {
         let mut first: Option<(usize, &Command)> = None;
-        for (at, ledger) in self.ledgers.iter().enumerate() {
-            if slot < ledger.trimmed() || ledger.mark() <= slot {
+        for (at, log) in self.logs.iter().enumerate() {
+            if slot < log.trimmed() || log.mark() <= slot {
                 continue;
             }
-            let Some(vote) = ledger.state().vote(slot) else { continue };
+            let Some(vote) = log.state().vote(slot) else { continue };
             let Some((one, command)) = first else {
                 first = Some((at, &vote.command));
                 continue;
@@ -209,19 +208,18 @@ impl<'l> Sweep<'l, '_> {
                     value(slot, command),
                     value(slot, &vote.command)
                 );
-                let exhibits = [one, at].map(|at| self.ledgers[at].decision(slot)).concat();
+                let exhibits = [one, at].map(|at| self.logs[at].decision(slot)).concat();
                 return Err(Refuted { invariant: Invariant::R1, why, exhibits });
             }
         }
         Ok(first)
     }
 
-    /// Checks that a value accepted by a majority is the decided one, and that of later ballots
-    /// (A5).
-    fn binds(
+    /// Checks that a majority's value is the decided value (R1), and that of later ballots (A5).
+    fn check_chosen_value(
         &self,
         slot: Slot,
-        here: &[&Piece<'_>],
+        here: &[&Span<'_>],
         tallies: &[Tally<'_>],
         decided: Option<(usize, &Command)>,
     ) -> Result<(), Refuted> {
@@ -234,7 +232,7 @@ impl<'l> Sweep<'l, '_> {
         let what = value(slot, command);
         let votes = |ballot: Ballot| here.iter().filter(move |it| it.ballot == Some(ballot));
         let mut exhibits: Vec<Exhibit> =
-            votes(*ballot).map(|piece| self.exhibit(piece, slot)).collect();
+            votes(*ballot).map(|span| self.exhibit(span, slot)).collect();
         if let Some(later) = tallies[bound..].iter().find(|later| later.command != *command) {
             let (other, has) = (later.ballot, value(slot, later.command));
             let why = format!(
@@ -245,13 +243,13 @@ impl<'l> Sweep<'l, '_> {
             return Err(Refuted { invariant: Invariant::A5, why, exhibits });
         }
         match decided {
-            Some((ledger, other)) if other != *command => {
+            Some((log, other)) if other != *command => {
                 let why = format!(
                     "a majority accepted {what} in slot {slot} in ballot {ballot}, but {} is \
                      decided there",
                     value(slot, other)
                 );
-                exhibits.extend(self.ledgers[ledger].decision(slot));
+                exhibits.extend(self.logs[log].decision(slot));
                 Err(Refuted { invariant: Invariant::R1, why, exhibits })
             }
             Some(_) | None => Ok(()),
@@ -260,17 +258,17 @@ impl<'l> Sweep<'l, '_> {
 
     /// Checks that a majority accepted these slots, or could have done so in missing records.
     /// `votes` has a bit mask of voters for each ballot that may have decided the slots.
-    fn majority(
+    fn check_majority(
         &mut self,
         slot: Slot,
         votes: &[u64],
-        here: &[&Piece<'_>],
+        here: &[&Span<'_>],
         slots: u64,
     ) -> Result<(), Refuted> {
         let (mut trimmed, mut unknown) = (0_u64, 0_u64);
-        for (at, ledger) in self.ledgers.iter().enumerate() {
-            trimmed |= u64::from(slot < ledger.trimmed()) << at;
-            unknown |= u64::from(slot < ledger.unknown_below()) << at;
+        for (at, log) in self.logs.iter().enumerate() {
+            trimmed |= u64::from(slot < log.trimmed()) << at;
+            unknown |= u64::from(slot < log.unknown_below()) << at;
         }
         let configuration: &Configuration = self.configurations.of(slot);
         let (members, absent) = (configuration.members, configuration.absent());
@@ -293,9 +291,9 @@ impl<'l> Sweep<'l, '_> {
             "slot {slot} is decided, but {best} of {members} members accepted its value in one \
              ballot, and no others can have"
         );
-        let claims = self.ledgers.iter().find(|it| it.mark() > slot).map(|it| it.decision(slot));
-        let told = here.iter().filter(|piece| piece.ballot.is_some());
-        let mut exhibits: Vec<Exhibit> = told.map(|piece| self.exhibit(piece, slot)).collect();
+        let claims = self.logs.iter().find(|it| it.mark() > slot).map(|it| it.decision(slot));
+        let accepted = here.iter().filter(|span| span.ballot.is_some());
+        let mut exhibits: Vec<Exhibit> = accepted.map(|span| self.exhibit(span, slot)).collect();
         for claim in claims.unwrap_or_default() {
             if !exhibits.contains(&claim) {
                 exhibits.push(claim);
@@ -304,10 +302,10 @@ impl<'l> Sweep<'l, '_> {
         Err(Refuted { invariant: Invariant::Majority, why, exhibits })
     }
 
-    fn once(
+    fn check_decided_once(
         &mut self,
         slot: Slot,
-        ledger: usize,
+        log: usize,
         request: (ClientId, RequestNumber),
     ) -> Result<(), Refuted> {
         self.found.requests += 1;
@@ -315,12 +313,12 @@ impl<'l> Sweep<'l, '_> {
         let (client, number) = request;
         let why = format!("request {number} of {client} is decided in slots {first} and {slot}");
         let holds = |it: &&&Ledger<'_>| it.trimmed() <= first && first < it.mark();
-        let one = self.ledgers.iter().find(holds).map(|it| it.decision(first));
-        let exhibits = [one.unwrap_or_default(), self.ledgers[ledger].decision(slot)].concat();
+        let one = self.logs.iter().find(holds).map(|it| it.decision(first));
+        let exhibits = [one.unwrap_or_default(), self.logs[log].decision(slot)].concat();
         Err(Refuted { invariant: Invariant::Once, why, exhibits })
     }
 
-    fn exhibit(&self, piece: &Piece<'_>, slot: Slot) -> Exhibit {
-        self.ledgers[piece.ledger].exhibit(piece.at, Some(slot))
+    fn exhibit(&self, span: &Span<'_>, slot: Slot) -> Exhibit {
+        self.logs[span.log].exhibit(span.at, Some(slot))
     }
 }

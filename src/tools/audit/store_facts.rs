@@ -8,8 +8,8 @@ use crate::paxos::{Ballot, Incarnation, NodeId, Record};
 
 impl Reader<'_> {
     /// Checks that the store may vote. The record at `at` is one that only a voting store writes.
-    pub(super) fn votes(&self, at: usize) -> Result<(), Refuted> {
-        if self.ledger.state.is_fit() {
+    pub(super) fn check_may_vote(&self, at: usize) -> Result<(), Refuted> {
+        if self.log.state.is_fit() {
             return Ok(());
         }
         let why = "a store in the place of a lost one votes before it has taken over what others \
@@ -20,18 +20,18 @@ impl Reader<'_> {
 
     /// Checks a record of imported recovery responses. A store imports them only once, before it
     /// votes. No accepted ballot in the record may be above the record's promise.
-    pub(super) fn imported(
+    pub(super) fn check_import(
         &self,
         at: usize,
         promised: Option<Ballot>,
         highest: Option<Ballot>,
     ) -> Result<(), Refuted> {
-        self.grows(at, promised, Invariant::A1)?;
+        self.check_promise(at, promised, Invariant::A1)?;
         if highest > promised {
             let why = "what is taken over was accepted above the promise that is".to_owned();
             return self.refute(Invariant::A2, why, None, at);
         }
-        if self.ledger.state.is_fit() && self.is_whole {
+        if self.log.state.is_fit() && self.is_whole {
             let why = "a store that votes takes over what others testify to".to_owned();
             return self.refute(Invariant::Suffrage, why, None, at);
         }
@@ -40,34 +40,34 @@ impl Reader<'_> {
 
     /// Whether this store is the first store of a node that has joined as a voter. Such a store
     /// needs no recovery responses.
-    fn has_first_seat(&self) -> bool {
-        let ledger = &self.ledger;
-        let seat = ledger.state.members().and_then(|(_, members)| members.seat(ledger.node()));
-        seat.is_some_and(|seat| seat.votes && seat.store == ledger.incarnation())
+    fn is_new_voter(&self) -> bool {
+        let log = &self.log;
+        let member = log.state.members().and_then(|(_, members)| members.seat(log.node()));
+        member.is_some_and(|member| member.votes && member.store == log.incarnation())
     }
 
     /// Checks that the number of commitments does not fall, and that a store gains the right to
     /// vote only by importing recovery responses, or as the first store of a new member.
-    pub(super) fn standing(&mut self, at: usize, pledges: u64, votes: bool) -> Result<(), Refuted> {
-        let state = &self.ledger.state;
+    pub(super) fn on_status(&mut self, at: usize, count: u64, votes: bool) -> Result<(), Refuted> {
+        let state = &self.log.state;
         let is_birth = at == 0 && self.is_whole;
         let now = BeforeTrim {
             at,
-            pledges: state.pledges(),
+            commitments: state.pledges(),
             is_fit: state.is_fit(),
             was_whole: self.is_whole,
         };
         let before = self.before_trim.take().unwrap_or(now);
         let earlier = Some(before.at).filter(|trim| *trim != at);
-        if pledges < before.pledges || (before.was_whole && pledges != before.pledges) {
-            let why = format!("{} pledges were made, but {pledges} are restated", before.pledges);
+        if count < before.commitments || (before.was_whole && count != before.commitments) {
+            let why = format!("{} pledges were made, but {count} are restated", before.commitments);
             return self.refute(Invariant::Pledges, why, earlier, at);
         }
-        let has_joined = votes && self.has_first_seat();
+        let has_joined = votes && self.is_new_voter();
         if before.was_whole && votes != before.is_fit && !is_birth && !has_joined {
             let words = |votes: bool| if votes { "votes" } else { "does not vote" };
-            let (is, told) = (words(before.is_fit), words(votes));
-            let why = format!("this store {is}, but it is restated that it {told}");
+            let (is, is_report) = (words(before.is_fit), words(votes));
+            let why = format!("this store {is}, but it is restated that it {is_report}");
             return self.refute(Invariant::Suffrage, why, earlier, at);
         }
         Ok(())
@@ -81,46 +81,48 @@ impl Reader<'_> {
         match self.before_trim.filter(|before| !goes_on(before)) {
             None => Ok(()),
             Some(before) => {
-                let why =
-                    format!("a trim does not restate that {} pledges were made", before.pledges);
+                let why = format!(
+                    "a trim does not restate that {} pledges were made",
+                    before.commitments
+                );
                 self.refute(Invariant::Pledges, why, None, before.at)
             }
         }
     }
 
     /// Checks that a trim restates each peer's incarnation, commitment count and recovery response.
-    pub(super) fn restates_stores(
+    pub(super) fn check_restated_stores(
         &self,
         at: usize,
         restated: &[(NodeId, Incarnation)],
     ) -> Result<(), Refuted> {
-        let (state, records) = (&self.ledger.state, self.ledger.records());
+        let (state, records) = (&self.log.state, self.log.records());
         let commit = records[at..].iter().take_while(|(number, _)| *number == records[at].0);
         let commit: Vec<&Record> = commit.map(|(_, record)| record).collect();
         for (node, incarnation) in state.incarnations() {
             let newest = restated.iter().find(|(other, _)| *other == node);
             let newest = newest.map_or(Incarnation(0), |(_, restated)| *restated);
-            self.met(at, node, newest, "a trim restates a store of node")?;
-            let testified = Record::Testified { node, incarnation };
-            if state.has_testified(node, incarnation) && !commit.contains(&&testified) {
+            self.check_incarnation(at, node, newest, "a trim restates a store of node")?;
+            let response = Record::Testified { node, incarnation };
+            if state.has_testified(node, incarnation) && !commit.contains(&&response) {
                 let why = format!(
                     "a trim forgets the testimony to store {} of node {}",
                     incarnation.0, node.0
                 );
-                let gave = |record: &Record| *record == testified;
+                let gave = |record: &Record| *record == response;
                 return self.refute(Invariant::A3, why, self.earlier(at, gave), at);
             }
-            let heard = state.heard(node, incarnation);
-            let is_told = |record: &&Record| match record {
+            let reported = state.heard(node, incarnation);
+            let is_restated = |record: &&Record| match record {
                 Record::Heard { node: other, incarnation: store, pledges } => {
-                    (*other, *store) == (node, incarnation) && *pledges >= heard
+                    (*other, *store) == (node, incarnation) && *pledges >= reported
                 }
                 _ => false,
             };
-            if heard > 0 && !commit.iter().any(is_told) {
-                let why = format!("a trim forgets that node {} told of {heard} pledges", node.0);
-                let told = |record: &Record| is_told(&record);
-                return self.refute(Invariant::Pledges, why, self.earlier(at, told), at);
+            if reported > 0 && !commit.iter().any(is_restated) {
+                let why = format!("a trim forgets that node {} told of {reported} pledges", node.0);
+                let is_report = |record: &Record| is_restated(&record);
+                return self.refute(Invariant::Pledges, why, self.earlier(at, is_report), at);
             }
         }
         Ok(())

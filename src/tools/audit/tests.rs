@@ -17,7 +17,7 @@ use crate::services::chat::Message;
 const STORE: u64 = 7;
 
 /// Creates request `number` of one client, with the number as its text.
-fn said(number: u64) -> Command {
+fn numbered(number: u64) -> Command {
     let message = Message { sender: "ann".into(), text: number.to_string().into() };
     Command::Request(Request {
         client: ClientId(1 << 96),
@@ -35,14 +35,14 @@ fn promised(round: u64, node: u16) -> Record {
 
 /// Creates a run from slot `first` on, with the requests of these numbers; 0 is a no-op.
 fn run(round: u64, node: u16, after: u64, first: u64, numbers: &[u64]) -> Record {
-    let value = |number: &u64| if *number == 0 { Command::Noop } else { said(*number) };
+    let value = |number: &u64| if *number == 0 { Command::Noop } else { numbered(*number) };
     let commands = numbers.iter().map(value).collect();
     let (ballot, after, first) = (ballot(round, node), Slot(after), Slot(first));
     Record::Accepted(Run { ballot, after, first, commands })
 }
 
 fn learned(first: u64, numbers: &[u64]) -> Record {
-    let commands = numbers.iter().map(|number| said(*number)).collect();
+    let commands = numbers.iter().map(|number| numbered(*number)).collect();
     Record::Learned { first: Slot(first), commands }
 }
 
@@ -54,16 +54,16 @@ fn met(node: u16, incarnation: u64) -> Record {
     Record::Incarnation { node: NodeId(node), incarnation: Incarnation(incarnation) }
 }
 
-fn heard(node: u16, incarnation: u64, pledges: u64) -> Record {
-    Record::Heard { node: NodeId(node), incarnation: Incarnation(incarnation), pledges }
+fn reported(node: u16, incarnation: u64, count: u64) -> Record {
+    Record::Heard { node: NodeId(node), incarnation: Incarnation(incarnation), pledges: count }
 }
 
-fn testified(node: u16, incarnation: u64) -> Record {
+fn responded(node: u16, incarnation: u64) -> Record {
     Record::Testified { node: NodeId(node), incarnation: Incarnation(incarnation) }
 }
 
-fn standing(pledges: u64, votes: bool) -> Record {
-    Record::Standing { pledges, votes }
+fn status(count: u64, votes: bool) -> Record {
+    Record::Standing { pledges: count, votes }
 }
 
 /// Creates the record of the recovery responses that a new store imports. Each accepted request is
@@ -72,7 +72,7 @@ fn imported(promised: Option<Ballot>, accepted: &[(u64, u64, u64)]) -> Record {
     let pvalue = |(round, slot, number): &(u64, u64, u64)| PValue {
         ballot: ballot(*round, 0),
         slot: Slot(*slot),
-        command: said(*number),
+        command: numbered(*number),
     };
     let accepted: Vec<PValue> = accepted.iter().map(pvalue).collect();
     let chain = accepted.last().map(|last| Chain {
@@ -131,7 +131,7 @@ impl Store {
     fn archived(mut self, numbers: &[u64]) -> Store {
         self.archive = MemoryArchive::default();
         for (slot, number) in (0..).map(Slot).zip(numbers) {
-            if let Command::Request(request) = said(*number) {
+            if let Command::Request(request) = numbered(*number) {
                 self.archive.append(&[(slot, request.body)]).expect("memory takes all");
             }
         }
@@ -156,12 +156,12 @@ fn audit(members: u16, stores: &[Store], lines: &[&str]) -> Result<Proof, Refute
             snapshots: store.snapshots.clone(),
         });
     }
-    let told = |(place, line): (u64, &&str)| Acknowledged {
+    let ack = |(place, line): (u64, &&str)| Acknowledged {
         slot: Slot(line.split(' ').next().and_then(|slot| slot.parse().ok()).expect("a slot")),
         line: (*line).to_owned(),
         place,
     };
-    compare(members, &books, (1..).zip(lines).map(told).collect()).map_err(|failed| match failed {
+    compare(members, &books, (1..).zip(lines).map(ack).collect()).map_err(|failed| match failed {
         Failed::Refuted(refuted) => refuted,
         Failed::Shelf(_) | Failed::Replaced { .. } => panic!("{failed}"),
     })
@@ -185,7 +185,7 @@ fn clean() -> Vec<Store> {
 
 /// Fails if the audit refutes valid stores, or counts records that it did not check.
 #[test]
-fn what_is_lawful_is_proved() {
+fn valid_stores_are_proved() {
     let lines = ["4 ann: 4", "0 ann: 1", "3 ann: 3"];
     let proof = audit(3, &clean(), &lines).expect("nothing is wrong");
     let slots = Slots { decided: 5, proved: 5, votes: 10, requests: 4, ..Slots::default() };
@@ -196,7 +196,7 @@ fn what_is_lawful_is_proved() {
 
 /// Fails if the audit assumes that an absent or trimmed store has voted, or that it has not.
 #[test]
-fn what_cannot_be_known_is_counted() {
+fn slots_without_evidence_count_as_undecided() {
     let two = audit(3, &clean()[..1], &[]).expect("the others may have voted");
     let absent =
         Slots { decided: 4, undecided: 4, absent: 4, votes: 5, requests: 3, ..Slots::default() };
@@ -229,10 +229,10 @@ fn what_cannot_be_known_is_counted() {
 #[test]
 fn a_lost_store_may_have_voted_below_what_the_new_one_took_over() {
     let led = [run(0, 0, 0, 0, &[1]), decided(1)];
-    let born = || vec![standing(0, false), learned(0, &[1])];
+    let born = || vec![status(0, false), learned(0, &[1])];
     let with = |more: Record| [born(), vec![more]].concat();
     let took_over =
-        |round: u64| vec![standing(0, false), imported(Some(ballot(round, 0)), &[(0, 0, 1)])];
+        |round: u64| vec![status(0, false), imported(Some(ballot(round, 0)), &[(0, 0, 1)])];
     let known = Slots { decided: 1, votes: 1, requests: 1, ..Slots::default() };
     let open = Slots { undecided: 1, lost: 1, ..known };
     let proved = Slots { proved: 1, votes: 2, ..known };
@@ -258,20 +258,20 @@ fn a_lost_store_may_have_voted_below_what_the_new_one_took_over() {
 /// that has left counts.
 #[test]
 fn each_slot_needs_a_majority_of_its_own_members() {
-    let seat = |id| Seat {
+    let member = |id| Seat {
         id: NodeId(id),
         address: Bytes::new(),
         is_witness: false,
         votes: true,
         store: Incarnation::NONE,
     };
-    let (seats, stores) = (vec![seat(0), seat(1)], Vec::new());
+    let (seats, stores) = (vec![member(0), member(1)], Vec::new());
     let members = Members { number: 1, next_id: NodeId(3), seats, stores };
-    let commands = vec![said(1), Command::Members(members.clone())];
+    let commands = vec![numbered(1), Command::Members(members.clone())];
     let (after, first) = (Slot(0), Slot(0));
     let closing = Record::Accepted(Run { ballot: ballot(0, 0), after, first, commands });
     let entered = [closing.clone(), Record::Members { at: Slot(2), members }, decided(2)];
-    let (ballot, commands) = (Ballot { round: 1 << 40, ..ballot(0, 0) }, vec![said(2)]);
+    let (ballot, commands) = (Ballot { round: 1 << 40, ..ballot(0, 0) }, vec![numbered(2)]);
     let later = Record::Accepted(Run { ballot, after: Slot(2), first: Slot(2), commands });
     let whole = [&entered[..], &[later.clone(), decided(3)]].concat();
     let proof = audit(3, &logs(&[&whole, &whole, &[closing]]), &["0 ann: 1", "2 ann: 2"]);
@@ -287,14 +287,14 @@ fn each_slot_needs_a_majority_of_its_own_members() {
 /// Fails if the audit refutes the gap, or assumes that the lost records held no vote for slot 2.
 /// Also fails if it excuses missing votes in slots after the damage.
 #[test]
-fn what_damage_has_taken_may_have_been_a_vote() {
+fn a_damaged_log_may_have_lost_a_vote() {
     let led = [run(0, 0, 0, 0, &[1, 2, 3]), decided(3), run(0, 0, 3, 3, &[4]), decided(4)];
     let trimmed = trim(&led, 2);
     let again = [trimmed.clone(), vec![learned(2, &[3])]].concat();
     let since = [again.clone(), vec![run(0, 0, 4, 4, &[5]), decided(5)]].concat();
     let whole = Store::of(0, &[&led[..], &[run(0, 0, 4, 4, &[5]), decided(5)]].concat());
-    let audited = |mended: &[Record]| {
-        let mut store = Store::of(7, mended).archived(&[1, 2]);
+    let audited = |repaired: &[Record]| {
+        let mut store = Store::of(7, repaired).archived(&[1, 2]);
         store.applied = Slot(2);
         audit(3, &[whole.clone(), store, Store::of(0, &[])], &["2 ann: 3"])
     };
@@ -309,8 +309,8 @@ fn what_damage_has_taken_may_have_been_a_vote() {
 
 /// Fails if the audit expects a trim to restate facts that only the damaged part of the log held.
 #[test]
-fn damage_before_a_trim_is_none_of_its_faults() {
-    let (early, late) = (heard(1, 6, 5), heard(1, 6, 6));
+fn a_trim_need_not_restate_damaged_records() {
+    let (early, late) = (reported(1, 6, 5), reported(1, 6, 6));
     let vote = run(0, 0, 0, 0, &[1]);
     let records = [met(1, 6), early, vote, decided(1), late, run(0, 0, 1, 1, &[2])];
     let (ballot, pledges) = (Some(ballot(0, 0)), 1);
@@ -328,16 +328,16 @@ fn damage_before_a_trim_is_none_of_its_faults() {
 #[test]
 fn a_store_that_was_replaced_is_not_audited() {
     let (older, newer) = ([], [(0, met(0, STORE + 1))]);
-    let shelf = MemoryArchive::default();
+    let empty = MemoryArchive::default();
     let book = |name: &str, node, records| Book {
         ledger: Ledger::read(name, (NodeId(node), Incarnation(STORE)), records).expect("lawful"),
-        archive: &shelf,
+        archive: &empty,
         is_whole: true,
         applied: Slot(0),
         digest: Digest { slot: Slot(0), hash: 0 },
         snapshots: Vec::new(),
     };
     let failed = compare(3, &[book("old", 0, &older), book("b", 1, &newer)], Vec::new());
-    let said = failed.expect_err("replaced").to_string();
-    assert_eq!(said, "old: node 0, by what b says, has a newer store: give that one");
+    let message = failed.expect_err("replaced").to_string();
+    assert_eq!(message, "old: node 0, by what b says, has a newer store: give that one");
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::Error;
-use super::file::{Header, Page};
+use super::file::{ArchivePage, Header};
 use crate::cluster::{Cluster, Service};
 use crate::rsm::{Extent, Snapshot};
 use crate::services::all::ChatImport;
@@ -27,7 +27,7 @@ impl Conversion {
     }
 
     /// Converts the next page of the archive.
-    pub(super) fn page(&mut self, page: Page) -> Result<Page, Error> {
+    pub(super) fn page(&mut self, page: ArchivePage) -> Result<ArchivePage, Error> {
         let convert = |(slot, body): (_, Bytes)| {
             Message::decode(&body).ok_or_else(foreign)?;
             let entry = service_tag::line(0, &body);

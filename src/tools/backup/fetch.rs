@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tokio::time::sleep;
 
-use super::file::{Header, Page, Writer};
-use super::{Error, own_service};
+use super::file::{ArchivePage, Header, Writer};
+use super::{Error, custom_service};
 use crate::client::{Present, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
@@ -21,16 +21,16 @@ use crate::wire::client::{NodeStatus, Refusal, Role};
 use crate::wire::codec;
 
 /// The maximum time to wait for the next part of a member's answer.
-const ANSWER: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time without any progress after which a backup fails.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time to wait for a lagging follower before the leader is asked for the snapshot.
-const LEADER_AFTER: Duration = Duration::from_secs(1);
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause before the members are asked again.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A finished backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     let (below, archive) = (snapshot.applied, snapshot.archive);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let listed = table::of(&cluster);
-    let own = probe.service().and_then(|name| own_service(listed, name));
+    let own = probe.service().and_then(|name| custom_service(listed, name));
     file.add(&Header {
         cluster: cluster.short_name().to_owned(),
         service: own.unwrap_or(listed.name).to_owned(),
@@ -70,20 +70,21 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     while extent != archive {
         let page = match probe.page(next).await {
             Ok(page) => page,
-            Err(error) if moved.elapsed() > PATIENCE => {
+            Err(error) if moved.elapsed() > PROGRESS_TIMEOUT => {
                 let what = "no replica sends the rest of the history".to_owned();
                 return Err(Error::Unanswered { what, errors: vec![error] });
             }
             Err(_) => {
                 // The members may have changed during a long backup.
-                cluster = Present::ask(&probe.reported(&cluster).cluster, ANSWER).await.cluster;
+                cluster =
+                    Present::ask(&probe.reported(&cluster).cluster, ANSWER_TIMEOUT).await.cluster;
                 probe = any_replica(&cluster, archive.end).await?;
                 continue;
             }
         };
         next = page.next;
         let entries = page.entries.into_iter().map(|entry| (entry.slot, entry.body));
-        let entries: Page = entries.filter(|(slot, _)| *slot < archive.end).collect();
+        let entries: ArchivePage = entries.filter(|(slot, _)| *slot < archive.end).collect();
         for (slot, body) in &entries {
             if *slot < extent.end {
                 return Err(Error::Differs(from.0));
@@ -107,16 +108,16 @@ async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
     let start = Instant::now();
     loop {
         let query = async |mut probe: Probe| probe.frontier().await;
-        let answers = admin::ask_all(cluster, &cluster.nodes, ANSWER, query).await;
+        let answers = admin::ask_all(cluster, &cluster.nodes, ANSWER_TIMEOUT, query).await;
         if let Some(frontier) = answers.iter().flatten().flatten().max() {
             return Ok(*frontier);
         }
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > PROGRESS_TIMEOUT {
             let errors = answers.into_iter().filter_map(Result::err).collect();
             let what = "no member leads (see `indelible status -f FILE`)".to_owned();
             return Err(Error::Unanswered { what, errors });
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -127,7 +128,7 @@ async fn snapshot(cluster: &Cluster, below: Slot) -> Result<(Probe, NodeId, Snap
         let replicas = replicas(cluster).await;
         let is_alone = replicas.len() == 1;
         for mut replica in replicas {
-            let is_spared = replica.leads && !is_alone && start.elapsed() < LEADER_AFTER;
+            let is_spared = replica.leads && !is_alone && start.elapsed() < FOLLOWER_TIMEOUT;
             if replica.applied < below || is_spared {
                 continue;
             }
@@ -143,10 +144,10 @@ async fn snapshot(cluster: &Cluster, below: Slot) -> Result<(Probe, NodeId, Snap
                 Ok(Err(_)) | Err(_) => (),
             }
         }
-        if start.elapsed() > PATIENCE {
-            return Err(nobody(below));
+        if start.elapsed() > PROGRESS_TIMEOUT {
+            return Err(no_replica_error(below));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -158,15 +159,16 @@ async fn any_replica(cluster: &Cluster, below: Slot) -> Result<Probe, Error> {
         if let Some(replica) = replicas.into_iter().find(|it| it.applied >= below) {
             return Ok(replica.probe);
         }
-        if start.elapsed() > PATIENCE {
-            return Err(nobody(below));
+        if start.elapsed() > PROGRESS_TIMEOUT {
+            return Err(no_replica_error(below));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-fn nobody(below: Slot) -> Error {
-    let what = format!("no replica has applied slot {below} within {} s", PATIENCE.as_secs());
+fn no_replica_error(below: Slot) -> Error {
+    let what =
+        format!("no replica has applied slot {below} within {} s", PROGRESS_TIMEOUT.as_secs());
     Error::Unanswered { what, errors: Vec::new() }
 }
 
@@ -185,7 +187,7 @@ async fn replicas(cluster: &Cluster) -> Vec<Replica> {
         let replica = Replica { id: probe.node(), leads, applied: status.applied, probe };
         (status.role != Role::Witness).then_some(replica)
     };
-    let answers = admin::ask_all(cluster, &cluster.nodes, ANSWER, admin::status).await;
+    let answers = admin::ask_all(cluster, &cluster.nodes, ANSWER_TIMEOUT, admin::status).await;
     let mut replicas: Vec<Replica> = answers.into_iter().flatten().filter_map(replica).collect();
     replicas.sort_by_key(|replica| replica.leads);
     replicas

@@ -46,7 +46,7 @@ pub struct Header {
 }
 
 /// A page of the archive.
-pub(super) type Page = Vec<(Slot, Bytes)>;
+pub(super) type ArchivePage = Vec<(Slot, Bytes)>;
 
 /// A backup in progress. A file is written under a temporary name, and removed if dropped early.
 #[derive(Debug)]
@@ -214,7 +214,7 @@ impl Reader {
                 false => Err(self.pieces.damaged(begin, "more follows than belongs to it")),
             };
         }
-        let page: Page = self.pieces.next(PAGE_BYTES_MAX)?;
+        let page: ArchivePage = self.pieces.next(PAGE_BYTES_MAX)?;
         for (slot, body) in &page {
             if *slot < self.extent.end || self.extent.entries == whole.entries {
                 return Err(self.pieces.damaged(begin, "its entries are out of order"));

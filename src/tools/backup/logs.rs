@@ -175,16 +175,16 @@ impl Logs {
 
     /// Explains why the logs are not a majority of `voters`; `None` if they are a majority.
     pub(super) fn minority(&self, voters: &[NodeId]) -> Option<String> {
-        let (mut present, mut notes) = (BTreeSet::new(), Vec::new());
+        let (mut present, mut reasons) = (BTreeSet::new(), Vec::new());
         for log in &self.0 {
             match self.disqualification(log, voters) {
                 None => drop(present.insert(log.identity.node)),
-                Some(why) => notes.push(format!("; {} does not count: {why}", log.name)),
+                Some(why) => reasons.push(format!("; {} does not count: {why}", log.name)),
             }
         }
-        let (present, all, notes) = (present.len(), voters.len(), notes.concat());
+        let (present, all, reasons) = (present.len(), voters.len(), reasons.concat());
         (present * 2 <= all).then(|| {
-            format!("the stores of {present} of {all} voting members are no majority{notes}")
+            format!("the stores of {present} of {all} voting members are no majority{reasons}")
         })
     }
 
@@ -313,7 +313,7 @@ mod tests {
     /// Fails if only the names are compared: most clusters have the default name. Also fails if a
     /// replaced or an empty store counts as foreign.
     #[test]
-    fn clusters_with_the_same_name_are_told_apart() {
+    fn clusters_with_the_same_name_are_distinguished() {
         let refusal = |other| {
             let own = log(0, [met(1, 1), met(2, 1), learned(0..2)]);
             Logs::of_one_cluster(vec![own, other]).err().map(|error| error.to_string())

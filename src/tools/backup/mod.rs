@@ -125,7 +125,7 @@ impl Error {
 
 /// Returns `name` if it names a custom service, which a cluster file cannot specify. `listed` is
 /// the service in the cluster file, and `name` comes from a state machine or a backup.
-fn own_service<'a>(listed: &ServiceSpec, name: &'a str) -> Option<&'a str> {
+fn custom_service<'a>(listed: &ServiceSpec, name: &'a str) -> Option<&'a str> {
     (listed == table::DEFAULT && !name.is_empty() && table::named(name).is_none()).then_some(name)
 }
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::conversion::Conversion;
-use super::file::{Header, Page, Reader};
-use super::{Error, own_service};
+use super::file::{ArchivePage, Header, Reader};
+use super::{Error, custom_service};
 use crate::cluster::Cluster;
 use crate::paxos::{Digest, NodeId, Slot};
 use crate::rsm::{ArchiveStore, Rolling, Snapshot, SnapshotStore, StateMachine};
@@ -17,10 +17,10 @@ use crate::wire::introduction::Members;
 
 /// An upper bound on the slots that a cluster decides per second. With a much higher bound, fencing
 /// tokens would exceed 2^53 within years, and lose digits in JavaScript.
-const SLOTS_A_SECOND: u64 = 10_000_000;
+const SLOTS_PER_SECOND_MAX: u64 = 10_000_000;
 
 /// The number of pages between two syncs of the archive, which limits the number of open files.
-const PAGES_TO_SYNC: u64 = 256;
+const PAGES_PER_SYNC: u64 = 256;
 
 /// Creates the store of a member of a new cluster from a backup. All members need the same backup.
 /// Returns the first slot of the new log.
@@ -56,7 +56,7 @@ pub fn restore(
         check_name(&header, cluster)?;
         check_state(&header, spec)?;
     }
-    let begin = begin(&header, spec.has_fencing_tokens && conversion.is_none(), first)?;
+    let begin = first_slot(&header, spec.has_fencing_tokens && conversion.is_none(), first)?;
     while next_page(&mut reader, conversion.as_mut())?.is_some() {}
 
     let snapshot = Snapshot { applied: begin, ..header.snapshot };
@@ -79,7 +79,7 @@ pub fn restore(
         while let Some(page) = next_page(&mut reader, conversion.as_mut())? {
             archive.append(&page)?;
             pages += 1;
-            if pages.is_multiple_of(PAGES_TO_SYNC) {
+            if pages.is_multiple_of(PAGES_PER_SYNC) {
                 archive.sync()?;
             }
         }
@@ -92,7 +92,7 @@ pub fn restore(
 fn next_page(
     reader: &mut Reader,
     conversion: Option<&mut Conversion>,
-) -> Result<Option<Page>, Error> {
+) -> Result<Option<ArchivePage>, Error> {
     match (reader.page()?, conversion) {
         (Some(page), Some(conversion)) => conversion.page(page).map(Some),
         (page, _) => Ok(page),
@@ -101,7 +101,7 @@ fn next_page(
 
 /// Refuses a cluster that runs another service than the backup.
 fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result<(), Error> {
-    if service == spec.name || own_service(spec, service).is_some() {
+    if service == spec.name || custom_service(spec, service).is_some() {
         return Ok(());
     }
     let runs = format!("cluster {:?} runs the {} service", cluster.short_name(), spec.name);
@@ -146,14 +146,14 @@ fn check_state(header: &Header, spec: &ServiceSpec) -> Result<(), Error> {
 }
 
 /// Returns the first slot of the new log.
-fn begin(header: &Header, has_tokens: bool, first: Option<Slot>) -> Result<Slot, Error> {
+fn first_slot(header: &Header, has_tokens: bool, first: Option<Slot>) -> Result<Slot, Error> {
     let end = header.snapshot.applied;
     match first {
         Some(first) if first < end => Err(Error::FirstSlot(format!(
             "the backup holds all below slot {end}, so the new log cannot begin at slot {first}"
         ))),
         Some(first) => Ok(first),
-        None if has_tokens => Err(Error::FirstSlot(missing(header))),
+        None if has_tokens => Err(Error::FirstSlot(suggest_first_slot(header))),
         None => Ok(end),
     }
 }
@@ -163,7 +163,7 @@ fn begin(header: &Header, has_tokens: bool, first: Option<Slot>) -> Result<Slot,
 ///
 /// Each restore from one backup needs a higher first slot, and all members need the same one. Only
 /// the operator knows which restores belong together, so the program does not choose the slot.
-fn missing(header: &Header) -> String {
+fn suggest_first_slot(header: &Header) -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let why = "tokens of locks must never return, so the new log must begin above all slots that \
                the old cluster has reached";
@@ -173,7 +173,7 @@ fn missing(header: &Header) -> String {
              first, or give --first-slot"
         );
     };
-    let slots = (age_ms / 1000 + 1).saturating_mul(SLOTS_A_SECOND);
+    let slots = (age_ms / 1000 + 1).saturating_mul(SLOTS_PER_SECOND_MAX);
     let first = header.snapshot.applied.0.saturating_add(slots);
     format!("{why}. Add --first-slot {first} for each member")
 }

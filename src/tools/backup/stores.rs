@@ -11,9 +11,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::file::{Header, Page, Writer};
+use super::file::{ArchivePage, Header, Writer};
 use super::logs::{Log, Logs};
-use super::{Error, own_service};
+use super::{Error, custom_service};
 use crate::cluster::{Cluster, Service, describe_identity};
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
@@ -142,8 +142,7 @@ impl Stores {
     ///
     /// # Errors
     ///
-    /// If a store is missing or in use, if its log is damaged, or if the stores belong to different
-    /// clusters.
+    /// If a store is missing, in use or has a damaged log, or if the stores' clusters differ.
     pub fn read(paths: &[impl AsRef<Path>]) -> Result<Stores, StoresError> {
         let (mut stores, mut locks) = (Vec::new(), Vec::new());
         for path in paths.iter().map(AsRef::as_ref) {
@@ -322,7 +321,7 @@ impl Stores {
             return Err(StoresError::Mismatch(line));
         }
         let (_, listed) = table::split(self.logs.cluster());
-        Ok(own_service(listed, name).unwrap_or(listed.name))
+        Ok(custom_service(listed, name).unwrap_or(listed.name))
     }
 
     /// Explains why the stores are not a majority of `members` (the initial members for `None`).
@@ -352,7 +351,7 @@ fn snapshots_in(
 /// Passes all pages of an archive to `add`, and checks them against its extent.
 fn copy(
     archive: &mut Archive,
-    mut add: impl FnMut(&Page) -> Result<(), Error>,
+    mut add: impl FnMut(&ArchivePage) -> Result<(), Error>,
 ) -> Result<(), Failed> {
     archive.flush().map_err(Failed::Archive)?;
     let mut copied = Extent::default();

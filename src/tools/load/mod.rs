@@ -135,12 +135,14 @@ impl Load {
         open: impl Fn() -> Client,
         on_reply: impl Fn() + Clone + Send + 'static,
     ) -> Result<Tally, Error> {
-        let drawn = Arc::new(AtomicU64::new(0));
+        let started = Arc::new(AtomicU64::new(0));
         let begun = Instant::now();
         let mut loops = JoinSet::new();
         for index in 0..self.clients {
-            let (load, drawn) = (self.clone(), Arc::clone(&drawn));
-            loops.spawn(Loop { client: open(), index, load, drawn, begun }.run(on_reply.clone()));
+            let (load, started) = (self.clone(), Arc::clone(&started));
+            loops.spawn(
+                ClientLoop { client: open(), index, load, started, begun }.run(on_reply.clone()),
+            );
         }
         let (mut all, mut clients) = (Tally::new(), Vec::new());
         while let Some(ended) = loops.join_next().await {
@@ -155,23 +157,23 @@ impl Load {
 }
 
 /// The request loop of one client.
-struct Loop {
+struct ClientLoop {
     client: Client,
     /// The index of the client, which is also the name of its lock.
     index: usize,
     load: Load,
     /// Number of messages that all clients together have started to send.
-    drawn: Arc<AtomicU64>,
+    started: Arc<AtomicU64>,
     begun: Instant,
 }
 
-impl Loop {
+impl ClientLoop {
     async fn run(self, on_reply: impl Fn()) -> Result<(Tally, Client), Error> {
         let mut tally = Tally::new();
         let mut in_flight = FuturesUnordered::new();
         loop {
             while in_flight.len() < self.load.depth
-                && let Some((number, limit)) = self.draw()
+                && let Some((number, limit)) = self.next_message()
             {
                 tally.sent += 1;
                 let (asked, answer) =
@@ -194,10 +196,9 @@ impl Loop {
         Ok((tally, self.client))
     }
 
-    /// Returns the number of the next message and its reply timeout; `None` when the load has
-    /// ended.
-    fn draw(&self) -> Option<(u64, Duration)> {
-        let number = self.drawn.fetch_add(1, Ordering::Relaxed);
+    /// Returns the next message's number and reply timeout; `None` when the load has ended.
+    fn next_message(&self) -> Option<(u64, Duration)> {
+        let number = self.started.fetch_add(1, Ordering::Relaxed);
         match self.load.amount {
             Amount::Messages { count, timeout } => (number < count).then_some((number, timeout)),
             Amount::Time { warm_up, measure } => {

@@ -36,7 +36,7 @@ impl Acknowledgement {
 pub struct Storm {
     shared: Rc<RefCell<Shared>>,
     clients: Vec<JoinHandle<()>>,
-    standings: Vec<watch::Receiver<Standing>>,
+    statuses: Vec<watch::Receiver<Standing>>,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ impl Shared {
 }
 
 /// The pause between two messages of a client, if no rate is set.
-const PAUSE: Duration = Duration::from_millis(2);
+const SEND_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The maximum time until a waiting client notices a new rate or a stop request.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -85,12 +85,12 @@ impl Storm {
         let shared = Rc::new(RefCell::new(Shared::default()));
         let start = |client| {
             let session = Client::open_lossy(cluster, client::new_id(), loss);
-            let standing = session.standing();
+            let status = session.standing();
             let sending = send_loop(client, session, Rc::clone(&shared));
-            (tokio::task::spawn_local(sending), standing)
+            (tokio::task::spawn_local(sending), status)
         };
-        let (clients, standings) = (0..clients).map(start).unzip();
-        Storm { shared, clients, standings }
+        let (clients, statuses) = (0..clients).map(start).unzip();
+        Storm { shared, clients, statuses }
     }
 
     /// Makes all clients together send this number of messages a second.
@@ -137,7 +137,7 @@ impl Storm {
     /// Returns the number of messages that were sent more than once.
     #[must_use]
     pub fn retried(&self) -> u64 {
-        self.standings.iter().map(|standing| standing.borrow().retried).sum()
+        self.statuses.iter().map(|status| status.borrow().retried).sum()
     }
 
     /// Waits until a message sent from now on is acknowledged, and returns the time this took.
@@ -193,7 +193,7 @@ async fn send_loop(client: usize, session: Client, shared: Rc<RefCell<Shared>>) 
 /// Waits until the client may send its next message.
 async fn wait(shared: &RefCell<Shared>) {
     if shared.borrow().rate.is_none() {
-        return tokio::time::sleep(PAUSE).await;
+        return tokio::time::sleep(SEND_INTERVAL).await;
     }
     loop {
         // The borrow must end before the sleep, because other clients use the shared state.

@@ -24,8 +24,7 @@ use crate::wire::frame::BODY_BYTES_MAX;
 pub enum Drive {
     /// Sends this text to the room. The client does not answer this order.
     Send(Bytes),
-    /// Requests a `HandedOver` answer, sent once all earlier messages have reached a leader's
-    /// queue.
+    /// Requests a `HandedOver` answer, sent once all earlier messages are in a leader's queue.
     HandOver(u64),
     /// Requests a `State` answer.
     Sync(u64),
@@ -99,7 +98,7 @@ impl Driven {
         if text.len() > TEXT_BYTES_MAX {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        self.say(&Drive::Send(text)).await
+        self.send_order(&Drive::Send(text)).await
     }
 
     /// Waits until all messages sent so far have reached a leader's queue. Returns false if
@@ -108,13 +107,13 @@ impl Driven {
     /// # Errors
     ///
     /// If the client is gone.
-    pub async fn hand_over(&mut self, patience: Duration) -> io::Result<bool> {
+    pub async fn hand_over(&mut self, timeout: Duration) -> io::Result<bool> {
         let id = self.ask(Drive::HandOver).await?;
         let waiting = self.answer(|answer| match answer {
             Driving::HandedOver(to) if to == id => Some(()),
             Driving::HandedOver(_) | Driving::State(..) | Driving::Log { .. } => None,
         });
-        match tokio::time::timeout(patience, waiting).await {
+        match tokio::time::timeout(timeout, waiting).await {
             Ok(handed) => handed.map(|()| true),
             Err(_) => Ok(false),
         }
@@ -164,16 +163,15 @@ impl Driven {
 
     async fn ask(&mut self, question: impl FnOnce(u64) -> Drive) -> io::Result<u64> {
         self.asked += 1;
-        self.say(&question(self.asked)).await?;
+        self.send_order(&question(self.asked)).await?;
         Ok(self.asked)
     }
 
-    async fn say(&mut self, order: &Drive) -> io::Result<()> {
+    async fn send_order(&mut self, order: &Drive) -> io::Result<()> {
         self.orders.send(Bytes::from(codec::encode(order))).await
     }
 
-    /// Returns the first answer that `wanted` accepts. Other answers belong to abandoned requests,
-    /// and are dropped.
+    /// Returns the first answer that `wanted` accepts, and drops answers to abandoned requests.
     async fn answer<T>(&mut self, wanted: impl Fn(Driving) -> Option<T>) -> io::Result<T> {
         loop {
             let frame = self.answers.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;

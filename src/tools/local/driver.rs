@@ -45,12 +45,12 @@ pub async fn drive(client: Client, name: Bytes) -> io::Result<()> {
         tokio::select! {
             // Decided messages are read first, so that an answer covers all of them.
             biased;
-            Some(page) = pages.recv() => driver.learn(page),
+            Some(page) = pages.recv() => driver.on_page(page),
             () = driver.handed_over() => driver.answer_hand_overs().await?,
             order = orders.next() => match order {
                 Some(frame) => {
                     let order = codec::decode(&frame?).map_err(io::Error::other)?;
-                    driver.obey(order).await?;
+                    driver.on_order(order).await?;
                 }
                 None => return Ok(()),
             },
@@ -91,7 +91,7 @@ impl Driver {
         Driver { name, answers, submit, sent: 0, progress, hand_overs, log, seen: Slot(0) }
     }
 
-    fn learn(&mut self, page: Page) {
+    fn on_page(&mut self, page: Page) {
         for entry in page.entries {
             if let Some(message) = Message::decode(&entry.body) {
                 self.log.push((entry.slot, message));
@@ -100,7 +100,7 @@ impl Driver {
         self.seen = page.next;
     }
 
-    async fn obey(&mut self, order: Drive) -> io::Result<()> {
+    async fn on_order(&mut self, order: Drive) -> io::Result<()> {
         match order {
             Drive::Send(text) => {
                 let message = Message { sender: self.name.clone(), text };
@@ -113,7 +113,7 @@ impl Driver {
             }
             Drive::Sync(id) => {
                 let pending = self.sent - self.progress.borrow().answered;
-                self.say(&Driving::State(id, State { pending, seen: self.seen })).await
+                self.send_answer(&Driving::State(id, State { pending, seen: self.seen })).await
             }
             Drive::PrintLog(id) => self.print(id).await,
         }
@@ -131,7 +131,7 @@ impl Driver {
     async fn answer_hand_overs(&mut self) -> io::Result<()> {
         let handed_over = self.progress.borrow().handed_over;
         while let Some((id, _)) = self.hand_overs.pop_front_if(|(_, sent)| *sent <= handed_over) {
-            self.say(&Driving::HandedOver(id)).await?;
+            self.send_answer(&Driving::HandedOver(id)).await?;
         }
         Ok(())
     }
@@ -143,15 +143,15 @@ impl Driver {
             let line = message.line(*slot);
             if !piece.is_empty() && piece.len() + line.len() >= PIECE_BYTES_MAX {
                 let lines = Bytes::from(std::mem::take(&mut piece));
-                self.say(&Driving::Log { id, lines, last: false }).await?;
+                self.send_answer(&Driving::Log { id, lines, last: false }).await?;
             }
             piece.extend_from_slice(&line);
             piece.push(b'\n');
         }
-        self.say(&Driving::Log { id, lines: Bytes::from(piece), last: true }).await
+        self.send_answer(&Driving::Log { id, lines: Bytes::from(piece), last: true }).await
     }
 
-    async fn say(&mut self, answer: &Driving) -> io::Result<()> {
+    async fn send_answer(&mut self, answer: &Driving) -> io::Result<()> {
         self.answers.send(Bytes::from(codec::encode(answer))).await
     }
 }

@@ -28,7 +28,7 @@ const UNLOCKED_AGE: Duration = Duration::from_secs(60);
 
 /// The maximum number of attempts to create a folder. An attempt fails if another run removes the
 /// folder as a leftover between its creation and its lock.
-const TRIES: usize = 16;
+const ATTEMPTS_MAX: usize = 16;
 
 impl RunFolder {
     /// Creates a folder under `base`, or under the system's folder for temporary files if `base` is
@@ -62,7 +62,7 @@ impl RunFolder {
         fs::create_dir_all(base)?;
         let base = base.canonicalize()?;
         remove_leftovers(&base);
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let prefix = format!("{PREFIX}{}-", std::process::id());
             let folder =
                 tempfile::Builder::new().prefix(&prefix).rand_bytes(4).tempdir_in(&base)?;
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_folder_stays_and_is_not_taken_for_a_leftover() {
+    fn a_retained_folder_is_not_removed_as_a_leftover() {
         let base = tempfile::tempdir().expect("a base");
         let folder = RunFolder::create(base.path(), true).expect("a folder");
         let path = folder.path().to_owned();

@@ -54,7 +54,7 @@ pub fn judge(members: u16, live: &[Option<NodeStatus>]) -> Verdict {
         return Verdict::Busy("a node does not answer");
     };
     let has_majority = answers.len() > usize::from(members) / 2;
-    if has_majority { judge_led(&answers) } else { judge_applied(&answers) }
+    if has_majority { check_with_majority(&answers) } else { check_applied(&answers) }
 }
 
 /// Returns the status of the leader. If two nodes claim to lead, the higher ballot wins.
@@ -64,7 +64,7 @@ pub fn leader(answers: &[NodeStatus]) -> Option<&NodeStatus> {
     leading.max_by_key(|answer| answer.ballot)
 }
 
-fn judge_led(answers: &[NodeStatus]) -> Verdict {
+fn check_with_majority(answers: &[NodeStatus]) -> Verdict {
     let Some(leader) = leader(answers) else { return Verdict::Busy("nobody leads") };
     let follows = |answer: &NodeStatus| {
         let is_elsewhere = match answer.role {
@@ -89,10 +89,10 @@ fn judge_led(answers: &[NodeStatus]) -> Verdict {
     if answers.iter().any(|answer| answer.catching_up || !answer.holes.is_empty()) {
         return Verdict::Busy("a node is catching up");
     }
-    judge_applied(answers)
+    check_applied(answers)
 }
 
-fn judge_applied(answers: &[NodeStatus]) -> Verdict {
+fn check_applied(answers: &[NodeStatus]) -> Verdict {
     let decided = answers.first().map_or(Slot(0), |answer| answer.decided);
     // A witness applies nothing.
     let applies = |answer: &NodeStatus| answer.role != Role::Witness;
@@ -136,7 +136,7 @@ mod tests {
         }
     }
 
-    fn judged(change: impl FnOnce(&mut Vec<NodeStatus>)) -> Verdict {
+    fn verdict_after(change: impl FnOnce(&mut Vec<NodeStatus>)) -> Verdict {
         let mut answers = vec![status(0), status(1), status(2)];
         change(&mut answers);
         judge(5, &answers.into_iter().map(Some).collect::<Vec<_>>())
@@ -146,11 +146,11 @@ mod tests {
 
     #[test]
     fn a_quiet_cluster_is_idle() {
-        assert_eq!(judged(|_| ()), Verdict::Idle(Slot(7)));
+        assert_eq!(verdict_after(|_| ()), Verdict::Idle(Slot(7)));
         // A follower needs no promise to learn of a leader, so it may have a lower one, or none.
-        assert_eq!(judged(|nodes| nodes[1].ballot = None), Verdict::Idle(Slot(7)));
+        assert_eq!(verdict_after(|nodes| nodes[1].ballot = None), Verdict::Idle(Slot(7)));
         // A value accepted from a dead leader may stay above the log's end for ever.
-        assert_eq!(judged(|nodes| nodes[2].end = Slot(9)), Verdict::Idle(Slot(7)));
+        assert_eq!(verdict_after(|nodes| nodes[2].end = Slot(9)), Verdict::Idle(Slot(7)));
     }
 
     #[test]
@@ -172,9 +172,9 @@ mod tests {
             ("a decision not applied", |nodes| nodes[0].applied = Slot(6)),
         ];
         for (what, change) in cases {
-            assert!(matches!(judged(change), Verdict::Busy(_)), "{what}");
+            assert!(matches!(verdict_after(change), Verdict::Busy(_)), "{what}");
         }
-        let holes = judged(|nodes| nodes[0].holes.push((Slot(7), Slot(8))));
+        let holes = verdict_after(|nodes| nodes[0].holes.push((Slot(7), Slot(8))));
         assert_eq!(holes, Verdict::Holes(NodeId(0)));
         let silent = [Some(status(0)), Some(status(1)), None];
         assert!(matches!(judge(5, &silent), Verdict::Busy(_)));
@@ -183,7 +183,7 @@ mod tests {
     /// Fails if a node that enters and leaves a state repeatedly counts each time, or if one of the
     /// states is not counted.
     #[test]
-    fn a_start_comes_further_only_when_more_nodes_do() {
+    fn a_start_progresses_only_with_more_nodes() {
         let mut started = Started::default();
         let leaderless = |node| Some(NodeStatus { leader: None, votes: false, ..status(node) });
         assert!(!started.advance(&[None, None]));
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn without_a_majority_only_what_is_decided_counts() {
         let two = |change: Change| {
-            judged(|nodes| {
+            verdict_after(|nodes| {
                 nodes.truncate(2);
                 change(nodes);
             })

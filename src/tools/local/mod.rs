@@ -7,20 +7,20 @@
 //! **Architecture invariant:** when the parent ends, even by a panic or a SIGKILL, all its children
 //! end too. The ports and the folder are then free for the next cluster.
 
-mod ask;
+mod disk_faults;
 pub mod driven;
 pub mod driver;
 pub mod folder;
 pub mod idle;
-mod lost;
 pub mod place;
 pub mod ports;
 pub mod process;
+mod queries;
 pub mod rig;
 pub mod tied;
 
-pub use ask::Pause;
 pub use driven::Driven;
 pub use idle::Verdict;
 pub use place::Place;
+pub use queries::Pause;
 pub use rig::{Error, Options, Rig};

@@ -38,7 +38,7 @@ mod tests {
 
     /// Fails if the program does not follow the command prefix.
     #[test]
-    fn a_command_line_stands_behind_the_way_in() {
+    fn the_command_follows_the_prefix() {
         let line = |enter: &[&str]| {
             let enter = enter.iter().map(|word| (*word).to_owned()).collect();
             let place = Place { enter, ..Place::loopback(7000) };

@@ -135,9 +135,9 @@ mod tests {
     }
 
     #[test]
-    fn two_rigs_never_share_a_port() {
-        let rigs: Vec<Ports> = (0..20).map(|_| Ports::reserve(63).expect("ports")).collect();
-        let all: Vec<u16> = rigs.iter().flat_map(|rig| rig.ports.clone()).collect();
+    fn two_clusters_never_share_a_port() {
+        let clusters: Vec<Ports> = (0..20).map(|_| Ports::reserve(63).expect("ports")).collect();
+        let all: Vec<u16> = clusters.iter().flat_map(|cluster| cluster.ports.clone()).collect();
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
     }
 

@@ -171,14 +171,14 @@ mod tests {
     }
 
     #[test]
-    fn a_child_says_how_it_ended_and_where_it_wrote() {
+    fn a_child_reports_its_exit_status_and_output() {
         let log = log();
         let mut child = shell("echo out; echo err >&2; exit 7", Output::Pipe, log.path());
         let (_stdin, mut stdout) = child.take_pipes().expect("pipes");
-        let mut said = String::new();
-        stdout.read_to_string(&mut said).expect("what it said");
+        let mut text = String::new();
+        stdout.read_to_string(&mut text).expect("what it said");
         until("the child's end", || !child.is_alive());
-        assert_eq!(said, "out\n");
+        assert_eq!(text, "out\n");
         assert_eq!(child.ended().and_then(|status| status.code()), Some(7));
         assert_eq!(std::fs::read_to_string(log.path()).expect("its log"), "err\n");
     }

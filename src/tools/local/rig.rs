@@ -67,8 +67,7 @@ pub struct Rig {
     flags: Vec<String>,
     /// The place where each node runs.
     pub(super) places: Vec<Place>,
-    /// The port reservation, held so that dead nodes can restart. `None` if the caller chose the
-    /// addresses.
+    /// The ports, reserved so that dead nodes can restart. `None` if the caller chose addresses.
     pub(super) ports: Option<Ports>,
     // Must stay the last field, so that the folder is removed after all processes have ended.
     folder: RunFolder,
@@ -109,9 +108,9 @@ impl Rig {
             .map_err(|error| Error::System("no ports", error))?;
         let port = |node| ports.port(usize::from(node));
         let places = (0..options.nodes).map(|node| Place::loopback(port(node))).collect();
-        let mut rig = Rig::format_at(options, places, shape)?;
-        rig.ports = Some(ports);
-        Ok(rig)
+        let mut local = Rig::format_at(options, places, shape)?;
+        local.ports = Some(ports);
+        Ok(local)
     }
 
     /// Like [`Self::format_as`], but the caller gives the location of each node.
@@ -142,10 +141,10 @@ impl Rig {
         let cluster = shape(Cluster { name, service, election, nodes: members });
         let nodes = places.iter().map(|_| Node::default()).collect();
         let flags = Vec::new();
-        let rig = Rig { options, cluster, nodes, flags, places, ports: None, folder };
-        rig.cluster.write(&rig.cluster_file())?;
-        rig.format_stores()?;
-        Ok(rig)
+        let local = Rig { options, cluster, nodes, flags, places, ports: None, folder };
+        local.cluster.write(&local.cluster_file())?;
+        local.format_stores()?;
+        Ok(local)
     }
 
     /// Sets the extra flags of every node that is started from now on.

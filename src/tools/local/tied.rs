@@ -25,8 +25,7 @@ pub fn die_with(parent: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts a thread that exits this process as soon as standard input closes. Only for children that
-/// read no input.
+/// Starts a thread that exits this process when standard input closes, and discards all input.
 ///
 /// # Errors
 ///

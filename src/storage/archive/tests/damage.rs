@@ -4,44 +4,44 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{Case, FINGERPRINT, append_and_keep, damage, entries, extent, state};
+use super::{FINGERPRINT, TestArchive, append_and_snapshot, damage, entries, extent, state};
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveStore, Extent, SnapshotStore};
 use crate::storage::archive::segment;
 
 /// Calls a function for each flipped bit of a file, and restores the file afterwards.
-fn each_flip(path: &Path, mut look: impl FnMut(&str)) {
+fn each_flip(path: &Path, mut check: impl FnMut(&str)) {
     let file = fs::OpenOptions::new().write(true).open(path).expect("opens");
     for (at, byte) in fs::read(path).expect("read").into_iter().enumerate() {
         for bit in 0..8 {
             file.write_all_at(&[byte ^ 1 << bit], at as u64).expect("written");
-            look(&format!("bit {bit} of byte {at}"));
+            check(&format!("bit {bit} of byte {at}"));
         }
         file.write_all_at(&[byte], at as u64).expect("written");
     }
 }
 
 /// Calls a function after cutting a file to each shorter length, the longest first.
-fn each_length(path: &Path, mut look: impl FnMut(u64)) {
+fn each_length(path: &Path, mut check: impl FnMut(u64)) {
     let file = fs::OpenOptions::new().write(true).open(path).expect("opens");
     for length in (0..file.metadata().expect("there").len()).rev() {
         file.set_len(length).expect("cut");
-        look(length);
+        check(length);
     }
 }
 
-fn names(said: &str, path: &Path) -> bool {
-    said.starts_with(&path.display().to_string())
+fn names(message: &str, path: &Path) -> bool {
+    message.starts_with(&path.display().to_string())
 }
 
-/// Fails if `reach` ignores the hash, or if the checksum of an entry omits its length or slot.
+/// Fails if `offset_of` ignores the hash, or if the checksum of an entry omits its length or slot.
 #[test]
 fn a_flipped_bit_in_the_last_segment_is_refused() {
-    let case = Case::kept(25);
+    let case = TestArchive::with_snapshot(25);
     let last = case.segments().pop().expect("a segment");
     each_flip(&last, |flip| {
-        let said = case.refusal();
-        assert!(names(&said, &last), "{flip}: {said}");
+        let message = case.refusal();
+        assert!(names(&message, &last), "{flip}: {message}");
     });
     super::assert_holds(&case.open_archive(), 25);
 }
@@ -49,38 +49,38 @@ fn a_flipped_bit_in_the_last_segment_is_refused() {
 /// Fails if a page returns entries without checking them.
 #[test]
 fn a_flipped_bit_in_an_earlier_segment_is_noticed_when_it_is_read() {
-    let case = Case::kept(25);
+    let case = TestArchive::with_snapshot(25);
     let first = case.segments().remove(0);
     let archive = case.open_archive();
     each_flip(&first, |flip| {
-        let said = damage(archive.page(Slot(0), usize::MAX));
-        assert!(names(&said, &first), "{flip}: {said}");
+        let message = damage(archive.page(Slot(0), usize::MAX));
+        assert!(names(&message, &first), "{flip}: {message}");
     });
-    let said = {
+    let message = {
         fs::write(&first, &fs::read(&first).expect("read")[..60]).expect("cut");
         damage(archive.page(Slot(0), usize::MAX))
     };
     let place = format!("the entry at byte {}: it is cut short", segment::HEADER_BYTES);
-    assert!(said.contains(&place), "the place is said: {said}");
+    assert!(message.contains(&place), "the place is said: {message}");
 }
 
 /// Fails if `unseal` accepts damaged content, or if one damaged snapshot prevents a start.
 #[test]
 fn a_damaged_snapshot_gives_way_to_the_older() {
-    let case = Case::kept(5);
-    append_and_keep(&mut case.open_archive(), 5..25);
+    let case = TestArchive::with_snapshot(5);
+    append_and_snapshot(&mut case.open_archive(), 5..25);
     let [older, newer] = [extent(5), extent(25)].map(|extent| (extent.end, state(extent)));
     assert_eq!(case.open_archive().kept().expect("read"), [newer, older.clone()]);
     let newest = case.snapshots().pop().expect("a snapshot");
-    let look = |damage: &str| {
+    let check = |damage: &str| {
         let archive = case.open_archive();
         assert_eq!(archive.kept().expect("read"), std::slice::from_ref(&older), "{damage}");
         assert_eq!(archive.extent(), extent(5), "{damage}");
     };
-    each_flip(&newest, look);
-    each_length(&newest, |length| look(&format!("cut to {length} bytes")));
+    each_flip(&newest, check);
+    each_length(&newest, |length| check(&format!("cut to {length} bytes")));
     let mut archive = case.open_archive();
-    append_and_keep(&mut archive, 5..25);
+    append_and_snapshot(&mut archive, 5..25);
     super::assert_holds(&archive, 25);
 }
 
@@ -88,8 +88,8 @@ fn a_damaged_snapshot_gives_way_to_the_older() {
 /// still reaches back to the older snapshot.
 #[test]
 fn an_archive_damaged_above_the_older_snapshot_goes_back_to_it() {
-    let case = Case::kept(5);
-    append_and_keep(&mut case.open_archive(), 5..25);
+    let case = TestArchive::with_snapshot(5);
+    append_and_snapshot(&mut case.open_archive(), 5..25);
     fs::remove_file(case.segments().pop().expect("a segment")).expect("removed");
     let mut archive = case.open_archive();
     assert_eq!(archive.extent(), extent(5));
@@ -98,18 +98,18 @@ fn an_archive_damaged_above_the_older_snapshot_goes_back_to_it() {
     archive.append(&entries(5..8)).expect("appended");
     super::assert_holds(&archive, 8);
     let token = archive.keep(extent(8).end, extent(8), b"on").expect("kept");
-    assert_eq!(token.map(|kept| kept.slot()), Some(extent(5).end), "not the one that was lost");
+    assert_eq!(token.map(|it| it.slot()), Some(extent(5).end), "not the one that was lost");
 }
 
 /// Fails if a segment may end before the next segment or the end of the archive.
 #[test]
 fn a_missing_end_is_noticed() {
-    let case = Case::kept(25);
+    let case = TestArchive::with_snapshot(25);
     let segments = case.segments();
     let archive = case.open_archive();
     each_length(&segments[0], |length| {
-        let said = damage(archive.page(Slot(0), usize::MAX));
-        assert!(names(&said, &segments[0]), "at {length}: {said}");
+        let message = damage(archive.page(Slot(0), usize::MAX));
+        assert!(names(&message, &segments[0]), "at {length}: {message}");
     });
     let last = segments.last().expect("a segment");
     each_length(last, |length| {
@@ -121,29 +121,29 @@ fn a_missing_end_is_noticed() {
 /// Fails if a missing segment is not detected.
 #[test]
 fn a_missing_segment_is_noticed() {
-    let count = Case::kept(40).segments().len();
+    let count = TestArchive::with_snapshot(40).segments().len();
     for gone in 0..count {
-        let case = Case::kept(40);
+        let case = TestArchive::with_snapshot(40);
         let archive = case.open_archive();
         let path = case.segments().remove(gone);
         fs::remove_file(&path).expect("removed");
-        let said = damage(archive.page(Slot(0), usize::MAX));
-        assert!(said.contains("it is gone") && names(&said, &path), "{said}");
-        let said = match gone {
+        let message = damage(archive.page(Slot(0), usize::MAX));
+        assert!(message.contains("it is gone") && names(&message, &path), "{message}");
+        let message = match gone {
             _ if gone == 0 || gone + 1 == count => case.refusal(),
             _ => damage(case.open_archive().page(Slot(0), usize::MAX)),
         };
         let place = if gone == 0 { "first segment is gone" } else { "" };
-        assert!(said.contains(place), "{gone}: {said}");
+        assert!(message.contains(place), "{gone}: {message}");
     }
 }
 
 /// Fails if the header, the entry checksums or the snapshots do not include the fingerprint.
 #[test]
 fn the_files_of_another_node_are_refused() {
-    let (ours, theirs) = (Case::kept(25), Case::fresh());
+    let (ours, theirs) = (TestArchive::with_snapshot(25), TestArchive::fresh());
     let mut archive = theirs.open_as(FINGERPRINT + 1).expect("opens");
-    append_and_keep(&mut archive, 0..25);
+    append_and_snapshot(&mut archive, 0..25);
     let swap = |ours: &[std::path::PathBuf], theirs: &[std::path::PathBuf]| {
         for (ours, theirs) in ours.iter().zip(theirs) {
             assert_eq!(ours.file_name(), theirs.file_name());
@@ -168,11 +168,11 @@ fn the_files_of_another_node_are_refused() {
 /// Fails if a renamed file is accepted.
 #[test]
 fn a_renamed_file_is_refused() {
-    let case = Case::kept(40);
+    let case = TestArchive::with_snapshot(40);
     let segments = case.segments();
     fs::copy(&segments[0], &segments[1]).expect("copied");
-    let said = damage(case.open_archive().page(Slot(0), usize::MAX));
-    assert!(said.contains("its name does not say"), "{said}");
+    let message = damage(case.open_archive().page(Slot(0), usize::MAX));
+    assert!(message.contains("its name does not say"), "{message}");
     let snapshot = case.snapshots().remove(0);
     fs::rename(&snapshot, snapshot.with_file_name(format!("{:020}.snap", 7))).expect("renamed");
     assert_eq!(case.open_archive().kept().expect("read"), []);
@@ -181,22 +181,22 @@ fn a_renamed_file_is_refused() {
 /// Fails if intact entries are accepted out of order. A delayed old write could leave such entries.
 #[test]
 fn entries_out_of_order_are_refused() {
-    let case = Case::kept(25);
+    let case = TestArchive::with_snapshot(25);
     let path = case.segments().remove(0);
     let mut bytes = segment::header(FINGERPRINT, Extent::default());
     for (slot, body) in [entries(0..1), entries(2..3), entries(1..2)].concat() {
         segment::encode(FINGERPRINT, slot, &body, &mut bytes);
     }
     fs::write(path, bytes).expect("written");
-    let said = damage(case.open_archive().page(Slot(0), usize::MAX));
-    assert!(said.contains("its slot is not above the last"), "{said}");
+    let message = damage(case.open_archive().page(Slot(0), usize::MAX));
+    assert!(message.contains("its slot is not above the last"), "{message}");
 }
 
 /// Fails if a missing folder counts as an empty one.
 #[test]
 fn a_missing_folder_is_damage() {
     for name in ["archive", "snapshots"] {
-        let case = Case::kept(3);
+        let case = TestArchive::with_snapshot(3);
         fs::remove_dir_all(case.folder.path().join(name)).expect("removed");
         assert!(case.refusal().contains("the folder is gone"), "{name}");
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 
-use super::{Case, FINGERPRINT, append_and_keep, assert_holds, entries, extent, state};
+use super::{FINGERPRINT, TestArchive, append_and_snapshot, assert_holds, entries, extent, state};
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveStore, Extent, SnapshotStore};
 use crate::storage::archive::file::{SEGMENT, SNAPSHOT};
@@ -12,20 +12,20 @@ use crate::storage::archive::file_system::Os;
 use crate::storage::archive::{DiskArchive, segment};
 
 /// Creates an archive with 12 entries below a snapshot, and later ones up to `count`.
-fn grown(count: u64) -> Case {
-    let case = Case::kept(12);
+fn grown(count: u64) -> TestArchive {
+    let case = TestArchive::with_snapshot(12);
     case.open_archive().append(&entries(12..count)).expect("appended");
     case
 }
 
 /// Asserts that the archive continues from its snapshot, and that new entries survive a restart.
 #[track_caller]
-fn assert_goes_on(case: &Case) {
+fn assert_goes_on(case: &TestArchive) {
     let mut archive = case.open_archive();
     assert_holds(&archive, 12);
     archive.append(&entries(12..30)).expect("appended");
     assert_holds(&archive, 30);
-    append_and_keep(&mut archive, 30..31);
+    append_and_snapshot(&mut archive, 30..31);
     assert_holds(&case.open_archive(), 31);
 }
 
@@ -49,15 +49,15 @@ fn a_torn_tail_is_cut_at_every_length() {
 /// then destroy entries below the snapshot.
 #[test]
 fn no_append_touches_a_synced_segment() {
-    let case = Case::fresh();
+    let case = TestArchive::fresh();
     let mut archive = case.open_archive();
-    append_and_keep(&mut archive, 0..2);
+    append_and_snapshot(&mut archive, 0..2);
     for count in 2..6 {
         let synced: Vec<_> = case.segments().iter().map(|it| fs::read(it).expect("read")).collect();
         if count % 2 == 1 {
             archive = case.open_archive();
         }
-        append_and_keep(&mut archive, count..count + 1);
+        append_and_snapshot(&mut archive, count..count + 1);
         for (path, synced) in case.segments().iter().zip(synced) {
             assert_eq!(fs::read(path).expect("read"), synced, "entry {count}");
         }
@@ -65,10 +65,10 @@ fn no_append_touches_a_synced_segment() {
     assert_holds(&case.open_archive(), 6);
 }
 
-/// Fails if `settle` does not shorten the file: the new entries may be shorter than the old data.
+/// Fails if `remove_cut_data` does not shorten the file: new entries may be shorter than old data.
 #[test]
-fn what_lies_behind_is_cut_off() {
-    let case = Case::kept(12);
+fn data_after_the_end_is_truncated() {
+    let case = TestArchive::with_snapshot(12);
     let last = case.segments().pop().expect("a segment");
     let file = fs::OpenOptions::new().append(true).open(last).expect("opens");
     (&file).write_all(&[7; 1000]).expect("planted");
@@ -77,9 +77,9 @@ fn what_lies_behind_is_cut_off() {
 
 /// Fails if an incomplete new segment prevents the creation of its successor.
 #[test]
-fn a_half_made_segment_is_in_nobodys_way() {
+fn an_incomplete_segment_does_not_block_appends() {
     for length in 0..=segment::HEADER_BYTES {
-        let case = Case::kept(12);
+        let case = TestArchive::with_snapshot(12);
         let header = segment::header(FINGERPRINT, extent(12));
         let path = SEGMENT.path(&case.archive(), extent(12).end);
         fs::write(path, &header[..length]).expect("planted");
@@ -88,7 +88,7 @@ fn a_half_made_segment_is_in_nobodys_way() {
 }
 
 /// After a power failure, any of the unsynced files may be missing or full of zeros. Fails if
-/// `settle` leaves one of them, or stops at a gap.
+/// `remove_cut_data` leaves one of them, or stops at a gap.
 #[test]
 fn segments_above_are_removed_whatever_is_in_them() {
     let expected = grown(13).segments().len();
@@ -128,7 +128,7 @@ fn opening_removes_nothing() {
 /// Fails if a cut keeps later segments, or the rest of the segment in which it ends.
 #[test]
 fn a_cut_into_an_earlier_segment_removes_the_later() {
-    let case = Case::kept(100);
+    let case = TestArchive::with_snapshot(100);
     let before = case.segments();
     let mut archive = case.open_archive();
     for count in [71, 33, 5] {
@@ -137,11 +137,11 @@ fn a_cut_into_an_earlier_segment_removes_the_later() {
     }
     archive.append(&entries(5..6)).expect("appended");
     assert_eq!(case.segments(), [before[0].clone(), SEGMENT.path(&case.archive(), extent(5).end)]);
-    append_and_keep(&mut archive, 6..9);
+    append_and_snapshot(&mut archive, 6..9);
     assert_holds(&case.open_archive(), 9);
-    let kept = case.open_archive().kept().expect("read");
+    let found = case.open_archive().kept().expect("read");
     assert_eq!(
-        kept,
+        found,
         [(extent(9).end, state(extent(9)))],
         "that of the history that was cut is gone"
     );
@@ -150,9 +150,9 @@ fn a_cut_into_an_earlier_segment_removes_the_later() {
 /// A start returns to the older snapshot, writes the same entries again, and dies before their
 /// sync. Fails if the next start takes the newer snapshot as proof that the entries are synced.
 #[test]
-fn what_is_written_again_does_not_count_as_synced() {
-    let case = Case::kept(5);
-    append_and_keep(&mut case.open_archive(), 5..25);
+fn rewritten_entries_do_not_count_as_synced() {
+    let case = TestArchive::with_snapshot(5);
+    append_and_snapshot(&mut case.open_archive(), 5..25);
     fs::write(case.segments().pop().expect("a segment"), "damaged").expect("written");
     let mut archive = case.open_archive();
     archive.append(&entries(5..25)).expect("appended");
@@ -163,37 +163,37 @@ fn what_is_written_again_does_not_count_as_synced() {
 /// Fails if a temporary file is not removed: each crash would leave another one.
 #[test]
 fn a_half_written_snapshot_is_removed() {
-    let case = Case::kept(12);
+    let case = TestArchive::with_snapshot(12);
     let planted = case.folder.path().join("snapshots").join(".tmpAbC123");
     fs::write(&planted, "half").expect("planted");
     let mut archive = case.open_archive();
     assert_eq!(archive.kept().expect("read").len(), 1);
     assert!(planted.exists(), "whoever only looks removes nothing");
-    append_and_keep(&mut archive, 12..13);
+    append_and_snapshot(&mut archive, 12..13);
     assert!(!planted.exists());
 }
 
 /// Fails if a third snapshot is returned. A crash can leave a third snapshot undeleted.
 #[test]
 fn a_third_snapshot_is_left_out() {
-    let case = Case::kept(3);
+    let case = TestArchive::with_snapshot(3);
     let oldest = case.snapshots().remove(0);
     let content = fs::read(&oldest).expect("read");
-    append_and_keep(&mut case.open_archive(), 3..6);
-    append_and_keep(&mut case.open_archive(), 6..9);
+    append_and_snapshot(&mut case.open_archive(), 3..6);
+    append_and_snapshot(&mut case.open_archive(), 6..9);
     assert!(!oldest.exists(), "two are kept");
     fs::write(&oldest, content).expect("planted");
-    let kept = case.open_archive().kept().expect("read");
-    assert_eq!(kept.iter().map(|it| it.0).collect::<Vec<_>>(), [extent(9).end, extent(6).end]);
-    append_and_keep(&mut case.open_archive(), 9..12);
+    let found = case.open_archive().kept().expect("read");
+    assert_eq!(found.iter().map(|it| it.0).collect::<Vec<_>>(), [extent(9).end, extent(6).end]);
+    append_and_snapshot(&mut case.open_archive(), 9..12);
     assert_eq!(SNAPSHOT.list(&Os, oldest.parent().expect("a folder")).expect("read").len(), 2);
 }
 
 /// Fails if a restart accepts entries that an earlier run appended without a snapshot or a sync, or
 /// if entries are lost or repeated.
 #[test]
-fn many_lives_without_a_snapshot_come_to_the_same() {
-    let case = Case::fresh();
+fn restarts_without_a_snapshot_give_the_same_archive() {
+    let case = TestArchive::fresh();
     for count in [50, 3, 80, 1] {
         let mut archive = case.open_archive();
         assert_holds(&archive, 0);
@@ -214,10 +214,10 @@ fn regain(archive: &mut DiskArchive) -> u64 {
     count
 }
 
-/// Fails if `beyond` counts a truncated entry or omits a complete one, or if later entries are
-/// written after the torn one.
+/// Fails if `entries_after` counts a truncated entry or omits a complete one, or if later entries
+/// are written after the torn one.
 #[test]
-fn a_torn_end_is_taken_back_up_to_the_tear() {
+fn a_torn_segment_is_recovered_up_to_the_tear() {
     let whole = grown(40);
     let start = SEGMENT.list(&Os, &whole.archive()).expect("read").pop().expect("a segment");
     let before = entries(0..40).iter().filter(|(slot, _)| *slot < start).count() as u64;
@@ -235,14 +235,14 @@ fn a_torn_end_is_taken_back_up_to_the_tear() {
         let whole = ends.iter().filter(|end| **end <= torn).count().saturating_sub(1) as u64;
         assert_eq!(regain(&mut archive), before + whole, "{torn} bytes of the last segment");
         archive.append(&entries(before + whole..50)).expect("appended");
-        append_and_keep(&mut archive, 50..51);
+        append_and_snapshot(&mut archive, 50..51);
         assert_holds(&case.open_archive(), 51);
     }
 }
 
 /// Fails if recovery does not check the checksum of an entry or of the header.
 #[test]
-fn what_is_taken_back_is_checked() {
+fn recovered_entries_are_verified() {
     let case = grown(40);
     let above = case.segments().pop().expect("a segment");
     let whole = fs::read(&above).expect("read");
@@ -259,8 +259,8 @@ fn what_is_taken_back_is_checked() {
 /// Fails if recovery accepts a segment only because of its start slot or its position. The header
 /// must match the extent of the archive before it.
 #[test]
-fn what_is_taken_back_goes_on_from_the_end() {
-    let (case, other) = (grown(40), Case::fresh());
+fn recovered_entries_must_continue_the_archive() {
+    let (case, other) = (grown(40), TestArchive::fresh());
     let segments = case.segments();
     let count = segments.len();
     // The other archive has the same slots, but another first entry.
@@ -284,8 +284,8 @@ fn what_is_taken_back_goes_on_from_the_end() {
 /// continues from the cut. Fails if recovery accepts the next segment, since every later read would
 /// report the longer segment as damaged.
 #[test]
-fn nothing_is_taken_back_behind_an_end_that_is_not_whole() {
-    let case = Case::kept(12);
+fn nothing_is_recovered_after_an_undone_cut() {
+    let case = TestArchive::with_snapshot(12);
     let path = SEGMENT.path(&case.archive(), extent(12).end);
     let mut next = segment::header(FINGERPRINT, extent(12));
     for (slot, body) in entries(12..14) {
@@ -302,12 +302,12 @@ fn nothing_is_taken_back_behind_an_end_that_is_not_whole() {
 
 /// Fails if recovered entries need another sync, or if later entries are not synced.
 #[test]
-fn what_is_taken_back_is_kept_like_all_else() {
+fn recovered_entries_need_no_further_sync() {
     let case = grown(40);
     let mut archive = case.open_archive();
     assert_eq!(regain(&mut archive), 40);
     archive.keep(extent(40).end, extent(40), &state(extent(40))).expect("kept");
     assert_holds(&case.open_archive(), 40);
-    append_and_keep(&mut archive, 40..44);
+    append_and_snapshot(&mut archive, 40..44);
     assert_holds(&case.open_archive(), 44);
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{Case, FINGERPRINT};
+use super::{FINGERPRINT, TestArchive};
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveStore, Extent, MemoryArchive, SnapshotStore};
 use crate::storage::archive::file_system::Os;
@@ -20,7 +20,7 @@ enum Step {
     /// Appends entries, given as the number of slots to skip and the length of the body.
     Append(Vec<(u64, usize)>),
     Page(u64, usize),
-    Keep,
+    Store,
     /// Cuts the archive to the extent of the older of two snapshots.
     CutToOlder,
     /// Recovers all entries after the end of the archive.
@@ -34,7 +34,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         4 => append,
         3 => page,
-        2 => Just(Step::Keep),
+        2 => Just(Step::Store),
         1 => Just(Step::CutToOlder),
         1 => Just(Step::Regain),
         1 => Just(Step::Restart),
@@ -44,11 +44,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 /// The two archives, and the extents in their snapshots, oldest first.
 struct Pair {
-    case: Case,
+    case: TestArchive,
     segment_bytes: u64,
     disk: DiskArchive,
     memory: MemoryArchive,
-    kept: Vec<Extent>,
+    durable: Vec<Extent>,
     /// The expected content of the files. A cut changes no file until the next append.
     files: (MemoryArchive, Vec<Extent>),
     count: usize,
@@ -56,11 +56,11 @@ struct Pair {
 
 impl Pair {
     fn fresh(segment_bytes: u64) -> Pair {
-        let case = Case::fresh();
+        let case = TestArchive::fresh();
         let disk = open(&case, segment_bytes);
-        let (memory, kept) = (MemoryArchive::default(), Vec::new());
-        let files = (memory.clone(), kept.clone());
-        Pair { case, segment_bytes, disk, memory, kept, files, count: 0 }
+        let (memory, durable) = (MemoryArchive::default(), Vec::new());
+        let files = (memory.clone(), durable.clone());
+        Pair { case, segment_bytes, disk, memory, durable, files, count: 0 }
     }
 
     fn take(&mut self, step: Step) {
@@ -71,12 +71,12 @@ impl Pair {
                     |archive: &dyn ArchiveStore| archive.page(Slot(from), max).expect("read");
                 assert_eq!(page(&self.disk), page(&self.memory));
             }
-            Step::Keep => self.keep(),
+            Step::Store => self.store_snapshot(),
             Step::CutToOlder => {
-                let older = self.kept.first().copied().unwrap_or_default();
+                let older = self.durable.first().copied().unwrap_or_default();
                 self.disk.cut(older).expect("cut");
                 self.memory.cut(older).expect("cut");
-                self.kept.truncate(1);
+                self.durable.truncate(1);
             }
             Step::Regain => {
                 while self.disk.regain().expect("no fault") {}
@@ -100,25 +100,25 @@ impl Pair {
         self.disk.append(&entries).expect("appended");
         self.memory.append(&entries).expect("appended");
         if !entries.is_empty() {
-            self.files = (self.memory.clone(), self.kept.clone());
+            self.files = (self.memory.clone(), self.durable.clone());
         }
     }
 
-    fn keep(&mut self) {
+    fn store_snapshot(&mut self) {
         let extent = self.memory.extent();
         let state = self.count.to_le_bytes();
         let token = self.disk.keep(extent.end, extent, &state).expect("kept");
         assert_eq!(token, self.memory.keep(extent.end, extent, &state).expect("kept"));
-        self.kept.retain(|older| older.end < extent.end);
-        self.kept.drain(..self.kept.len().saturating_sub(1));
-        self.kept.push(extent);
-        self.files = (self.memory.clone(), self.kept.clone());
+        self.durable.retain(|older| older.end < extent.end);
+        self.durable.drain(..self.durable.len().saturating_sub(1));
+        self.durable.push(extent);
+        self.files = (self.memory.clone(), self.durable.clone());
     }
 
     fn restart(&mut self) {
         self.disk = open(&self.case, self.segment_bytes);
-        (self.memory, self.kept) = self.files.clone();
-        self.memory.cut(self.kept.last().copied().unwrap_or_default()).expect("cut");
+        (self.memory, self.durable) = self.files.clone();
+        self.memory.cut(self.durable.last().copied().unwrap_or_default()).expect("cut");
     }
 }
 
@@ -127,7 +127,7 @@ fn assert_reads_the_same(pair: &Pair) {
     let mut memory = pair.memory.clone();
     let below = open(&pair.case, pair.segment_bytes);
     memory.cut(below.extent()).expect("cut");
-    let mut reader = ReadOnlyArchive::above(pair.case.folder.path(), Some(below));
+    let mut reader = ReadOnlyArchive::over(pair.case.folder.path(), Some(below));
     let before = pair.case.contents();
     for length in [3, 0, 40] {
         let entry = (memory.extent().end.next(), Bytes::from(vec![1; length]));
@@ -149,7 +149,7 @@ fn assert_reads_the_same(pair: &Pair) {
     assert_eq!(pair.case.contents(), before, "no file has changed");
 }
 
-fn open(case: &Case, segment_bytes: u64) -> DiskArchive {
+fn open(case: &TestArchive, segment_bytes: u64) -> DiskArchive {
     DiskArchive::open_in(Arc::new(Os), case.folder.path(), FINGERPRINT, segment_bytes)
         .expect("opens")
 }
@@ -180,7 +180,7 @@ fn what_was_cut_stays_cut_after_a_restart() {
     let one = || Step::Append(vec![(0, 0)]);
     let mut pair = Pair::fresh(1);
     for step in
-        [Step::Keep, one(), Step::Keep, Step::CutToOlder, Step::Regain, one(), Step::Restart]
+        [Step::Store, one(), Step::Store, Step::CutToOlder, Step::Regain, one(), Step::Restart]
     {
         pair.take(step);
     }

@@ -53,7 +53,7 @@ pub(super) struct State {
     /// The number of failed write-backs.
     errors: u64,
     pub(super) sled: BTreeMap<u64, Vec<u8>>,
-    thread: Thread,
+    thread: Phase,
     /// Whether the process has crashed. Its remaining operations fail and change nothing.
     pub(super) is_down: bool,
     /// Whether an operation of any thread has failed since the last restart.
@@ -67,7 +67,7 @@ pub(super) struct State {
 
 /// The state of the checkpointer.
 #[derive(Debug, Default)]
-enum Thread {
+enum Phase {
     #[default]
     Idle,
     Begun(Step),
@@ -88,7 +88,7 @@ impl Machine {
             dirty: BTreeSet::new(),
             errors: 0,
             sled: BTreeMap::new(),
-            thread: Thread::Idle,
+            thread: Phase::Idle,
             is_down: false,
             has_failed: false,
             is_failure_reported: false,
@@ -113,14 +113,14 @@ impl Machine {
 
     /// Moves the checkpointer to its next state.
     fn advance(&self) {
-        let thread = mem::replace(&mut self.state().thread, Thread::Running);
+        let thread = mem::replace(&mut self.state().thread, Phase::Running);
         let next = match thread {
-            Thread::Begun(step) => Thread::Ended(checkpointer::run(self, &step)),
-            Thread::Ended(outcome) => {
+            Phase::Begun(step) => Phase::Ended(checkpointer::run(self, &step)),
+            Phase::Ended(outcome) => {
                 self.state().is_failure_reported |= outcome.is_err();
-                Thread::Reported(outcome)
+                Phase::Reported(outcome)
             }
-            same @ (Thread::Idle | Thread::Running | Thread::Reported(_)) => same,
+            same @ (Phase::Idle | Phase::Running | Phase::Reported(_)) => same,
         };
         self.state().thread = next;
     }
@@ -153,7 +153,7 @@ impl Machine {
             _ if draw < crash + error => Progress::Fails,
             _ => Progress::Completes,
         };
-        state.note(format_args!("{what}: {progress:?}"));
+        state.trace_event(format_args!("{what}: {progress:?}"));
         effect(&mut state, progress);
         match progress {
             Progress::Completes => return Ok(()),
@@ -175,8 +175,8 @@ enum Progress {
 impl State {
     /// Restarts the simulated process with new fault probabilities.
     pub(super) fn restart(&mut self, faults: Faults) {
-        self.note(format_args!("starts with {faults:?}"));
-        (self.faults, self.thread) = (faults, Thread::Idle);
+        self.trace_event(format_args!("starts with {faults:?}"));
+        (self.faults, self.thread) = (faults, Phase::Idle);
         (self.is_down, self.has_failed, self.is_failure_reported) = (false, false, false);
     }
 
@@ -186,13 +186,13 @@ impl State {
         if self.rng.bool() {
             self.cut_power();
         } else {
-            self.note(format_args!("is killed"));
+            self.trace_event(format_args!("is killed"));
             self.counts.kills += 1;
         }
     }
 
     pub(super) fn cut_power(&mut self) {
-        self.note(format_args!("loses power"));
+        self.trace_event(format_args!("loses power"));
         self.counts.power_cuts += 1;
         self.interrupt_write_back();
         self.synced_bytes = self.rng.usize(self.synced_bytes..=self.disk.len());
@@ -200,7 +200,7 @@ impl State {
         self.cache.clone_from(&self.disk);
     }
 
-    pub(super) fn note(&mut self, event: fmt::Arguments<'_>) {
+    pub(super) fn trace_event(&mut self, event: fmt::Arguments<'_>) {
         let thread = if self.is_checkpointer() { "mover" } else { "" };
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{thread:5} {event}"));
@@ -209,7 +209,7 @@ impl State {
 
     /// Whether the running thread is the checkpointer.
     fn is_checkpointer(&self) -> bool {
-        matches!(self.thread, Thread::Running)
+        matches!(self.thread, Phase::Running)
     }
 
     /// Records a failure of the running thread, and returns an I/O error.
@@ -220,7 +220,7 @@ impl State {
     }
 
     /// Returns how many of an operation's `count` parts take effect: all, or a random number.
-    fn share(&mut self, count: usize, progress: Progress) -> usize {
+    fn parts_done(&mut self, count: usize, progress: Progress) -> usize {
         if progress == Progress::Completes { count } else { self.rng.usize(..=count) }
     }
 
@@ -257,7 +257,7 @@ impl State {
     fn interrupt_write_back(&mut self) {
         for block in mem::take(&mut self.dirty) {
             let (cached, stored) = blocks(&self.cache, &mut self.disk, block);
-            let fate = match self.rng.u8(..5) {
+            let outcome = match self.rng.u8(..5) {
                 0 => "lost",
                 1 => {
                     self.rng.fill(stored);
@@ -275,7 +275,7 @@ impl State {
                     "written"
                 }
             };
-            self.note(format_args!("block {block} is {fate}"));
+            self.trace_event(format_args!("block {block} is {outcome}"));
         }
     }
 }
@@ -301,7 +301,7 @@ impl Device for Machine {
 
     fn create_tail(&self, bytes: usize) -> io::Result<()> {
         self.operate(format_args!("creates the tail"), |state, progress| {
-            if state.share(1, progress) == 1 {
+            if state.parts_done(1, progress) == 1 {
                 (state.cache, state.disk) = (vec![0; bytes], vec![0; bytes]);
                 state.synced_bytes = bytes;
             }
@@ -343,7 +343,7 @@ struct OpenFile {
 impl TailFile for OpenFile {
     fn write(&self, bytes: &[u8], at: usize) -> io::Result<()> {
         self.machine.operate(format_args!("writes {at}+{}", bytes.len()), |state, progress| {
-            let written = state.share(bytes.len(), progress);
+            let written = state.parts_done(bytes.len(), progress);
             state.write(&bytes[..written], at);
         })
     }
@@ -376,7 +376,7 @@ impl Sled for Machine {
         let applied =
             self.operate(format_args!("makes {count} changes in sled"), |state, progress| {
                 state.counts.steps += 1;
-                for (number, value) in step.changes().take(state.share(count, progress)) {
+                for (number, value) in step.changes().take(state.parts_done(count, progress)) {
                     match value {
                         Some(value) => state.sled.insert(number, value.to_vec()),
                         None => state.sled.remove(&number),
@@ -393,15 +393,15 @@ struct Scheduled(Machine);
 
 impl Worker for Scheduled {
     fn begin(&mut self, step: Step) {
-        let before = mem::replace(&mut self.0.state().thread, Thread::Begun(step));
-        assert!(matches!(before, Thread::Idle), "a step begins before the last one has ended");
+        let before = mem::replace(&mut self.0.state().thread, Phase::Begun(step));
+        assert!(matches!(before, Phase::Idle), "a step begins before the last one has ended");
     }
 
     fn poll(&mut self) -> Option<Result<(), Error>> {
         let thread = &mut self.0.state().thread;
         match mem::take(thread) {
-            Thread::Reported(outcome) => return Some(outcome),
-            other @ (Thread::Idle | Thread::Begun(_) | Thread::Running | Thread::Ended(_)) => {
+            Phase::Reported(outcome) => return Some(outcome),
+            other @ (Phase::Idle | Phase::Begun(_) | Phase::Running | Phase::Ended(_)) => {
                 *thread = other;
             }
         }

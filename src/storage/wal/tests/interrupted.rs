@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Case, NODE, identity, slots, state};
+use super::{NODE, TestStore, identity, slots, state};
 use crate::paxos::Wal;
 use crate::storage::wal::{Error, Options, Store};
 
@@ -11,7 +11,7 @@ use crate::storage::wal::{Error, Options, Store};
 fn what_an_interrupted_format_left_is_made_anew() {
     let all = ["ballast", "high-water", "log", "identity"];
     for done in 0..=all.len() {
-        let case = Case::with(&slots(0..3));
+        let case = TestStore::with(&slots(0..3));
         fs::write(case.file("unfinished"), "").expect("planted");
         fs::write(case.file("ballast"), "some").expect("planted");
         for part in &all[done..] {
@@ -36,7 +36,7 @@ fn a_replacement_does_not_vote_whenever_its_making_was_interrupted() {
     let all = ["ballast", "high-water", "log", "identity"];
     let options = Options { ballast_bytes: 0 };
     for done in 0..=all.len() {
-        let case = Case::with(&slots(0..3));
+        let case = TestStore::with(&slots(0..3));
         fs::write(case.file("unfinished-replacement"), "").expect("planted");
         fs::write(case.file("ballast"), "some").expect("planted");
         for part in &all[done..] {
@@ -62,7 +62,7 @@ fn a_replacement_does_not_vote_whenever_its_making_was_interrupted() {
 /// Fails if a replacement of an unfinished first store keeps the marker of that store.
 #[test]
 fn a_replacement_takes_the_place_of_an_unfinished_first_store() {
-    let case = Case::with(&slots(0..3));
+    let case = TestStore::with(&slots(0..3));
     fs::write(case.file("unfinished"), "").expect("planted");
     let options = Options { ballast_bytes: 0 };
     Store::format_replacement(&case.path, &identity(NODE), options).expect("made");

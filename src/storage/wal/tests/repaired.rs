@@ -1,11 +1,10 @@
 //! Tests of damage in the middle of a log: repaired if all lost data is decided, refused otherwise.
 
-use super::{Case, ballot, gone, slots, state};
+use super::{TestStore, ballot, gone, slots, state};
 use crate::paxos::testing::command;
 use crate::paxos::{Command, Incarnation, NodeId, Record, Run, Slot, Wal};
 
-/// Creates one commit for each slot. Each commit accepts its slot, and marks all earlier slots as
-/// decided.
+/// Creates one commit for each slot, which accepts that slot and marks earlier slots as decided.
 fn decided(slots: std::ops::Range<u64>) -> Vec<Vec<Record>> {
     let accept = |slot| {
         let (after, first, commands) = (Slot(slot), Slot(slot), vec![Command::Noop]);
@@ -18,8 +17,8 @@ fn decided(slots: std::ops::Range<u64>) -> Vec<Vec<Record>> {
 }
 
 /// Creates a store with these commits, and damages the values at these places.
-fn spoilt(commits: &[Vec<Record>], places: &[u64]) -> Case {
-    let case = Case::with(commits);
+fn damaged(commits: &[Vec<Record>], places: &[u64]) -> TestStore {
+    let case = TestStore::with(commits);
     let log = case.log();
     for place in places {
         let mut value = log.values().expect("read")[*place as usize].1.to_vec();
@@ -31,10 +30,10 @@ fn spoilt(commits: &[Vec<Record>], places: &[u64]) -> Case {
 
 /// Fails if lost slots count as present, or if present slots count as lost.
 #[test]
-fn what_is_known_to_be_decided_is_done_without() {
+fn the_loss_of_decided_slots_is_tolerated() {
     let commits = decided(0..20);
     for places in [&[3][..], &[0], &[3, 4, 9], &[0, 1, 2, 17]] {
-        let case = spoilt(&commits, places);
+        let case = damaged(&commits, places);
         let mut store = case.open().expect("repaired");
         assert_eq!(store.recovery().lost, places.len() as u64);
         let (found, whole) = (store.load().expect("loads"), state(&commits));
@@ -55,11 +54,11 @@ fn what_is_known_to_be_decided_is_done_without() {
 /// Fails if the range of slots that a lost commit may have mentioned is too small.
 #[test]
 fn what_may_be_a_vote_is_refused() {
-    let refused = |places: &[u64]| spoilt(&decided(0..20), places).damage();
+    let refused = |places: &[u64]| damaged(&decided(0..20), places).damage();
     assert_eq!(refused(&[19]), "it ends at value 19, but 20 were acknowledged");
     let mut commits = decided(0..20);
     commits.push(vec![Record::Decided(Slot(20))]);
-    assert!(spoilt(&commits, &[19]).open().is_ok(), "once it is decided it may go");
+    assert!(damaged(&commits, &[19]).open().is_ok(), "once it is decided it may go");
     commits.insert(
         7,
         vec![Record::Accepted(Run {
@@ -69,13 +68,13 @@ fn what_may_be_a_vote_is_refused() {
             commands: vec![Command::Noop; 30],
         })],
     );
-    let far = spoilt(&commits, &[7]).damage();
+    let far = damaged(&commits, &[7]).damage();
     assert_eq!(far, "value 7 fails its checksum; it may have voted on slots 20..37");
 }
 
 /// Fails if the log may lose a peer's incarnation, a recovery response, a trim, or its own status.
 #[test]
-fn what_only_this_node_knew_is_refused() {
+fn the_loss_of_an_irreplaceable_record_is_refused() {
     let incarnation = Incarnation(5);
     let vital = [
         Record::Incarnation { node: NodeId(1), incarnation },
@@ -85,20 +84,20 @@ fn what_only_this_node_knew_is_refused() {
     for record in vital {
         let mut commits = decided(0..20);
         commits[5].push(record);
-        let what = spoilt(&commits, &[5]).damage();
+        let what = damaged(&commits, &[5]).damage();
         assert_eq!(what, "value 5 fails its checksum; it held what only this node knew");
     }
     let mut commits = decided(0..20);
     commits[5].push(Record::Heard { node: NodeId(1), incarnation, pledges: 3 });
-    assert!(spoilt(&commits, &[5]).open().is_ok(), "what others told is a hint");
+    assert!(damaged(&commits, &[5]).open().is_ok(), "what others told is a hint");
 }
 
 /// Checks that a lost promise is restored from the high-water file, which covers all sent promises.
 #[test]
-fn a_lost_promise_is_the_high_water_files() {
+fn a_lost_promise_is_restored_from_the_high_water_file() {
     let mut commits = decided(0..20);
     commits[5].push(Record::Promised(ballot(9, 1)));
-    let mut store = spoilt(&commits, &[5]).open().expect("repaired");
+    let mut store = damaged(&commits, &[5]).open().expect("repaired");
     assert_eq!(store.load().expect("loads").promised(), Some(ballot(9, 1)));
 }
 
@@ -112,7 +111,7 @@ fn a_lost_acceptance_leaves_its_ballot() {
     commits[6] = vec![Record::Accepted(run(ballot(4, 1)))];
     commits.truncate(7);
     commits.push(vec![Record::Decided(Slot(6))]);
-    let mut store = spoilt(&commits, &[6]).open().expect("repaired");
+    let mut store = damaged(&commits, &[6]).open().expect("repaired");
     let chain = store.load().expect("loads").chain().expect("a chain");
     assert_eq!((chain.ballot, chain.from, chain.end), (ballot(4, 1), Slot(6), Slot(6)));
 }
@@ -128,7 +127,7 @@ fn an_older_vote_does_not_stand_in_for_a_lost_one() {
     let mut commits = decided(0..5);
     commits.push(vec![Record::Decided(Slot(5))]);
     commits.extend([run(2, Command::Noop), run(3, command(1)), vec![Record::Decided(Slot(6))]]);
-    let mut store = spoilt(&commits, &[7]).open().expect("repaired");
+    let mut store = damaged(&commits, &[7]).open().expect("repaired");
     let found = store.load().expect("loads");
     assert_eq!((found.vote(Slot(5)), found.known(), found.mark()), (None, Slot(5), Slot(6)));
 }
@@ -136,7 +135,7 @@ fn an_older_vote_does_not_stand_in_for_a_lost_one() {
 /// Checks that a repaired log continues, is repaired again at the next start, and healed by a trim.
 #[test]
 fn a_repaired_log_goes_on() {
-    let case = spoilt(&decided(0..20), &[3]);
+    let case = damaged(&decided(0..20), &[3]);
     case.commit(&decided(20..25));
     let mut store = case.open().expect("repaired again");
     assert_eq!(store.recovery().lost, 1);
@@ -152,7 +151,7 @@ fn a_repaired_log_goes_on() {
 /// Fails if values have no numbers: a missing value in the middle would not be detected.
 #[test]
 fn a_gap_in_the_numbers_is_refused_with_its_place() {
-    let case = Case::with(&slots(0..6));
+    let case = TestStore::with(&slots(0..6));
     case.log().change(gone(3..4)).expect("removed");
     assert!(case.damage().starts_with("value 3 is missing, 4 follows; it may have voted"));
 }
@@ -160,7 +159,7 @@ fn a_gap_in_the_numbers_is_refused_with_its_place() {
 /// Fails if values do not contain their own numbers: swapped values would be accepted.
 #[test]
 fn swapped_values_are_refused() {
-    let case = Case::with(&slots(0..6));
+    let case = TestStore::with(&slots(0..6));
     let log = case.log();
     let values = log.values().expect("read");
     log.append(2, &[values[4].1.to_vec()]).expect("written");
@@ -171,7 +170,7 @@ fn swapped_values_are_refused() {
 
 #[test]
 fn a_value_that_fails_its_checksum_is_refused_with_its_place() {
-    let case = Case::with(&slots(0..6));
+    let case = TestStore::with(&slots(0..6));
     let log = case.log();
     let mut value = log.values().expect("read")[3].1.to_vec();
     value[40] ^= 1;

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{Case, accepted, flip, state};
+use super::{TestStore, accepted, flip, state};
 use crate::paxos::Wal;
 use crate::storage::wal::Error;
 use crate::test_counts::count;
@@ -25,7 +25,7 @@ fn a_flipped_bit_is_refused_or_harmless() {
     // The length of a segment's header, in bytes.
     const HEAD: u64 = 40;
     let commits: Vec<_> = (0..40).map(|n| accepted(1, n, 50 + n as usize * 97)).collect();
-    let (case, expected) = (Case::with(&commits), state(&commits));
+    let (case, expected) = (TestStore::with(&commits), state(&commits));
     let end = used(&case.file("log").join("db"));
     let (mut refused, mut harmless) = (0, 0);
     let everywhere = (0..positions).map(|position| position * end / positions);
@@ -58,7 +58,7 @@ fn a_torn_tail_is_cut_or_refused() {
     let lengths: u64 = count(15, 60);
     let commits: Vec<_> = (0..30).map(|n| accepted(1, n, 50 + n as usize * 97)).collect();
     let (covered, late) = commits.split_at(15);
-    let case = Case::with(covered);
+    let case = TestStore::with(covered);
     let db = case.file("log").join("db");
     let from = used(&db) - used(&db) / 4;
     let water = fs::read(case.file("high-water")).expect("read");

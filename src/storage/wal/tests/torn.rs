@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{Case, accepted, state};
+use super::{TestStore, accepted, state};
 use crate::paxos::Wal;
 use crate::storage::wal::device::BLOCK_BYTES;
 use crate::storage::wal::{CommitMode, Error};
@@ -23,7 +23,7 @@ fn tear(earlier: &Path, later: &Path) {
 #[test]
 fn a_torn_commit_in_sled_takes_no_earlier_one_along() {
     let commits: Vec<_> = (0..24).map(|n| accepted(1, n, 50 + n as usize * 211)).collect();
-    let case = Case::fresh();
+    let case = TestStore::fresh();
     let mut store = case.open().expect("opens");
     store.set_commit_mode(CommitMode::Sled).expect("set");
     for (count, records) in commits.iter().enumerate() {
@@ -41,7 +41,7 @@ fn a_torn_commit_in_sled_takes_no_earlier_one_along() {
 #[test]
 fn a_torn_first_write_after_a_start_is_refused_or_harmless() {
     let commits: Vec<_> = (0..3).map(|n| accepted(1, n, 100)).collect();
-    let case = Case::fresh();
+    let case = TestStore::fresh();
     let mut store = case.open().expect("opens");
     store.set_commit_mode(CommitMode::Sled).expect("set");
     let water = fs::read(case.file("high-water")).expect("read");

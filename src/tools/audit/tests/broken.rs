@@ -77,7 +77,7 @@ fn a_log_that_no_acceptor_wrote_is_refuted() {
 
 /// Fails if a trimmed beginning excuses violations in the rest of the log.
 #[test]
-fn a_trimmed_log_is_held_to_what_it_still_tells() {
+fn violations_in_a_trimmed_log_are_refuted() {
     let rest = trimmed(vec![run(0, 0, 5, 5, &[1]), decided(6), run(0, 0, 8, 8, &[2])], 5);
     refuted("no predecessor", &[Store::of(3, &rest)], &[], Invariant::Runs, "a3 a5");
     let mut rest = trimmed(vec![run(0, 0, 5, 5, &[1]), decided(6)], 5);
@@ -93,8 +93,8 @@ fn a_trimmed_log_is_held_to_what_it_still_tells() {
 #[test]
 fn stores_that_forget_themselves_or_others_are_refuted() {
     use Invariant::{A2, A3, Pledges, Suffrage};
-    let (born, voted) = (standing(0, false), run(1, 0, 0, 0, &[1]));
-    let records = || vec![met(1, 7), heard(1, 7, 5), testified(1, 7), voted.clone(), decided(1)];
+    let (born, voted) = (status(0, false), run(1, 0, 0, 0, &[1]));
+    let records = || vec![met(1, 7), reported(1, 7, 5), responded(1, 7), voted.clone(), decided(1)];
     let without = |at: usize| {
         let mut records = trimmed(records(), 1);
         records.remove(at);
@@ -104,7 +104,7 @@ fn stores_that_forget_themselves_or_others_are_refuted() {
     let unfit = changed!(Standing { votes }, false);
     let mut votes = trimmed(vec![born.clone(), learned(0, &[1])], 1);
     votes.pop();
-    votes.push(standing(0, true));
+    votes.push(status(0, true));
     let taken = imported(Some(ballot(2, 0)), &[(1, 0, 2)]);
     let twice = vec![born.clone(), taken.clone(), taken.clone()];
     let high = imported(Some(ballot(0, 0)), &[(1, 0, 2)]);
@@ -120,7 +120,7 @@ fn stores_that_forget_themselves_or_others_are_refuted() {
         ("a new store accepts", vec![born.clone(), voted.clone()], Suffrage, "a0 a1"),
         (
             "a new store testifies",
-            vec![born.clone(), met(1, 7), testified(1, 7)],
+            vec![born.clone(), met(1, 7), responded(1, 7)],
             Suffrage,
             "a0 a2",
         ),
@@ -132,7 +132,7 @@ fn stores_that_forget_themselves_or_others_are_refuted() {
     for (what, records, invariant, shown) in cases {
         refuted(what, &[Store::of(0, &records)], &[], invariant, shown);
     }
-    let stores = logs(&[&[promised(1, 0)], &[met(0, STORE), heard(0, STORE, 2)]]);
+    let stores = logs(&[&[promised(1, 0)], &[met(0, STORE), reported(0, STORE, 2)]]);
     refuted("a store that forgot", &stores, &[], Pledges, "a- b1");
 }
 
@@ -146,8 +146,8 @@ fn logs_that_contradict_each_other_are_refuted() {
     let other = [run(0, 0, 0, 0, &[2])];
     let later = [run(1, 1, 0, 0, &[2])];
     let learnt = [learned(0, &[2])];
-    let taken = [standing(0, false), imported(Some(ballot(0, 0)), &[(0, 0, 2)])];
-    let votes = [standing(0, false), imported(Some(ballot(0, 0)), &[(0, 0, 1)])];
+    let taken = [status(0, false), imported(Some(ballot(0, 0)), &[(0, 0, 2)])];
+    let votes = [status(0, false), imported(Some(ballot(0, 0)), &[(0, 0, 1)])];
     let cases: [(&str, [&[Record]; 3], Invariant, &str); 10] = [
         ("two values in a ballot", [&vote, &other, &[]], A4, "a0 b0"),
         ("two values in one store", [&[known[0].clone(), other[0].clone()], &[], &[]], A4, "a0 a1"),
@@ -172,7 +172,7 @@ fn logs_that_contradict_each_other_are_refuted() {
 
 /// Fails if the audit omits a comparison: of archives, archives and logs, snapshots, or states.
 #[test]
-fn what_lies_beside_the_logs_is_compared() {
+fn archives_snapshots_and_states_are_compared() {
     use Invariant::{R1, R3};
     let records = [run(0, 0, 0, 0, &[1, 2, 3]), decided(3)];
     let past = Store::of(9, &trim(&records, 3));
@@ -219,8 +219,8 @@ fn acknowledgements_stand_at_their_slots_on_a_majority() {
 /// Checks the text of counterexamples. Fails if a record has the description of another kind, or if
 /// a message is shown with the wrong slot.
 #[test]
-fn records_are_told_in_words() {
-    let told = |stores: &[Store]| {
+fn counterexamples_describe_their_records() {
+    let report = |stores: &[Store]| {
         let refuted = audit(3, stores, &[]).expect_err("broken");
         let shown = refuted.exhibits.iter().map(|it| format!("{it}\n"));
         format!("{refuted}\n{}", shown.collect::<String>())
@@ -235,7 +235,7 @@ b (node 1), value 0, record 0: accepts slot 0, request 1 of 00000001, \"0 ann: 1
 after slot 0
 b (node 1), value 1, record 0: knows every slot below 1 to be decided
 ";
-    assert_eq!(told(&[learnt, known]), twice);
+    assert_eq!(report(&[learnt, known]), twice);
     let mut one_commit = Store::of(0, &changed!(Trimmed { promised }, None));
     one_commit.records.iter_mut().for_each(|(number, _)| *number = 4);
     let forgotten = "A1: nothing is promised, where ballot 1.0 was promised
@@ -243,13 +243,13 @@ a (node 0), value 4, record 1: accepts slots 0..1 in ballot 1.0, after slot 0
 a (node 0), value 4, record 3: trims below slot 1; restates promise nothing, mark 1, runs 0..1 of \
 1.0, stores [1:7]
 ";
-    assert_eq!(told(&[one_commit]), forgotten);
+    assert_eq!(report(&[one_commit]), forgotten);
     let taken = imported(Some(ballot(2, 0)), &[(1, 0, 2)]);
-    let stores = [standing(0, false), taken.clone(), taken].map(|record| (0, record));
+    let stores = [status(0, false), taken.clone(), taken].map(|record| (0, record));
     let mut new = Store::of(0, &[]);
     new.records = stores.to_vec();
     let again = "suffrage: a store that votes takes over what others testify to
 a (node 0), value 0, record 2: takes over promise 2.0, runs 0..1 of 1.0, and 1 slots
 ";
-    assert_eq!(told(&[new]), again);
+    assert_eq!(report(&[new]), again);
 }

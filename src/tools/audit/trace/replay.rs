@@ -95,16 +95,16 @@ pub struct Replayed {
 pub struct Replay {
     replayed: Replayed,
     /// The state since the last start of the node; `None` before the first start.
-    run: Option<Run>,
+    run: Option<NodeRun>,
 }
 
 /// The state of a node since its start.
 #[derive(Clone, Debug)]
-struct Run {
+struct NodeRun {
     node: NodeId,
     incarnation: Incarnation,
     /// The state that results from the synced records.
-    disk: Disk,
+    disk: DurableState,
     /// The records that were written but are not synced yet.
     waiting: VecDeque<Written>,
     recorded: u64,
@@ -115,15 +115,15 @@ struct Run {
 
 /// The part of the durable state that messages can depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Disk {
+struct DurableState {
     promised: Option<Ballot>,
     chain: Option<Chain>,
     mark: Slot,
-    pledges: u64,
+    commitments: u64,
     stores: BTreeMap<NodeId, Incarnation>,
 }
 
-type Verdict = Result<(), (Rule, String)>;
+type CheckResult = Result<(), (Rule, String)>;
 
 impl Replay {
     /// Checks the next line.
@@ -143,12 +143,12 @@ impl Replay {
         self.replayed
     }
 
-    fn step(&mut self, line: Line) -> Verdict {
+    fn step(&mut self, line: Line) -> CheckResult {
         let Replay { replayed, run } = self;
         match (line, run) {
             (Line::Started(started), run) => {
                 replayed.starts += 1;
-                *run = Some(Run::after(run.as_ref(), started)?);
+                *run = Some(NodeRun::after(run.as_ref(), started)?);
                 Ok(())
             }
             (Line::At(_) | Line::Lost(_), _) => Ok(()),
@@ -185,11 +185,11 @@ impl Replay {
     }
 }
 
-impl Run {
+impl NodeRun {
     /// Starts a new run after a restart. Checks that the disk still has all synced records, unless
     /// the node has a new store. Records that were not synced may be present or missing.
-    fn after(before: Option<&Run>, started: Started) -> Result<Run, (Rule, String)> {
-        let run = Run::of(started);
+    fn after(before: Option<&NodeRun>, started: Started) -> Result<NodeRun, (Rule, String)> {
+        let run = NodeRun::of(started);
         let Some(before) = before else { return Ok(run) };
         if before.node != run.node {
             let (one, other) = (before.node.0, run.node.0);
@@ -202,7 +202,7 @@ impl Run {
         }
     }
 
-    fn of(started: Started) -> Run {
+    fn of(started: Started) -> NodeRun {
         let Started {
             node,
             incarnation,
@@ -215,10 +215,10 @@ impl Run {
             ..
         } = started;
         let stores = incarnations.into_iter().collect();
-        Run {
+        NodeRun {
             node,
             incarnation,
-            disk: Disk { promised, chain, mark, pledges, stores },
+            disk: DurableState { promised, chain, mark, commitments: pledges, stores },
             waiting: VecDeque::new(),
             recorded: 0,
             synced: 0,
@@ -228,7 +228,7 @@ impl Run {
         }
     }
 
-    fn record(&mut self, number: u64, written: Written) -> Verdict {
+    fn record(&mut self, number: u64, written: Written) -> CheckResult {
         if number != self.recorded {
             let why = format!("record {number} follows {} others", self.recorded);
             return Err((Rule::Numbers, why));
@@ -238,7 +238,7 @@ impl Run {
         Ok(())
     }
 
-    fn sync(&mut self, records: u64) -> Verdict {
+    fn sync(&mut self, records: u64) -> CheckResult {
         if records < self.synced || records > self.recorded {
             let (recorded, synced) = (self.recorded, self.synced);
             let why = format!("{records} records are synced, of {recorded}; {synced} were already");
@@ -250,11 +250,11 @@ impl Run {
         Ok(())
     }
 
-    fn send(&self, sent: &Sent) -> Verdict {
+    fn send(&self, sent: &Sent) -> CheckResult {
         match &sent.claim {
             Some(claim) if !claim.rests_on(&self.disk) => {
                 let (to, kind, waiting) = (sent.to.0, &sent.kind, self.waiting.len());
-                let (claimed, held) = (words(claim), self.disk.words());
+                let (claimed, held) = (describe(claim), self.disk.describe());
                 let why = format!(
                     "{kind} to node {to} claims {claimed}; the disk holds {held}, and {waiting} \
                      records are on their way"
@@ -265,7 +265,7 @@ impl Run {
         }
     }
 
-    fn decide(&mut self, slot: Slot) -> Verdict {
+    fn decide(&mut self, slot: Slot) -> CheckResult {
         if slot != self.decided {
             let why = format!("slot {slot} is decided, but {} is the next", self.decided);
             return Err((Rule::Decisions, why));
@@ -274,7 +274,7 @@ impl Run {
         Ok(())
     }
 
-    fn apply(&mut self, slot: Slot) -> Verdict {
+    fn apply(&mut self, slot: Slot) -> CheckResult {
         let (next, decided) = (self.applied, self.decided);
         if slot != next || slot >= decided {
             let why = format!(
@@ -287,7 +287,7 @@ impl Run {
     }
 
     /// Decides and applies the slots `first..end` in turn; only the first can be out of order.
-    fn execute(&mut self, first: Slot, end: Slot) -> Verdict {
+    fn execute(&mut self, first: Slot, end: Slot) -> CheckResult {
         if end <= first {
             return Err((Rule::Decisions, format!("the slots from {first} on end at {end}")));
         }
@@ -298,15 +298,15 @@ impl Run {
     }
 }
 
-impl Disk {
+impl DurableState {
     fn take(&mut self, written: Written) {
         match written {
             Written::Promised(ballot) => {
-                self.pledges += 1;
+                self.commitments += 1;
                 self.promised = self.promised.max(Some(ballot));
             }
             Written::Accepted { ballot, after, first: _, end } => {
-                self.pledges += 1;
+                self.commitments += 1;
                 self.promised = self.promised.max(Some(ballot));
                 let earlier = self.chain.filter(|it| it.ballot == ballot && it.end == after);
                 let from = earlier.map_or(after, |chain| chain.from);
@@ -317,30 +317,30 @@ impl Disk {
             }
             Written::Incarnation(node, store)
             | Written::Heard(node, store, _)
-            | Written::Moved(node, store) => self.meet(node, store),
+            | Written::Moved(node, store) => self.record_store(node, store),
             Written::Testified(node, store) => {
-                self.pledges += 1;
-                self.meet(node, store);
+                self.commitments += 1;
+                self.record_store(node, store);
             }
             Written::Trimmed { below: _, mark, promised, chain, incarnations } => {
                 self.mark = self.mark.max(mark);
                 self.promised = self.promised.max(promised);
                 self.chain = chain;
-                incarnations.into_iter().for_each(|(node, store)| self.meet(node, store));
+                incarnations.into_iter().for_each(|(node, store)| self.record_store(node, store));
             }
-            Written::Standing { pledges, votes: _ } => self.pledges = pledges,
+            Written::Standing { pledges, votes: _ } => self.commitments = pledges,
             Written::Members { at: _, promised } => {
                 self.promised = self.promised.max(Some(promised));
             }
             Written::Imported { promised, chain, slots: _ } => {
-                self.pledges += 1;
+                self.commitments += 1;
                 self.promised = self.promised.max(promised);
                 self.chain = chain;
             }
         }
     }
 
-    fn meet(&mut self, node: NodeId, store: Incarnation) {
+    fn record_store(&mut self, node: NodeId, store: Incarnation) {
         let known = self.stores.entry(node).or_insert(store);
         *known = store.max(*known);
     }
@@ -348,29 +348,29 @@ impl Disk {
     /// Describes the state that a restarted node has lost, if any. After repaired damage, the
     /// decided mark may be lower and the chain of runs shorter. The number of commitments reveals
     /// any other loss.
-    fn lost(&self, found: &Disk) -> Option<String> {
-        let voted_in = |disk: &Disk| disk.chain.map(|chain| chain.ballot);
+    fn lost(&self, found: &DurableState) -> Option<String> {
+        let voted_in = |disk: &DurableState| disk.chain.map(|chain| chain.ballot);
         let is_older =
             |(node, store): (&NodeId, &Incarnation)| found.stores.get(node) < Some(store);
         let is_less = found.promised < self.promised
-            || found.pledges < self.pledges
+            || found.commitments < self.commitments
             || voted_in(found) < voted_in(self)
             || self.stores.iter().any(is_older);
-        is_less.then(|| format!("some of {}: it finds {}", self.words(), found.words()))
+        is_less.then(|| format!("some of {}: it finds {}", self.describe(), found.describe()))
     }
 
-    fn words(&self) -> String {
-        words(&Claim {
+    fn describe(&self) -> String {
+        describe(&Claim {
             promised: self.promised,
             mark: self.mark,
             voted: self.chain,
-            pledges: self.pledges,
+            pledges: self.commitments,
             met: None,
         })
     }
 }
 
-impl Ground for Disk {
+impl Ground for DurableState {
     fn promised(&self) -> Option<Ballot> {
         self.promised
     }
@@ -384,7 +384,7 @@ impl Ground for Disk {
     }
 
     fn pledges(&self) -> u64 {
-        self.pledges
+        self.commitments
     }
 
     fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
@@ -392,7 +392,7 @@ impl Ground for Disk {
     }
 }
 
-fn words(claim: &Claim) -> String {
+fn describe(claim: &Claim) -> String {
     let Claim { promised, mark, voted, pledges, met } = claim;
     let promised = promised.map_or("nothing".to_owned(), |ballot| ballot.to_string());
     let voted = voted.map_or("none".to_owned(), refuted::chain);

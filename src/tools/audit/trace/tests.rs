@@ -8,12 +8,12 @@ use crate::paxos::{
 };
 
 /// Creates the trace of a node with these records on its disk and these events.
-fn told(disk: &[Record], heard: &[Observed<'_>]) -> Vec<Line> {
+fn trace(disk: &[Record], events: &[Observed<'_>]) -> Vec<Line> {
     let config = Config::new(NodeId(0), Incarnation(7), 3, Timing::from_election(80));
     let state = AcceptorState::replay(disk.to_vec());
-    let mut teller = Teller::default();
+    let mut tracer = Teller::default();
     let start = Observed::Started(&config, &state, state.mark());
-    [start].iter().chain(heard).map(|heard| teller.line(*heard)).collect()
+    [start].iter().chain(events).map(|events| tracer.line(*events)).collect()
 }
 
 fn replay(lines: impl IntoIterator<Item = Line>) -> Result<Replayed, Broken> {
@@ -64,10 +64,10 @@ fn broken(what: &str, lines: Vec<Line>, rule: Rule, line: u64) {
 
 /// Fails if a message without a claim is checked against the disk, or if an event is not counted.
 #[test]
-fn what_is_in_order_passes() {
+fn a_valid_trace_passes() {
     use Observed::{Applied, Decided, Installed, Recorded, Sent, Synced};
     let (record, more, mark) = (run(0, 0, 2), run(2, 2, 1), Record::Decided(Slot(2)));
-    let heard = [
+    let events = [
         Sent(&heartbeat()),
         Recorded(&record),
         Synced,
@@ -88,9 +88,9 @@ fn what_is_in_order_passes() {
         Recorded(&promised(2)),
     ];
     let held = [record.clone(), mark.clone(), more.clone()];
-    let again = told(&held, &[Sent(&promise(1, 2)), Decided(Slot(2))]);
+    let again = trace(&held, &[Sent(&promise(1, 2)), Decided(Slot(2))]);
     let times = [Line::At(2), Line::At(1)];
-    let all = told(&[], &heard).into_iter().chain(times).chain(again);
+    let all = trace(&[], &events).into_iter().chain(times).chain(again);
     let replayed = replay(all).expect("in order");
     let counts =
         Replayed { lines: 24, starts: 2, records: 4, sends: 6, claims: 5, decided: 4, applied: 3 };
@@ -99,11 +99,11 @@ fn what_is_in_order_passes() {
 
 /// Fails if the check of the named rule is missing.
 #[test]
-fn what_is_out_of_order_is_refuted() {
+fn an_invalid_trace_is_refuted() {
     use Observed::{Applied, Decided, Recorded, Sent, Synced};
     use Rule::{Applications, Decisions, Numbers, PersistBeforeSend, Restarts};
     let (record, promise_1, vote) = (run(0, 0, 2), promised(1), accepted(0, 2));
-    let of = |heard: &[Observed<'_>]| told(&[], heard);
+    let of = |events: &[Observed<'_>]| trace(&[], events);
     let early = of(&[Recorded(&promise_1), Sent(&promise(1, 0)), Synced]);
     broken("a promise before its sync", early, PersistBeforeSend, 3);
     let never = of(&[Recorded(&promise_1), Synced, Sent(&vote)]);
@@ -128,10 +128,10 @@ fn what_is_out_of_order_is_refuted() {
     broken("applied before it is decided", undecided, Applications, 4);
     let again = of(&[Decided(Slot(0)), Applied(Slot(0)), Decided(Slot(1)), Applied(Slot(0))]);
     broken("applied twice", again, Applications, 5);
-    let first = told(&[promised(2)], &[]);
-    broken("a promise lost", [first, told(&[promise_1], &[])].concat(), Restarts, 2);
+    let first = trace(&[promised(2)], &[]);
+    broken("a promise lost", [first, trace(&[promise_1], &[])].concat(), Restarts, 2);
     let first = of(&[Recorded(&record), Synced]);
-    broken("a vote lost", [first, told(&[promised(1)], &[])].concat(), Restarts, 4);
+    broken("a vote lost", [first, trace(&[promised(1)], &[])].concat(), Restarts, 4);
     broken("no start", vec![Line::Decided(Slot(0))], Restarts, 1);
     let joined = |first, end| [of(&[]), vec![Line::Executed(Slot(first), Slot(end))]].concat();
     assert_eq!(replay(joined(0, 9)).map(|it| (it.decided, it.applied)), Ok((9, 9)));
@@ -146,13 +146,18 @@ fn what_is_out_of_order_is_refuted() {
 #[test]
 fn what_was_not_synced_may_be_lost() {
     use Observed::{Recorded, Sent};
-    let (promise_1, said) = (promised(1), promise(1, 0));
-    let died = || told(&[], &[Recorded(&promise_1)]);
-    let lost = [died(), told(&[], &[])].concat();
+    let (promise_1, sent) = (promised(1), promise(1, 0));
+    let died = || trace(&[], &[Recorded(&promise_1)]);
+    let lost = [died(), trace(&[], &[])].concat();
     assert_eq!(replay(lost).map(|it| it.starts), Ok(2));
-    let there = [died(), told(&[promised(1)], &[Sent(&said)])].concat();
+    let there = [died(), trace(&[promised(1)], &[Sent(&sent)])].concat();
     assert_eq!(replay(there).map(|it| it.claims), Ok(1));
-    broken("it was lost", [died(), told(&[], &[Sent(&said)])].concat(), Rule::PersistBeforeSend, 4);
+    broken(
+        "it was lost",
+        [died(), trace(&[], &[Sent(&sent)])].concat(),
+        Rule::PersistBeforeSend,
+        4,
+    );
 }
 
 /// Fails if the trace format changes: traces outlive the program that wrote them.
@@ -162,7 +167,7 @@ fn lines_are_json() {
     let trim = AcceptorState::default().trim(Slot(0));
     let Record::Accepted(proposed) = run(3, 4, 2) else { unreachable!("an accepted run") };
     let accept = envelope(Accept { run: proposed, watermark: Slot(3) });
-    let heard = [
+    let events = [
         Recorded(&promised(1)),
         Recorded(&run(3, 4, 2)),
         Recorded(&trim[0]),
@@ -174,7 +179,7 @@ fn lines_are_json() {
         Applied(Slot(5)),
     ];
     let mut text = Vec::new();
-    let mut lines = told(&[], &heard);
+    let mut lines = trace(&[], &events);
     lines.push(Line::At(1_700_000_000_000_000));
     lines.push(Line::Executed(Slot(6), Slot(9)));
     lines.iter().for_each(|line| line.write(&mut text));

@@ -13,9 +13,9 @@ use crate::paxos::NodeId;
 use crate::wire::client::{NodeStatus, Order};
 
 /// The timeout of a status query, for every [`NODES_PER_TIMEOUT`] nodes on the machine.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-const NODES: u16 = 8;
+const NODES_PER_TIMEOUT: u16 = 8;
 
 /// The number of log lines that an error quotes.
 const LOG_TAIL_LINES: usize = 3;
@@ -33,7 +33,7 @@ impl Rig {
         let mut asking = JoinSet::new();
         let alive = self.alive();
         for node in &alive {
-            let (probe, ask) = (self.take_probe(*node), self.dialling(*node));
+            let (probe, ask) = (self.take_probe(*node), self.connect(*node));
             let node = *node;
             asking.spawn(async move {
                 let mut probe = match probe {
@@ -77,9 +77,9 @@ impl Rig {
     /// If the node refuses the order, or does not answer.
     pub async fn order(&mut self, node: NodeId, order: Order) -> Result<(), String> {
         let mut probe = self.probe(node).await.ok_or_else(|| "it does not answer".to_owned())?;
-        let obeyed = probe.order(order).await.map_err(|error| error.to_string())?;
+        let outcome = probe.order(order).await.map_err(|error| error.to_string())?;
         self.nodes[usize::from(node.0)].probe = Some(probe);
-        obeyed
+        outcome
     }
 
     /// Asks all live nodes for their status, and returns whether the cluster is idle.
@@ -93,8 +93,8 @@ impl Rig {
     /// # Errors
     ///
     /// If the node exits, or does not answer within `timeout`.
-    pub async fn answers(&mut self, node: NodeId, patience: Duration) -> Result<(), Error> {
-        let until = Instant::now() + patience;
+    pub async fn answers(&mut self, node: NodeId, timeout: Duration) -> Result<(), Error> {
+        let until = Instant::now() + timeout;
         let mut pause = Pause::default();
         while self.status(node).await.is_none() {
             if !self.is_alive(node) || Instant::now() > until {
@@ -112,15 +112,15 @@ impl Rig {
     /// # Errors
     ///
     /// If a node exits meanwhile, or no further node becomes ready within `timeout`.
-    pub async fn ready(&mut self, patience: Duration) -> Result<(), Error> {
-        let mut until = Instant::now() + patience;
+    pub async fn ready(&mut self, timeout: Duration) -> Result<(), Error> {
+        let mut until = Instant::now() + timeout;
         let alive = self.alive();
         let (mut pause, mut furthest) = (Pause::default(), Started::default());
         loop {
             let began = Instant::now();
             let answers = self.statuses().await;
             if furthest.advance(&answers) {
-                until = Instant::now() + patience;
+                until = Instant::now() + timeout;
             }
             let why = match idle::judge(self.cluster().members(), &answers) {
                 Verdict::Idle(_) => return Ok(()),
@@ -131,7 +131,7 @@ impl Rig {
                 return Err(Error::NotReady(*dead, self.log_tail(*dead)));
             }
             if Instant::now() > until {
-                return Err(Error::NotIdle(patience, why));
+                return Err(Error::NotIdle(timeout, why));
             }
             pause.wait_after(began.elapsed()).await;
         }
@@ -147,7 +147,7 @@ impl Rig {
     async fn probe(&mut self, node: NodeId) -> Option<Probe> {
         match self.take_probe(node) {
             Some(probe) => Some(probe),
-            None => self.dialling(node).await,
+            None => self.connect(node).await,
         }
     }
 
@@ -155,11 +155,12 @@ impl Rig {
         self.nodes.get_mut(usize::from(node.0))?.probe.take()
     }
 
-    fn dialling(&self, node: NodeId) -> impl Future<Output = Option<Probe>> + use<> {
+    fn connect(&self, node: NodeId) -> impl Future<Output = Option<Probe>> + use<> {
         let address = self.places.get(usize::from(node.0)).map(|place| place.address.clone());
         let name = self.cluster().identity();
-        let patience = PATIENCE * u32::from((self.cluster().members() / NODES).max(1));
-        async move { Probe::dial(&address?, &name, patience).await.ok() }
+        let timeout =
+            STATUS_TIMEOUT * u32::from((self.cluster().members() / NODES_PER_TIMEOUT).max(1));
+        async move { Probe::dial(&address?, &name, timeout).await.ok() }
     }
 }
 
@@ -181,8 +182,8 @@ impl Pause {
 
     /// Like [`wait`](Pause::wait), but sleeps at least as long as the last check took. Polling a
     /// large cluster uses processor time that its nodes need to get ready.
-    pub async fn wait_after(&mut self, look: Duration) {
-        tokio::time::sleep(self.0.max(look)).await;
+    pub async fn wait_after(&mut self, check_time: Duration) {
+        tokio::time::sleep(self.0.max(check_time)).await;
         self.0 = (self.0 * 3 / 2).min(PAUSE_MAX);
     }
 }

@@ -54,7 +54,7 @@ impl<'a> Ledger<'a> {
         (node, incarnation): (NodeId, Incarnation),
         records: &'a [(u64, Record)],
     ) -> Result<Ledger<'a>, Refuted> {
-        let ledger = Ledger {
+        let log = Ledger {
             name: name.to_owned(),
             node,
             incarnation,
@@ -63,7 +63,7 @@ impl<'a> Ledger<'a> {
             lost_below: Slot(0),
             read: Read::default(),
         };
-        Reader::new(ledger).read()
+        Reader::new(log).read()
     }
 
     /// The name of the store in reports.
@@ -96,8 +96,7 @@ impl<'a> Ledger<'a> {
         self.read
     }
 
-    /// The minimum number of members, derived from the highest node id in this log. Node ids start
-    /// at 0.
+    /// A lower bound on the number of members: the highest node id in this log, plus one.
     #[must_use]
     pub fn members(&self) -> u16 {
         let peers = self.state.incarnations().into_iter().map(|(node, _)| node);
@@ -126,8 +125,7 @@ impl<'a> Ledger<'a> {
         self.state.trimmed().max(self.lost_below())
     }
 
-    /// The decided mark. Slots from [`trimmed`](Ledger::trimmed) up to it hold their decided
-    /// values.
+    /// The decided mark: the first slot that this log does not know to be decided.
     pub(super) fn mark(&self) -> Slot {
         self.state.mark()
     }
@@ -145,7 +143,7 @@ impl<'a> Ledger<'a> {
     }
 
     /// Creates evidence for a counterexample from a description, without a log position.
-    pub(super) fn note(&self, words: impl Into<String>) -> Exhibit {
+    pub(super) fn remark(&self, words: impl Into<String>) -> Exhibit {
         self.show(None, words.into())
     }
 
@@ -165,8 +163,8 @@ impl<'a> Ledger<'a> {
         };
         let held = self.records.iter().position(|(_, record)| holds(record));
         let marks = |record: &Record| record.mark().is_some_and(|mark| mark > slot);
-        let told = self.records.iter().position(|(_, record)| marks(record));
-        let mut shown: Vec<usize> = held.into_iter().chain(told).collect();
+        let marked = self.records.iter().position(|(_, record)| marks(record));
+        let mut shown: Vec<usize> = held.into_iter().chain(marked).collect();
         shown.dedup();
         shown.into_iter().map(|at| self.exhibit(at, Some(slot))).collect()
     }
