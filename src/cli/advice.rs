@@ -1,8 +1,8 @@
-//! Tests that every command in a message or a help text works.
+//! Tests that every command line recommended by a message or a help text parses.
 //!
-//! A message has a command as `indelible ...` between backticks. The command is complete, except
-//! for words in capitals (`ID`, `FILE`), which people replace. The tests find these commands in the
-//! sources and pass each to the real parser.
+//! Messages quote commands as `indelible ...` between backticks. A quoted command is complete,
+//! except for placeholders in capitals (`ID`, `FILE`). The tests find these commands in the sources
+//! and pass each to the real parser.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use clap::{Command, CommandFactory};
 
 use super::Cli;
 
-/// Examples for the words that people or the program replace.
+/// Sample values for the placeholders in quoted commands.
 const FILLED_IN: [(&str, &str); 6] = [
     ("ID", "0"),
     ("FILE", "a.toml"),
@@ -42,7 +42,7 @@ fn flags_in_messages_are_known() {
     each_command(&Cli::command(), &mut |command| {
         for argument in command.get_arguments() {
             known.extend(argument.get_long().map(str::to_owned));
-            // Lines for other processes have the names of release 0.1.0.
+            // Command lines for child processes use the flag names of release 0.1.0, now aliases.
             known.extend(argument.get_all_aliases().into_iter().flatten().map(str::to_owned));
         }
     });
@@ -64,7 +64,7 @@ fn examples_in_help_texts_work() {
     each_command(&Cli::command(), &mut |command| {
         let help = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
         for line in help.lines() {
-            // The last program of a pipe, without remarks.
+            // Take the last program of a pipeline, without its trailing comment.
             let line = line.rsplit("| ").next().unwrap_or_default().trim();
             let line = line.split(" #").next();
             let Some(line) = line.filter(|line| line.starts_with("indelible ")) else { continue };
@@ -83,7 +83,7 @@ fn each_command(command: &Command, visit: &mut dyn FnMut(&Command)) {
 }
 
 fn parse(line: &str) -> Result<(), clap::Error> {
-    // The shell reads redirections.
+    // Drop redirections, which the shell would handle.
     let line = line.split(" < ").next().and_then(|line| line.split(" > ").next());
     let line = line.unwrap_or_default();
     let mut words = Vec::new();
@@ -101,7 +101,7 @@ fn fill_in(word: &str) -> String {
     filled.map_or(word, |(_, value)| value).to_owned()
 }
 
-/// The sources by name, without comments and tests, and with literals in one line each.
+/// Returns each source file's name and code, without comments and tests. Split literals are joined.
 fn sources(folder: &Path) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).expect("a folder of sources") {
@@ -124,21 +124,21 @@ fn sources(folder: &Path) -> Vec<(String, String)> {
     found
 }
 
-/// The commands between backticks, with what the program fills in.
+/// Returns the commands quoted in backticks, with format arguments reduced to `{}`.
 fn quoted(source: &str) -> Vec<String> {
     let begun = source.split("`indelible ").skip(1);
     let ended = begun.map(|rest| rest.split('`').next().unwrap_or_default());
     ended.map(|command| format!("indelible {}", blank(command))).collect()
 }
 
-/// `{id}`, `{0}` and the like as `{}`.
+/// Replaces format arguments such as `{id}` and `{0}` by `{}`.
 fn blank(command: &str) -> String {
     let mut pieces = command.split('{');
     let first = pieces.next().unwrap_or_default().to_owned();
     pieces.fold(first, |all, piece| all + "{}" + piece.split_once('}').map_or("", |it| it.1))
 }
 
-/// The names of the flags in literals.
+/// Returns the names of the flags that appear in string literals.
 fn flags(source: &str) -> Vec<String> {
     let begun = source.match_indices("--").filter(|(at, _)| {
         source[..*at].ends_with(['"', ' ', '(', '`', '\'', '=']) && !source[..*at].ends_with("--")
@@ -147,6 +147,6 @@ fn flags(source: &str) -> Vec<String> {
         let rest = source[at + 2..].chars();
         rest.take_while(|it| it.is_ascii_alphanumeric() || *it == '-').collect()
     };
-    // Lines of scenes and of PEM files begin with more dashes.
+    // Skip lines of replay scripts and PEM files, which begin with more dashes.
     begun.map(name).filter(|name| name.starts_with(char::is_alphanumeric)).collect()
 }

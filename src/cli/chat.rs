@@ -1,8 +1,8 @@
 //! `indelible chat`: a client of the chat room.
 //!
-//! There are three kinds of input. A person at a terminal (`person`) edits a line while other lines
-//! arrive, and sends one request at a time. A pipe (`piped`) is read as fast as the cluster accepts
-//! its lines. A batch (`batch`) generates messages and measures.
+//! `chat` has three modes. In `interactive`, a person edits a line while other lines arrive, and
+//! one request is in flight at a time. In `piped`, standard input is read as fast as the cluster
+//! accepts the lines. In `batch`, messages are generated and their latency is measured.
 
 mod awaited;
 mod batch;
@@ -100,7 +100,7 @@ pub(super) struct ChatArgs {
     tied: Option<u32>,
 }
 
-/// The name of senders without one.
+/// The sender name if `--name` is not given.
 const ANONYMOUS: &str = "anon";
 
 impl ChatArgs {
@@ -162,13 +162,13 @@ fn message(name: &str, text: &[u8]) -> Bytes {
     Message { sender, text }.encode()
 }
 
-/// The part of the log to print.
+/// The first slot to print, and the subscription that delivers the log from that slot on.
 struct Start {
     from: Slot,
     pages: mpsc::Receiver<Page>,
 }
 
-/// Finds the first slot to print. With --tail this needs a quorum.
+/// Finds the first slot to print, and subscribes. With --tail, finding the slot needs a quorum.
 async fn start(args: &ChatArgs, cluster: &Cluster, client: &Client) -> Result<Start, Failure> {
     let from = match args.tail {
         None => Slot(args.from),
@@ -186,7 +186,7 @@ async fn start(args: &ChatArgs, cluster: &Cluster, client: &Client) -> Result<St
     Ok(Start { from, pages })
 }
 
-/// Returns the slot of a message. Fails if the room has refused it.
+/// Returns the slot of a decided message. Fails if the chat service refused the message.
 fn accepted(reply: &Reply) -> Result<Slot, Failure> {
     let refusal = reply.body.as_deref().and_then(Refusal::of_reply);
     refusal.map_or(Ok(reply.slot), |why| Err(unanswered::by_room(&why.to_string())))

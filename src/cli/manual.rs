@@ -1,4 +1,4 @@
-//! `indelible completions` and `indelible man`: the flags and their help, for shells and for `man`.
+//! `indelible completions` and `indelible man`: generate shell completions and manual pages.
 
 use std::fs;
 use std::io::Write;

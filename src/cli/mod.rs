@@ -67,8 +67,8 @@ struct Cli {
     command: Command,
 }
 
-// The line for the list of commands is an attribute. A doc comment would replace the longer help at
-// the arguments.
+// Summaries are `about` attributes, because a doc comment on a variant would replace the longer
+// help on its argument struct.
 #[derive(Subcommand)]
 enum Command {
     #[command(about = "Run a whole cluster on this machine")]
@@ -127,7 +127,7 @@ enum Command {
     Replay(apps::replay::ReplayArgs),
     #[command(about = "Print the completions for a shell")]
     Completions(manual::CompletionsArgs),
-    // Those who build a package need this.
+    // Only packagers need this command.
     #[command(hide = true, about = "Write the manual pages into a folder")]
     Man(manual::ManArgs),
     // Short forms of `lock ls` and so on.
@@ -152,7 +152,7 @@ pub fn run() -> ExitCode {
 type RunMaster<'f> = &'f dyn Fn(apps::master::MasterArgs, String) -> Result<(), Failure>;
 type RunDemo<'f> = &'f dyn Fn(apps::demo::DemoArgs) -> Result<(), Failure>;
 
-/// Like [`run`], with the caller's `master` and `demo`, as the released `cli::main` takes them.
+/// Like [`run`], with custom `master` and `demo` handlers, which the released `cli::main` accepts.
 pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
     let matches = match parse(&line) {
@@ -174,16 +174,16 @@ pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {
     status
 }
 
-/// Parses a command line. Behind `lock`, the words `ls`, `show`, `check` and `break` are commands,
-/// but locks may have these names, too. Such a word is a name if `--` follows, or if the command
-/// refuses the line.
+/// Parses a command line. After `lock`, the words `ls`, `show`, `check` and `break` may be
+/// subcommands or lock names. Such a word is a lock name if `--` follows, or if the line is invalid
+/// for the subcommand.
 fn parse(line: &[OsString]) -> Result<ArgMatches, environment::Unparsed> {
     let parse = |line: &[OsString]| environment::parse(|| overview::grouped(Cli::command()), line);
     let Some(with_name) = lock::with_name(line) else { return parse(line) };
     let is_name = line.iter().any(|word| word == "--");
     let (first, second) = if is_name { (&*with_name, line) } else { (line, &*with_name) };
     parse(first).or_else(|refusal| {
-        // Help is an error, too, but no refusal.
+        // clap also returns `--help` as an error, which must not trigger the second parse.
         let is_refusal = |(error, _): &environment::Unparsed| error.use_stderr();
         let second = is_refusal(&refusal).then(|| parse(second));
         second.filter(|parsed| !parsed.as_ref().is_err_and(is_refusal)).unwrap_or(Err(refusal))
@@ -196,7 +196,7 @@ fn dispatch(
     master: RunMaster<'_>,
     demo: RunDemo<'_>,
 ) -> Result<(), Failure> {
-    // The standard error of a master stays empty: its children log to files.
+    // `master` sets up no logging, to keep its stderr empty. Its children log to files.
     if !matches!(cli.command, Command::Master(_)) {
         logging::init(&cli.log, cli.log_format)?;
     }
@@ -245,11 +245,11 @@ fn write_line(line: &str) -> Result<(), Failure> {
     written.map_err(|error| Failure::system(&error))
 }
 
-/// Returns a runtime on this thread. One thread is enough for the sockets of any command.
+/// Returns a single-threaded tokio runtime, which is enough for the sockets of any command.
 ///
 /// # Errors
 ///
-/// If the operating system refuses it.
+/// If the runtime cannot be created.
 pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,4 +1,4 @@
-//! The first steps with the program: the commands in groups, and hints for common wrong guesses.
+//! Groups the commands in `--help`, and adds hints for commonly guessed commands and flags.
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -34,7 +34,7 @@ pub(super) fn grouped(program: Command) -> Command {
     program.help_template(template)
 }
 
-/// Adds a hint at what was meant to an error of the parser, in place of a similar spelling.
+/// Replaces clap's spelling suggestion with a specific hint, for commonly guessed words.
 pub(super) fn add_hint(error: &mut Error) {
     let word = match error.kind() {
         ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),

@@ -1,4 +1,4 @@
-//! Checks of the executed logs: they are equal, and match the clients' acknowledgements.
+//! Checks that the replicas' executed logs are equal and match the clients' acknowledgements.
 //!
 //! A separate process, `indelible verify`, compares the logs with each other.
 
@@ -9,61 +9,60 @@ use std::time::{Duration, Instant};
 use super::{Error, program, refuted};
 use crate::tools::load::storm::Acknowledgement;
 
-/// The pause between two checks of logs that still grow.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Interval between checks of logs that are still growing.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs `verify` on these files of the folder, and returns its output.
+/// Runs `indelible verify` on the log files in `folder`, and returns its output.
 ///
 /// # Errors
 ///
-/// If the files are not one log: a file is neither identical to the longest one nor a prefix of it.
+/// If a log file is neither identical to the longest log nor a prefix of it.
 pub(super) fn verify(program: &Path, folder: &Path, logs: &[String]) -> Result<String, Error> {
     let args = ["verify"].into_iter().chain(logs.iter().map(String::as_str));
-    let said = program::run(program, folder, args)?;
-    if said.ok { Ok(said.out) } else { Err(refuted(format!("verify says {}", said.err))) }
+    let output = program::run(program, folder, args)?;
+    if output.ok { Ok(output.out) } else { Err(refuted(format!("verify says {}", output.err))) }
 }
 
-/// Waits until these files are identical and have this number of lines. Replicas write with a
-/// delay.
+/// Waits until the log files are identical and have `lines` lines. Replicas write with a delay.
 ///
 /// # Errors
 ///
-/// If the files are not one log, or are not complete within `patience`.
-pub(super) async fn settle(
+/// If the logs diverge, or are not complete within `timeout`.
+pub(super) async fn wait_equal(
     program: &Path,
     folder: &Path,
     logs: &[String],
     lines: usize,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), Error> {
-    let until = Instant::now() + patience;
+    let until = Instant::now() + timeout;
     let verdict = format!("identical: {lines} lines");
     loop {
-        let said = verify(program, folder, logs)?;
-        let last = said.lines().last().unwrap_or_default();
+        let output = verify(program, folder, logs)?;
+        let last = output.lines().last().unwrap_or_default();
         if last == verdict {
             return Ok(());
         }
         if Instant::now() > until {
             return Err(refuted(format!("the executed logs should be {verdict}, but are {last}")));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Checks an executed log line by line against the acknowledgements: it must hold each acknowledged
-/// message once, at its slot, and nothing else.
+/// Checks that an executed log holds each acknowledged message once, at its slot, and no others.
 ///
 /// # Errors
 ///
 /// A description of the first difference.
 pub(super) fn check(log: &str, acknowledged: &[Acknowledgement]) -> Result<(), String> {
-    let told: BTreeMap<u64, String> = acknowledged.iter().map(|it| (it.slot, it.line())).collect();
-    if told.len() < acknowledged.len() {
+    let by_slot: BTreeMap<u64, String> =
+        acknowledged.iter().map(|it| (it.slot, it.line())).collect();
+    if by_slot.len() < acknowledged.len() {
         return Err("two acknowledged messages share a slot".to_owned());
     }
     let mut executed = log.lines();
-    for line in told.values() {
+    for line in by_slot.values() {
         match executed.next() {
             Some(found) if found == line => (),
             Some(found) => {
@@ -87,8 +86,7 @@ pub(super) fn whole_lines(log: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// Fails if the comparison ends with the shorter side, whichever that is, or if the map of
-    /// slots hides one of two messages.
+    /// Fails if a missing line, an extra line, or two messages in one slot go unnoticed.
     #[test]
     fn the_check_can_fail_in_each_of_its_parts() {
         let acknowledged = |client, number, slot| Acknowledgement { client, number, slot };
@@ -103,10 +101,10 @@ mod tests {
             ("0 0: message 0\n1 0: message 0\n3 1: message 0\n", "executed where"),
         ];
         for (log, why) in cases {
-            assert!(check(log, &two).is_err_and(|said| said.contains(why)), "{log}");
+            assert!(check(log, &two).is_err_and(|output| output.contains(why)), "{log}");
         }
         let shared = [acknowledged(0, 0, 0), acknowledged(1, 0, 0)];
-        assert!(check("0 0: message 0\n", &shared).is_err_and(|said| said.contains("share")));
+        assert!(check("0 0: message 0\n", &shared).is_err_and(|output| output.contains("share")));
     }
 
     #[test]

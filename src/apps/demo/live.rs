@@ -1,9 +1,9 @@
-//! The live view: five nodes run, and a web page shows their disks and messages, and breaks them.
+//! The live demo: a web page shows the disks and messages of five nodes, and injects faults.
 //!
-//! `links` decides which messages get lost, and `news` describes the cluster in a sentence.
+//! `links` decides which messages are dropped. `summary` describes the cluster in a sentence.
 
 mod links;
-mod news;
+mod summary;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::follower::Follower;
-use super::{Error, Options, proof, stage};
+use super::trace_reader::TraceReader;
+use super::{Error, Options, harness, proof};
 use crate::apps::replay::recorder::{DOWN, Recorder};
 use crate::apps::web::guard::Guard;
 use crate::apps::web::live::{self, Feed, NodeState, Press, State};
@@ -38,19 +38,19 @@ const NODES: u16 = 5;
 
 const CLIENTS: usize = 4;
 
-/// The pause between two looks at the traces.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between reads of the nodes' trace files.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time after which a traced event is in its file.
-const WRITTEN_US: u64 = 5_000;
+/// Microseconds after which a traced event is assumed to be in its file.
+const TRACE_DELAY_US: u64 = 5_000;
 
-/// More moments than this in one look are summed up.
+/// Maximum animation steps per refresh. Above this limit, the page gets one summary instead.
 const MOMENTS_MAX: usize = 200;
 
-/// The maximum size of a tab's write buffer. Its first message holds the whole recording.
+/// Maximum write buffer per browser tab. The first message to a tab holds the whole recording.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 
-/// A button of the page. [`Press`] is released, and gets no new variants.
+/// A button on the page. Wraps [`Press`], a released enum that cannot get new variants.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Button {
@@ -60,29 +60,29 @@ enum Button {
     Press(Press),
 }
 
-/// The cluster, and what the page knows of it.
+/// The running cluster, and the state that the page displays.
 struct Live<'o> {
     options: &'o Options,
-    rig: Rig,
+    cluster: Rig,
     storm: Storm,
     feed: Arc<Feed>,
     recorder: Recorder,
     /// The trace of each node.
-    traces: Vec<Follower>,
+    traces: Vec<TraceReader>,
     starts: u32,
     up: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
     /// The nodes whose disks were wiped, and that do not vote again yet.
     wiped: BTreeSet<NodeId>,
     links: Links,
-    /// The leader that was ordered to kill itself.
-    doomed: Option<NodeId>,
+    /// The leader that was ordered to kill itself at its next proposal.
+    bomb_target: Option<NodeId>,
     rate: u32,
-    /// The decided slots at the last look.
-    seen: (Instant, Slot),
+    /// The time of the last refresh, and the end of the decided slots at that time.
+    last_refresh: (Instant, Slot),
 }
 
-/// Runs the nodes and their page until a signal ends this process. Call this on the main thread,
+/// Runs the nodes and their page until a signal ends this process. Must run on the main thread,
 /// inside a `LocalSet`.
 ///
 /// # Errors
@@ -106,12 +106,12 @@ pub async fn play(
     let site = serve(listener, address, Arc::clone(&feed), sender, ending.clone())?;
     let mut live = Live::open(options, feed)?;
     writeln!(out, "Five nodes run. Watch them and break them: http://{address}/")?;
-    let file = live.rig.cluster_file();
+    let file = live.cluster.cluster_file();
     writeln!(out, "Talk with them: indelible chat -f {} --name ann", file.display())?;
     writeln!(out, "Ctrl-C ends them and removes their files.")?;
     out.flush()?;
-    let mut look = tokio::time::interval(LOOK);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = tokio::time::interval(REFRESH_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             _ = interrupt.recv() => break,
@@ -119,19 +119,19 @@ pub async fn play(
             _ = hangup.recv() => break,
             Some(button) = presses.recv() => match button {
                 Button::SendOne => live.send_one(),
-                Button::Press(press) => live.obey(press).await?,
+                Button::Press(press) => live.on_press(press).await?,
             },
-            _ = look.tick() => live.look().await,
+            _ = ticker.tick() => live.refresh().await,
         }
     }
     drop(live);
     ending.cancel();
-    // A panic of the server is already logged.
+    // If the server thread panicked, the panic is already logged.
     let _ = site.join();
     Ok(())
 }
 
-/// Serves the page from a thread of its own, because this thread waits for processes.
+/// Serves the page from its own thread, because the main thread blocks on child processes.
 fn serve(
     listener: TcpListener,
     address: SocketAddr,
@@ -161,15 +161,16 @@ fn serve(
 
 impl<'o> Live<'o> {
     fn open(options: &'o Options, feed: Arc<Feed>) -> Result<Live<'o>, Error> {
-        let rig = Rig::format(local::Options { allow_faults: true, ..options.rig(NODES) })?;
-        let storm = Storm::start(rig.cluster(), CLIENTS);
+        let cluster = Rig::format(local::Options { allow_faults: true, ..options.local(NODES) })?;
+        let storm = Storm::start(cluster.cluster(), CLIENTS);
         let rate = 1;
         storm.set_rate(rate);
-        let trace = |node| Follower::new(rig.folder().join(format!("{node}.trace")), !options.keep);
+        let trace =
+            |node| TraceReader::new(cluster.folder().join(format!("{node}.trace")), !options.keep);
         let mut live = Live {
             options,
             traces: (0..NODES).map(trace).collect(),
-            rig,
+            cluster,
             storm,
             feed,
             recorder: Recorder::new(&[DOWN; NODES as usize]),
@@ -178,16 +179,18 @@ impl<'o> Live<'o> {
             paused: BTreeSet::new(),
             wiped: BTreeSet::new(),
             links: Links::default(),
-            doomed: None,
+            bomb_target: None,
             rate,
-            seen: (Instant::now(), Slot(0)),
+            last_refresh: (Instant::now(), Slot(0)),
         };
         live.start_all()?;
         Ok(live)
     }
 
     fn start_all(&mut self) -> Result<(), Error> {
-        stage::replicas(&self.rig).into_iter().try_for_each(|node| self.start(node, Rig::start))
+        harness::replicas(&self.cluster)
+            .into_iter()
+            .try_for_each(|node| self.start(node, Rig::start))
     }
 
     /// Starts a node that is down, with a new trace.
@@ -200,26 +203,26 @@ impl<'o> Live<'o> {
             return Ok(());
         }
         self.starts += 1;
-        let path = self.rig.folder().join(format!("{}-{}.trace", node.0, self.starts));
+        let path = self.cluster.folder().join(format!("{}-{}.trace", node.0, self.starts));
         let flags = [format!("--trace={}", path.display()), "--trace-at-once".to_owned()];
-        self.rig.set_flags_of(node, &flags.each_ref().map(String::as_str));
+        self.cluster.set_flags_of(node, &flags.each_ref().map(String::as_str));
         let frees = !self.options.keep;
         let old =
-            std::mem::replace(&mut self.traces[usize::from(node.0)], Follower::new(path, frees));
+            std::mem::replace(&mut self.traces[usize::from(node.0)], TraceReader::new(path, frees));
         if frees {
-            // The first trace of a node was never written.
+            // A node's initial trace path is a placeholder, so the file may not exist.
             let _ = fs::remove_file(old.path());
         }
-        start(&mut self.rig, node)?;
+        start(&mut self.cluster, node)?;
         self.up.insert(node);
         self.links.on_start(node);
         Ok(())
     }
 
-    /// Carries out an order from the page.
-    async fn obey(&mut self, press: Press) -> Result<(), Error> {
+    /// Executes the action of a button pressed on the page.
+    async fn on_press(&mut self, press: Press) -> Result<(), Error> {
         let node = |id: u16| Some(NodeId(id)).filter(|_| id < NODES);
-        let all = stage::replicas(&self.rig);
+        let all = harness::replicas(&self.cluster);
         match press {
             Press::Kill(id) => self.kill(&Vec::from_iter(node(id)), "You kill"),
             Press::KillLeader => self.kill(&Vec::from_iter(self.recorder.leader()), "You kill"),
@@ -237,24 +240,24 @@ impl<'o> Live<'o> {
             Press::Wipe(id) => {
                 if let Some(node) = node(id) {
                     self.kill(&[node], "You wipe the disk of");
-                    self.rig.wipe(node)?;
+                    self.cluster.wipe(node)?;
                     self.wiped.insert(node);
                     self.start(node, Rig::replace)?;
                 }
             }
             Press::KillInMidWrite => {
-                self.doomed = self.order_leader(Order::Bomb(1)).await;
+                self.bomb_target = self.order_leader(Order::Bomb(1)).await;
             }
             Press::Skip => {
                 if let Some(leader) = self.order_leader(Order::Skip(1)).await {
                     let name = leader.0;
-                    self.note(format!("You order node {name} to leave the next slot empty."));
+                    self.caption(format!("You order node {name} to leave the next slot empty."));
                 }
             }
             Press::Lose(is_lossy) => {
                 self.links.lose(is_lossy, &self.up);
                 let what = if is_lossy { "lose 1 message in 10" } else { "lose no more messages" };
-                self.note(format!("All nodes {what}."));
+                self.caption(format!("All nodes {what}."));
             }
             Press::Rate(rate) => self.set_rate(rate.min(1000)),
             Press::Check => {
@@ -267,16 +270,16 @@ impl<'o> Live<'o> {
         Ok(())
     }
 
-    /// Kills nodes at once. The page gets everything that they did before.
+    /// Kills the nodes simultaneously, and records their remaining trace events before the kill.
     fn kill(&mut self, nodes: &[NodeId], what: &str) {
         let nodes: Vec<NodeId> = nodes.iter().copied().filter(|it| self.up.contains(it)).collect();
-        self.rig.kill_all(&nodes);
-        self.hear(now_us());
+        self.cluster.kill_all(&nodes);
+        self.read_traces(now_us());
         self.recorder.kill(now_us(), &nodes, what);
-        nodes.iter().for_each(|node| self.forget(*node));
+        nodes.iter().for_each(|node| self.mark_down(*node));
     }
 
-    fn forget(&mut self, node: NodeId) {
+    fn mark_down(&mut self, node: NodeId) {
         self.up.remove(&node);
         self.paused.remove(&node);
         self.links.on_end(node);
@@ -292,28 +295,28 @@ impl<'o> Live<'o> {
             return;
         }
         if is_paused {
-            self.rig.stop(node);
+            self.cluster.stop(node);
         }
-        self.hear(now_us());
+        self.read_traces(now_us());
         self.recorder.pause(now_us(), node, is_paused, format!("Node {} {does}.", node.0));
         if !is_paused {
-            self.rig.resume(node);
+            self.cluster.resume(node);
         }
     }
 
     fn cut(&mut self, node: Option<NodeId>, is_cut: bool) {
         let Some(node) = node else { return };
         self.links.cut(node, is_cut, &self.up);
-        self.hear(now_us());
-        let unreachable = self.links.unreachable(&stage::replicas(&self.rig));
+        self.read_traces(now_us());
+        let unreachable = self.links.unreachable(&harness::replicas(&self.cluster));
         let does = if is_cut { "is cut off from the others" } else { "reaches the others again" };
         self.recorder.cut(now_us(), unreachable, format!("Node {} {does}.", node.0));
     }
 
     fn send_one(&mut self) {
         self.set_rate(0);
-        // The page plays slowly from this sentence on.
-        self.note("You send one line.".to_owned());
+        // The page switches to slow motion when it receives this exact caption.
+        self.caption("You send one line.".to_owned());
         self.storm.send_one();
     }
 
@@ -322,19 +325,19 @@ impl<'o> Live<'o> {
         self.storm.set_rate(rate);
     }
 
-    /// Orders something that happens at the leader's next proposal. So somebody must talk.
+    /// Orders a fault at the leader's next proposal, and keeps the load on so that one follows.
     async fn order_leader(&mut self, order: Order) -> Option<NodeId> {
         let leader = self.recorder.leader().filter(|leader| !self.paused.contains(leader))?;
         self.set_rate(self.rate.max(1));
-        self.rig.order(leader, order).await.ok().map(|()| leader)
+        self.cluster.order(leader, order).await.ok().map(|()| leader)
     }
 
-    /// Reads the disks of the killed nodes.
+    /// Audits the stores of the killed nodes, and shows the result on the page.
     fn check(&mut self) {
         self.show_state();
         let acknowledged = self.storm.acknowledgements();
         let count = acknowledged.len();
-        match proof::prove(&self.options.program, &self.rig, &acknowledged) {
+        match proof::prove(&self.options.program, &self.cluster, &acknowledged) {
             Ok(audited) => {
                 let text = format!(
                     "Nothing is lost: each of the {count} acknowledged lines stands at its slot on \
@@ -347,13 +350,13 @@ impl<'o> Live<'o> {
         }
     }
 
-    fn note(&mut self, sentence: String) {
-        self.hear(now_us());
+    fn caption(&mut self, sentence: String) {
+        self.read_traces(now_us());
         self.recorder.note(now_us(), sentence);
     }
 
-    /// Gives the recorder all events up to this time, in their order.
-    fn hear(&mut self, until_us: u64) {
+    /// Passes the trace events of all nodes up to `until_us` to the recorder, in time order.
+    fn read_traces(&mut self, until_us: u64) {
         let mut events = Vec::new();
         for (node, trace) in (0..).map(NodeId).zip(&mut self.traces) {
             if let Err(error) = trace.read() {
@@ -361,7 +364,7 @@ impl<'o> Live<'o> {
                     target: LOG_TARGET,
                     "the trace of node {} ends here: {error}", node.0
                 );
-                *trace = Follower::new(trace.path().with_extension("ended"), false);
+                *trace = TraceReader::new(trace.path().with_extension("ended"), false);
             }
             while let Some((us, line)) = trace.events.pop_front_if(|(us, _)| *us <= until_us) {
                 events.push((us, node, line));
@@ -376,16 +379,16 @@ impl<'o> Live<'o> {
         }
     }
 
-    /// Shows what has happened since the last look.
-    async fn look(&mut self) {
-        let until_us = now_us() - WRITTEN_US;
-        self.hear(until_us);
+    /// Sends the events since the last refresh to the page.
+    async fn refresh(&mut self) {
+        let until_us = now_us() - TRACE_DELAY_US;
+        self.read_traces(until_us);
         for node in self.up.clone() {
-            if let Some(status) = self.rig.ended(node) {
-                self.hear(now_us());
-                let log = self.rig.log(node);
+            if let Some(status) = self.cluster.ended(node) {
+                self.read_traces(now_us());
+                let log = self.cluster.log(node);
                 let last = log.lines().last().unwrap_or_default();
-                let sentence = match (status.code(), self.doomed.take_if(|it| *it == node)) {
+                let sentence = match (status.code(), self.bomb_target.take_if(|it| *it == node)) {
                     (None, Some(_)) => format!(
                         "Node {} is killed in mid-write. Its proposal has left, and its own disk \
                          may not have it.",
@@ -395,19 +398,19 @@ impl<'o> Live<'o> {
                     (None, None) => format!("Somebody killed node {}.", node.0),
                 };
                 self.recorder.end(now_us(), &[node], sentence);
-                self.forget(node);
+                self.mark_down(node);
             }
         }
-        self.links.inform(&mut self.rig, &self.up, &self.paused).await;
+        self.links.send_settings(&mut self.cluster, &self.up, &self.paused).await;
         let mut moments = self.recorder.take(until_us);
-        let (before, seen) = self.seen;
+        let (before, decided_before) = self.last_refresh;
         let decided = self.recorder.decided();
         if moments.len() > MOMENTS_MAX {
-            let rate = decided.since(seen) as f64 / before.elapsed().as_secs_f64();
+            let rate = decided.since(decided_before) as f64 / before.elapsed().as_secs_f64();
             let text = format!("{rate:.0} slots a second: too fast to draw each.");
             moments = self.recorder.sum_up(until_us, text);
         }
-        self.seen = (Instant::now(), decided);
+        self.last_refresh = (Instant::now(), decided);
         self.feed.add(&moments);
         self.show_state();
     }
@@ -419,13 +422,13 @@ impl<'o> Live<'o> {
             is_cut: self.links.are_cut(node),
         };
         let nodes: Vec<NodeState> = (0..NODES).map(NodeId).map(state).collect();
-        let (news, is_bad) = news::of(&nodes, &self.wiped, self.recorder.leader());
+        let (summary, is_bad) = summary::of(&nodes, &self.wiped, self.recorder.leader());
         let (rate, is_lossy) = (self.rate, self.links.is_lossy());
-        self.feed.set(State { nodes, rate, is_lossy, news, is_bad });
+        self.feed.set(State { nodes, rate, is_lossy, news: summary, is_bad });
     }
 }
 
-/// The system clock, which the traces use, too.
+/// Returns the system time in microseconds, the clock that the traces use.
 fn now_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_micros() as u64

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::stage::{PATIENCE, print_command, replicas};
+use super::harness::{WAIT_TIMEOUT, print_command, replicas};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
@@ -19,41 +19,41 @@ use crate::tools::local::Rig;
 
 const NODES: u16 = 3;
 
-/// The number of sessions that want one lock, and the number of times that each session takes it.
-const CROWD: (u64, u64) = (10, 20);
+/// The number of sessions that contend for one lock, and the acquisitions per session.
+const CONTENTION: (u64, u64) = (10, 20);
 
 /// The time to live of sessions whose holder is killed or stopped.
 const TTL: Duration = Duration::from_secs(2);
 
-/// Runs the play and describes it on `out`.
+/// Runs the demo and describes it on `out`.
 ///
 /// # Errors
 ///
-/// If the cluster cannot be created, or a step has another result than described.
+/// If the cluster cannot be created, or a step has an unexpected result.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
-    let mut rig =
-        Rig::format_as(options.rig(NODES), |cluster| cluster.with_service(Service::Lock))?;
+    let mut cluster =
+        Rig::format_as(options.local(NODES), |cluster| cluster.with_service(Service::Lock))?;
     writeln!(out, "{NODES} replicas start, each a process with a ledger of its own.")?;
-    rig.start_all()?;
-    rig.ready(PATIENCE).await?;
-    let mut play = Play { rig, program: options.program.clone(), out };
-    play.contention().await?;
-    play.dead_holder().await?;
-    play.stopped_holder().await?;
-    play.deadlock().await?;
-    play.prove()
+    cluster.start_all()?;
+    cluster.ready(WAIT_TIMEOUT).await?;
+    let mut demo = LockDemo { cluster, program: options.program.clone(), out };
+    demo.contention().await?;
+    demo.dead_holder().await?;
+    demo.stopped_holder().await?;
+    demo.deadlock().await?;
+    demo.prove()
 }
 
-struct Play<'o, W> {
-    rig: Rig,
+struct LockDemo<'o, W> {
+    cluster: Rig,
     program: PathBuf,
     out: &'o mut W,
 }
 
-impl<W: Write> Play<'_, W> {
-    /// Many sessions increment one number in turn. Each reads and writes the number separately.
+impl<W: Write> LockDemo<'_, W> {
+    /// Many sessions increment a shared counter under one lock, with a separate read and write.
     async fn contention(&mut self) -> Result<(), Error> {
-        let (sessions, times) = CROWD;
+        let (sessions, times) = CONTENTION;
         writeln!(
             self.out,
             "\nContention. {sessions} sessions count to {}: each reads a number, pauses, and \
@@ -61,17 +61,17 @@ impl<W: Write> Play<'_, W> {
             sessions * times
         )?;
         let counter = std::sync::Arc::new(std::sync::Mutex::new((0, None)));
-        let mut crowd = JoinSet::new();
+        let mut tasks = JoinSet::new();
         for at in 0..sessions {
-            let locker =
-                open(self.rig.cluster(), &format!("counter {at}"), Duration::from_secs(30));
-            crowd.spawn(count(locker, times, counter.clone()));
+            let client =
+                open(self.cluster.cluster(), &format!("counter {at}"), Duration::from_secs(30));
+            tasks.spawn(count(client, times, counter.clone()));
         }
         sleep(Duration::from_millis(300)).await;
-        let leader = self.rig.leader().await.ok_or_else(|| refuted("nobody leads"))?;
-        self.rig.kill(leader);
+        let leader = self.cluster.leader().await.ok_or_else(|| refuted("nobody leads"))?;
+        self.cluster.kill(leader);
         let started = Instant::now();
-        for counted in crowd.join_all().await {
+        for counted in tasks.join_all().await {
             counted?;
         }
         let (number, token) = *counter.lock().map_err(|_| refuted("a session panicked"))?;
@@ -86,22 +86,22 @@ impl<W: Write> Play<'_, W> {
             leader.0,
             token.unwrap_or_default()
         )?;
-        self.rig.start(leader)?;
-        self.rig.ready(PATIENCE).await?;
+        self.cluster.start(leader)?;
+        self.cluster.ready(WAIT_TIMEOUT).await?;
         Ok(())
     }
 
-    /// A holder is killed. The holder's command ends too, and then the lock is free.
+    /// Kills a lock holder, and checks that another session then gets the lock.
     async fn dead_holder(&mut self) -> Result<(), Error> {
         let shown = "lock job --ttl 2s --label ann -- sleep 1000";
         writeln!(self.out, "\nA dead holder. ann holds a lock while a command runs.")?;
         let mut holder = self.hold(shown).await?;
-        let mut waiting = open(self.rig.cluster(), "bob", TTL);
+        let mut waiting = open(self.cluster.cluster(), "bob", TTL);
         holder.kill()?;
         holder.wait()?;
         let killed = Instant::now();
         writeln!(self.out, "SIGKILL for ann. bob waits in the queue.")?;
-        let token = held(waiting.lock(&names(&["job"]), queue()).await.map_err(failed)?)?;
+        let token = granted_token(waiting.lock(&names(&["job"]), queue()).await.map_err(failed)?)?;
         writeln!(
             self.out,
             "  bob holds it {:.1?} later, with token {token}: ann's command was killed, too.",
@@ -110,7 +110,7 @@ impl<W: Write> Play<'_, W> {
         waiting.end().await.map_err(failed)
     }
 
-    /// A holder is stopped. The holder's command is ended, and the lock passes to the next session.
+    /// Pauses a lock holder (SIGSTOP), and checks that the lock passes to the next session.
     async fn stopped_holder(&mut self) -> Result<(), Error> {
         let shown = "lock file --ttl 2s --label ann -- sleep 1000";
         writeln!(
@@ -121,8 +121,8 @@ impl<W: Write> Play<'_, W> {
         let old = self.token("file").await?;
         let pid = Pid::from_child(&holder);
         kill_process(pid, Signal::STOP).map_err(std::io::Error::from)?;
-        let mut waiting = open(self.rig.cluster(), "bob", TTL);
-        let new = held(waiting.lock(&names(&["file"]), queue()).await.map_err(failed)?)?;
+        let mut waiting = open(self.cluster.cluster(), "bob", TTL);
+        let new = granted_token(waiting.lock(&names(&["file"]), queue()).await.map_err(failed)?)?;
         writeln!(
             self.out,
             "  bob holds it now, with token {new}: ann's command was ended before. What it has \
@@ -130,13 +130,13 @@ impl<W: Write> Play<'_, W> {
              or keeps the highest\n  token seen:"
         )?;
         let stale = format!("check file {old}");
-        let said = self.run(&stale)?;
-        if said.ok {
+        let output = self.run(&stale)?;
+        if output.ok {
             return Err(refuted("an old token passed for the current one"));
         }
-        print_command(self.out, &stale, &said.err)?;
+        print_command(self.out, &stale, &output.err)?;
         kill_process(pid, Signal::CONT).map_err(std::io::Error::from)?;
-        let status = ended(&mut holder).await?;
+        let status = wait_for_exit(&mut holder).await?;
         writeln!(
             self.out,
             "ann goes on (SIGCONT), and reports that the lock was lost: exit status {status}."
@@ -153,23 +153,23 @@ impl<W: Write> Play<'_, W> {
             self.out,
             "\nA deadlock. ann, bob and eve hold a lock each, and want the next one's."
         )?;
-        let mut lockers = Vec::new();
+        let mut lock_clients = Vec::new();
         for (who, what) in [("ann", "pen"), ("bob", "ink"), ("eve", "paper")] {
-            let mut locker = open(self.rig.cluster(), who, TTL * 5);
-            held(locker.lock(&names(&[what]), Want::Now).await.map_err(failed)?)?;
-            lockers.push(locker);
+            let mut client = open(self.cluster.cluster(), who, TTL * 5);
+            granted_token(client.lock(&names(&[what]), Want::Now).await.map_err(failed)?)?;
+            lock_clients.push(client);
         }
-        let mut eve = lockers.pop().ok_or_else(|| refuted("there are three"))?;
+        let mut eve = lock_clients.pop().ok_or_else(|| refuted("there are three"))?;
         let mut waiting = JoinSet::new();
-        for (mut locker, wanted) in lockers.into_iter().zip(["ink", "paper"]) {
+        for (mut client, wanted) in lock_clients.into_iter().zip(["ink", "paper"]) {
             waiting.spawn(async move {
-                let outcome = locker.lock(&names(&[wanted]), queue()).await;
-                locker.end().await?;
+                let outcome = client.lock(&names(&[wanted]), queue()).await;
+                client.end().await?;
                 outcome
             });
         }
-        self.waits("ink").await?;
-        self.waits("paper").await?;
+        self.wait_for_waiter("ink").await?;
+        self.wait_for_waiter("paper").await?;
         let refused = eve.lock(&names(&["pen"]), queue()).await.map_err(failed)?;
         let Outcome::Deadlock { cycle, .. } = refused else {
             return Err(refuted(format!("eve was told {refused:?}")));
@@ -182,7 +182,7 @@ impl<W: Write> Play<'_, W> {
         }
         eve.end().await.map_err(failed)?;
         for outcome in waiting.join_all().await {
-            held(outcome.map_err(failed)?)?;
+            granted_token(outcome.map_err(failed)?)?;
         }
         writeln!(self.out, "  eve gives up, and the other two get what they want.")?;
         Ok(())
@@ -190,27 +190,29 @@ impl<W: Write> Play<'_, W> {
 
     /// Kills all replicas, and audits their disks together.
     fn prove(&mut self) -> Result<(), Error> {
-        let all: Vec<NodeId> = replicas(&self.rig);
-        self.rig.kill_all(&all);
+        let all: Vec<NodeId> = replicas(&self.cluster);
+        self.cluster.kill_all(&all);
         writeln!(self.out, "\nThe proof. All replicas are killed; what do their disks hold?")?;
-        let stores: Vec<String> = all.iter().map(|node| proof::store(&self.rig, *node)).collect();
+        let stores: Vec<String> =
+            all.iter().map(|node| proof::store(&self.cluster, *node)).collect();
         let flags = ["audit".to_owned(), "-f".to_owned(), "cluster.toml".to_owned()];
-        let said = program::run(&self.program, self.rig.folder(), flags.iter().chain(&stores))?;
-        if !said.ok {
-            return Err(refuted(format!("audit says {}\n{}", said.err, said.out)));
+        let output =
+            program::run(&self.program, self.cluster.folder(), flags.iter().chain(&stores))?;
+        if !output.ok {
+            return Err(refuted(format!("audit says {}\n{}", output.err, output.out)));
         }
-        print_command(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &said.out)
+        print_command(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &output.out)
     }
 
-    /// Starts a holder, and waits until it has the lock.
+    /// Runs the `indelible lock` command line `shown`, and waits until it holds the lock.
     async fn hold(&mut self, shown: &str) -> Result<Child, Error> {
         writeln!(self.out, "  $ indelible {shown}")?;
         let words: Vec<&str> = shown.split(' ').collect();
         let mut command = Command::new(&self.program);
-        command.arg(words[0]).arg("-f").arg(self.rig.cluster_file()).args(&words[1..]);
+        command.arg(words[0]).arg("-f").arg(self.cluster.cluster_file()).args(&words[1..]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn()?;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while !self.run(&format!("show {}", words[1]))?.ok {
             if Instant::now() > until {
                 return Err(refuted("nobody got a lock that was free"));
@@ -221,8 +223,8 @@ impl<W: Write> Play<'_, W> {
     }
 
     /// Waits until a session is in the queue of a lock.
-    async fn waits(&self, name: &str) -> Result<(), Error> {
-        let until = Instant::now() + PATIENCE;
+    async fn wait_for_waiter(&self, name: &str) -> Result<(), Error> {
+        let until = Instant::now() + WAIT_TIMEOUT;
         while !self.run(&format!("show {name}"))?.out.contains("waits in the queue") {
             if Instant::now() > until {
                 return Err(refuted("nobody waits"));
@@ -240,16 +242,16 @@ impl<W: Write> Play<'_, W> {
     }
 
     fn run(&self, line: &str) -> Result<program::Output, Error> {
-        let file = self.rig.cluster_file();
+        let file = self.cluster.cluster_file();
         let mut words: Vec<&std::ffi::OsStr> = line.split(' ').map(AsRef::as_ref).collect();
         words.splice(1..1, ["-f".as_ref(), Path::new(&file).as_os_str()]);
-        Ok(program::run(&self.program, self.rig.folder(), words)?)
+        Ok(program::run(&self.program, self.cluster.folder(), words)?)
     }
 }
 
 fn open(cluster: &Cluster, label: &str, ttl: Duration) -> LockClient {
     let label = Bytes::copy_from_slice(label.as_bytes());
-    LockClient::open(cluster, Terms { ttl, label, patience: PATIENCE, ..Terms::default() })
+    LockClient::open(cluster, Terms { ttl, label, patience: WAIT_TIMEOUT, ..Terms::default() })
 }
 
 fn names(names: &[&str]) -> Vec<Bytes> {
@@ -257,18 +259,18 @@ fn names(names: &[&str]) -> Vec<Bytes> {
 }
 
 fn queue() -> Want {
-    Want::Queue(Some(tokio::time::Instant::now() + PATIENCE))
+    Want::Queue(Some(tokio::time::Instant::now() + WAIT_TIMEOUT))
 }
 
 /// Increments the counter under the lock `count`, and checks that the tokens grow.
 async fn count(
-    mut locker: LockClient,
+    mut client: LockClient,
     times: u64,
     counter: std::sync::Arc<std::sync::Mutex<(u64, Option<Slot>)>>,
 ) -> Result<(), Error> {
     let panicked = || refuted("a session panicked");
     for _ in 0..times {
-        let token = held(locker.lock(&names(&["count"]), queue()).await.map_err(failed)?)?;
+        let token = granted_token(client.lock(&names(&["count"]), queue()).await.map_err(failed)?)?;
         let (number, before) = *counter.lock().map_err(|_| panicked())?;
         if Some(token) <= before {
             return Err(refuted(format!("token {token} came after {before:?}")));
@@ -277,13 +279,13 @@ async fn count(
         *counter.lock().map_err(|_| panicked())? = (number + 1, Some(token));
         let name = Bytes::from_static(b"count");
         let unlock = crate::services::lock::Ask::Unlock { name, token: Some(token), session: None };
-        locker.ask(&unlock).await.map_err(failed)?;
+        client.ask(&unlock).await.map_err(failed)?;
     }
-    locker.end().await.map_err(failed)
+    client.end().await.map_err(failed)
 }
 
 /// Returns the token of a lock that was granted.
-fn held(outcome: Outcome) -> Result<Slot, Error> {
+fn granted_token(outcome: Outcome) -> Result<Slot, Error> {
     match outcome {
         Outcome::Granted(tokens) => {
             tokens.first().map(|(_, token)| *token).ok_or_else(|| refuted("a grant of nothing"))
@@ -300,8 +302,8 @@ fn failed(error: client::Error) -> Error {
 }
 
 /// Waits for the end of a process, and returns its exit status.
-async fn ended(child: &mut Child) -> Result<i32, Error> {
-    let until = Instant::now() + PATIENCE;
+async fn wait_for_exit(child: &mut Child) -> Result<i32, Error> {
+    let until = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(status) = child.try_wait()? {
             return status.code().ok_or_else(|| refuted("a holder was killed"));

@@ -1,10 +1,10 @@
-//! Demonstrations: experiments that a careful user would make, played and checked.
+//! Demonstrations: scripted fault experiments that check their own results.
 //!
-//! Each play starts a cluster of real processes, describes its steps in plain sentences, and ends
-//! with a proof that could fail.
+//! Each demo starts a cluster of real processes, describes its steps in plain sentences, and ends
+//! with an audit of the stores.
 
 mod executed;
-mod follower;
+mod harness;
 pub mod kill;
 pub mod live;
 pub mod locks;
@@ -12,7 +12,7 @@ pub mod lost_disk;
 pub mod polls;
 mod program;
 pub mod proof;
-mod stage;
+mod trace_reader;
 pub mod views;
 
 use std::io;
@@ -24,7 +24,7 @@ use crate::tools::local;
 #[doc(hidden)]
 pub use crate::compat::demo::*;
 
-/// The options of a play.
+/// The options of a demo.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The parent directory of the run's folder.
@@ -36,8 +36,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns the options of a rig with this number of nodes.
-    fn rig(&self, nodes: u16) -> local::Options {
+    /// Returns the options of a local cluster with this number of nodes.
+    fn local(&self, nodes: u16) -> local::Options {
         local::Options {
             nodes,
             data: self.data.clone(),
@@ -49,19 +49,19 @@ impl Options {
     }
 }
 
-/// The reason why a play failed.
+/// The reason why a demo failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The cluster could not be created.
     #[error(transparent)]
     Rig(#[from] local::Error),
-    /// The operating system refused something.
+    /// A system call failed.
     #[error("{0}")]
     System(#[from] io::Error),
-    /// The page cannot have this address.
+    /// The web page cannot listen on this address.
     #[error("{0}: {1}: choose another address with --listen")]
     Listen(SocketAddr, io::Error),
-    /// A property that the play checks does not hold.
+    /// A property that the demo checks does not hold.
     #[error("the proof fails: {0}")]
     Refuted(String),
     /// No step has this name.

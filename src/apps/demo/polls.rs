@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::stage::{PATIENCE, print_command, replicas};
+use super::harness::{WAIT_TIMEOUT, print_command, replicas};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::Service;
 use crate::paxos::NodeId;
@@ -21,7 +21,7 @@ use crate::tools::local::Rig;
 const NODES: u16 = 3;
 
 /// The election timeout, which gives a heartbeat every 200 ms.
-const ELECTION: Duration = Duration::from_millis(1600);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(1600);
 
 /// The clients, and how each of them votes.
 const CLIENTS: [(&str, &str); 3] = [("ann", "yes"), ("bob", "no"), ("eve", "ask")];
@@ -29,55 +29,57 @@ const CLIENTS: [(&str, &str); 3] = [("ann", "yes"), ("bob", "no"), ("eve", "ask"
 /// The time between the failure of a replica and its restart by the primary.
 const RESTART_DELAY: &str = "3s";
 
-/// Runs the play and describes it on `out`.
+/// Runs the demo and describes it on `out`.
 ///
 /// # Errors
 ///
-/// If the cluster cannot be created, or a step has another result than described.
+/// If the cluster cannot be created, or a step has an unexpected result.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
-    let mut rig = Rig::format_as(options.rig(NODES), |mut cluster| {
+    let mut cluster = Rig::format_as(options.local(NODES), |mut cluster| {
         cluster.nodes[2].witness = true;
-        cluster.election = ELECTION;
+        cluster.election = ELECTION_TIMEOUT;
         cluster.with_service(Service::Poll)
     })?;
     writeln!(out, "Replicas 0 and 1 start, and 2, a witness; each a process with a ledger.")?;
-    for node in replicas(&rig) {
-        start(&mut rig, node)?;
+    for node in replicas(&cluster) {
+        start(&mut cluster, node)?;
     }
-    rig.ready(PATIENCE).await?;
+    cluster.ready(WAIT_TIMEOUT).await?;
     let program = options.program.clone();
-    let mut play = Play { rig, program, out, clients: Vec::new(), revived: None };
-    play.first().await?;
-    play.primary_dies().await?;
-    play.backup_stops().await?;
-    play.client_dies().await?;
-    play.prove()
+    let mut demo = PollDemo { cluster, program, out, clients: Vec::new(), revived: None };
+    demo.first().await?;
+    demo.primary_dies().await?;
+    demo.backup_stops().await?;
+    demo.client_dies().await?;
+    demo.prove()
 }
 
-struct Play<'o, W> {
-    rig: Rig,
+struct PollDemo<'o, W> {
+    cluster: Rig,
     program: PathBuf,
     out: &'o mut W,
-    clients: Vec<Guest>,
+    clients: Vec<ClientProcess>,
     revived: Option<Revived>,
 }
 
 /// A client process. Dropping this value kills the process.
-struct Guest(Child);
+struct ClientProcess(Child);
 
 /// A replica that the primary restarted. Dropping this value kills the process.
 struct Revived(Pid);
 
-impl<W: Write> Play<'_, W> {
-    /// Polls without any failure.
+impl<W: Write> PollDemo<'_, W> {
+    /// Starts the clients, and runs one poll without any failure.
     async fn first(&mut self) -> Result<(), Error> {
         for (name, answer) in CLIENTS {
-            let guest = self.client(name, answer)?;
-            self.clients.push(guest);
+            let client = self.client(name, answer)?;
+            self.clients.push(client);
         }
         writeln!(self.out, "\nann says yes, bob no, and eve nothing. Each keeps the results.")?;
-        self.until("all three are joined", "ls --names", |said| said.lines().count() == 3).await?;
-        self.until("a backup has joined", "status", |said| said.contains(", backup ")).await?;
+        self.wait_for("all three are joined", "ls --names", |output| output.lines().count() == 3)
+            .await?;
+        self.wait_for("a backup has joined", "status", |output| output.contains(", backup "))
+            .await?;
         let status = self.show("status")?;
         if !status.contains("epoch 1") {
             return Err(refuted("the first primary is in epoch 1"));
@@ -93,15 +95,16 @@ impl<W: Write> Play<'_, W> {
         let primary = self.primary()?;
         writeln!(self.out, "SIGKILL for replica {}, the primary.", primary.0)?;
         let killed = Instant::now();
-        self.rig.kill(primary);
-        self.until("the backup takes over", "status", |said| said.contains("epoch 2")).await?;
+        self.cluster.kill(primary);
+        self.wait_for("the backup takes over", "status", |output| output.contains("epoch 2"))
+            .await?;
         let took = killed.elapsed();
         writeln!(self.out, "  {took:.1?} later the other one is. The poll is still open:")?;
         self.show("status")?;
-        self.until("it closes", "show 2", |said| said.contains("voted yes")).await?;
+        self.wait_for("it closes", "show 2", |output| output.contains("voted yes")).await?;
         self.show("show 2")?;
-        self.until("it joins", "status", |said| said.contains(", backup ")).await?;
-        self.revived = Some(Revived::on(&self.rig, primary)?);
+        self.wait_for("it joins", "status", |output| output.contains(", backup ")).await?;
+        self.revived = Some(Revived::on(&self.cluster, primary)?);
         writeln!(
             self.out,
             "They share a host, so the new primary has started the old one again, on its own \
@@ -118,11 +121,11 @@ impl<W: Write> Play<'_, W> {
         let backup = *backup;
         writeln!(self.out, "\nThe backup is stopped (SIGSTOP). The primary goes on alone.")?;
         kill_process(backup, Signal::STOP).map_err(std::io::Error::from)?;
-        self.until("it is missed", "status", |said| said.contains("no backup")).await?;
+        self.wait_for("it is missed", "status", |output| output.contains("no backup")).await?;
         self.show("open \"Go on alone?\" --for 1s --wait")?;
         let primary = self.primary()?;
-        let until = Instant::now() + PATIENCE;
-        while !self.rig.log(primary).contains("is not restarted") {
+        let until = Instant::now() + WAIT_TIMEOUT;
+        while !self.cluster.log(primary).contains("is not restarted") {
             if Instant::now() > until {
                 return Err(refuted("one that is stopped is left alone, and that is said"));
             }
@@ -133,7 +136,7 @@ impl<W: Write> Play<'_, W> {
             "It holds its store, so no second one is started. It goes on (SIGCONT), and joins:"
         )?;
         kill_process(backup, Signal::CONT).map_err(std::io::Error::from)?;
-        self.until("it joins", "status", |said| said.contains(", backup ")).await?;
+        self.wait_for("it joins", "status", |output| output.contains(", backup ")).await?;
         self.show("status")?;
         Ok(())
     }
@@ -149,7 +152,7 @@ impl<W: Write> Play<'_, W> {
         self.clients.insert(0, ann);
         self.show("open \"And now?\" --for 1s --wait")?;
         for (name, _) in CLIENTS {
-            let until = Instant::now() + PATIENCE;
+            let until = Instant::now() + WAIT_TIMEOUT;
             while fs::read_to_string(self.results(name))?.lines().count() < 5 {
                 if Instant::now() > until {
                     return Err(refuted(format!("{name} lacks a result")));
@@ -164,8 +167,8 @@ impl<W: Write> Play<'_, W> {
     fn prove(&mut self) -> Result<(), Error> {
         self.clients.clear();
         writeln!(self.out, "\nThe proof. What ann heard, and what all three have in their files:")?;
-        let heard = fs::read_to_string(self.rig.folder().join("ann.out"))?;
-        let announced = heard.lines().filter(|line| line.starts_with("announcement"));
+        let printed = fs::read_to_string(self.cluster.folder().join("ann.out"))?;
+        let announced = printed.lines().filter(|line| line.starts_with("announcement"));
         let announced: Vec<&str> = announced.collect();
         for line in &announced {
             writeln!(self.out, "  {line}")?;
@@ -181,46 +184,48 @@ impl<W: Write> Play<'_, W> {
             return Err(refuted(format!("the file has the polls {ids:?}")));
         }
         ann.lines().try_for_each(|line| writeln!(self.out, "  {line}"))?;
-        let all: Vec<NodeId> = replicas(&self.rig);
-        self.rig.kill_all(&all);
+        let all: Vec<NodeId> = replicas(&self.cluster);
+        self.cluster.kill_all(&all);
         self.revived = None;
         writeln!(self.out, "All are killed; what do their disks hold?")?;
-        let stores: Vec<String> = all.iter().map(|node| proof::store(&self.rig, *node)).collect();
+        let stores: Vec<String> =
+            all.iter().map(|node| proof::store(&self.cluster, *node)).collect();
         let flags = ["audit", "-f", "cluster.toml"].map(str::to_owned);
-        let said = program::run(&self.program, self.rig.folder(), flags.iter().chain(&stores))?;
-        if !said.ok {
-            return Err(refuted(format!("audit says {}\n{}", said.err, said.out)));
+        let output =
+            program::run(&self.program, self.cluster.folder(), flags.iter().chain(&stores))?;
+        if !output.ok {
+            return Err(refuted(format!("audit says {}\n{}", output.err, output.out)));
         }
-        print_command(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &said.out)
+        print_command(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &output.out)
     }
 
     /// Starts a client whose output goes to a file.
-    fn client(&self, name: &str, answer: &str) -> Result<Guest, Error> {
-        let out = self.rig.folder().join(format!("{name}.out"));
+    fn client(&self, name: &str, answer: &str) -> Result<ClientProcess, Error> {
+        let out = self.cluster.folder().join(format!("{name}.out"));
         let out = File::options().create(true).append(true).open(out)?;
         let mut command = Command::new(&self.program);
-        command.args(["poll", "client", "-f"]).arg(self.rig.cluster_file());
+        command.args(["poll", "client", "-f"]).arg(self.cluster.cluster_file());
         command.args(["--name", name, "--answer", answer, "--results"]).arg(self.results(name));
         command.stdin(Stdio::null()).stdout(out).stderr(Stdio::null());
-        Ok(Guest(command.spawn()?))
+        Ok(ClientProcess(command.spawn()?))
     }
 
     fn results(&self, name: &str) -> PathBuf {
-        self.rig.folder().join(format!("{name}.results"))
+        self.cluster.folder().join(format!("{name}.results"))
     }
 
     /// Runs a `poll` command, and shows it with its output.
     fn show(&mut self, line: &str) -> Result<String, Error> {
-        let said = self.run(line)?;
-        if !said.ok {
-            return Err(refuted(format!("poll {line}: {}", said.err)));
+        let output = self.run(line)?;
+        if !output.ok {
+            return Err(refuted(format!("poll {line}: {}", output.err)));
         }
-        print_command(self.out, &format!("poll {line}"), &said.out)?;
-        Ok(said.out)
+        print_command(self.out, &format!("poll {line}"), &output.out)?;
+        Ok(output.out)
     }
 
     fn run(&self, line: &str) -> Result<program::Output, Error> {
-        // Only questions are in quotes.
+        // Quotes appear only around a poll's question, which stays one argument.
         let parts = line.split('"').enumerate();
         let mut words: Vec<String> = vec!["poll".to_owned()];
         for (at, part) in parts {
@@ -230,41 +235,41 @@ impl<W: Write> Play<'_, W> {
                 words.extend(part.split_whitespace().map(str::to_owned));
             }
         }
-        words.extend(["-f".to_owned(), self.rig.cluster_file().display().to_string()]);
+        words.extend(["-f".to_owned(), self.cluster.cluster_file().display().to_string()]);
         words.push("--connect-timeout=20s".to_owned());
-        Ok(program::run(&self.program, self.rig.folder(), words)?)
+        Ok(program::run(&self.program, self.cluster.folder(), words)?)
     }
 
     fn primary(&self) -> Result<NodeId, Error> {
-        let said = self.run("status --json")?;
-        let object: Value = serde_json::from_str(&said.out).unwrap_or_default();
+        let output = self.run("status --json")?;
+        let object: Value = serde_json::from_str(&output.out).unwrap_or_default();
         let primary = object["primary"]["node"].as_u64();
         let primary = primary.and_then(|node| u16::try_from(node).ok());
         primary.map(NodeId).ok_or_else(|| refuted("nobody presides"))
     }
 
     /// Repeats a command until its output satisfies the condition.
-    async fn until(
+    async fn wait_for(
         &self,
         what: &str,
         line: &str,
         is_so: impl Fn(&str) -> bool,
     ) -> Result<(), Error> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let said = self.run(line)?;
-            if said.ok && is_so(&said.out) {
+            let output = self.run(line)?;
+            if output.ok && is_so(&output.out) {
                 return Ok(());
             }
             if Instant::now() > until {
-                return Err(refuted(format!("{what}: poll {line} says {}", said.out)));
+                return Err(refuted(format!("{what}: poll {line} says {}", output.out)));
             }
             sleep(Duration::from_millis(100)).await;
         }
     }
 }
 
-impl Drop for Guest {
+impl Drop for ClientProcess {
     fn drop(&mut self) {
         let _ended_before = self.0.kill();
         let _reaped_before = self.0.wait();
@@ -273,8 +278,8 @@ impl Drop for Guest {
 
 impl Revived {
     /// Finds the process that holds a replica's store.
-    fn on(rig: &Rig, node: NodeId) -> Result<Revived, Error> {
-        let holder = fs::read_to_string(rig.store(node).join("lock"))?;
+    fn on(cluster: &Rig, node: NodeId) -> Result<Revived, Error> {
+        let holder = fs::read_to_string(cluster.store(node).join("lock"))?;
         let pid = holder.trim().parse().ok().and_then(Pid::from_raw);
         pid.map(Revived).ok_or_else(|| refuted("a store says who holds it"))
     }
@@ -287,13 +292,13 @@ impl Drop for Revived {
 }
 
 /// Starts a member. The two replicas are configured to restart each other.
-fn start(rig: &mut Rig, node: NodeId) -> Result<(), Error> {
+fn start(cluster: &mut Rig, node: NodeId) -> Result<(), Error> {
     let mut flags = Vec::new();
     if node.0 < 2 {
         let other = NodeId(1 - node.0);
-        flags.push(format!("--revive={}={}", other.0, rig.store(other).display()));
+        flags.push(format!("--revive={}={}", other.0, cluster.store(other).display()));
         flags.push(format!("--restart-delay={RESTART_DELAY}"));
     }
-    rig.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
-    Ok(rig.start(node)?)
+    cluster.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    Ok(cluster.start(node)?)
 }

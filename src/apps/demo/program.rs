@@ -1,5 +1,5 @@
-//! Runs this program as a user would during the play: as a separate process with all its options on
-//! the command line. Only its exit status and output count.
+//! Runs `indelible` as a child process during a demo, as a user would. The demo sees only the
+//! child's exit status and output.
 
 use std::ffi::OsStr;
 use std::io;
@@ -15,8 +15,8 @@ pub(super) struct Output {
     pub(super) err: String,
 }
 
-/// Runs the program in a folder until it ends. The `INDELIBLE_` variables of this process are meant
-/// for the play, and are not passed on.
+/// Runs the program in `folder` until it exits. The child inherits no `INDELIBLE_` variables,
+/// because they are meant for the demo command.
 ///
 /// # Errors
 ///

@@ -1,14 +1,14 @@
-//! The proof: a comparison of the disks with the clients' acknowledgements.
+//! The final check of a demo: compares the stores with the clients' acknowledgements.
 //!
-//! A separate process, `indelible audit`, reads the stores when no server runs any more. This
-//! module checks what only the clients of a play know: all messages differ, and each client's
-//! messages are in the order in which it sent them.
+//! A separate process, `indelible audit`, reads the stores after all servers have stopped. This
+//! module adds two checks that need the demo's workload: no message appears twice, and each
+//! client's messages are in the order of sending.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use super::{Error, program, refuted, stage};
+use super::{Error, harness, program, refuted};
 use crate::paxos::NodeId;
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::Rig;
@@ -32,38 +32,38 @@ pub struct Audited {
 /// A description of the first violation; or an error if a store cannot be read.
 pub fn prove(
     program: &Path,
-    rig: &Rig,
+    cluster: &Rig,
     acknowledged: &[Acknowledgement],
 ) -> Result<Audited, Error> {
-    in_order(acknowledged).map_err(Error::Refuted)?;
+    check_order(acknowledged).map_err(Error::Refuted)?;
     let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
-    fs::write(rig.folder().join(ACKNOWLEDGED), lines)?;
-    let nodes = stage::replicas(rig);
-    let stores: Vec<String> = nodes.iter().map(|node| store(rig, *node)).collect();
+    fs::write(cluster.folder().join(ACKNOWLEDGED), lines)?;
+    let nodes = harness::replicas(cluster);
+    let stores: Vec<String> = nodes.iter().map(|node| store(cluster, *node)).collect();
     let flags = ["audit", "-f", "cluster.toml", "--acks", ACKNOWLEDGED];
     let args: Vec<&str> = flags.into_iter().chain(stores.iter().map(String::as_str)).collect();
-    let said = program::run(program, rig.folder(), &args)?;
+    let said = program::run(program, cluster.folder(), &args)?;
     if !said.ok {
         return Err(refuted(format!("audit says {}\n{}", said.err, said.out)));
     }
     for store in &stores {
-        let entries = program::run(program, rig.folder(), ["inspect", store, "--entries"])?;
+        let entries = program::run(program, cluster.folder(), ["inspect", store, "--entries"])?;
         if !entries.ok {
             return Err(refuted(format!("a ledger cannot be read: {}", entries.err)));
         }
-        once(&entries.out).map_err(Error::Refuted)?;
+        check_unique(&entries.out).map_err(Error::Refuted)?;
     }
     Ok(Audited { command: args.join(" "), said: said.out })
 }
 
 /// Returns the name of a store in the run's folder.
-pub(super) fn store(rig: &Rig, node: NodeId) -> String {
-    let path = rig.store(node);
-    path.strip_prefix(rig.folder()).unwrap_or(&path).display().to_string()
+pub(super) fn store(cluster: &Rig, node: NodeId) -> String {
+    let path = cluster.store(node);
+    path.strip_prefix(cluster.folder()).unwrap_or(&path).display().to_string()
 }
 
 /// Checks that each slot was acknowledged once, and that each client's messages are in order.
-fn in_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
+fn check_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
     let mut slots: BTreeMap<u64, &Acknowledgement> = BTreeMap::new();
     let mut last: BTreeMap<usize, &Acknowledgement> = BTreeMap::new();
     for it in acknowledged {
@@ -80,9 +80,9 @@ fn in_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that no message is in two slots. All messages of a play are different. Lines of people
-/// who talk meanwhile may be equal.
-fn once(entries: &str) -> Result<(), String> {
+/// Checks that no generated message is in two slots. Lines typed by people are skipped, because
+/// they may repeat.
+fn check_unique(entries: &str) -> Result<(), String> {
     let mut texts = BTreeSet::new();
     let is_own = |text: &str| {
         let words = text.split_once(": message ");
@@ -111,14 +111,14 @@ mod tests {
     #[test]
     fn the_proof_can_fail_in_each_of_its_parts() {
         let acks = [acknowledged(0, 0, 0), acknowledged(0, 1, 1)];
-        assert_eq!(in_order(&acks), Ok(()));
+        assert_eq!(check_order(&acks), Ok(()));
         let swapped = [acks[1].clone(), acks[0].clone()];
-        assert!(in_order(&swapped).is_err_and(|why| why.contains("stands before")));
+        assert!(check_order(&swapped).is_err_and(|why| why.contains("stands before")));
         let shared = [acks[0].clone(), acknowledged(1, 0, 0)];
-        assert!(in_order(&shared).is_err_and(|why| why.contains("share a slot")));
-        assert_eq!(once("0 0: message 0\n1 0: message 1\n"), Ok(()));
-        assert_eq!(once("0 ann: hello\n1 ann: hello\n"), Ok(()));
-        let doubled = once("0 0: message 0\n1 0: message 0\n");
+        assert!(check_order(&shared).is_err_and(|why| why.contains("share a slot")));
+        assert_eq!(check_unique("0 0: message 0\n1 0: message 1\n"), Ok(()));
+        assert_eq!(check_unique("0 ann: hello\n1 ann: hello\n"), Ok(()));
+        let doubled = check_unique("0 0: message 0\n1 0: message 0\n");
         assert!(doubled.is_err_and(|why| why.contains("two slots")));
     }
 }

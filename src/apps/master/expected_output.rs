@@ -1,16 +1,16 @@
-//! The comparison of an output with the expected one.
+//! Compares the master's output with the expected output of a test case.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// The result of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Judgement {
+pub(crate) enum OutputMatch {
     /// The same bytes, except for the newline of the last line.
     Equal,
-    /// The same set of lines, without the blanks around them: the grader accepts this.
+    /// The same set of lines, ignoring order and surrounding blanks. The grader accepts this.
     SameLines,
-    /// Another output.
+    /// The sets of lines differ.
     Wrong,
 }
 
@@ -20,14 +20,14 @@ const DIFF_LINES_MAX: usize = 20;
 /// Number of characters to show of a line.
 const DIFF_COLUMNS_MAX: usize = 80;
 
-/// Compares an output with the expected one as the grader does.
-pub(crate) fn judge(answer: &[u8], expected: &[u8]) -> Judgement {
+/// Compares an output with the expected output, by the rules of the grader.
+pub(crate) fn compare(answer: &[u8], expected: &[u8]) -> OutputMatch {
     if lines(answer) == lines(expected) {
-        Judgement::Equal
+        OutputMatch::Equal
     } else if stripped(answer) == stripped(expected) {
-        Judgement::SameLines
+        OutputMatch::SameLines
     } else {
-        Judgement::Wrong
+        OutputMatch::Wrong
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn diff(expected: &[u8], answer: &[u8]) -> String {
 fn lines(text: &[u8]) -> Vec<&[u8]> {
     let body = text.strip_suffix(b"\n").unwrap_or(text);
     if body.is_empty() && text.len() <= 1 {
-        // Nothing, or one blank line: not the same.
+        // Empty text has no lines, while a lone newline is one blank line.
         return vec![&b""[..]; text.len()];
     }
     body.split(|byte| *byte == b'\n').collect()
@@ -84,20 +84,20 @@ mod tests {
 
     #[test]
     fn answers_are_compared_as_the_grader_does() {
-        let cases: [(&[u8], &[u8], Judgement); 9] = [
-            (b"0 0: a\n1 1: b\n", b"0 0: a\n1 1: b\n", Judgement::Equal),
-            (b"0 0: a\n1 1: b\n", b"0 0: a\n1 1: b", Judgement::Equal),
-            (b"", b"", Judgement::Equal),
-            (b"1 1: b\n0 0: a\n", b"0 0: a\n1 1: b\n", Judgement::SameLines),
-            (b"0 0: a \n", b"0 0: a\n", Judgement::SameLines),
-            (b"0 0: a\n\n", b"0 0: a\n", Judgement::Wrong),
-            (b"\n", b"", Judgement::Wrong),
-            (b"0 0: a\n", b"0 0: a\n1 1: b\n", Judgement::Wrong),
-            (b"0 0: b\n", b"0 0: a\n", Judgement::Wrong),
+        let cases: [(&[u8], &[u8], OutputMatch); 9] = [
+            (b"0 0: a\n1 1: b\n", b"0 0: a\n1 1: b\n", OutputMatch::Equal),
+            (b"0 0: a\n1 1: b\n", b"0 0: a\n1 1: b", OutputMatch::Equal),
+            (b"", b"", OutputMatch::Equal),
+            (b"1 1: b\n0 0: a\n", b"0 0: a\n1 1: b\n", OutputMatch::SameLines),
+            (b"0 0: a \n", b"0 0: a\n", OutputMatch::SameLines),
+            (b"0 0: a\n\n", b"0 0: a\n", OutputMatch::Wrong),
+            (b"\n", b"", OutputMatch::Wrong),
+            (b"0 0: a\n", b"0 0: a\n1 1: b\n", OutputMatch::Wrong),
+            (b"0 0: b\n", b"0 0: a\n", OutputMatch::Wrong),
         ];
-        for (answer, expected, judgement) in cases {
+        for (answer, expected, matched) in cases {
             let names = (answer.escape_ascii(), expected.escape_ascii());
-            assert_eq!(judge(answer, expected), judgement, "{} / {}", names.0, names.1);
+            assert_eq!(compare(answer, expected), matched, "{} / {}", names.0, names.1);
         }
     }
 

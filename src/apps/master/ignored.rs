@@ -1,4 +1,4 @@
-//! Explains why the master ignores a line, as far as the script alone shows it.
+//! Explains why the master ignores a script line, using only the script's text.
 
 use super::parse::{CLIENTS_MAX, Command, SKIP_MAX};
 use crate::cluster::MEMBERS_MAX;
@@ -19,7 +19,7 @@ const COMMANDS: [(&str, &str); 8] = [
 /// The number of bytes of a line that a report quotes.
 const QUOTED_BYTES_MAX: usize = 60;
 
-/// Checks the lines of a script in their order.
+/// Checks the lines of a script in order.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
     /// The numbers of servers and clients, after the first valid `start`.
@@ -61,7 +61,7 @@ impl Checker {
     }
 }
 
-/// Returns the report that a line is ignored for this reason.
+/// Formats the message that `line` is ignored for `reason`.
 pub(super) fn report(line: &[u8], reason: &str) -> String {
     let line = line.trim_ascii();
     let (quoted, rest) = line.split_at(line.len().min(QUOTED_BYTES_MAX));
@@ -69,7 +69,7 @@ pub(super) fn report(line: &[u8], reason: &str) -> String {
     format!("\"{}{more}\" is ignored: {reason}", harmless(quoted))
 }
 
-/// Explains why a line is no command.
+/// Explains why a line is not a valid command.
 fn syntax_error(line: &[u8]) -> Option<String> {
     let word = line.split(u8::is_ascii_whitespace).find(|word| !word.is_empty());
     let word = word.filter(|word| !word.starts_with(b"#"))?;

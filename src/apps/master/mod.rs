@@ -1,13 +1,12 @@
-//! The master program: a whole system on this machine, driven by commands on standard input.
+//! The master program: runs a cluster and its clients on this machine, driven by standard input.
 //!
-//! This program is the harness of the chat assignment. It starts servers and clients as processes,
-//! crashes and restarts servers, sends messages, and prints the clients' chat logs. Like a user, it
+//! The master is the harness of the chat assignment. It starts servers and clients as processes,
+//! crashes and restarts servers, sends messages, and prints the clients' chat logs. The master
 //! reaches nodes only by signals and sockets. Standard output carries chat lines and nothing else.
-//! Standard error carries reports of messages that are too long, of fatal errors, and on request
-//! of ignored lines. A *server* is the master's name for a node.
+//! Standard error reports oversized messages, fatal errors and, on request, ignored lines. A
+//! *server* is the master's name for a node.
 //!
-//! **Architecture invariant:** the master decides nothing for the cluster: it waits, asks and
-//! prints.
+//! **Architecture invariant:** the master takes no part in the protocol's decisions.
 
 pub(crate) mod expected_output;
 pub(crate) mod ignored;
@@ -40,12 +39,12 @@ pub struct Options {
     pub log: String,
 }
 
-/// Executes the commands on standard input. Returns when the input ends, when nobody reads standard
-/// output any more, or when the process is asked to end. By then all processes are gone, and so is
-/// the folder unless it is kept.
+/// Executes the commands on standard input. Returns when the input ends, standard output is closed,
+/// or a termination signal arrives. On return, all child processes have exited, and the run's
+/// folder is removed unless `options.keep` is set.
 ///
-/// Call this on the main thread, inside a tokio runtime that runs there: children die with the
-/// thread that started them.
+/// Must run in a tokio runtime on the main thread, because child processes die with the thread that
+/// started them.
 ///
 /// # Errors
 ///
@@ -58,21 +57,21 @@ pub async fn run(options: &Options) -> Result<(), Error> {
 /// Like [`run`]. If `is_verbose` is set, each ignored line is reported on standard error.
 pub(crate) async fn run_with(options: &Options, is_verbose: bool) -> Result<(), Error> {
     let mut lines = streams::lines().map_err(Error::System)?;
-    let asked = streams::asked_to_end().map_err(Error::System)?;
+    let asked = streams::termination_signal().map_err(Error::System)?;
     tokio::select! {
-        done = obey_all(options, &mut lines, is_verbose) => match done {
-            // Printing may notice a closed pipe before `nobody_reads` does.
+        done = execute_all(options, &mut lines, is_verbose) => match done {
+            // A write may notice the closed pipe before `stdout_closed` does.
             Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             done => done,
         },
-        () = streams::nobody_reads() => Ok(()),
+        () = streams::stdout_closed() => Ok(()),
         () = asked => Ok(()),
     }
 }
 
-async fn obey_all(
+async fn execute_all(
     options: &Options,
-    lines: &mut mpsc::Receiver<streams::Line>,
+    lines: &mut mpsc::Receiver<streams::InputLine>,
     is_verbose: bool,
 ) -> Result<(), Error> {
     let mut room: Option<Room> = None;
@@ -97,7 +96,7 @@ async fn obey_all(
                 room = Room::start(options, nodes, clients).await?;
             }
             (Some(room), Some(command)) => {
-                let reason = room.obey(command).await?;
+                let reason = room.apply(command).await?;
                 report = report.or_else(|| reason.map(|reason| ignored::report(&line, reason)));
             }
             // A zero byte here means a binary file. Only messages may hold zero bytes.

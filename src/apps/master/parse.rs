@@ -1,8 +1,8 @@
 //! The commands of the master program, and their parser.
 //!
-//! Scripts come from people and from other systems: lines have trailing blanks, the last line lacks
-//! its end, and messages need not be UTF-8. The module [`text`](crate::text) handles the encoding
-//! of the whole script. A line that is not a command is ignored, not an error.
+//! The parser is lenient: lines may have trailing blanks, the last newline may be missing, and
+//! messages need not be UTF-8. The module [`text`](crate::text) handles the encoding of the whole
+//! script. A line that is not a command is ignored, not an error.
 
 /// A command of the master program.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +38,7 @@ pub enum Command {
 /// The maximum number of clients in one run. Each client is a process.
 pub const CLIENTS_MAX: usize = 1000;
 
-/// The maximum number of slots to leave empty at once. A leader can have no more open slots than
-/// this.
+/// Maximum slots to leave empty at once, which is the leader's limit of undecided slots.
 pub const SKIP_MAX: u64 = 4096;
 
 impl Command {
@@ -129,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_kept_byte_for_byte_but_for_one_blank_and_what_trails() {
+    fn a_text_loses_only_one_leading_blank_and_trailing_blanks() {
         let cases: [(&[u8], Option<Command>); 13] = [
             (b"sendMessage 0 hello world", said(0, b"hello world")),
             (b"sendMessage 1  two  blanks ", said(1, b" two  blanks")),

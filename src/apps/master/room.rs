@@ -1,9 +1,9 @@
-//! The master's room: nodes, clients, and the effect of each command on them.
+//! The master's nodes and clients, and the effect of each command on them.
 //!
-//! **Hand-over.** A message is handed over when it is in the leader's queue. From then on no later
-//! message overtakes it unless a node fails. Messages of one client always keep their order. So the
-//! master waits for the hand-over only before something else happens: another client's message, or
-//! a crash. The wait lasts one failover at most, and is skipped while no majority lives.
+//! **Hand-over.** A message is handed over once it is in the leader's queue. After that, no later
+//! message overtakes it unless a node fails. Messages of one client always keep their order. The
+//! master therefore waits for the hand-over only before another client's message or a different
+//! command. The wait lasts one failover at most, and is skipped while no majority is alive.
 
 use std::io;
 use std::time::Duration;
@@ -23,19 +23,18 @@ use crate::wire::client::Order;
 /// The limit is given in election timeouts, and covers a failover with a margin.
 const FAILOVER_ELECTIONS: u32 = 4;
 
-/// The number of servers for each default election timeout: with more servers, the timeout grows in
-/// proportion. The reason is that a leader sends to all servers several times in each timeout, and
-/// all of them share this machine.
-const SERVERS: u16 = 16;
+/// The election timeout grows by one default timeout per this many servers. A leader sends to all
+/// servers several times per timeout, and all servers share this machine.
+const SERVERS_PER_TIMEOUT: u16 = 16;
 
 /// The time within which a node must answer after its start.
-const START: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The interval between two orders to a leader to fill its holes.
-const REMIND: Duration = Duration::from_millis(50);
+/// Interval at which the master repeats its order that the leader fill the holes in the log.
+const HEAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The time within which a node must die of a bomb without a fuse.
-const DEATH: Duration = Duration::from_secs(1);
+/// Maximum wait for the leader to exit after `timeBombLeader 0`.
+const BOMB_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why an order to the leader is ignored.
 const NO_LEADER: &str = "no server leads";
@@ -46,10 +45,10 @@ pub(super) struct Room {
     clients: Vec<Driven>,
     /// The client whose last message may not be in the leader's queue yet.
     handing_over: Option<usize>,
-    rig: Rig,
+    cluster: Rig,
 }
 
-/// The reason why a master gives up.
+/// A fatal error of the master.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The cluster cannot be created, or a node cannot be started.
@@ -61,7 +60,7 @@ pub enum Error {
     /// Writing to standard output failed.
     #[error("standard output: {0}")]
     Output(io::Error),
-    /// The operating system refused something.
+    /// A system call failed.
     #[error("{0}")]
     System(io::Error),
 }
@@ -85,22 +84,22 @@ impl Room {
             allow_faults: true,
             log: options.log.clone(),
         };
-        let election = ELECTION_DEFAULT * u32::from((nodes / SERVERS).max(1));
-        let mut rig = Rig::format_as(options, |cluster| Cluster { election, ..cluster })?;
-        rig.start_all()?;
-        let driven = (0..clients).map(|client| rig.start_client(&client.to_string()));
+        let election = ELECTION_DEFAULT * u32::from((nodes / SERVERS_PER_TIMEOUT).max(1));
+        let mut cluster = Rig::format_as(options, |cluster| Cluster { election, ..cluster })?;
+        cluster.start_all()?;
+        let driven = (0..clients).map(|client| cluster.start_client(&client.to_string()));
         let clients = driven.collect::<Result<Vec<_>, _>>()?;
-        let mut room = Room { clients, handing_over: None, rig };
-        room.rig.ready(START).await?;
+        let mut room = Room { clients, handing_over: None, cluster };
+        room.cluster.ready(START_TIMEOUT).await?;
         for client in &mut room.clients {
             client.sync().await.map_err(Error::Client)?;
         }
         Ok(Some(room))
     }
 
-    /// Executes a command. Commands that make no sense now are ignored. Returns the reason for that
-    /// if it lies in the state of the servers, which the script does not show.
-    pub(super) async fn obey(&mut self, command: Command) -> Result<Option<&'static str>, Error> {
+    /// Executes a command, or ignores it if it does not apply. Returns the reason for ignoring it
+    /// if that reason is the state of the servers, which the script does not show.
+    pub(super) async fn apply(&mut self, command: Command) -> Result<Option<&'static str>, Error> {
         if !matches!(&command, Command::Send { client, .. } if Some(*client) == self.handing_over) {
             self.hand_over().await?;
         }
@@ -109,11 +108,11 @@ impl Room {
             Command::Start { .. } => (),
             Command::Send { client, text } => self.send(client, text).await?,
             Command::Crash(node) => {
-                let was_alive = self.rig.is_alive(NodeId(node));
-                self.rig.kill(NodeId(node));
+                let was_alive = self.cluster.is_alive(NodeId(node));
+                self.cluster.kill(NodeId(node));
                 return Ok((!was_alive).then_some("the server is down already"));
             }
-            Command::Restart(node) if self.rig.is_alive(NodeId(node)) => {
+            Command::Restart(node) if self.cluster.is_alive(NodeId(node)) => {
                 return Ok(Some("the server is running"));
             }
             Command::Restart(node) => self.restart(NodeId(node)).await?,
@@ -136,7 +135,7 @@ impl Room {
     async fn hand_over(&mut self) -> Result<(), Error> {
         let failover = self.failover();
         if let Some(client) = self.handing_over.take()
-            && self.rig.has_majority()
+            && self.cluster.has_majority()
         {
             self.clients[client].hand_over(failover).await.map_err(Error::Client)?;
         }
@@ -144,42 +143,42 @@ impl Room {
     }
 
     fn failover(&self) -> Duration {
-        self.rig.cluster().election * FAILOVER_ELECTIONS
+        self.cluster.cluster().election * FAILOVER_ELECTIONS
     }
 
     async fn restart(&mut self, node: NodeId) -> Result<(), Error> {
-        if self.rig.cluster().member(node).is_none() {
+        if self.cluster.cluster().member(node).is_none() {
             return Ok(());
         }
-        self.rig.start(node)?;
+        self.cluster.start(node)?;
         // A server that does not start counts as dead. The server's log has the reason.
-        let _ = self.rig.answers(node, START).await;
+        let _ = self.cluster.answers(node, START_TIMEOUT).await;
         Ok(())
     }
 
     /// Orders the leader to kill itself. Returns whether there is a leader.
     async fn bomb(&mut self, fuse: u64) -> bool {
-        let Some(leader) = self.rig.leader().await else { return false };
-        // An error is expected: the leader dies of the order, or no longer leads.
-        let _ = self.rig.order(leader, Order::Bomb(fuse)).await;
+        let Some(leader) = self.cluster.leader().await else { return false };
+        // An error is expected: the order kills the leader, or the node no longer leads.
+        let _ = self.cluster.order(leader, Order::Bomb(fuse)).await;
         if fuse == 0 {
-            let until = Instant::now() + DEATH;
+            let until = Instant::now() + BOMB_TIMEOUT;
             let mut pause = Pause::default();
-            while self.rig.is_alive(leader) && Instant::now() < until {
+            while self.cluster.is_alive(leader) && Instant::now() < until {
                 pause.wait().await;
             }
         }
         true
     }
 
-    /// Orders the leader to leave slots empty. Waits for a leader, as a message would. Returns
-    /// whether a leader took the order.
+    /// Orders the leader to leave `count` slots empty, waiting up to one failover for a leader.
+    /// Returns whether a leader accepted the order.
     async fn skip(&mut self, count: u64) -> bool {
         let until = Instant::now() + self.failover();
         let mut pause = Pause::default();
-        while self.rig.has_majority() && Instant::now() < until {
-            if let Some(leader) = self.rig.leader().await
-                && self.rig.order(leader, Order::Skip(count)).await.is_ok()
+        while self.cluster.has_majority() && Instant::now() < until {
+            if let Some(leader) = self.cluster.leader().await
+                && self.cluster.order(leader, Order::Skip(count)).await.is_ok()
             {
                 return true;
             }
@@ -203,25 +202,25 @@ impl Room {
     /// Waits until the system is idle, and every client has received all decided messages.
     async fn all_clear(&mut self) -> Result<(), Error> {
         let mut pause = Pause::default();
-        let mut reminded: Option<Instant> = None;
+        let mut heal_sent_at: Option<Instant> = None;
         loop {
             let states = self.client_states().await?;
-            let has_majority = self.rig.has_majority();
-            match self.rig.judge().await {
+            let has_majority = self.cluster.has_majority();
+            match self.cluster.judge().await {
                 Verdict::Idle(applied) => {
                     let is_clear = |client: &driven::State| {
                         client.seen >= applied && (client.pending == 0 || !has_majority)
                     };
-                    // A node that died meanwhile may have been the leader, or necessary.
-                    if states.iter().all(is_clear) && self.rig.has_majority() == has_majority {
+                    // A node that died meanwhile may have been the leader, or needed for a quorum.
+                    if states.iter().all(is_clear) && self.cluster.has_majority() == has_majority {
                         return Ok(());
                     }
                 }
                 Verdict::Holes(leader) => {
-                    if reminded.is_none_or(|at| at.elapsed() >= REMIND) {
-                        // An error means that the node no longer leads. The next round sees that.
-                        let _ = self.rig.order(leader, Order::Heal).await;
-                        reminded = Some(Instant::now());
+                    if heal_sent_at.is_none_or(|at| at.elapsed() >= HEAL_INTERVAL) {
+                        // An error means that the node no longer leads, as the next poll shows.
+                        let _ = self.cluster.order(leader, Order::Heal).await;
+                        heal_sent_at = Some(Instant::now());
                     }
                 }
                 Verdict::Busy(_) => (),

@@ -1,5 +1,4 @@
-//! The master's inputs from outside: commands on standard input, signals, and the loss of the
-//! reader of its standard output.
+//! The master's standard streams and signals: reads commands, prints, and detects closed output.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -19,21 +18,21 @@ const LINES_MAX: usize = 64;
 /// The maximum length of a line in bytes: `sendMessage`, a client, the longest text, blanks.
 const LINE_BYTES_MAX: usize = TEXT_BYTES_MAX + 1024;
 
-/// The interval between two checks that somebody still reads standard output.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between checks whether standard output still has a reader.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) type Line = (usize, Result<Vec<u8>, Unreadable>);
+pub(super) type InputLine = (usize, Result<Vec<u8>, Unreadable>);
 
 /// Returns the lines of standard input until the input ends.
 ///
-/// A separate thread reads them, because only a blocking read works for a terminal, a pipe and a
-/// file alike. Nobody joins that thread when the process ends.
+/// A separate thread reads the lines, because only a blocking read works for a terminal, a pipe and
+/// a file alike. The thread is never joined.
 ///
 /// # Errors
 ///
 /// If the thread cannot be started.
-pub(super) fn lines() -> io::Result<mpsc::Receiver<Line>> {
-    let (hand_on, received) = mpsc::channel(LINES_MAX);
+pub(super) fn lines() -> io::Result<mpsc::Receiver<InputLine>> {
+    let (sender, received) = mpsc::channel(LINES_MAX);
     let read = move || {
         let mut lines = Reader::new(io::stdin(), LINE_BYTES_MAX);
         while let Some(line) = lines.next() {
@@ -43,7 +42,7 @@ pub(super) fn lines() -> io::Result<mpsc::Receiver<Line>> {
                 // A read error ends the input. Earlier lines are still executed.
                 Err(ReadError::Input(_)) => return,
             };
-            if hand_on.blocking_send(line).is_err() {
+            if sender.blocking_send(line).is_err() {
                 return;
             }
         }
@@ -69,10 +68,10 @@ pub(super) fn print(lines: &[u8]) -> io::Result<()> {
     out.flush()
 }
 
-/// Resolves when nobody reads the standard output of this process any more.
-pub(super) async fn nobody_reads() {
-    while !is_abandoned(io::stdout()) {
-        tokio::time::sleep(LOOK).await;
+/// Resolves when the reader of standard output has closed its end.
+pub(super) async fn stdout_closed() {
+    while !is_closed(io::stdout()) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -81,7 +80,7 @@ pub(super) async fn nobody_reads() {
 /// # Errors
 ///
 /// If no signal handler can be installed.
-pub(super) fn asked_to_end() -> io::Result<impl Future<Output = ()>> {
+pub(super) fn termination_signal() -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hang_up = signal(SignalKind::hangup())?;
@@ -95,7 +94,7 @@ pub(super) fn asked_to_end() -> io::Result<impl Future<Output = ()>> {
 }
 
 /// Returns whether the other end of a pipe or socket is closed. Always false for a file.
-fn is_abandoned(stream: impl AsFd) -> bool {
+fn is_closed(stream: impl AsFd) -> bool {
     let mut streams = [PollFd::new(&stream, PollFlags::empty())];
     let now = Timespec { tv_sec: 0, tv_nsec: 0 };
     let gone = PollFlags::ERR | PollFlags::HUP | PollFlags::NVAL;
@@ -108,17 +107,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pipe_is_abandoned_when_its_reader_goes() {
+    fn a_pipe_is_closed_when_its_reader_goes() {
         let (reader, mut writer) = io::pipe().expect("a pipe");
-        assert!(!is_abandoned(&writer));
+        assert!(!is_closed(&writer));
         writer.write_all(&[0; 1000]).expect("room in the pipe");
-        assert!(!is_abandoned(&writer), "unread is not abandoned");
+        assert!(!is_closed(&writer), "unread is not abandoned");
         drop(reader);
-        assert!(is_abandoned(&writer));
+        assert!(is_closed(&writer));
     }
 
     #[test]
-    fn a_file_is_never_abandoned() {
-        assert!(!is_abandoned(tempfile::tempfile().expect("a file")));
+    fn a_file_is_never_closed() {
+        assert!(!is_closed(tempfile::tempfile().expect("a file")));
     }
 }

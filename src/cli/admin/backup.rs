@@ -1,4 +1,4 @@
-//! `indelible backup` and `indelible restore`: a cluster in a file, and a new cluster from it.
+//! `indelible backup` and `indelible restore`: write a backup file, and start a cluster from it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -103,7 +103,7 @@ pub(crate) struct RestoreArgs {
     ballast: BallastArgs,
 }
 
-/// A limit for the first slot, far above the slots of any cluster and far below the last one.
+/// Upper limit for `--first-slot`: far above any real log, and far below the largest slot number.
 const SLOT_MAX: u64 = 1 << 60;
 
 pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
@@ -131,7 +131,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     )
 }
 
-/// Prints the summary of a backup, but never into the backup.
+/// Prints the summary of a backup: on standard error if the backup goes to standard output.
 fn report(target: &Path, line: &str) -> Result<(), Failure> {
     if !stream::is_stdout(target) {
         return crate::cli::write_line(line);
@@ -140,9 +140,9 @@ fn report(target: &Path, line: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes a backup. A signal that ends the command first removes the unfinished file.
+/// Writes a backup. On SIGINT or SIGTERM, the unfinished file is removed before the command exits.
 async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Failure> {
-    // A write to a full pipe blocks this thread, so a handler would never run.
+    // A write to a full pipe blocks this thread, so a signal handler would never run.
     if stream::is_stream(target) {
         return Ok(backup::fetch(cluster, target).await?);
     }
@@ -238,7 +238,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     ))
 }
 
-/// Returns a size as people read it.
+/// Formats a size in kB or MB.
 fn size(bytes: u64) -> String {
     match bytes {
         10_000_000.. => format!("{} MB", bytes / 1_000_000),

@@ -140,7 +140,7 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
         );
         return Err(Failure::new(Status::Config, line));
     }
-    // With names of their own, the members do not need that of the cluster.
+    // If every member has a `tls_name`, the cluster name need not be a valid certificate name.
     let name = Some(cluster.short_name()).filter(|name| is_name(name)).unwrap_or("cluster");
     let (folder, authority) = Folder::open_or_create(out, name)?;
     let until = until(&authority);
@@ -233,7 +233,7 @@ fn describe(certificate: &Certificate, expiry: &Expiry) -> String {
     format!("{names}, until {} ({end})", expiry.describe())
 }
 
-/// Prints each path with a line about it.
+/// Prints each path and its description in two aligned columns.
 fn print(rows: &[(PathBuf, String)]) -> Result<(), Failure> {
     let paths = || rows.iter().map(|(path, _)| path.display().to_string());
     let width = paths().map(|path| path.chars().count()).max().unwrap_or_default();

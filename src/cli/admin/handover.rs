@@ -49,7 +49,7 @@ async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<Strin
     let no_leader = || unanswered::no_quorum("no member leads (see `indelible status -f FILE`)");
     let (mut leader, before) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
     if to == Some(before.node) {
-        return Ok(format!("{} already", leads(&mut leader, &before).await));
+        return Ok(format!("{} already", describe_leader(&mut leader, &before).await));
     }
     let start = Instant::now();
     let outcome = leader.hand_over(to).await.map_err(unanswered::by_link)?;
@@ -57,11 +57,11 @@ async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<Strin
     let (mut leader, after) =
         wait_for_leader(cluster, before.ballot).await.ok_or_else(no_leader)?;
     let took = start.elapsed().as_millis();
-    Ok(format!("{}, after {took} ms", leads(&mut leader, &after).await))
+    Ok(format!("{}, after {took} ms", describe_leader(&mut leader, &after).await))
 }
 
-/// Describes the leader with this status.
-pub(super) async fn leads(leader: &mut Probe, status: &NodeStatus) -> String {
+/// Formats the leader's id and view for output.
+pub(super) async fn describe_leader(leader: &mut Probe, status: &NodeStatus) -> String {
     let view = leader.view(status).await.map_or("?".to_owned(), |view| view.to_string());
     format!("node {} leads in view {view}", status.node.0)
 }

@@ -1,4 +1,4 @@
-//! `indelible link`: a network partition between two members, without root.
+//! `indelible link`: simulates a network partition between two members, without root privileges.
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
@@ -56,14 +56,14 @@ async fn change(cluster: &Cluster, args: &LinkArgs) -> Result<(), Failure> {
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let (one, other) = (member(cluster, args.one)?, member(cluster, args.other)?);
     if args.action == Action::Heal {
-        // The end that answers is healed even if the other is down.
+        // Heal each direction independently, so that one dead member does not block the other.
         let ends = tokio::join!(lose(cluster, one, other, 0), lose(cluster, other, one, 0));
         return ends.0.and(ends.1);
     }
     lose(cluster, one, other, 100).await?;
     let second = lose(cluster, other, one, 100).await;
     if second.is_err() {
-        // A failed command leaves no link cut in one direction.
+        // Undo the first direction, so that a failed command leaves no one-way cut.
         lose(cluster, one, other, 0).await?;
     }
     second

@@ -1,4 +1,4 @@
-//! `indelible members`: the present members of a cluster, and its file as it should be.
+//! `indelible members`: lists the current members of a cluster, and updates its cluster file.
 
 use std::path::{Path, PathBuf};
 
@@ -106,7 +106,7 @@ fn to_json(present: &Present) -> Value {
     })
 }
 
-/// Returns a line if the cluster file lists other members.
+/// Returns a hint if the cluster file's members are out of date, or else an empty string.
 fn difference(file: Option<&Path>, present: &Present) -> String {
     let Some(path) = file else { return String::new() };
     let is_old = Cluster::read(path).is_ok_and(|listed| listed.nodes != present.cluster.nodes);
@@ -118,7 +118,7 @@ fn difference(file: Option<&Path>, present: &Present) -> String {
     }
 }
 
-/// Writes the present members into a cluster file. Returns the line to print.
+/// Writes the current members into a cluster file. Returns the line to print.
 fn write(path: &Path, source: Option<&Path>, present: &Present) -> Result<String, Failure> {
     let has_changed = cluster_file::update(path, source, present).map_err(|error| match error {
         cluster_file::Error::File(error) => Failure::from(error),
@@ -152,16 +152,16 @@ mod tests {
             witness,
         };
         let nodes = vec![member(1, "b:1", false), member(2, "c:1", false), member(3, "d:1", true)];
-        let seat = |id| Seat {
+        let logged = |id| Seat {
             id: NodeId(id),
             address: "a:1".into(),
             is_witness: id == 3,
             votes: id != 4,
             store: Incarnation(1),
         };
-        let seats = [1, 2, 3, 4].map(seat).to_vec();
+        let members = [1, 2, 3, 4].map(logged).to_vec();
         let config = Config::new(NodeId(0), Incarnation(1), 5, Timing::from_election(400));
-        let members = Members { number: 4, seats, ..Members::first(&config) };
+        let members = Members { number: 4, seats: members, ..Members::first(&config) };
         Present {
             cluster: Cluster { nodes, ..listed },
             learners: vec![member(4, "e:1", false)],
@@ -169,8 +169,8 @@ mod tests {
         }
     }
 
-    /// Fails if a learner looks like a member, if it is written into the file, or if nobody learns
-    /// that the file is old.
+    /// Fails if a learner is shown or written as a voting member, or an outdated file goes
+    /// unreported.
     #[test]
     fn the_members_are_shown_and_written() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(fs::read(&other).expect("read"), fs::read(&file).expect("read"));
     }
 
-    /// Fails if such a file is overwritten.
+    /// Fails if another cluster's file, or a file that is no cluster file, is overwritten.
     #[test]
     fn the_file_of_another_cluster_stays() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -1,4 +1,4 @@
-//! Reconfiguration by command: asks the leader, and adds advice to a refusal.
+//! Membership changes from the command line: asks the leader, and adds advice to a refusal.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::paxos::{Change, Members, NodeId, Slot};
 use crate::server::{self, ChangeError, JoinError};
 use crate::wire::reason::Reason;
 
-/// The time in which a change must be decided, also if the leader changes meanwhile.
+/// Maximum wait for a membership change to be decided, including any leader changes.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the advice for a reconfiguration that is refused for this reason.
@@ -38,12 +38,12 @@ fn remedy(reason: Reason) -> Option<&'static str> {
     })
 }
 
-/// Returns the failure of a change that makes no sense for the present members.
+/// Returns the usage error for a change that is invalid for the current members.
 pub(crate) fn impossible(why: &Impossible) -> Failure {
     Failure::new(Status::Usage, with_remedy(&why.to_string()))
 }
 
-/// Returns the failure of a command to which no node has reported the members.
+/// Returns the failure for the case that no node reported the current members.
 pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     let all = cluster.nodes.iter().map(|member| member.address.as_str());
     let all = all.collect::<Vec<_>>().join(", ");
@@ -59,7 +59,7 @@ fn with_remedy(sentence: &str) -> String {
     }
 }
 
-/// Asks the leader for a change. Returns the first slot of the new members, and them.
+/// Asks the leader for a membership change. Returns the new configuration and its first slot.
 pub(crate) async fn make(cluster: &Cluster, change: &Change) -> Result<(Slot, Members), Failure> {
     Ok(server::change_members(cluster, change, TIMEOUT).await?)
 }
@@ -91,8 +91,8 @@ impl From<JoinError> for Failure {
     }
 }
 
-/// Returns the member with this id, whose lost store is to be replaced.
-pub(crate) fn voter(present: &Present, id: u16) -> Result<NodeId, Failure> {
+/// Checks that `id` is a voting member, as `replace` requires, and returns its node id.
+pub(crate) fn check_voter(present: &Present, id: u16) -> Result<NodeId, Failure> {
     let usage = |line| Err(Failure::new(Status::Usage, line));
     match &present.log {
         Some((_, members)) if members.has_removed(NodeId(id)) => {
@@ -143,7 +143,7 @@ mod tests {
             assert_eq!(failure.to_string(), format!("{why}. {}", remedy(reason).expect("advice")));
             assert!(failure.is(Status::Unavailable), "{failure:?}");
         }
-        // These include their advice.
+        // The text of these refusals already includes the advice.
         let other_kind = Impossible::OtherKind(one, true).into();
         for why in [Unchanged::EarlierRelease(one), Unchanged::Unheard(one, two), other_kind] {
             assert_eq!(with_remedy(&why.to_string()), why.to_string());

@@ -3,7 +3,7 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::handover::leads;
+use super::handover::describe_leader;
 use super::reconfiguration;
 use crate::cli::common::confirm;
 use crate::cli::common::exit::{Failure, Status};
@@ -45,7 +45,7 @@ pub(crate) struct RemoveArgs {
 
 pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    // On a member's machine, the variable names that member for `indelible node`.
+    // On a member's machine, INDELIBLE_ID may be set only for `indelible node`, so confirm first.
     let source = matches.subcommand().and_then(|(_, own)| own.value_source("id"));
     let question = format!("INDELIBLE_ID is {0}. Remove node {0} permanently?", args.id);
     if source == Some(ValueSource::EnvVariable) && !confirm::ask(&question) {
@@ -70,11 +70,11 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
         write_line(&done(node, since, &members))?;
         members
     };
-    // Phase 1 of the new leader shows that a majority of the others has everything on disk.
+    // The new leader's phase 1 shows that a majority of the remaining members has all data on disk.
     let lowest = Ballot::lowest(members.number);
     match admin::wait_for_leader(&present.after(&members), Some(lowest)).await {
         Some((mut leader, status)) => {
-            let leads = leads(&mut leader, &status).await;
+            let leads = describe_leader(&mut leader, &status).await;
             write_line(&format!("{leads}. Machine {} may be switched off", node.0))?;
             // Scripts read the last line of stdout.
             crate::cli::common::logging::print(&format!(

@@ -70,7 +70,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         if let Some(line) = leaderless {
             tracing::warn!("{line}");
         }
-        if args.json { to_json(&reports) } else { to_lacks(&reports) }
+        if args.json { to_json(&reports) } else { to_missing_table(&reports) }
     } else {
         let leaderless = leaderless.map(|line| format!("\n{line}")).unwrap_or_default();
         to_table(&reports) + &leaderless + &transfers(&reports) + &encryption(&reports)
@@ -84,8 +84,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a sentence if a majority has answered and none of them knows a leader. The sentence
-/// avoids the names of the roles, for which scripts search the output.
+/// Returns a warning if a majority has answered and none of them knows a leader. The warning avoids
+/// role names such as "leader", because scripts search the output for them.
 fn leaderless(cluster: &Cluster, answers: &[&NodeStatus]) -> Option<String> {
     let (members, quorum) = (cluster.members(), cluster.quorum());
     if answers.len() < quorum || answers.iter().any(|status| status.leader.is_some()) {
@@ -100,8 +100,8 @@ fn leaderless(cluster: &Cluster, answers: &[&NodeStatus]) -> Option<String> {
     Some(format!("nobody leads, so clients wait: {cause}. The logs of the members say more"))
 }
 
-/// Returns a line with the number of encrypted connections, and one for each certificate that ends
-/// soon. Without certificates there is nothing to report.
+/// Returns a line with the number of encrypted connections, and a line for each certificate that
+/// expires soon. Returns an empty string if no member has a certificate.
 fn encryption(reports: &[MemberReport]) -> String {
     if reports.iter().all(|it| it.connections.certificate_ends.is_none()) {
         return String::new();
@@ -130,7 +130,7 @@ fn to_table(reports: &[MemberReport]) -> String {
     ];
     let rows = reports.iter().map(|report| match &report.status {
         Ok(status) => row(report, status),
-        Err(error) => silent(&report.member, &error.to_string()),
+        Err(error) => unreachable_row(&report.member, &error.to_string()),
     });
     table(&header, rows)
 }
@@ -155,7 +155,7 @@ fn row(report: &MemberReport, status: &NodeStatus) -> [String; 12] {
     ]
 }
 
-/// Returns a line for each member that gets a snapshot from another.
+/// Returns a progress line for each member that is receiving a snapshot.
 fn transfers(reports: &[MemberReport]) -> String {
     let lines = reports.iter().filter_map(|MemberReport { member, status, .. }| {
         let it = status.as_ref().ok()?.transfer?;
@@ -169,12 +169,12 @@ fn transfers(reports: &[MemberReport]) -> String {
 }
 
 /// Returns a table of the slots that each member lacks, as ranges `from..to`.
-fn to_lacks(reports: &[MemberReport]) -> String {
+fn to_missing_table(reports: &[MemberReport]) -> String {
     let rows = reports.iter().map(|MemberReport { member, status, .. }| {
         let id = member.id.0.to_string();
         match status {
             Ok(it) => {
-                [id, it.decided.to_string(), it.trimmed.to_string(), ranges(&lacks(it, reports))]
+                [id, it.decided.to_string(), it.trimmed.to_string(), ranges(&missing(it, reports))]
             }
             Err(error) => [id, "-".to_owned(), "-".to_owned(), format!("({error})")],
         }
@@ -182,27 +182,25 @@ fn to_lacks(reports: &[MemberReport]) -> String {
     table(&["NODE", "DECIDED", "TRIMMED", "LACKS"], rows)
 }
 
-/// Formats ranges of slots as `from..to`, and none as `-`.
+/// Formats slot ranges as `from..to`, and an empty list as `-`.
 fn ranges(ranges: &[(Slot, Slot)]) -> String {
     let ranges: Vec<String> = ranges.iter().map(|(from, to)| format!("{from}..{to}")).collect();
     if ranges.is_empty() { "-".to_owned() } else { ranges.join(" ") }
 }
 
-/// Returns the holes that a member knows of, and the slots that the others have decided above its
-/// end.
-fn lacks(status: &NodeStatus, reports: &[MemberReport]) -> Vec<(Slot, Slot)> {
+/// Returns the slots that a member lacks: its holes, and decided slots beyond the end of its log.
+fn missing(status: &NodeStatus, reports: &[MemberReport]) -> Vec<(Slot, Slot)> {
     let answers = reports.iter().filter_map(|report| report.status.as_ref().ok());
     let decided = answers.map(|status| status.decided).max().unwrap_or_default();
-    let mut lacks = status.holes.clone();
+    let mut missing_slots = status.holes.clone();
     if status.end < decided {
-        lacks.push((status.end, decided));
+        missing_slots.push((status.end, decided));
     }
-    lacks
+    missing_slots
 }
 
-/// Returns the row of a member that does not answer. The reason is in the last column, where it
-/// widens no other.
-fn silent(member: &Member, error: &str) -> [String; 12] {
+/// Returns the table row of an unreachable member. The error goes last, to widen no other column.
+fn unreachable_row(member: &Member, error: &str) -> [String; 12] {
     let mut row: [String; 12] = std::array::from_fn(|_| "-".to_owned());
     row[0] = member.id.0.to_string();
     row[1].clone_from(&member.address);
@@ -254,7 +252,7 @@ fn to_json(reports: &[MemberReport]) -> String {
                 "outstanding": it.outstanding,
                 "state": format!("{:016x}", it.digest.hash),
                 "trimmed": it.trimmed.0,
-                "lacks": pairs(&lacks(it, reports)),
+                "lacks": pairs(&missing(it, reports)),
                 "transfer": it.transfer.map(|it| json!({
                     "from": it.from.0,
                     "done": it.done,

@@ -26,7 +26,7 @@ pub(crate) struct ApiArgs {
     tokens: Option<PathBuf>,
 }
 
-/// The API's port, before it is served.
+/// The API's listening socket and tokens, before serving starts.
 pub(crate) struct Api {
     listener: TcpListener,
     address: SocketAddr,
@@ -39,7 +39,7 @@ impl ApiArgs {
     }
 
     /// Reads the tokens and opens the port, if the API is on. `has_entry_rules` says whether the
-    /// page has a join code or a login, which the API must not bypass. Needs a runtime.
+    /// page has a join code or a login, which the API must not bypass. Needs a tokio runtime.
     pub(crate) fn open(&self, has_entry_rules: bool) -> Result<Option<Api>, Failure> {
         let Some(wanted) = &self.api else { return Ok(None) };
         let tokens = self.tokens.as_deref().map(|path| {
@@ -78,14 +78,14 @@ impl ApiArgs {
         Ok(Some(Api { listener, address, tokens }))
     }
 
-    /// Resolves when a signal asks this process to end. With --tokens, SIGHUP reloads them instead.
+    /// Resolves on a termination signal. With --tokens, SIGHUP reloads the token file instead.
     pub(crate) fn interrupted(&self) -> Result<impl Future<Output = Failure> + use<>, Failure> {
         ended_by(if self.tokens.is_some() { &[Signal::INT, Signal::TERM] } else { &ENDING })
     }
 }
 
 impl Api {
-    /// Returns the line that names the address.
+    /// Returns the startup message with the API's URL.
     pub(crate) fn line(&self) -> String {
         format!("The API is open: http://{}/v1/openapi.json lists its routes", self.address)
     }

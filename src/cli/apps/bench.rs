@@ -60,10 +60,10 @@ pub(crate) struct BenchArgs {
     lossy: LossArgs,
 }
 
-/// Time that the cluster of --local may take to be ready.
-const READY: Duration = Duration::from_secs(10);
+/// Maximum wait for the `--local` cluster to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The lease of a session that locks.
+/// The session lease of each client in a `--locks` run.
 const LEASE: Duration = Duration::from_secs(30);
 
 impl BenchArgs {
@@ -109,21 +109,21 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
         log: "warn".to_owned(),
     };
     let runs_all = args.cluster.offline().service().is_some_and(|spec| spec.name == ALL);
-    let mut rig = Rig::format_as(options, |cluster| {
+    let mut cluster = Rig::format_as(options, |cluster| {
         if runs_all { cluster.with_all_services() } else { cluster }.with_service(args.service())
     })?;
-    rig.start_all()?;
-    rig.ready(READY).await?;
-    measure(rig.cluster(), args).await
+    cluster.start_all()?;
+    cluster.ready(READY_TIMEOUT).await?;
+    measure(cluster.cluster(), args).await
 }
 
 async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<Tally, Failure> {
     let measure = Duration::from_secs(args.seconds);
     let amount = Amount::Time { warm_up: measure / 10, measure };
-    // Only admins may speak under another name than that of their certificate.
+    // Only admins may send under a name other than the name in their certificate.
     let name = tls::installed(&cluster.identity()).map_or("bench".to_owned(), |tls| tls.name());
     let work = if args.locks { Work::Lock } else { Work::Chat(args.size) };
-    // The lock service then forgets the sessions of these clients.
+    // A lease lets the lock service expire these clients' sessions after the run.
     let ttl = if args.locks { LEASE } else { Duration::ZERO };
     let options = Options { ttl, loss: args.lossy.loss(), ..Options::default() };
     let open = || Client::open_with(cluster, client::new_id(), options);

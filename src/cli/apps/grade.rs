@@ -1,9 +1,8 @@
-//! `indelible grade`: runs test cases like a grader, and shows more about failures.
+//! `indelible grade`: runs test cases like the assignment's grader, with details on failures.
 //!
 //! A case is a pair of files: `NAME.test` (or `NAME.TEST`) with the commands, and `NAME.sol` with
-//! the expected output. `grade` does what the grader does: it cuts trailing blanks, sends no last
-//! newline, and waits until no process has the output pipe open. When the time is over, it kills
-//! only the shell.
+//! the expected output. Like the grader, `grade` strips trailing blanks, sends no final newline,
+//! and waits until no process has the output pipe open. On a timeout, `grade` kills only the shell.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -15,7 +14,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::apps::master::expected_output::{Judgement, diff, judge};
+use crate::apps::master::expected_output::{OutputMatch, compare, diff};
 use crate::apps::master::ignored::Checker;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
@@ -106,7 +105,7 @@ pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
 fn cases(dir: &Path, only: &str) -> Result<Vec<Case>, Failure> {
     let mut paths = entries(dir)?;
     let mut tests = dir.to_owned();
-    if !paths.iter().any(|path| is(path, "test"))
+    if !paths.iter().any(|path| has_extension(path, "test"))
         && let Some(folder) = subfolder(dir, "tests")
     {
         (paths, tests) = (entries(&folder)?, folder);
@@ -117,23 +116,24 @@ fn cases(dir: &Path, only: &str) -> Result<Vec<Case>, Failure> {
     let folders = parents.filter_map(|parent| subfolder(&parent, "solutions"));
     let apart: Vec<PathBuf> = folders.flat_map(|it| entries(&it).unwrap_or_default()).collect();
     let mut cases = Vec::new();
-    for path in paths.iter().filter(|path| is(path, "test")) {
+    for path in paths.iter().filter(|path| has_extension(path, "test")) {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         if !name.contains(only) {
             continue;
         }
-        let is_solution = |it: &&PathBuf| is(it, "sol") && it.file_stem() == path.file_stem();
+        let is_solution =
+            |it: &&PathBuf| has_extension(it, "sol") && it.file_stem() == path.file_stem();
         let Some(solution) = paths.iter().chain(&apart).find(is_solution) else {
             let (beside, apart) = (path.with_extension("sol"), tests.join("../solutions"));
             let (beside, apart) = (beside.display(), apart.display());
             let line = format!("{beside}: no such file, and no {apart}/{name}.sol either");
             return Err(Failure::new(Status::Missing, line));
         };
-        let input = as_sent(&saved(path)?);
+        let input = as_sent(&read_text(path)?);
         for warning in warnings(&input) {
             logging::print(&format!("indelible: warning: {}: {warning}", path.display()));
         }
-        cases.push(Case { name, input, expected: saved(solution)? });
+        cases.push(Case { name, input, expected: read_text(solution)? });
     }
     cases.sort_by(|a, b| a.name.cmp(&b.name));
     if cases.is_empty() {
@@ -152,7 +152,7 @@ fn entries(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(paths)
 }
 
-/// Returns the folder in `dir` that has this name, in capital or small letters.
+/// Returns the subfolder of `dir` with this name, ignoring case.
 fn subfolder(dir: &Path, name: &str) -> Option<PathBuf> {
     let has_name =
         |path: &PathBuf| path.file_name().is_some_and(|it| it.eq_ignore_ascii_case(name));
@@ -166,13 +166,13 @@ fn warnings(script: &[u8]) -> Vec<String> {
     lines.filter_map(|(at, line)| Some(format!("line {at}: {}", checker.check(line)?))).collect()
 }
 
-/// Whether a file has this extension, in capital or small letters.
-fn is(path: &Path, kind: &str) -> bool {
+/// Whether a file has this extension, ignoring case.
+fn has_extension(path: &Path, kind: &str) -> bool {
     path.extension().is_some_and(|it| it.eq_ignore_ascii_case(kind))
 }
 
-/// Reads a text file, whatever editor has saved it.
-fn saved(path: &Path) -> Result<Vec<u8>, Failure> {
+/// Reads a text file, and normalizes its encoding and line endings.
+fn read_text(path: &Path) -> Result<Vec<u8>, Failure> {
     text::normalize(&read(path)?).map_err(|error| unreadable(path, &error))
 }
 
@@ -211,11 +211,11 @@ fn run_all(args: &GradeArgs, command: &str, cases: &[Case]) -> io::Result<usize>
 
 /// Returns whether a case has passed, and its report.
 fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
-    let judgement = judge(&outcome.answer, &case.expected);
+    let matched = compare(&outcome.answer, &case.expected);
     let is_quiet = outcome.stderr.is_empty();
-    let passed = outcome.in_time && is_quiet && judgement != Judgement::Wrong;
-    let word = match (passed, judgement) {
-        (true, Judgement::Equal) => "pass",
+    let passed = outcome.in_time && is_quiet && matched != OutputMatch::Wrong;
+    let word = match (passed, matched) {
+        (true, OutputMatch::Equal) => "pass",
         (true, _) => "lines",
         (false, _) => "FAIL",
     };
@@ -229,7 +229,7 @@ fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
         // Writing to a string cannot fail.
         let _ = write!(report, "\n      standard error: {}", stderr.trim_end());
     }
-    if judgement == Judgement::Wrong {
+    if matched == OutputMatch::Wrong {
         report.push_str(&diff(&case.expected, &outcome.answer));
     }
     (passed, report)
@@ -248,7 +248,7 @@ fn run_case(root: &Path, command: &str, case: &Case, limit: Duration) -> io::Res
     let (stdin, stdout) = (shell.stdin.take(), shell.stdout.take());
     let input = case.input.clone();
     let writer = thread::spawn(move || {
-        // A program may end before it has read everything: only its output counts.
+        // A write error is ignored: the program may exit before it has read all input.
         stdin.map(|mut stdin| stdin.write_all(&input))
     });
     let (answer, in_time) = read_until(stdout, began + limit);
@@ -258,21 +258,21 @@ fn run_case(root: &Path, command: &str, case: &Case, limit: Duration) -> io::Res
         let _ = shell.kill();
     }
     shell.wait()?;
-    // The writer ends when the reader of its pipe has ended.
+    // The writer thread ends once the pipe's reader has exited.
     drop(writer.join());
     let stderr = read_back(&mut stderr)?;
     Ok(Outcome { answer, stderr, took, in_time })
 }
 
-/// Reads a pipe until its last writer closes it, or the time is over. Returns the bytes, and
+/// Reads a pipe until its last writer closes it, or the deadline passes. Returns the bytes, and
 /// whether the pipe was closed in time.
 fn read_until(pipe: Option<impl Read + Send + 'static>, until: Instant) -> (Vec<u8>, bool) {
-    let (hand_on, pieces) = mpsc::channel();
+    let (sender, pieces) = mpsc::channel();
     thread::spawn(move || {
         let Some(mut pipe) = pipe else { return };
         let mut piece = [0; 64 << 10];
         while let Ok(count @ 1..) = pipe.read(&mut piece) {
-            if hand_on.send(piece[..count].to_vec()).is_err() {
+            if sender.send(piece[..count].to_vec()).is_err() {
                 return;
             }
         }
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_reads_nothing_is_judged_by_its_answer() {
+    fn a_program_that_reads_nothing_is_graded_by_its_output() {
         let outcome = outcome("echo hello", &vec![b'x'; 1 << 20], AMPLE);
         assert_eq!((outcome.answer.as_slice(), outcome.in_time), (&b"hello\n"[..], true));
     }

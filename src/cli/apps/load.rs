@@ -1,4 +1,4 @@
-//! The output of a load, for `bench` and `chat --batch`: its latencies and its failures.
+//! Formats the latencies and failures of a load test, for `bench` and `chat --batch`.
 
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Returns the failure of a load in which some messages got no reply, which `what` describes.
+/// Returns the failure of a load test with unanswered messages. `what` describes those messages.
 pub(crate) async fn timed_out(cluster: &Cluster, tally: &Tally, what: &str) -> Failure {
     unanswered::by_client(cluster, tally.refusal.as_ref(), what).await
 }
@@ -27,8 +27,8 @@ pub(crate) fn latency(tally: &Tally) -> String {
     if tally.acknowledged == 0 {
         return "no latency was measured".to_owned();
     }
-    let figures = tally.latencies_us().map(|(name, us)| format!("{name} {us}"));
-    format!("latency in microseconds: {}", figures.join(", "))
+    let percentiles = tally.latencies_us().map(|(name, us)| format!("{name} {us}"));
+    format!("latency in microseconds: {}", percentiles.join(", "))
 }
 
 /// Adds the percentiles of the latency to a JSON object, and returns it as text.

@@ -1,4 +1,4 @@
-//! `indelible replay`: a web page that plays how the protocol works.
+//! `indelible replay`: generates a web page that animates the protocol.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use crate::apps::{replay, web};
 use crate::cli::common::exit::{Failure, Status};
 use crate::text;
 
-/// The maximum size of a scene.
+/// Maximum size of a `--scene` script, in MiB.
 const SCENE_MIB_MAX: u64 = 1;
 
 /// Generate a web page that explains the protocol, step by step.
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
         let line = format!("the page is for a browser. Write it to a file: `{way}`");
         return Err(Failure::new(Status::Usage, line));
     }
-    // The page shows why a run fails, and the error why a script does.
+    // Silence the panic hook: the page reports a failing run, and the error a failing script.
     std::panic::set_hook(Box::new(|_| ()));
     let lines = std::panic::catch_unwind(|| lines(args));
     drop(std::panic::take_hook());
@@ -94,7 +94,7 @@ fn lines(args: &ReplayArgs) -> Result<String, Failure> {
         return traces::lines(&args.trace).map_err(of_traces);
     }
     if let Some(scene) = &args.scene {
-        return own(scene);
+        return play_script(scene);
     }
     let lines = match args.seed {
         Some(seed) => replay::run::lines(seed, args.nodes),
@@ -103,7 +103,7 @@ fn lines(args: &ReplayArgs) -> Result<String, Failure> {
     lines.map_err(|error| Failure::new(Status::Internal, error))
 }
 
-fn own(path: &Path) -> Result<String, Failure> {
+fn play_script(path: &Path) -> Result<String, Failure> {
     let file = text::read_file(path, SCENE_MIB_MAX).map_err(|error| unread(path, &error))?;
     let title = path.file_stem().unwrap_or_default().to_string_lossy();
     let lines = from_script::lines(&title, &file);

@@ -1,5 +1,4 @@
-//! `indelible sim`: simulates one cluster, or many on all cores, or searches all runs of a small
-//! one.
+//! `indelible sim`: runs one seed, many seeds in parallel, or a model check of a small cluster.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -80,7 +79,7 @@ enum SmallWorld {
 }
 
 /// Number of seeds that a thread takes at a time.
-const CHUNK: u64 = 64;
+const CHUNK_SIZE: u64 = 64;
 
 /// Simulated milliseconds in an hour.
 const HOUR_TICKS: f64 = 3_600_000.0;
@@ -88,10 +87,10 @@ const HOUR_TICKS: f64 = 3_600_000.0;
 pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
     match (args.explore, args.count) {
         (Some(small), _) => explore(args, small),
-        (None, Some(count)) if args.wal => many_logs(args, count),
-        (None, None) if args.wal => one_log(args.seed),
-        (None, Some(count)) => many(args, count),
-        (None, None) => one(args),
+        (None, Some(count)) if args.wal => run_many_wals(args, count),
+        (None, None) if args.wal => run_one_wal(args.seed),
+        (None, Some(count)) => run_many(args, count),
+        (None, None) => run_one(args),
     }
 }
 
@@ -128,14 +127,14 @@ fn explore(args: &SimArgs, small: SmallWorld) -> Result<(), Failure> {
 }
 
 /// Shows one run while it happens. A violated invariant is a panic, which prints the reason.
-fn one(args: &SimArgs) -> Result<(), Failure> {
+fn run_one(args: &SimArgs) -> Result<(), Failure> {
     let scenario = Scenario::draw(args.seed, args.nodes);
     let mut out = std::io::stdout().lock();
     let written = writeln!(out, "seed {}: {scenario:?}\n{}", args.seed, sim::HEADING);
     drop(out);
     written.map_err(|error| Failure::system(&error))?;
     let sink = Box::new(|line: &sim::Line| {
-        // Without a reader, the run continues to its verdict.
+        // If standard output is closed, the run still continues to its verdict.
         let _ = writeln!(std::io::stdout(), "{line}");
     });
     let tracer = args.trace.as_deref().map(|folder| tracer(folder)).transpose()?;
@@ -148,7 +147,7 @@ fn one(args: &SimArgs) -> Result<(), Failure> {
     writeln!(std::io::stdout(), "{report:?}").map_err(|error| Failure::system(&error))
 }
 
-/// Opens a trace file for each store. A buffer writes its content when it is dropped.
+/// Returns a tracer that writes one file per store. The files are flushed when it is dropped.
 fn tracer(folder: &Path) -> Result<sim::Tracer, Failure> {
     std::fs::create_dir_all(folder).map_err(|error| Failure::system(&error))?;
     let (folder, mut files, mut text) = (folder.to_owned(), BTreeMap::new(), Vec::new());
@@ -162,14 +161,14 @@ fn tracer(folder: &Path) -> Result<sim::Tracer, Failure> {
         });
         text.clear();
         line.write(&mut text);
-        // A short trace is visible to its reader, so the run continues to its verdict.
+        // Ignore write errors and finish the run: a truncated trace is evident to its reader.
         if let Ok(file) = file {
             let _ = file.write_all(&text);
         }
     })))
 }
 
-fn many(args: &SimArgs, count: u64) -> Result<(), Failure> {
+fn run_many(args: &SimArgs, count: u64) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| ()));
     let began = Instant::now();
     let total = Mutex::new(Total::default());
@@ -197,8 +196,8 @@ fn failure(seed: u64, nodes: Option<u16>, why: &str) -> Failure {
     Failure::new(Status::Internal, format!("seed {seed} fails: {why}. See the run: `{command}`"))
 }
 
-/// Shows one run of the log.
-fn one_log(seed: u64) -> Result<(), Failure> {
+/// Prints one simulated run of the write-ahead log.
+fn run_one_wal(seed: u64) -> Result<(), Failure> {
     let mut trace = Vec::new();
     let ended = wal::sim::run(seed, Some(&mut trace));
     writeln!(std::io::stdout(), "{}", trace.join("\n")).map_err(|error| Failure::system(&error))?;
@@ -207,7 +206,7 @@ fn one_log(seed: u64) -> Result<(), Failure> {
     writeln!(std::io::stdout(), "{counts:?}").map_err(|error| Failure::system(&error))
 }
 
-fn many_logs(args: &SimArgs, count: u64) -> Result<(), Failure> {
+fn run_many_wals(args: &SimArgs, count: u64) -> Result<(), Failure> {
     let began = Instant::now();
     let total = Mutex::new(wal::sim::Counts::default());
     let failed = search(args, count, |seeds, _| {
@@ -264,13 +263,13 @@ fn search(
             let from = {
                 let mut next = next.lock().unwrap_or_else(PoisonError::into_inner);
                 let from = *next;
-                *next = (from + CHUNK).min(count);
+                *next = (from + CHUNK_SIZE).min(count);
                 from
             };
             if from >= count {
                 return;
             }
-            let seeds = (from..(from + CHUNK).min(count)).map(|at| args.seed.wrapping_add(at));
+            let seeds = (from..(from + CHUNK_SIZE).min(count)).map(|at| args.seed.wrapping_add(at));
             if let Some(failed) = run(seeds.collect(), &stop) {
                 stop.store(true, Ordering::Release);
                 failures.lock().unwrap_or_else(PoisonError::into_inner).push(failed);
@@ -294,7 +293,7 @@ fn progress(total: &Total, count: u64, began: &Instant) {
 fn show(progress: &str) {
     let mut terminal = std::io::stderr();
     if terminal.is_terminal() {
-        // A terminal that was closed needs no progress.
+        // A write error means that the terminal was closed, and is ignored.
         let _ = write!(terminal, "\r{progress}");
     }
 }
@@ -384,7 +383,7 @@ fn failed_as_json(failed: Option<&Failed>) -> serde_json::Value {
 mod tests {
     use super::*;
 
-    /// Fails if the command shows a run with another number of nodes than the one that failed.
+    /// Fails if the suggested replay command has a different node count than the failing run.
     #[test]
     fn a_failing_seed_names_the_command_that_shows_it() {
         let lines = [None, Some(3)].map(|nodes| failure(7, nodes, "R1 is broken").to_string());

@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, Service};
 use crate::net::limits::raise_file_limit;
 use crate::net::tls::{self, Mode, Tls};
 use crate::services::table;
-pub(crate) use page::{DEFAULT_LISTEN, Page, PageArgs};
+pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 
 /// Serve the chat room to browsers, and the HTTP API to programs.
 ///
@@ -71,9 +71,9 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
     crate::cli::runtime()?.block_on(async {
         let interrupted = args.api.interrupted()?;
         let page =
-            listen.map(|listen| Page::prepare(&args.page, listen, "--listen")).transpose()?;
+            listen.map(|listen| WebPage::prepare(&args.page, listen, "--listen")).transpose()?;
         let api = args.api.open(args.page.has_entry_rules())?;
-        for line in page.iter().map(Page::line).chain(api.iter().map(Api::line)) {
+        for line in page.iter().map(WebPage::line).chain(api.iter().map(Api::line)) {
             crate::cli::write_line(&line)?;
         }
         let ending = CancellationToken::new();
@@ -92,7 +92,7 @@ fn usage(line: impl std::fmt::Display) -> Failure {
     Failure::new(Status::Usage, line)
 }
 
-/// Reads the files, and checks that no service is in two of them.
+/// Reads the cluster files, and checks that no service appears in two of them.
 fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
     let files = if args.files.is_empty() { &args.cluster_file } else { &args.files };
     if files.is_empty() {
@@ -121,7 +121,7 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
     Ok(clusters)
 }
 
-/// Returns the clusters behind the page, or fails if none of them has the chat.
+/// Returns the clusters that back the web page. Fails if none of them runs the chat service.
 pub(crate) fn for_page(clusters: &[Cluster]) -> Result<Clusters, Failure> {
     let of = |service| clusters.iter().find(|it| table::of(it).service == service).cloned();
     let none = || usage("none of the files is of a chat cluster or an `all` cluster: give one");
@@ -133,7 +133,7 @@ pub(crate) fn for_page(clusters: &[Cluster]) -> Result<Clusters, Failure> {
 fn install(folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure> {
     let tls = Tls::read(Mode::Require, folder, cluster, Some(file))?;
     let name = tls.name();
-    // The page only reads locks.
+    // The page only reads locks, so it needs no admin rights on a lock cluster.
     if cluster.service != Service::Lock && !tls.access().admins.contains(&name) {
         let line = format!(
             "the page speaks under the names of all visitors: add \"{name}\" to `admins` in {}",

@@ -1,8 +1,7 @@
-//! Everything that a piped `chat` waits for: answers to its messages, the end of the log, and the
-//! lines up to there.
+//! Tracks the outstanding work of a piped `chat`: replies, the log's end, and unprinted lines.
 //!
-//! Time is counted in ticks while this process runs. An hour for which the process was stopped does
-//! not count, and neither does the time in which messages wait behind other data on a slow link.
+//! Timeouts count ticks of the running process, not wall-clock time. Time is not counted while the
+//! process is suspended, or while messages queue behind other data on a slow link.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -24,33 +23,33 @@ use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::text::terminal::harmless;
 
-/// Time without an answer after which `chat` reports it.
-const QUIET: Duration = Duration::from_secs(2);
+/// Time without a reply after which `chat` prints a warning.
+const WARNING_DELAY: Duration = Duration::from_secs(2);
 
-/// Length of a tick.
-const TICK: Duration = Duration::from_millis(100);
+/// Resolution of the reply timeout.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Awaited {
     client: Client,
     cluster: Cluster,
-    /// The question to the members for the cause of a silence.
+    /// A running query that asks the members why no reply arrives.
     diagnosis: Option<LocalBoxFuture<'static, Diagnosis>>,
     answers: FuturesOrdered<Answered>,
-    /// Whether one more message waits to be accepted by the client library.
+    /// Whether input is paused because the client library has not accepted the next message yet.
     pub(super) is_reading_paused: bool,
     sent: usize,
     /// Every line below this slot is printed.
     seen: Slot,
-    /// Every line below this slot must be printed before the end.
+    /// Every line below this slot must be printed before `chat` exits.
     through: Slot,
     tick: Interval,
-    /// Time without an answer, and its beginning.
+    /// Time without a reply. `since` is the start of that period.
     silent: Duration,
     since: SystemTime,
-    /// Text that reports the end of a silence which was reported.
-    over: Option<&'static str>,
+    /// Text to print when replies resume. Set only after an outage was reported.
+    recovery_text: Option<&'static str>,
     wait: Duration,
-    /// Whether to wait for ever.
+    /// Whether to wait without a timeout (`--follow`).
     follows: bool,
     verbose: bool,
 }
@@ -58,13 +57,13 @@ pub(super) struct Awaited {
 type Answered = Pin<Box<dyn Future<Output = Result<Answer, Error>>>>;
 
 pub(super) enum Answer {
-    /// The request with this number has this reply.
+    /// A request's number and its reply.
     Decided(u64, Reply),
-    /// The log ends there.
+    /// The slot at which the log ends.
     End(Slot),
 }
 
-/// An event of the wait.
+/// A result of [`Awaited::next`].
 pub(super) enum Event {
     Answered(Result<Answer, Error>),
     Diagnosed(Diagnosis),
@@ -72,9 +71,9 @@ pub(super) enum Event {
 }
 
 impl Awaited {
-    /// Returns a value that waits for nothing yet. The log is printed from this slot on.
+    /// Creates a tracker with nothing outstanding. The log is printed from slot `from` on.
     pub(super) fn new(client: Client, cluster: &Cluster, args: &ChatArgs, from: Slot) -> Awaited {
-        let mut tick = interval(TICK);
+        let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Awaited {
             client,
@@ -88,7 +87,7 @@ impl Awaited {
             tick,
             silent: Duration::ZERO,
             since: SystemTime::now(),
-            over: None,
+            recovery_text: None,
             wait: *args.wait,
             follows: args.follow,
             verbose: args.verbose,
@@ -105,44 +104,43 @@ impl Awaited {
         self.answers.is_empty() && self.seen >= self.through
     }
 
-    /// Adds a message that was sent.
+    /// Tracks a sent message until its reply arrives.
     pub(super) fn add(&mut self, ticket: Ticket) {
         self.sent += 1;
         let number = ticket.number;
         self.push(async move { Ok(Answer::Decided(number, ticket.reply().await?)) });
     }
 
-    /// Adds a question for the end of the log.
+    /// Tracks a query for the slot at which the log ends.
     pub(super) fn add_end(&mut self, end: impl Future<Output = Result<Slot, Error>> + 'static) {
         self.push(async move { end.await.map(Answer::End) });
     }
 
-    /// Waits until all is answered, and returns the end of the log.
+    /// Waits for all outstanding replies, and returns the slot at which the log ends.
     pub(super) async fn end(mut self) -> Result<Slot, Failure> {
         while !self.answers.is_empty() {
             let event = self.next().await;
-            self.take(event)?;
+            self.on_event(event)?;
         }
         Ok(self.through)
     }
 
     fn push(&mut self, answer: impl Future<Output = Result<Answer, Error>> + 'static) {
         if self.is_done() {
-            self.go_on();
+            self.reset_timeout();
         }
         self.answers.push_back(Box::pin(answer));
     }
 
-    /// Notes that every line below this slot is printed.
+    /// Records that every line below slot `next` is printed.
     pub(super) fn on_seen(&mut self, next: Slot) {
         self.seen = next;
         if self.answers.is_empty() {
-            self.go_on();
+            self.reset_timeout();
         }
     }
 
-    /// Waits for the next event; for ever, if nothing is awaited. The future may be dropped at any
-    /// time.
+    /// Waits for the next event. Never resolves if nothing is outstanding. Cancel safe.
     pub(super) async fn next(&mut self) -> Event {
         if self.is_done() {
             return std::future::pending().await;
@@ -155,13 +153,13 @@ impl Awaited {
         }
     }
 
-    pub(super) fn take(&mut self, event: Event) -> Result<(), Failure> {
+    pub(super) fn on_event(&mut self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Answered(answer) => self.on_answer(answer),
             Event::Diagnosed(diagnosis) => self.on_diagnosis(&diagnosis),
             Event::Tick if self.client.is_backlogged() => Ok(()),
             Event::Tick => {
-                self.silent += TICK;
+                self.silent += TICK_INTERVAL;
                 self.on_silence()
             }
         }
@@ -169,10 +167,10 @@ impl Awaited {
 
     fn on_answer(&mut self, answer: Result<Answer, Error>) -> Result<(), Failure> {
         let answer = answer.map_err(|error| unanswered::by_error(&self.client, &error))?;
-        if let Some(over) = self.over {
-            print_notice(&format!("{over}, after {:.1} s", self.silent.as_secs_f64()));
+        if let Some(recovery_text) = self.recovery_text {
+            print_notice(&format!("{recovery_text}, after {:.1} s", self.silent.as_secs_f64()));
         }
-        self.go_on();
+        self.reset_timeout();
         match answer {
             Answer::Decided(number, reply) => {
                 let slot = super::accepted(&reply)?;
@@ -186,8 +184,8 @@ impl Awaited {
         Ok(())
     }
 
-    fn go_on(&mut self) {
-        self.over = None;
+    fn reset_timeout(&mut self) {
+        self.recovery_text = None;
         self.diagnosis = None;
         self.silent = Duration::ZERO;
         self.since = SystemTime::now();
@@ -199,16 +197,16 @@ impl Awaited {
     }
 
     fn on_silence(&mut self) -> Result<(), Failure> {
-        let is_news = self.silent >= QUIET && self.over.is_none();
+        let should_warn = self.silent >= WARNING_DELAY && self.recovery_text.is_none();
         match self.client.refusal() {
             Some(refusal) if refusal.is_final || self.is_timed_out() => {
-                return Err(unanswered::refused(&refusal, &self.what("messages ")));
+                return Err(unanswered::refused(&refusal, &self.backlog("messages ")));
             }
-            Some(Refused { cause, .. }) if is_news => {
+            Some(Refused { cause, .. }) if should_warn => {
                 let (cause, at) = (harmless(cause.as_bytes()), clock(self.since));
-                self.report("an answer", &format!("{cause}; since {at} {}", self.what("")));
+                self.report("an answer", &format!("{cause}; since {at} {}", self.backlog("")));
             }
-            None if (is_news || self.is_timed_out()) && self.diagnosis.is_none() => {
+            None if (should_warn || self.is_timed_out()) && self.diagnosis.is_none() => {
                 let cluster = self.cluster.clone();
                 self.diagnosis = Some(Box::pin(async move { Diagnosis::of(&cluster).await }));
             }
@@ -220,9 +218,9 @@ impl Awaited {
     fn on_diagnosis(&mut self, diagnosis: &Diagnosis) -> Result<(), Failure> {
         self.diagnosis = None;
         if self.is_timed_out() {
-            return Err(unanswered::by_diagnosis(diagnosis, &self.what("messages ")));
+            return Err(unanswered::by_diagnosis(diagnosis, &self.backlog("messages ")));
         }
-        let (at, what) = (clock(self.since), self.what(""));
+        let (at, what) = (clock(self.since), self.backlog(""));
         if diagnosis.has_majority() {
             self.report(
                 "an answer",
@@ -234,15 +232,15 @@ impl Awaited {
         Ok(())
     }
 
-    /// Reports a silence. `over` is the text for its end.
-    fn report(&mut self, over: &'static str, line: &str) {
+    /// Reports an outage. `recovery_text` is printed when replies resume.
+    fn report(&mut self, recovery_text: &'static str, line: &str) {
         let paused = if self.is_reading_paused { "; reading has paused" } else { "" };
-        self.over = Some(over);
+        self.recovery_text = Some(recovery_text);
         print_notice(&format!("{line}{paused}"));
     }
 
-    /// Describes what is missing.
-    fn what(&self, messages: &str) -> String {
+    /// Describes the undecided messages or unprinted lines, for a warning or an error.
+    fn backlog(&self, messages: &str) -> String {
         let in_hand = usize::from(self.is_reading_paused);
         match (self.answers.len() + in_hand, self.sent + in_hand) {
             (0, _) => format!("the log is printed up to slot {} of {}", self.seen, self.through),

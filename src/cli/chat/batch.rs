@@ -1,4 +1,4 @@
-//! A batch: sends a number of messages as fast as the replies arrive, and measures.
+//! `chat --batch`: sends generated messages in a closed loop, and measures throughput and latency.
 
 use std::fmt;
 use std::io::{self, IsTerminal};
@@ -35,7 +35,7 @@ pub(super) struct BatchArgs {
 const BATCH: &str = "Batch";
 
 impl BatchArgs {
-    /// Returns the number of messages, if there is a batch.
+    /// Returns the number of messages to send, if `--batch` is given.
     pub(super) fn count(&self) -> Option<u64> {
         self.batch
     }
@@ -53,9 +53,9 @@ pub(super) async fn run(args: &ChatArgs, count: u64, cluster: &Cluster) -> Resul
     let tally = load.run(|| args.client(cluster), move || progress.inc(1)).await;
     bar.finish_and_clear();
     let tally = tally?;
-    let mut told = report(&args.batch, &tally);
-    told.push('\n');
-    super::write_out(told.as_bytes())?;
+    let mut text = report(&args.batch, &tally);
+    text.push('\n');
+    super::write_out(text.as_bytes())?;
     if tally.acknowledged < count {
         let open = count - tally.acknowledged;
         let what = format!("{open} of {count} messages were not acknowledged in time");
@@ -71,7 +71,7 @@ fn bar(count: u64) -> ProgressBar {
         return ProgressBar::hidden();
     }
     let rate = |state: &ProgressState, out: &mut dyn fmt::Write| {
-        // If this fails, the terminal is gone.
+        // A write error means that the terminal is gone, and is ignored.
         let _ = write!(out, "{:.0}", state.per_sec());
     };
     let template = "{wide_bar} {pos}/{len} acknowledged, {rate}/s, {eta} left";

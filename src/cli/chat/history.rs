@@ -1,8 +1,8 @@
-//! The end of the log of the room, and the slot of its last lines.
+//! Finds the end of the chat log, and the slot at which its last lines begin.
 //!
-//! Linearizable reads find the end: every line that was acknowledged before is below it. All
-//! releases answer these reads. A read returns the lines after a slot, so the search begins at a
-//! slot near the end: the one that a member reports as executed. A wrong report only costs time.
+//! Linearizable reads find the end, so every line acknowledged earlier lies below it. All releases
+//! answer these reads. A read returns the lines after a slot, so the search starts near the last
+//! slot that a member reports as applied. A wrong report only makes the search slower.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::paxos::Slot;
 use crate::services::chat::{History, HistoryAsk};
 use crate::wire::codec;
 
-/// Time that a member may take to report its last executed slot.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Maximum wait for a member to report its last applied slot.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The last lines of the log.
+/// The slot range of the last lines of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Last {
-    /// Slot of the first of these lines; the end, if there is none.
+    /// Slot of the first line in the range, or `end` if the range is empty.
     pub(super) from: Slot,
     /// Every line that was acknowledged before the search is below this slot.
     pub(super) end: Slot,
@@ -31,7 +31,7 @@ pub(super) struct Last {
 ///
 /// If the client is closed.
 pub(super) async fn last(client: &Client, cluster: &Cluster, lines: usize) -> Result<Last, Error> {
-    let near = reached(client, cluster).await;
+    let near = applied_slot(client, cluster).await;
     search(near, lines, async |from| {
         let answer = client.query(codec::encode(&HistoryAsk { from }).into()).await?;
         // An answer that cannot be decoded has no lines.
@@ -40,19 +40,20 @@ pub(super) async fn last(client: &Client, cluster: &Cluster, lines: usize) -> Re
     .await
 }
 
-/// Returns the last executed slot of the member that the client is connected to; the beginning, if
-/// it does not answer.
-async fn reached(client: &Client, cluster: &Cluster) -> Slot {
-    let mut standing = client.standing();
-    let connected = standing.wait_for(|standing| standing.connected.is_some()).await;
-    let node = connected.ok().and_then(|standing| standing.connected);
+/// Returns the applied slot of the connected member, or slot 0 if that member does not answer.
+async fn applied_slot(client: &Client, cluster: &Cluster) -> Slot {
+    let mut connection = client.standing();
+    let connected = connection.wait_for(|connection| connection.connected.is_some()).await;
+    let node = connected.ok().and_then(|connection| connection.connected);
     let Some(node) = node else { return Slot(0) };
-    let Ok(mut probe) = Probe::find_node(cluster, node, PATIENCE).await else { return Slot(0) };
+    let Ok(mut probe) = Probe::find_node(cluster, node, ASK_TIMEOUT).await else {
+        return Slot(0);
+    };
     probe.status().await.map_or(Slot(0), |status| status.applied)
 }
 
-/// Reads from a slot before `near` to the end, and begins further back as long as it finds too few
-/// lines.
+/// Reads from a slot before `near` to the end of the log. Doubles the distance from `near` until
+/// enough lines are found.
 async fn search(
     near: Slot,
     lines: usize,
@@ -85,8 +86,8 @@ mod tests {
     use super::*;
     use crate::wire::client::Entry;
 
-    /// Searches a log with lines in these slots, read two at a time; from where to where they are,
-    /// and how many reads it took.
+    /// Searches a log with lines in `slots`, two lines per read. Returns the first slot, the end
+    /// slot and the number of reads.
     async fn found(slots: &[u64], near: u64, lines: usize) -> (u64, u64, usize) {
         let mut reads = 0;
         let read = async |from: Slot| {

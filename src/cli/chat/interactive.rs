@@ -1,8 +1,8 @@
 //! `chat` on a terminal.
 //!
-//! `chat` sends one message at a time. Lines typed meanwhile wait, and `chat` reports that. The
-//! user's own lines appear when they are decided, at their place in the log, like all others.
-//! Without a quorum `chat` reports that and waits. `--wait` counts only after Ctrl-D.
+//! `chat` sends one message at a time. Lines typed meanwhile are queued, with a notice. The user's
+//! own lines appear only when they are decided, in log order. Without a quorum, `chat` prints a
+//! notice and keeps waiting. The `--wait` timeout applies only after Ctrl-D.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -25,10 +25,10 @@ use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::text::terminal::harmless;
 
-/// Time between two looks at the status.
-const TICK: Duration = Duration::from_millis(100);
+/// Interval between checks for a changed status.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Number of typed lines that may wait.
+/// Maximum number of typed lines queued for sending.
 const WAITING_MAX: usize = 10_000;
 
 pub(super) async fn run(
@@ -38,15 +38,15 @@ pub(super) async fn run(
     start: Start,
 ) -> Result<(), Failure> {
     let system = |error| Failure::system(&error);
-    // Register the signals first: a signal must not end the process while the terminal is changed.
+    // Install the signal handlers first, so that no signal leaves the terminal in raw mode.
     let interrupted = signal(SignalKind::interrupt()).map_err(system)?;
     let terminated = signal(SignalKind::terminate()).map_err(system)?;
-    let standing = client.standing();
+    let connection = client.standing();
     let (publish, view) = watch::channel(None);
-    tokio::spawn(views::watch(cluster, standing.clone(), publish));
+    tokio::spawn(views::watch(cluster, connection.clone(), publish));
     let terminal =
         Terminal::open(format!("{}> ", harmless(args.name.as_bytes()))).map_err(system)?;
-    let sources = Sources { pages: start.pages, standing, view, interrupted, terminated };
+    let sources = Sources { pages: start.pages, connection, view, interrupted, terminated };
     let mut chat = Interactive {
         args,
         client,
@@ -62,14 +62,14 @@ pub(super) async fn run(
     let outcome = chat.run(sources).await;
     let open = chat.undecided();
     let left = chat.leave().await;
-    // An error says more than the number of undecided lines.
+    // An error takes precedence over the report of undecided lines.
     outcome.and(if open == 0 { Ok(()) } else { Err(left) })
 }
 
-/// Sources of events beside the terminal.
+/// The event sources other than the terminal.
 struct Sources {
     pages: mpsc::Receiver<Page>,
-    standing: watch::Receiver<Standing>,
+    connection: watch::Receiver<Standing>,
     view: watch::Receiver<View>,
     interrupted: Signal,
     terminated: Signal,
@@ -95,7 +95,7 @@ struct Interactive<'a> {
     own_last: Option<Slot>,
     /// Every line below this slot was passed to the terminal.
     seen: Slot,
-    /// Time of the last answer, or of the first line after it.
+    /// Start of the `--wait` timeout: the last reply, or the first line typed after it.
     acknowledged_at: Instant,
     /// Whether the user has pressed Ctrl-D and `chat` waits for the undecided lines.
     is_leaving: bool,
@@ -103,11 +103,11 @@ struct Interactive<'a> {
 
 impl Interactive<'_> {
     async fn run(&mut self, mut from: Sources) -> Result<(), Failure> {
-        let mut tick = interval(TICK);
+        let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !self.is_done() {
-            let place = self.terminal.place();
-            let paging = async { Some((place.await?, from.pages.recv().await?)) };
+            let permit = self.terminal.permit();
+            let paging = async { Some((permit.await?, from.pages.recv().await?)) };
             tokio::select! {
                 typed = self.terminal.next() => match typed {
                     Typed::Line(text) => self.on_line(text).await,
@@ -115,17 +115,17 @@ impl Interactive<'_> {
                     Typed::End => self.on_end().await,
                     Typed::Left => return Ok(()),
                 },
-                Some((place, page)) = paging => {
+                Some((permit, page)) = paging => {
                     self.seen = page.next;
                     let lines = self.args.format().lines(&page);
                     if !lines.is_empty() {
-                        place.send(lines);
+                        permit.send(lines);
                     }
                 }
                 reply = answered(&mut self.pending) => self.on_reply(reply).await?,
-                Ok(()) = from.standing.changed() => {
-                    let now = *from.standing.borrow_and_update();
-                    self.status_line.on_standing(now.connected, now.leader, Instant::now());
+                Ok(()) = from.connection.changed() => {
+                    let now = *from.connection.borrow_and_update();
+                    self.status_line.on_connection(now.connected, now.leader, Instant::now());
                 }
                 Ok(()) = from.view.changed() => {
                     self.status_line.on_view(*from.view.borrow_and_update());
@@ -162,14 +162,14 @@ impl Interactive<'_> {
             self.terminal.print(&format!("-- waits for {before} not yet decided: {text}")).await;
         }
         self.waiting.push_back(text);
-        self.ask().await;
+        self.send_next().await;
     }
 
     /// Sends the first waiting line, if no other message is unanswered.
-    async fn ask(&mut self) {
+    async fn send_next(&mut self) {
         while self.pending.is_none() {
             let Some(text) = self.waiting.pop_front() else { break };
-            // This does not wait, because no other request is unanswered.
+            // `submit` does not block here, because no other request is in flight.
             let ticket = self.client.submit(super::message(&self.args.name, text.as_bytes())).await;
             match ticket {
                 Ok(ticket) => {
@@ -198,7 +198,7 @@ impl Interactive<'_> {
             let line = format!("-- #{} decided in slot {}", pending.number, reply.slot);
             self.terminal.print(&line).await;
         }
-        self.ask().await;
+        self.send_next().await;
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl Interactive<'_> {
         let undecided = self.undecided();
         let refusal = self.client.refusal();
         self.status_line.on_refusal(refusal.map(|refused| harmless(refused.cause.as_bytes())));
-        if let Some(line) = self.status_line.news(undecided, Instant::now(), SystemTime::now()) {
+        if let Some(line) = self.status_line.poll(undecided, Instant::now(), SystemTime::now()) {
             self.terminal.print(&fit(&line)).await;
         }
         let silent = self.acknowledged_at.elapsed();
@@ -227,7 +227,7 @@ impl Interactive<'_> {
         Ok(())
     }
 
-    /// Returns the failure that counts the undecided lines.
+    /// Returns the failure that reports how many lines are undecided at exit.
     fn left(&self) -> Failure {
         let waiting = self.waiting.len();
         let mut line = format!("left with {} not decided", count(self.undecided()));
@@ -249,8 +249,7 @@ impl Interactive<'_> {
     }
 }
 
-/// Waits for the reply to the message that was sent; for ever, if there is none. The future may be
-/// dropped at any time.
+/// Waits for the pending message's reply. Never resolves without a pending message. Cancel safe.
 async fn answered(pending: &mut Option<PendingMessage>) -> Result<Reply, Error> {
     match pending {
         Some(pending) => pending.reply.as_mut().await,

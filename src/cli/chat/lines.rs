@@ -1,4 +1,4 @@
-//! The output of `chat`: a line for each message, with its time if the user wants it.
+//! The output of `chat`: one line per message, optionally with its timestamp.
 
 use std::fmt::Write;
 
@@ -10,7 +10,7 @@ use crate::paxos::Slot;
 use crate::services::chat::Message;
 use crate::wire::service_tag;
 
-/// The form of the lines.
+/// The format of printed chat lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// `SLOT NAME: text`.
@@ -19,11 +19,11 @@ pub(super) enum Format {
     Timed,
 }
 
-/// Replaces the time of a line that was restored from a chat cluster.
+/// Placeholder for a line without a timestamp, which was restored from a chat-only cluster.
 const NO_TIME: &str = "---------- --:--:--";
 
 impl Format {
-    /// Subscribes to the pages that [`Format::lines`] takes.
+    /// Subscribes to the log in the encoding that [`Format::lines`] expects.
     pub(super) async fn subscribe(
         self,
         client: &Client,
@@ -46,7 +46,7 @@ impl Format {
             let Some((time_ms, message)) = line else { continue };
             let Some(message) = Message::decode(message) else { continue };
             if self == Format::Timed {
-                // A string takes all.
+                // Writing to a string cannot fail.
                 let _ = write!(lines, "{} ", local_time(time_ms).as_deref().unwrap_or(NO_TIME));
             }
             lines.push_str(&message.printed(entry.slot));
@@ -56,7 +56,7 @@ impl Format {
     }
 }
 
-/// Returns a log time in the zone of this process, with the offset that applied at that time.
+/// Formats a log timestamp in the local time zone, with the UTC offset that applied then.
 fn local_time(time_ms: u64) -> Option<String> {
     let seconds = i64::try_from(time_ms / 1000).ok().filter(|_| time_ms > 0)?;
     let utc = OffsetDateTime::from_unix_timestamp(seconds).ok()?;

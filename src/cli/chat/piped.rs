@@ -1,13 +1,13 @@
 //! A piped `chat`: it sends the lines of standard input, and prints decided lines.
 //!
-//! `chat` reads as fast as the cluster accepts the lines. When the client library has its maximum
-//! number of unanswered requests, reading pauses. A line that is too long is reported and left out,
-//! the others are sent. If nothing is answered for a while, `chat` reports that on standard error,
-//! once, and once more when answers arrive again. `--wait` counts from the last answer, or from the
-//! first message after it, whether or not the input has ended.
+//! `chat` reads as fast as the cluster accepts the lines. Reading pauses while the client library
+//! has its maximum number of requests in flight. An oversized line is reported and skipped. An
+//! outage is reported on standard error once when it begins, and once when replies resume. The
+//! `--wait` timeout starts at the last reply, or at the first message after that reply, even while
+//! input continues.
 //!
-//! Standard input and standard output have a thread each. A slow reader delays the printing, but
-//! neither the answers of the cluster nor the time limit for them.
+//! Standard input and standard output have a thread each. A slow reader of standard output delays
+//! only the printing, not the replies or their timeout.
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -76,7 +76,7 @@ impl Pipe<'_> {
 
     /// Sends the lines of standard input, and prints decided lines, until the input ends.
     async fn send_all(&mut self) -> Result<(), Failure> {
-        // A person who types an empty line does not want to send it.
+        // Empty lines typed on a terminal are not sent.
         let is_typed = io::stdin().is_terminal();
         let mut number = 0;
         loop {
@@ -97,7 +97,7 @@ impl Pipe<'_> {
                     None => return Ok(()),
                 },
                 Some(page) = self.pages.recv() => self.print(&page).await?,
-                event = self.awaited.next() => self.awaited.take(event)?,
+                event = self.awaited.next() => self.awaited.on_event(event)?,
             }
         }
     }
@@ -129,13 +129,13 @@ impl Pipe<'_> {
                     return Ok(());
                 }
                 Some(page) = self.pages.recv() => self.print(&page).await?,
-                event = self.awaited.next() => self.awaited.take(event)?,
+                event = self.awaited.next() => self.awaited.on_event(event)?,
             }
         }
     }
 
-    /// Waits until all messages are decided and printed. If there were none, waits until the log so
-    /// far is printed.
+    /// Waits until all sent messages are decided and printed. If no message was sent, waits until
+    /// the existing log is printed.
     async fn finish(&mut self) -> Result<(), Failure> {
         if self.awaited.sent() == 0 {
             let (client, cluster) = (self.client.clone(), self.cluster.clone());
@@ -146,7 +146,7 @@ impl Pipe<'_> {
         while !self.awaited.is_done() {
             tokio::select! {
                 Some(page) = self.pages.recv() => self.print(&page).await?,
-                event = self.awaited.next() => self.awaited.take(event)?,
+                event = self.awaited.next() => self.awaited.on_event(event)?,
             }
         }
         Ok(())
@@ -156,7 +156,7 @@ impl Pipe<'_> {
         loop {
             tokio::select! {
                 Some(page) = self.pages.recv() => self.print(&page).await?,
-                event = self.awaited.next() => self.awaited.take(event)?,
+                event = self.awaited.next() => self.awaited.on_event(event)?,
                 _ = tokio::signal::ctrl_c() => return Ok(()),
             }
         }
@@ -169,13 +169,13 @@ impl Pipe<'_> {
     }
 }
 
-/// Starts a thread that reads standard input, and returns its lines. The thread may wait there for
-/// ever; it ends with the process.
+/// Starts a thread that reads standard input, and returns its lines. The thread is never joined,
+/// because a read may block forever.
 fn read_lines() -> io::Result<mpsc::Receiver<Result<Vec<u8>, ReadError>>> {
-    let (hand_on, lines) = mpsc::channel(LINES_MAX);
+    let (sender, lines) = mpsc::channel(LINES_MAX);
     let read = move || {
         for line in Reader::new(io::stdin(), BODY_BYTES_MAX) {
-            if hand_on.blocking_send(line).is_err() {
+            if sender.blocking_send(line).is_err() {
                 return;
             }
         }
@@ -202,7 +202,7 @@ impl StdoutWriter {
         StdoutWriter { texts: Some(texts), printing: Some(printing) }
     }
 
-    /// Queues a text to be printed; waits while another one is queued.
+    /// Queues a text for printing, and waits while the queue is full.
     async fn print(&mut self, text: String) -> Result<(), Failure> {
         let Some(texts) = &self.texts else { return Ok(()) };
         if text.is_empty() || texts.send(text).await.is_ok() {
@@ -220,8 +220,8 @@ impl StdoutWriter {
     }
 }
 
-/// Prints a line on standard error, apart from the chat lines.
+/// Prints a notice on standard error, separate from the chat lines.
 pub(super) fn print_notice(line: &str) {
-    // If this fails, standard error is closed.
+    // A write error means that standard error is closed, and is ignored.
     let _ = writeln!(io::stderr(), "indelible: {line}");
 }

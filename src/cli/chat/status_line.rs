@@ -1,11 +1,10 @@
-//! The status lines of `chat` on a terminal: their text, and when to print them. No socket, no
+//! Decides the text and timing of `chat`'s status lines on a terminal. Does no IO and reads no
 //! clock.
 //!
-//! A status line is printed when the status has changed and then stayed the same for a moment: an
-//! election goes through states faster than anybody can read. "No quorum" means that no leader has
-//! been known for at least a second. A leader without a quorum steps down, so a request that a
-//! known leader does not answer for as long is only "waiting". The line has the time when this
-//! began.
+//! A changed status is printed only once it is stable, because an election changes states too fast
+//! to read. "No quorum" means that no leader has been known for at least a second. "Waiting" means
+//! that a known leader has not answered a request for a second; a leader without a quorum would
+//! have stepped down. Both lines include the time when the outage began.
 //!
 //! Times are UTC, as in the logs of the nodes.
 
@@ -16,16 +15,16 @@ use crate::paxos::NodeId;
 
 /// The status of the cluster, as far as this client knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct ChatStatus {
     /// Replica that the client is connected to.
     pub(super) replica: Option<NodeId>,
-    /// Leader that this replica has named.
+    /// Leader according to the connected replica.
     pub(super) primary: Option<NodeId>,
-    /// View of this leader.
+    /// View number of the leader.
     pub(super) view: Option<View>,
-    /// Reason of a member that refuses this client.
+    /// The reason that a member gave for refusing this client.
     pub(super) refusal: Option<String>,
-    /// Time since when nothing is decided.
+    /// Start of the current outage.
     pub(super) no_quorum_since: Option<SystemTime>,
     /// Number of typed lines that are not decided.
     pub(super) undecided: usize,
@@ -41,21 +40,21 @@ pub(super) struct StatusLine {
     refusal: Option<String>,
     leaderless_since: Option<Instant>,
     unanswered_since: Option<Instant>,
-    said: Option<Facts>,
-    /// A new status that is not printed yet, and the time since when it has stayed the same.
-    news: Option<(Facts, Instant)>,
+    printed: Option<ChatStatus>,
+    /// A changed status that is not printed yet, and the time when it first appeared.
+    pending: Option<(ChatStatus, Instant)>,
 }
 
-/// Time without an answer or a primary that counts as "no quorum".
-const GRACE: Duration = Duration::from_secs(1);
+/// Time without a reply or a primary after which an outage is reported.
+const OUTAGE_DELAY: Duration = Duration::from_secs(1);
 
 /// Time that a status must stay the same before it is printed.
-const SETTLED: Duration = Duration::from_millis(300);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(300);
 
-/// Time to wait for the view of a new primary.
-const VIEW_PATIENCE: Duration = Duration::from_secs(1);
+/// Maximum wait for a new primary's view number before the status is printed without it.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Facts {
+impl ChatStatus {
     /// Returns the status line, without a newline.
     pub(super) fn line(&self) -> String {
         let mut line = match self.replica {
@@ -84,8 +83,8 @@ impl Facts {
     }
 
     /// Returns the status without the number of lines, which changes with each typed line.
-    fn gist(&self) -> Facts {
-        Facts { undecided: 0, ..self.clone() }
+    fn without_count(&self) -> ChatStatus {
+        ChatStatus { undecided: 0, ..self.clone() }
     }
 }
 
@@ -98,13 +97,13 @@ impl StatusLine {
             refusal: None,
             leaderless_since: Some(now),
             unanswered_since: None,
-            said: None,
-            news: None,
+            printed: None,
+            pending: None,
         }
     }
 
-    /// Notes the replica that the client is connected to, and the leader.
-    pub(super) fn on_standing(
+    /// Records the connected replica and the leader that it reports.
+    pub(super) fn on_connection(
         &mut self,
         replica: Option<NodeId>,
         primary: Option<NodeId>,
@@ -116,49 +115,49 @@ impl StatusLine {
         self.leaderless_since = primary.is_none().then_some(since);
     }
 
-    /// Notes the view and its primary.
+    /// Records the view and its primary.
     pub(super) fn on_view(&mut self, view: Option<(View, NodeId)>) {
         self.view = view;
     }
 
-    /// Notes the reason of a member that refuses this client, or that none refuses it.
+    /// Records why a member refuses this client, or `None` if no member does.
     pub(super) fn on_refusal(&mut self, cause: Option<String>) {
         self.refusal = cause;
     }
 
-    /// Notes when the unanswered request was sent, or that there is none.
+    /// Records when the pending request was sent, or `None` if no request is pending.
     pub(super) fn on_unanswered(&mut self, since: Option<Instant>) {
         self.unanswered_since = since;
     }
 
     /// Returns the line to print now, if there is one.
-    pub(super) fn news(
+    pub(super) fn poll(
         &mut self,
         undecided: usize,
         now: Instant,
         wall: SystemTime,
     ) -> Option<String> {
-        let facts = self.facts(undecided, now, wall);
-        if self.said.as_ref().is_some_and(|said| is_same(said, &facts)) {
-            self.news = None;
+        let status = self.status(undecided, now, wall);
+        if self.printed.as_ref().is_some_and(|printed| is_same(printed, &status)) {
+            self.pending = None;
             return None;
         }
-        let known = self.news.take().filter(|(news, _)| is_same(news, &facts));
+        let known = self.pending.take().filter(|(pending, _)| is_same(pending, &status));
         let since = known.map_or(now, |(_, since)| since);
-        if now.duration_since(since) < patience(&facts) {
-            self.news = Some((facts.gist(), since));
+        if now.duration_since(since) < print_delay(&status) {
+            self.pending = Some((status.without_count(), since));
             return None;
         }
-        self.said = Some(facts.gist());
-        Some(facts.line())
+        self.printed = Some(status.without_count());
+        Some(status.line())
     }
 
-    /// Returns the present status.
-    pub(super) fn facts(&self, undecided: usize, now: Instant, wall: SystemTime) -> Facts {
+    /// Returns the current status.
+    pub(super) fn status(&self, undecided: usize, now: Instant, wall: SystemTime) -> ChatStatus {
         let since = [self.leaderless_since, self.unanswered_since].into_iter().flatten().min();
-        let silent = since.map(|since| now.duration_since(since)).filter(|it| *it >= GRACE);
+        let silent = since.map(|since| now.duration_since(since)).filter(|it| *it >= OUTAGE_DELAY);
         let of_primary = |(_, primary): &(View, NodeId)| Some(*primary) == self.primary;
-        Facts {
+        ChatStatus {
             replica: self.replica,
             primary: self.primary,
             view: self.view.filter(of_primary).map(|(view, _)| view),
@@ -170,20 +169,20 @@ impl StatusLine {
 }
 
 /// Returns how long a status must stay the same before it is printed.
-fn patience(facts: &Facts) -> Duration {
-    match (facts.no_quorum_since, facts.primary, facts.view) {
+fn print_delay(status: &ChatStatus) -> Duration {
+    match (status.no_quorum_since, status.primary, status.view) {
         (Some(_), _, _) => Duration::ZERO,
-        // Soon there is a primary, or this becomes "no quorum".
+        // Wait: either a primary is elected soon, or the status becomes "no quorum".
         (None, None, _) => Duration::MAX,
-        (None, Some(_), None) => VIEW_PATIENCE,
-        (None, Some(_), Some(_)) => SETTLED,
+        (None, Some(_), None) => VIEW_TIMEOUT,
+        (None, Some(_), Some(_)) => DEBOUNCE_DELAY,
     }
 }
 
-/// Whether two lines would say the same. The time when the quorum was lost does not count: it is
-/// computed and may vary.
-fn is_same(one: &Facts, other: &Facts) -> bool {
-    let key = |it: &Facts| (it.replica, it.primary, it.view, it.no_quorum_since.is_some());
+/// Whether two statuses are equivalent. The outage's start time is ignored, because it is
+/// recomputed each time and may jitter.
+fn is_same(one: &ChatStatus, other: &ChatStatus) -> bool {
+    let key = |it: &ChatStatus| (it.replica, it.primary, it.view, it.no_quorum_since.is_some());
     let is_refused_alike = one.no_quorum_since.is_none() || one.refusal == other.refusal;
     key(one) == key(other) && is_refused_alike
 }
@@ -217,67 +216,68 @@ mod tests {
     #[test]
     fn a_status_reads_like_this() {
         let noon = Some(at(1_763_726_635));
-        let facts = |replica, primary, number: Option<u64>, no_quorum_since, undecided| Facts {
-            replica,
-            primary,
-            view: number.map(view),
-            refusal: None,
-            no_quorum_since,
-            undecided,
-        };
+        let status =
+            |replica, primary, number: Option<u64>, no_quorum_since, undecided| ChatStatus {
+                replica,
+                primary,
+                view: number.map(view),
+                refusal: None,
+                no_quorum_since,
+                undecided,
+            };
         let [zero, one, two] = NODES;
         let cases = [
-            (facts(zero, zero, Some(0), None, 0), "-- replica 0, primary 0, view 0"),
-            (facts(two, one, None, None, 0), "-- replica 2, primary 1"),
+            (status(zero, zero, Some(0), None, 0), "-- replica 0, primary 0, view 0"),
+            (status(two, one, None, None, 0), "-- replica 2, primary 1"),
             (
-                facts(one, one, Some(4), None, 1),
+                status(one, one, Some(4), None, 1),
                 "-- replica 1, primary 1, view 4; 1 line not yet decided",
             ),
             (
-                facts(one, None, None, noon, 2),
+                status(one, None, None, noon, 2),
                 "-- replica 1, no primary; no quorum since 12:03:55Z; 2 lines not yet decided",
             ),
             (
-                facts(one, zero, Some(3), noon, 1),
+                status(one, zero, Some(3), noon, 1),
                 "-- replica 1, primary 0, view 3; waiting since 12:03:55Z; 1 line not yet \
                  decided",
             ),
-            (facts(None, None, None, noon, 0), "-- no replica answers; no quorum since 12:03:55Z"),
-            (facts(None, None, None, None, 0), "-- no replica answers"),
+            (status(None, None, None, noon, 0), "-- no replica answers; no quorum since 12:03:55Z"),
+            (status(None, None, None, None, 0), "-- no replica answers"),
         ];
-        for (facts, line) in cases {
-            assert_eq!(facts.line(), line);
+        for (status, line) in cases {
+            assert_eq!(status.line(), line);
         }
         let refusal = Some("a:1 refuses: it is full".to_owned());
-        let refused = Facts { refusal, no_quorum_since: noon, ..Facts::default() };
+        let refused = ChatStatus { refusal, no_quorum_since: noon, ..ChatStatus::default() };
         let line = "-- no replica takes this client; a:1 refuses: it is full";
         assert_eq!(refused.line(), line);
     }
 
-    /// A watch, and a clock in milliseconds.
-    struct Rig {
-        watch: StatusLine,
+    /// A `StatusLine` driven by a fake clock in milliseconds.
+    struct StatusHarness {
+        status_line: StatusLine,
         begun: Instant,
     }
 
-    impl Rig {
-        fn new() -> Rig {
+    impl StatusHarness {
+        fn new() -> StatusHarness {
             let begun = Instant::now();
-            Rig { watch: StatusLine::new(begun), begun }
+            StatusHarness { status_line: StatusLine::new(begun), begun }
         }
 
         fn now(&self, ms: u64) -> Instant {
             self.begun + Duration::from_millis(ms)
         }
 
-        fn said(&mut self, ms: u64, undecided: usize) -> Option<String> {
+        fn line_at(&mut self, ms: u64, undecided: usize) -> Option<String> {
             let wall = SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
-            self.watch.news(undecided, self.now(ms), wall)
+            self.status_line.poll(undecided, self.now(ms), wall)
         }
 
-        fn standing(&mut self, ms: u64, replica: Option<NodeId>, primary: Option<NodeId>) {
+        fn connect(&mut self, ms: u64, replica: Option<NodeId>, primary: Option<NodeId>) {
             let now = self.now(ms);
-            self.watch.on_standing(replica, primary, now);
+            self.status_line.on_connection(replica, primary, now);
         }
     }
 
@@ -285,66 +285,67 @@ mod tests {
     /// another primary.
     #[test]
     fn a_failover_is_two_lines() {
-        let mut rig = Rig::new();
+        let mut harness = StatusHarness::new();
         let [zero, one, _] = NODES;
-        assert_eq!(rig.said(0, 0), None);
-        rig.standing(10, one, zero);
-        rig.watch.on_view(Some((view(0), NodeId(0))));
-        assert_eq!(rig.said(10, 0), None);
-        assert_eq!(rig.said(310, 0), Some("-- replica 1, primary 0, view 0".to_owned()));
-        assert_eq!(rig.said(400, 3), None, "a line typed is no news");
-        rig.standing(1000, one, None);
-        assert_eq!(rig.said(1000, 0), None);
-        assert_eq!(rig.said(1900, 0), None, "still within the grace");
-        rig.standing(1950, one, one);
-        assert_eq!(rig.said(1950, 0), None);
-        assert_eq!(rig.said(2300, 0), None, "the view is of another primary");
-        rig.watch.on_view(Some((view(1), NodeId(1))));
-        assert_eq!(rig.said(2400, 0), None);
-        assert_eq!(rig.said(2700, 0), Some("-- replica 1, primary 1, view 1".to_owned()));
-        assert_eq!(rig.said(9000, 0), None);
+        assert_eq!(harness.line_at(0, 0), None);
+        harness.connect(10, one, zero);
+        harness.status_line.on_view(Some((view(0), NodeId(0))));
+        assert_eq!(harness.line_at(10, 0), None);
+        assert_eq!(harness.line_at(310, 0), Some("-- replica 1, primary 0, view 0".to_owned()));
+        assert_eq!(harness.line_at(400, 3), None, "a line typed is no news");
+        harness.connect(1000, one, None);
+        assert_eq!(harness.line_at(1000, 0), None);
+        assert_eq!(harness.line_at(1900, 0), None, "still within the grace");
+        harness.connect(1950, one, one);
+        assert_eq!(harness.line_at(1950, 0), None);
+        assert_eq!(harness.line_at(2300, 0), None, "the view is of another primary");
+        harness.status_line.on_view(Some((view(1), NodeId(1))));
+        assert_eq!(harness.line_at(2400, 0), None);
+        assert_eq!(harness.line_at(2700, 0), Some("-- replica 1, primary 1, view 1".to_owned()));
+        assert_eq!(harness.line_at(9000, 0), None);
     }
 
     #[test]
-    fn a_view_that_is_never_told_holds_nothing_up() {
-        let mut rig = Rig::new();
-        rig.standing(0, NODES[1], NODES[0]);
-        assert_eq!(rig.said(0, 0), None);
-        assert_eq!(rig.said(1000, 0), Some("-- replica 1, primary 0".to_owned()));
+    fn an_unknown_view_does_not_block_the_status() {
+        let mut harness = StatusHarness::new();
+        harness.connect(0, NODES[1], NODES[0]);
+        assert_eq!(harness.line_at(0, 0), None);
+        assert_eq!(harness.line_at(1000, 0), Some("-- replica 1, primary 0".to_owned()));
     }
 
-    /// Fails if the later of two silences counts, if the line shows its own time and not the begin
-    /// of the silence, or if the quorum never returns.
+    /// Fails if an outage is dated from anything but its earliest sign, or if its end is not
+    /// printed.
     #[test]
-    fn no_quorum_is_told_from_when_it_began() {
-        let mut rig = Rig::new();
+    fn no_quorum_is_dated_from_its_start() {
+        let mut harness = StatusHarness::new();
         let [zero, one, _] = NODES;
-        rig.standing(0, one, zero);
-        rig.watch.on_view(Some((view(0), NodeId(0))));
-        assert_eq!(rig.said(0, 0), None);
-        assert!(rig.said(300, 0).is_some());
-        let asked = rig.now(2000);
-        rig.watch.on_unanswered(Some(asked));
-        assert_eq!(rig.said(2999, 1), None);
-        let told = "-- replica 1, primary 0, view 0; waiting since 00:00:02Z; 1 line not yet \
+        harness.connect(0, one, zero);
+        harness.status_line.on_view(Some((view(0), NodeId(0))));
+        assert_eq!(harness.line_at(0, 0), None);
+        assert!(harness.line_at(300, 0).is_some());
+        let asked = harness.now(2000);
+        harness.status_line.on_unanswered(Some(asked));
+        assert_eq!(harness.line_at(2999, 1), None);
+        let expected = "-- replica 1, primary 0, view 0; waiting since 00:00:02Z; 1 line not yet \
                     decided";
-        assert_eq!(rig.said(3000, 1), Some(told.to_owned()));
-        rig.standing(4000, one, None);
-        let told = "-- replica 1, no primary; no quorum since 00:00:02Z; 2 lines not yet decided";
-        assert_eq!(rig.said(4000, 2), Some(told.to_owned()));
-        assert_eq!(rig.said(9000, 2), None);
-        rig.standing(9100, one, one);
-        rig.watch.on_view(Some((view(1), NodeId(1))));
-        rig.watch.on_unanswered(None);
-        assert_eq!(rig.said(9100, 0), None);
-        assert_eq!(rig.said(9400, 0), Some("-- replica 1, primary 1, view 1".to_owned()));
+        assert_eq!(harness.line_at(3000, 1), Some(expected.to_owned()));
+        harness.connect(4000, one, None);
+        let expected =
+            "-- replica 1, no primary; no quorum since 00:00:02Z; 2 lines not yet decided";
+        assert_eq!(harness.line_at(4000, 2), Some(expected.to_owned()));
+        assert_eq!(harness.line_at(9000, 2), None);
+        harness.connect(9100, one, one);
+        harness.status_line.on_view(Some((view(1), NodeId(1))));
+        harness.status_line.on_unanswered(None);
+        assert_eq!(harness.line_at(9100, 0), None);
+        assert_eq!(harness.line_at(9400, 0), Some("-- replica 1, primary 1, view 1".to_owned()));
     }
 
     #[test]
     fn nobody_at_all_is_no_quorum_from_the_start() {
-        let mut rig = Rig::new();
-        assert_eq!(rig.said(999, 0), None);
-        let told = "-- no replica answers; no quorum since 00:00:00Z";
-        assert_eq!(rig.said(1000, 0), Some(told.to_owned()));
+        let mut harness = StatusHarness::new();
+        assert_eq!(harness.line_at(999, 0), None);
+        let expected = "-- no replica answers; no quorum since 00:00:00Z";
+        assert_eq!(harness.line_at(1000, 0), Some(expected.to_owned()));
     }
 }

@@ -1,14 +1,14 @@
-//! The terminal: it reads typed lines, and prints other lines above the one that is typed.
+//! The terminal of `chat`: reads typed lines, and prints output above the line being edited.
 //!
 //! Reading and printing may both block, so each has a thread. The external printer of rustyline
-//! writes a text above the line that is typed, and draws that line again. A terminal that cannot
-//! edit (`TERM=dumb`) has the same threads without rustyline's editor.
+//! writes above the line being edited, and then redraws that line. A terminal without line editing
+//! (`TERM=dumb`) uses the same threads without rustyline's editor.
 //!
-//! The printer finishes one text before it takes the next. So when it takes the last text, all
-//! others are on the screen. The last one is always a farewell, which may get lost.
+//! The printer finishes each text before it accepts the next, so only the last text can be lost at
+//! exit. The last text is therefore always an expendable exit message.
 //!
-//! Deliberately absent: a file with the typed lines. A user does not expect chat messages on the
-//! disk of the machine.
+//! Typed lines are never saved to a history file, because users do not expect chat messages on the
+//! local disk.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use tokio::time::timeout;
 /// An action of the user.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Typed {
-    /// A line; the rest of a paste may follow as further ones.
+    /// A typed line. A multi-line paste arrives as several `Line` values.
     Line(String),
     /// Input that is not UTF-8.
     Garbled,
@@ -42,10 +42,10 @@ pub(super) struct Terminal {
     typed: mpsc::UnboundedReceiver<Typed>,
     texts: mpsc::Sender<String>,
     printing: JoinHandle<()>,
-    /// Tells the reader to end when it wakes up. `ended` reports that it has.
+    /// Asks the reader thread to exit when it wakes up. `ended` reports the exit.
     over: Arc<AtomicBool>,
     ended: oneshot::Receiver<()>,
-    /// Whether rustyline edits lines. Then it must restore the terminal at the end.
+    /// Whether rustyline's editor is active, and so must restore the terminal on close.
     is_edited: bool,
     style: Style,
 }
@@ -53,11 +53,11 @@ pub(super) struct Terminal {
 /// Number of texts that may wait to be printed.
 const TEXTS_MAX: usize = 16;
 
-/// Time between two attempts to wake the reader at the end.
-const WAKE: Duration = Duration::from_millis(20);
+/// Interval between attempts to wake the reader thread on close.
+const WAKE_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Terminal {
-    /// Takes the terminal over. The prompt must have no control characters.
+    /// Starts the reader and printer threads. The prompt must have no control characters.
     ///
     /// # Errors
     ///
@@ -73,12 +73,12 @@ impl Terminal {
         let (on_end, ended) = oneshot::channel();
         let over = Arc::new(AtomicBool::new(false));
         let is_over = Arc::clone(&over);
-        // A thread of the runtime would have to read another line before the runtime can end.
+        // Not a tokio thread: the runtime could not shut down until the user typed another line.
         thread::Builder::new().name("typing".to_owned()).spawn(move || {
-            // A terminal that does not redraw its line has no prompt.
+            // A terminal without line editing gets no prompt.
             let prompt = if is_edited { prompt } else { String::new() };
             read_all(editor, &prompt, &is_over, &on_typed);
-            // If this fails, nobody waits.
+            // A send error means that `close` is not waiting, and is ignored.
             let _ = on_end.send(());
         })?;
         let printing = tokio::task::spawn_blocking(move || print_all(waiting, printer));
@@ -87,13 +87,13 @@ impl Terminal {
         Ok(Terminal { typed, texts, printing, over, ended, is_edited, style })
     }
 
-    /// Waits for the next action of the user. The future may be dropped at any time.
+    /// Waits for the next action of the user. Cancel safe.
     pub(super) async fn next(&mut self) -> Typed {
         self.typed.recv().await.unwrap_or(Typed::Left)
     }
 
-    /// Waits until there is room for a text. The future may be dropped at any time.
-    pub(super) fn place(&self) -> impl Future<Output = Option<mpsc::OwnedPermit<String>>> + use<> {
+    /// Reserves space for one text in the print queue. Cancel safe.
+    pub(super) fn permit(&self) -> impl Future<Output = Option<mpsc::OwnedPermit<String>>> + use<> {
         let texts = self.texts.clone();
         async move { texts.reserve_owned().await.ok() }
     }
@@ -101,22 +101,22 @@ impl Terminal {
     /// Prints a line that is not from the log.
     pub(super) async fn print(&self, line: &str) {
         let style = self.style;
-        // The printer lives as long as this value.
+        // The send cannot fail, because the printer thread lives as long as this `Terminal`.
         let _ = self.texts.send(format!("{style}{line}{style:#}\n")).await;
     }
 
-    /// Prints the remaining texts and the farewell, and restores the terminal.
-    pub(super) async fn close(self, farewell: &str) {
-        self.print(farewell).await;
+    /// Prints the queued texts and `exit_message`, and restores the terminal.
+    pub(super) async fn close(self, exit_message: &str) {
+        self.print(exit_message).await;
         drop(self.texts);
         // The thread returns no error.
         let _ = self.printing.await;
         self.over.store(true, Ordering::SeqCst);
         let mut ended = self.ended;
-        // A reader that does not edit has nothing to restore, and ends with the process.
-        while self.is_edited && timeout(WAKE, &mut ended).await.is_err() {
-            // While rustyline reads, this interrupts it. Otherwise the handler of this process gets
-            // the signal and ignores it.
+        // Without line editing there is nothing to restore, and the reader ends with the process.
+        while self.is_edited && timeout(WAKE_INTERVAL, &mut ended).await.is_err() {
+            // SIGINT interrupts rustyline's read. At any other time, this process's handler ignores
+            // it.
             let _ = kill_process(getpid(), Signal::INT);
         }
     }
@@ -130,7 +130,7 @@ fn read_all(
 ) {
     let mut has_ended = false;
     while !over.load(Ordering::SeqCst) {
-        let news = match editor.readline(prompt) {
+        let action = match editor.readline(prompt) {
             Ok(text) => {
                 // A paste arrives as one text with several lines.
                 let lines = text.split(['\r', '\n']).map(|line| Typed::Line(line.to_owned()));
@@ -145,10 +145,10 @@ fn read_all(
             }
             Err(_) => Typed::Left,
         };
-        has_ended |= news == Typed::End;
-        let is_last = news == Typed::Left;
-        // If this fails, nobody listens.
-        let _ = typed.send(news);
+        has_ended |= action == Typed::End;
+        let is_last = action == Typed::Left;
+        // A send error means that the `Terminal` was dropped, and is ignored.
+        let _ = typed.send(action);
         if is_last {
             return;
         }
@@ -162,7 +162,7 @@ fn print_all(mut texts: mpsc::Receiver<String>, mut printer: Option<impl Externa
             // The reader has ended, or the terminal has no editor.
             printer = None;
             let mut out = io::stdout().lock();
-            // If this fails, the terminal is gone.
+            // A write error means that the terminal is gone, and is ignored.
             let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
         }
     }

@@ -1,8 +1,7 @@
-//! The current view, which a separate connection asks for.
+//! Polls the current view number over a separate connection, for `chat`'s status line.
 //!
-//! A client knows the leader, but not its view. A person wants to see the view change, so this
-//! module asks the replica that the client is connected to: after each change, and from time to
-//! time.
+//! A client knows the leader, but not the leader's view. This module asks the connected replica for
+//! the view periodically, and after each change of replica or leader.
 
 use std::time::Duration;
 
@@ -16,21 +15,21 @@ use crate::paxos::NodeId;
 /// The view, and its primary.
 pub(super) type View = Option<(client::View, NodeId)>;
 
-/// Time between two questions without a change, and time that an answer may take.
-const PERIOD: Duration = Duration::from_secs(1);
+/// Interval between queries while the view is stable. Also the timeout of each query.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time between two questions after a change: the replica may not know the new view yet.
-const SOON: Duration = Duration::from_millis(100);
+/// Interval between queries after a change, until the replica knows the new view.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Asks until the receiver is dropped.
+/// Polls the view and publishes it, until the receiver is dropped.
 pub(super) async fn watch(
     cluster: Cluster,
-    mut standing: watch::Receiver<Standing>,
+    mut connection: watch::Receiver<Standing>,
     publish: watch::Sender<View>,
 ) {
     let mut probe = None;
     loop {
-        let now = *standing.borrow_and_update();
+        let now = *connection.borrow_and_update();
         let view = match now.connected {
             Some(replica) => ask(&cluster, replica, &mut probe).await,
             None => None,
@@ -40,18 +39,18 @@ pub(super) async fn watch(
             return;
         }
         tokio::select! {
-            changed = standing.changed() => if changed.is_err() { return },
-            () = sleep(if is_settled { PERIOD } else { SOON }) => {}
+            changed = connection.changed() => if changed.is_err() { return },
+            () = sleep(if is_settled { POLL_INTERVAL } else { RETRY_INTERVAL }) => {}
         }
     }
 }
 
 /// Returns the view of the leader that this replica knows; `None` without a leader or an answer.
 async fn ask(cluster: &Cluster, replica: NodeId, probe: &mut Option<(NodeId, Probe)>) -> View {
-    let kept = probe.take().filter(|(node, _)| *node == replica);
-    let mut asked = match kept {
+    let cached = probe.take().filter(|(node, _)| *node == replica);
+    let mut asked = match cached {
         Some((_, asked)) => asked,
-        None => Probe::find_node(cluster, replica, PERIOD).await.ok()?,
+        None => Probe::find_node(cluster, replica, POLL_INTERVAL).await.ok()?,
     };
     let status = asked.status().await.ok()?;
     let view = asked.view(&status).await;

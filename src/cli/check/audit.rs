@@ -68,7 +68,7 @@ pub(crate) struct AuditArgs {
     json: bool,
 }
 
-/// A store that was read, with its name.
+/// A store opened read-only, with its path for messages.
 struct Opened {
     name: String,
     storage: Storage<Contents, ReadOnlyArchive>,
@@ -98,7 +98,7 @@ pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
     }
 }
 
-/// The reason why an audit has no proof.
+/// The reason why an audit did not succeed: a violated invariant, or an error.
 enum Ended {
     Refuted(Refuted),
     Failed(Failure),
@@ -123,35 +123,35 @@ fn audit(
     rows: &mut Vec<Row>,
 ) -> Result<Proof, Ended> {
     let named = named(args, opened)?;
-    let mut ledgers = Vec::new();
+    let mut logs = Vec::new();
     for Opened { name, storage } in opened {
         let identity = storage.wal.identity();
         let store = (identity.node, identity.incarnation);
-        let ledger = Ledger::read(name, store, storage.wal.records())?;
-        rows.push(Row::of(&ledger));
-        ledgers.push(ledger);
+        let log = Ledger::read(name, store, storage.wal.records())?;
+        rows.push(Row::of(&log));
+        logs.push(log);
     }
-    let heard = ledgers.iter().map(Ledger::members).max().unwrap_or_default();
+    let logged_members = logs.iter().map(Ledger::members).max().unwrap_or_default();
     let mut books = Vec::new();
-    for ((ledger, Opened { storage, .. }), row) in ledgers.into_iter().zip(opened).zip(rows) {
+    for ((log, Opened { storage, .. }), row) in logs.into_iter().zip(opened).zip(rows) {
         let beside = storage.found::<wal::Error>(Pace::NEVER)?;
         let snapshots = beside.snapshots.clone();
-        let seat = ledger.state().members().and_then(|(_, members)| members.seat(ledger.node()));
-        let is_witness = named.as_ref().is_some_and(|it| it.witnesses().contains(&ledger.node()));
-        let is_witness = seat.map_or(is_witness, |seat| seat.is_witness);
+        let member = log.state().members().and_then(|(_, members)| members.seat(log.node()));
+        let is_witness = named.as_ref().is_some_and(|it| it.witnesses().contains(&log.node()));
+        let is_witness = member.map_or(is_witness, |member| member.is_witness);
         let service = service(opened);
         let is_whole = !args.no_replay && service.as_ref().is_ok_and(|it| it.archives_commands);
         let digest = match is_witness || args.no_replay {
-            true => node::copied(ledger.state(), beside),
-            false => node::replay(ledger.state(), beside, (service?.machine)())
+            true => node::copied(log.state(), beside),
+            false => node::replay(log.state(), beside, (service?.machine)())
                 .map(|executor| executor.digest()),
         };
-        let digest = digest.map_err(|error| unreadable(error, named.as_ref(), ledger.name()))?;
-        row.note(digest, storage.shelf.extent());
+        let digest = digest.map_err(|error| unreadable(error, named.as_ref(), log.name()))?;
+        row.record_state(digest, storage.shelf.extent());
         let (archive, applied) = (&storage.shelf, digest.slot);
-        books.push(Book { ledger, archive, is_whole, applied, digest, snapshots });
+        books.push(Book { ledger: log, archive, is_whole, applied, digest, snapshots });
     }
-    let members = named.map_or(heard, |cluster| cluster.members());
+    let members = named.map_or(logged_members, |cluster| cluster.members());
     let service = service(opened).unwrap_or(table::DEFAULT);
     match audit::compare_as(service, members, &books, acknowledged) {
         Ok(proof) => Ok(proof),
@@ -163,8 +163,8 @@ fn audit(
     }
 }
 
-/// Returns the service of the stores, which belong to one cluster. The record of one store counts
-/// for all: a witness has none, and neither has a store of an earlier release.
+/// Returns the service that the stores run. One store that records the service is enough, because
+/// witnesses and stores of earlier releases record none.
 fn service(opened: &[Opened]) -> Result<&'static ServiceSpec, Failure> {
     let recording = opened.iter().find(|it| it.storage.wal.service().is_some());
     let Opened { name, storage } = recording.unwrap_or(&opened[0]);
@@ -174,8 +174,8 @@ fn service(opened: &[Opened]) -> Result<&'static ServiceSpec, Failure> {
     })
 }
 
-/// Returns the failure of a store without a state. A witness has none, but only the cluster file
-/// names the witnesses.
+/// Converts a replay error. A missing snapshot is normal for a witness, so without a cluster file
+/// the message suggests giving one.
 fn unreadable(error: node::Error<wal::Error>, named: Option<&Cluster>, store: &str) -> Failure {
     if let node::Error::NoSnapshot(begin) = error
         && named.is_none()
@@ -190,8 +190,8 @@ fn unreadable(error: node::Error<wal::Error>, named: Option<&Cluster>, store: &s
     error.into()
 }
 
-/// Returns the cluster, if one is given. Checks that all stores belong to the same cluster, and
-/// each to another member.
+/// Returns the cluster named by the flags, if any. Checks that the stores belong to distinct
+/// members of one cluster.
 fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure> {
     let cluster = args.cluster.is_given().then(|| args.cluster.cluster()).transpose()?;
     let config = |line: String| Err(Failure::new(Status::Config, line));
@@ -206,7 +206,7 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
             return config(format!("{name}: the store belongs to cluster {found}, not {expected}"));
         }
         let node = identity.node;
-        // Members that came or went since the file was written are in the log.
+        // The cluster file may be outdated if the log records a membership change.
         let is_change = |(_, record): &(u64, Record)| matches!(record, Record::Members { .. });
         let has_changed = storage.wal.records().iter().any(is_change);
         let is_missing = cluster.as_ref().is_some_and(|cluster| cluster.member(node).is_none());

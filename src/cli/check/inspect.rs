@@ -50,11 +50,11 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
         Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
     })?;
     let (machine, state) = (service.machine, storage.wal.state());
-    // This store knows that everything below its mark is decided.
+    // Replay the log up to its mark, below which every slot is decided.
     let beside = storage.found::<wal::Error>(Pace::NEVER)?;
     let (mut executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {
         Ok(executor) => (executor, true),
-        // A witness has no snapshot. Any other node without one reports that when it starts.
+        // A witness has no snapshot. Any other node reports a missing snapshot when it starts.
         Err(node::Error::NoSnapshot(_)) => (Executor::new(machine()), false),
         Err(error) => return Err(error.into()),
     };
@@ -70,17 +70,17 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
         print_text(&mut out, store, &state, (&executor, has_state))
     };
     printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
-    // A page that cannot be read is empty, and ends the lines early.
+    // An unreadable archive page looks empty and cuts the output short, so report the error now.
     Ok(executor.archive_mut().check().map_err(node::Error::<wal::Error>::Shelf)?)
 }
 
-/// Returns the slot where the log continues the archive: the beginning of the log, or the end of a
-/// snapshot that is ahead of the log and replaces it when the node starts.
+/// Returns the first slot to read from the log instead of the archive. That is the log's first
+/// slot, or the end of a snapshot that is ahead of the log.
 fn begin(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Slot {
     if executor.applied() > state.mark() { executor.applied() } else { state.trimmed() }
 }
 
-/// Returns the end of the decided slots, by the log or by a snapshot that is ahead of it.
+/// Returns the end of the decided slots: the later of the log's mark and the snapshot's end.
 fn decided(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Slot {
     executor.applied().max(state.mark())
 }
@@ -97,7 +97,7 @@ fn holes(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Vec<(Slot,
     holes
 }
 
-/// Prints the lines below a slot.
+/// Prints the archived chat lines below slot `end`.
 fn print_entries(
     out: &mut impl Write,
     service: &ServiceSpec,
@@ -248,7 +248,7 @@ mod tests {
         })
     }
 
-    /// A node that dies after a snapshot from others is durable, and before its log says so.
+    /// A node crashed after persisting a received snapshot, but before recording it in its log.
     ///
     /// Fails if only the log's mark counts, because lines on this disk would be missing.
     #[test]

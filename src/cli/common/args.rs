@@ -1,8 +1,9 @@
 //! The flags that name a cluster. Several commands share them.
 //!
-//! The cluster comes from its file or, without one, from flags: a name, and the address of each
-//! member. File and addresses exclude each other, so that a forgotten flag cannot select another
-//! cluster. Flags win over variables, even if one names a file and the other gives addresses.
+//! A cluster is described either by a cluster file, or by flags with its name and member addresses.
+//! A file and addresses exclude each other, so that a forgotten flag cannot select another cluster.
+//! Flags override environment variables, even a variable that names a file when the flags give
+//! addresses, or the reverse.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use crate::cli::node::revive::{absolute, flag};
 use crate::cluster::{Cluster, Service};
 use crate::services::table::{self, ServiceSpec};
 
-/// The name of a cluster that is given by addresses without a name.
+/// The default name of a cluster that is given by addresses.
 const NAME_DEFAULT: &str = "room";
 
 /// The heading of these flags in `--help`.
@@ -68,10 +69,9 @@ pub(crate) struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// Whether the flags make the variable of this argument redundant: both select a cluster, one
-    /// by a file and the other by addresses, for example. A name beside addresses and a service are
-    /// never redundant.
-    pub(crate) fn is_said_by_flags(
+    /// Whether to ignore the environment variable of `arg`, because the flags already select the
+    /// cluster. Address flags do not override the variables for the cluster's name and service.
+    pub(crate) fn is_overridden_by_flags(
         command: &Command,
         arg: &Arg,
         variable: &OsStr,
@@ -101,9 +101,9 @@ impl ClusterArgs {
         by_file || !self.replicas.is_empty() || !self.peer.is_empty()
     }
 
-    /// The same flags for a process that may run elsewhere, by names that release 0.1.0 has, too:
-    /// the file of the program may hold that by now.
-    pub(crate) fn words(&self) -> Result<Vec<OsString>, Failure> {
+    /// Returns these flags for a child process, with an absolute file path. Uses the flag names of
+    /// release 0.1.0, because the binary may have been downgraded since this process started.
+    pub(crate) fn to_flags(&self) -> Result<Vec<OsString>, Failure> {
         let (file, name) = self.file_and_name();
         let mut words = Vec::new();
         if let Some(path) = file {
@@ -121,8 +121,8 @@ impl ClusterArgs {
         Ok(words)
     }
 
-    /// Returns the cluster that the flags name, and checks that it runs this service. Without a
-    /// file it does.
+    /// Returns the cluster that the flags name, and checks that it runs `service`. A cluster given
+    /// by addresses runs `service` by default.
     pub(crate) fn cluster_of(&self, service: Service) -> Result<Cluster, Failure> {
         let cluster = self.given(service)?;
         let (name, found, wanted) =
@@ -147,12 +147,14 @@ impl ClusterArgs {
         self.service
     }
 
-    /// Returns the cluster that the flags name. Without a file or `--service`, it runs `unsaid`.
-    pub(crate) fn given(&self, unsaid: Service) -> Result<Cluster, Failure> {
+    /// Returns the cluster that the flags name. `default` is the service if none is given.
+    pub(crate) fn given(&self, default: Service) -> Result<Cluster, Failure> {
         let cluster = self.named()?;
         let by_flags = !self.replicas.is_empty() || !self.peer.is_empty();
         let cluster = match self.service {
-            None if by_flags => Cluster { service: unsaid, election: unsaid.election(), ..cluster },
+            None if by_flags => {
+                Cluster { service: default, election: default.election(), ..cluster }
+            }
             Some(service) if by_flags => service.configure(cluster),
             Some(service) if service != table::of(&cluster) => {
                 let (name, found) = (cluster.short_name(), table::of(&cluster).name);
@@ -175,7 +177,7 @@ impl ClusterArgs {
         }
     }
 
-    /// The cluster file, and the name that is given beside it or beside addresses.
+    /// Returns the cluster file and the cluster name. The legacy `--cluster` flag may be either.
     fn file_and_name(&self) -> (Option<&Path>, Option<&str>) {
         let by_flags = !self.replicas.is_empty() || !self.peer.is_empty();
         let (file, name) = match &self.cluster {
@@ -264,14 +266,14 @@ mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
-    struct Line {
+    struct ClusterCli {
         #[command(flatten)]
         cluster: ClusterArgs,
     }
 
-    /// The name and the addresses of the cluster that a command line names; or what is said.
+    /// Returns the name and addresses of the cluster that `line` selects, or the error message.
     fn named(line: &str) -> String {
-        let line = Line::try_parse_from(["x"].into_iter().chain(line.split_whitespace()));
+        let line = ClusterCli::try_parse_from(["x"].into_iter().chain(line.split_whitespace()));
         match line.expect("it parses").cluster.cluster() {
             Ok(cluster) => {
                 let of = cluster.nodes.iter().map(|node| node.address.as_str());

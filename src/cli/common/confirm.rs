@@ -1,8 +1,8 @@
-//! Questions before a step that cannot be undone.
+//! Confirmation prompts before irreversible steps.
 
 use std::io::{self, IsTerminal, Write};
 
-/// Asks a yes-or-no question on a terminal. Returns true without one, so that scripts run on.
+/// Asks a yes-or-no question. Returns true if there is no terminal, so that scripts do not block.
 pub(crate) fn ask(question: &str) -> bool {
     if !(io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()) {
         return true;

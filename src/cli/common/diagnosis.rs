@@ -1,7 +1,7 @@
-//! The cause of a request without an answer, which the members are asked for afterwards.
+//! Finds out why a request timed out, by asking each member for its status.
 //!
-//! A client only sees silence. The remedies differ: no node answers, too few answer, or a majority
-//! runs and the request still waits.
+//! A timeout alone does not show the cause. The remedy differs by case: no node answers, too few
+//! nodes answer, or a majority runs but the request is stuck.
 
 use crate::client::admin;
 use crate::cluster::{Cluster, LOST_MAJORITY};
@@ -14,7 +14,7 @@ pub(crate) struct Diagnosis {
     members: usize,
     quorum: usize,
     silent: Vec<NodeId>,
-    /// The member that leads, and the first slot that it has left empty.
+    /// The leader, and the first hole in its log.
     leader: Option<(NodeId, Option<Slot>)>,
 }
 

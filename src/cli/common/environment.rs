@@ -1,9 +1,9 @@
 //! Environment variables in place of flags.
 //!
-//! Each flag has a variable. People and containers set `1` for yes and an empty value for "not
-//! set", and some variables select a cluster that a flag selects in another way. So the command
-//! line is parsed twice: first to find out which flags are given, and then with only those
-//! variables that count beside these flags.
+//! Each flag has an environment variable. `1` means yes, and an empty value means "not set". A
+//! variable may also conflict with a given flag, such as by selecting another cluster. The command
+//! line is therefore parsed twice. The first pass finds the given flags, and the second pass uses
+//! only the variables that those flags do not override.
 
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
@@ -17,7 +17,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use super::args::ClusterArgs;
 use super::home;
 
-/// The error of the parser, help included, and the variables that it is about.
+/// A parser error or help request, and the environment variables that caused the error.
 pub(crate) type Unparsed = (clap::Error, Vec<String>);
 
 /// Parses a command line, which begins with the name of the program.
@@ -26,21 +26,21 @@ pub(crate) type Unparsed = (clap::Error, Vec<String>);
 ///
 /// If the parser refuses the line, or prints help.
 pub(crate) fn parse(command: fn() -> Command, line: &[OsString]) -> Result<ArgMatches, Unparsed> {
-    // Help is an error that nothing can ignore.
+    // clap returns `--help` as an error even with `ignore_errors`.
     let given = command().ignore_errors(true).try_get_matches_from(line);
     let given = given.map_err(|error| (error, Vec::new()))?;
-    let mut settled = settle(command(), &given);
+    let mut settled = filter_env(command(), &given);
     settled.clone().try_get_matches_from(line).map_err(|error| {
-        // Without this, an argument cannot print its own name.
+        // An `Arg` can only be formatted after `build`.
         settled.build();
-        let variables = blamed(&error, &settled, &given);
+        let variables = causing_variables(&error, &settled, &given);
         (error, variables)
     })
 }
 
-/// Returns the command with only those variables that count beside the given flags.
-fn settle(command: Command, given: &ArgMatches) -> Command {
-    // Of `lock ls` only the flags of `ls` count.
+/// Returns the command without the environment variables that are unset or overridden by flags.
+fn filter_env(command: Command, given: &ArgMatches) -> Command {
+    // With a subcommand such as `lock ls`, the variables of `lock` itself are ignored.
     let is_aside = given.subcommand().is_some() && command.is_args_conflicts_with_subcommands_set();
     let counts = |arg: &&Arg| {
         !is_aside && arg.get_env().is_some_and(|name| counts(&command, arg, name, given))
@@ -49,10 +49,10 @@ fn settle(command: Command, given: &ArgMatches) -> Command {
     let counting: Vec<_> = counting.into_iter().cloned().collect();
     let command = command.mut_args(|arg| {
         let is_set = counting.contains(arg.get_id());
-        as_people_write(if is_set { arg } else { arg.env(Resettable::Reset) })
+        with_lenient_parser(if is_set { arg } else { arg.env(Resettable::Reset) })
     });
     match given.subcommand() {
-        Some((name, given)) => command.mut_subcommand(name, |command| settle(command, given)),
+        Some((name, given)) => command.mut_subcommand(name, |command| filter_env(command, given)),
         None => command,
     }
 }
@@ -71,7 +71,7 @@ fn counts(command: &Command, arg: &Arg, name: &OsStr, given: &ArgMatches) -> boo
     };
     let mut flags = command.get_arguments().filter(|flag| is_given(flag, given));
     let is_excluded = flags.any(|flag| excludes(flag, arg) || excludes(arg, flag));
-    !is_excluded && !ClusterArgs::is_said_by_flags(command, arg, &value, given)
+    !is_excluded && !ClusterArgs::is_overridden_by_flags(command, arg, &value, given)
 }
 
 /// Whether an argument is on the command line.
@@ -79,8 +79,8 @@ pub(crate) fn is_given(arg: &Arg, given: &ArgMatches) -> bool {
     given.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
 }
 
-/// Returns the argument with a parser that knows `yes`, `1`, and `~` for the home folder.
-fn as_people_write(arg: Arg) -> Arg {
+/// Makes a switch accept `yes` and `1`, and makes a path argument expand `~`.
+fn with_lenient_parser(arg: Arg) -> Arg {
     if matches!(arg.get_action(), ArgAction::SetTrue) {
         arg.value_parser(BoolishValueParser::new())
     } else if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
@@ -90,8 +90,8 @@ fn as_people_write(arg: Arg) -> Arg {
     }
 }
 
-/// Returns the variables, with their values, that have set the flags of an error.
-fn blamed(error: &clap::Error, command: &Command, given: &ArgMatches) -> Vec<String> {
+/// Returns `NAME=value` for each environment variable that set an argument named in `error`.
+fn causing_variables(error: &clap::Error, command: &Command, given: &ArgMatches) -> Vec<String> {
     let mut named = Vec::new();
     for context in [ContextKind::InvalidArg, ContextKind::PriorArg].map(|kind| error.get(kind)) {
         if let Some(ContextValue::String(flag)) = context {

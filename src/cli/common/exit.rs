@@ -1,4 +1,4 @@
-//! The exit statuses, after sysexits.h, and the errors that lead to them.
+//! The exit statuses, modelled on sysexits.h, and the mapping from errors to statuses.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ use crate::storage::disk::verdict;
 use crate::storage::wal;
 use crate::tools::local;
 
-/// The table, as `--help` shows it.
+/// The table of exit statuses in `--help`.
 pub(crate) const TABLE: &str = "\
 Exit statuses:
    0  success
@@ -37,11 +37,11 @@ Exit statuses:
 Each flag has an environment variable, which its help shows. A flag overrides the environment.
 An empty variable counts as not set. To switch a flag on, set 1, yes or true.";
 
-/// The statuses of the table.
+/// The exit statuses of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Status {
-    /// The answer is no.
+    /// A negative result: a test failed, logs differ, or a lock is free.
     Failed = 1,
     /// The command line is wrong.
     Usage = 64,
@@ -51,7 +51,7 @@ pub enum Status {
     Missing = 66,
     /// No quorum or no server answers, or the port is in use.
     Unavailable = 69,
-    /// The state of a node has diverged, or a bug.
+    /// A node's state has diverged from the others, or the program has a bug.
     Internal = 70,
     /// A store exists already.
     Exists = 73,
@@ -67,9 +67,9 @@ pub enum Status {
     Config = 78,
 }
 
-/// The status after the reader of the output has ended: what a shell reports for SIGPIPE. It is not
-/// 0, because the reader may have missed a verdict.
-const UNHEARD: u8 = 128 + 13;
+/// The exit status when standard output is closed, as a shell reports SIGPIPE. The status is not 0,
+/// because the reader may have missed a verdict.
+const BROKEN_PIPE: u8 = 128 + 13;
 
 /// The reason why a command has failed: one line, and an exit status.
 #[derive(Debug)]
@@ -103,14 +103,13 @@ impl Failure {
         self.code == status as u8
     }
 
-    /// Returns the failure for an error of the operating system that has no status of its own. If
-    /// the reader of a pipe has ended, as `head` does, it has all that it wanted, and nothing is
-    /// printed.
+    /// Converts an operating system error that has no more specific exit status. A broken pipe, as
+    /// after `| head`, prints no message.
     #[must_use]
     pub fn system(error: &io::Error) -> Failure {
         let is = |kinds: &[io::ErrorKind]| kinds.contains(&error.kind());
         if is(&[io::ErrorKind::BrokenPipe]) {
-            return Failure::silent(UNHEARD);
+            return Failure::silent(BROKEN_PIPE);
         }
         let is_full = is(&[io::ErrorKind::StorageFull, io::ErrorKind::FileTooLarge]);
         Failure::new(if is_full { Status::Disk } else { Status::Internal }, error)
@@ -137,10 +136,10 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Prints an error of the parser, and the variables that have caused it. Help is such an error,
-/// too: it goes to stdout, and the status is 0.
+/// Prints a parser error, and the environment variables that caused it. clap reports `--help` as an
+/// error too; help goes to stdout with status 0.
 pub(crate) fn usage(error: &clap::Error, variables: &[String]) -> ExitCode {
-    // If this fails, the terminal is gone.
+    // A write error means that the terminal is gone, and is ignored.
     let _ = error.print();
     for variable in variables {
         let _ = writeln!(io::stderr(), "This comes from the environment: {variable}");

@@ -1,8 +1,7 @@
-//! Paths that begin with `~` because no shell has expanded them.
+//! Expands a leading `~` in paths where the shell has not.
 //!
-//! A shell expands `~` only at the beginning of a word: not in `--store=~/s`, not in quotes, and
-//! not in a unit file of systemd. Without this module the program would create a folder with the
-//! name `~`.
+//! A shell expands `~` only at the start of an unquoted word, so not in `--store=~/s`. Nor does
+//! systemd expand it. Without this module, the program would create a folder named `~`.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -17,7 +16,7 @@ pub(crate) fn expand(path: PathBuf) -> Result<PathBuf, String> {
     let rest = parts.as_path();
     let is_home = first == "~";
     let is_of_another = first.as_encoded_bytes().starts_with(b"~") && rest != Path::new("");
-    // A folder with that name exists, so the user means that folder.
+    // If a folder with that literal name exists, the user means that folder.
     if !is_home && !is_of_another || Path::new(first).symlink_metadata().is_ok() {
         return Ok(path);
     }
@@ -33,8 +32,7 @@ pub(crate) fn expand(path: PathBuf) -> Result<PathBuf, String> {
 mod tests {
     use super::*;
 
-    /// Fails if `~` is not expanded, if one inside a name is, or if the home of another user is
-    /// taken for a folder.
+    /// Fails if a leading `~` stays, a `~` inside a path is expanded, or `~ann/` is accepted.
     #[test]
     fn a_home_is_expanded_or_refused() {
         let home = std::env::home_dir().expect("a home");

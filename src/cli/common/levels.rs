@@ -1,11 +1,11 @@
-//! The values of `--log`: levels under all their usual names, and targets.
+//! Parses the value of `--log`: log levels, their common aliases, and targets.
 
 use tracing_subscriber::EnvFilter;
 
 /// The default level.
 pub(crate) const DEFAULT: &str = "warn";
 
-/// Each level with its other names.
+/// Each log level with its aliases.
 const LEVELS: [(&str, &[&str]); 6] = [
     ("off", &["0", "none", "silent", "quiet"]),
     ("error", &["1", "err", "errors", "fatal", "critical"]),
@@ -15,21 +15,21 @@ const LEVELS: [(&str, &[&str]); 6] = [
     ("trace", &["5", "all"]),
 ];
 
-/// The target of everything that this program logs.
+/// The root of this program's log targets.
 const OWN_TARGET: &str = "indelible";
 
 /// Translates the value of `--log` into a filter that [`EnvFilter`] understands.
 ///
 /// # Errors
 ///
-/// If a word is neither a level nor a target. [`EnvFilter`] would take `warnign` for the name of a
+/// If a word is neither a level nor a target. [`EnvFilter`] would treat the typo `warnign` as a
 /// target, and then print no warnings at all.
 pub(crate) fn parse(filter: &str) -> Result<String, String> {
     let refused = |why: String| {
         let levels = LEVELS.map(|(level, _)| level).join(", ");
         format!("{why}; expected {levels}, or a filter such as warn,indelible::transport=debug")
     };
-    // A filter for spans has commas and equals signs with another meaning.
+    // Span filters (`[...]`) use commas and equals signs differently, so they pass unchanged.
     let parsed = if filter.contains('[') {
         filter.to_owned()
     } else {
@@ -43,7 +43,7 @@ pub(crate) fn parse(filter: &str) -> Result<String, String> {
     Ok(parsed)
 }
 
-/// Parses `LEVEL`, `TARGET=LEVEL`, or the name of a target, which means all levels of it.
+/// Parses `LEVEL`, `TARGET=LEVEL`, or a bare target, which enables all levels for that target.
 fn directive(word: &str) -> Option<String> {
     if let Some((target, word)) = word.split_once('=') {
         let target = Some(target.trim()).filter(|it| !it.contains(char::is_whitespace))?;

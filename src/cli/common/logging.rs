@@ -1,8 +1,8 @@
-//! Logs: they go to standard error, in colour on a terminal, and never delay the program. One log
-//! line ends the process: sled only logs some errors of the disk, but a node must stop after them.
+//! Logging to standard error, which never blocks the program. sled reports some disk errors only by
+//! logging them, so such a log line terminates the process.
 //!
-//! Each event is one line. Text from outside cannot begin another one, and cannot control a
-//! terminal: the subscriber escapes most control characters, and [`whole`] the rest.
+//! Each event is one line, so untrusted text cannot forge a log line or control the terminal. The
+//! subscriber escapes most control characters, and [`escape_line`] escapes the rest.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::borrow::Cow;
@@ -39,7 +39,7 @@ pub(crate) fn init(filter: &str, format: Format) -> Result<(), Failure> {
     let colour = std::io::stderr().is_terminal() && !is_plain;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| Lines)
+        .with_writer(|| LogWriter)
         .with_ansi(colour && format == Format::Text);
     let twice = |error: &dyn std::fmt::Display| Failure::new(Status::Internal, error);
     let begun = match format {
@@ -58,15 +58,15 @@ pub(crate) fn init(filter: &str, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Time to wait for the last lines when the process ends.
-const LAST_LINES: Duration = Duration::from_millis(500);
+/// Maximum wait for buffered log lines to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Waits a short time until the log is written. To be called before the process ends.
+/// Waits briefly until the log is written. Must be called before the process exits.
 pub(crate) fn flush() {
-    stderr::flush(LAST_LINES);
+    stderr::flush(FLUSH_TIMEOUT);
 }
 
-/// Writes a line to standard error before it returns, but does not wait for a slow reader.
+/// Writes a line to standard error, and waits at most `FLUSH_TIMEOUT` for a slow reader.
 pub(crate) fn print(line: &str) {
     stderr::write(format!("{line}\n").as_bytes());
     flush();
@@ -80,21 +80,21 @@ pub(crate) fn print_failure(reason: &str) {
     }
 }
 
-/// Writes an error that no filter may hide.
+/// Writes an error as a JSON log line, bypassing the log filter.
 fn print_error(message: &str) {
     let timestamp = humantime::format_rfc3339_micros(SystemTime::now()).to_string();
     let line = json!({
         "timestamp": timestamp, "level": "ERROR", "message": message, "target": "indelible",
     });
-    let _ = Lines.write(format!("{line}\n").as_bytes());
+    let _ = LogWriter.write(format!("{line}\n").as_bytes());
 }
 
-/// A writer that passes each line of the log on in one write.
-struct Lines;
+/// A writer that escapes each log line and sends it to standard error in one write.
+struct LogWriter;
 
-impl Write for Lines {
+impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        stderr::write(whole(&String::from_utf8_lossy(line), format(), NODE.get()).as_bytes());
+        stderr::write(escape_line(&String::from_utf8_lossy(line), format(), NODE.get()).as_bytes());
         Ok(line.len())
     }
 
@@ -103,12 +103,12 @@ impl Write for Lines {
     }
 }
 
-/// Returns a line of the log without control characters inside. A line in JSON also gets the id of
-/// this process's node, unless the event has a field of that name.
-fn whole<'a>(line: &'a str, format: Format, node: Option<&u16>) -> Cow<'a, str> {
+/// Escapes the control characters in a log line. A JSON line also gets this node's id, unless the
+/// event already has a `node` field.
+fn escape_line<'a>(line: &'a str, format: Format, node: Option<&u16>) -> Cow<'a, str> {
     let body = line.strip_suffix('\n').unwrap_or(line);
     match format {
-        // Escapes with this character are the colours of the log itself.
+        // ESC is allowed, because the log's own colour codes use it.
         Format::Text if !body.contains(|it: char| it.is_control() && it != '\u{1b}') => line.into(),
         Format::Text => {
             let mut text = String::new();
@@ -132,7 +132,7 @@ fn whole<'a>(line: &'a str, format: Format, node: Option<&u16>) -> Cow<'a, str> 
                 _ => body,
             };
             for character in rest.chars() {
-                // JSON itself escapes those below a blank.
+                // The JSON encoder has already escaped the control characters below U+0020.
                 if character.is_control() {
                     text.push_str(&format!("\\u{:04x}", u32::from(character)));
                 } else {
@@ -168,7 +168,7 @@ static FORMAT: OnceLock<Format> = OnceLock::new();
 /// The id of the node that runs in this process.
 static NODE: OnceLock<u16> = OnceLock::new();
 
-/// Adds this id to all later lines in JSON.
+/// Adds this node id to all later JSON log lines.
 pub(crate) fn name_node(node: u16) {
     let _the_first_stays = NODE.set(node);
 }
@@ -177,14 +177,14 @@ fn format() -> Format {
     FORMAT.get().copied().unwrap_or_default()
 }
 
-/// Returns the flags for child processes that log as this one does. Release 0.1.0 knows only text.
+/// Returns this process's log flags for a child. Omits `--log-format=text`, which 0.1.0 lacks.
 pub(crate) fn flags() -> Vec<String> {
     let filter = FILTER.get().map_or("warn", String::as_str);
     let format = (format() == Format::Json).then(|| "--log-format=json".to_owned());
     [format!("--log={filter}")].into_iter().chain(format).collect()
 }
 
-/// Passes on the lines of libraries that use the crate `log` (sled).
+/// Forwards records from the `log` crate, which sled uses, to `tracing`.
 struct Bridge;
 
 impl log::Log for Bridge {
@@ -206,20 +206,20 @@ impl log::Log for Bridge {
 mod tests {
     use super::*;
 
-    /// Fails if a text from outside begins a line of its own, or reaches a terminal as a command.
+    /// Fails if untrusted text can start a new log line or send a terminal escape sequence.
     #[test]
     fn an_event_is_one_line_whatever_it_holds() {
-        let text = |line| whole(line, Format::Text, None).into_owned();
+        let text = |line| escape_line(line, Format::Text, None).into_owned();
         assert_eq!(text("WARN a: b\n"), "WARN a: b\n");
         assert_eq!(text("\u{1b}[33m a\nERROR\r\u{0}\u{9b}2J\n"), {
             "\u{1b}[33m a\\nERROR\\r\\u{0}\\u{9b}2J\n"
         });
         let event = json!({ "message": "a\n\u{1b}[2J\u{9b}2J\u{7f}\"node\":" });
-        let line = whole(&format!("{event}\n"), Format::Json, Some(&7)).into_owned();
+        let line = escape_line(&format!("{event}\n"), Format::Json, Some(&7)).into_owned();
         assert!(line.strip_suffix('\n').is_some_and(|it| !it.contains(char::is_control)), "{line}");
         let read: serde_json::Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!((&read["node"], &read["message"]), (&json!(7), &event["message"]));
-        let own = whole("{\"node\":1}\n", Format::Json, Some(&7)).into_owned();
+        let own = escape_line("{\"node\":1}\n", Format::Json, Some(&7)).into_owned();
         assert_eq!(own, "{\"node\":1}\n", "no name stands twice");
     }
 }

@@ -1,8 +1,8 @@
-//! Flags of every process that can lose messages on purpose.
+//! The flags that make a process drop messages, for fault injection.
 
 use crate::wire::drop::Loss;
 
-/// The heading of all flags that make a process fail on purpose.
+/// The `--help` heading of all fault injection flags.
 pub(crate) const FAULTS: &str = "Faults, for tests";
 
 /// The messages that are lost on purpose.
@@ -20,15 +20,15 @@ pub(crate) struct LossArgs {
 }
 
 impl LossArgs {
-    /// The same flags for another process, by names that release 0.1.0 has, too: the file of the
-    /// program may hold that by now.
-    pub(crate) fn words(self) -> impl Iterator<Item = String> {
+    /// Returns these flags for a child process. Uses the flag names of release 0.1.0, because the
+    /// binary may have been downgraded since this process started.
+    pub(crate) fn to_flags(self) -> impl Iterator<Item = String> {
         let LossArgs { drop_messages: share, drop_seed: seed } = self;
         let words = [format!("--drop={share}"), format!("--drop-seed={seed}")];
         words.into_iter().filter(move |_| share > 0.0)
     }
 
-    /// What the flags say.
+    /// Returns the message loss that the flags configure.
     pub(crate) fn loss(self) -> Loss {
         Loss::new(self.drop_messages, self.drop_seed).expect("the parser takes no other share")
     }

@@ -1,4 +1,4 @@
-//! The flags of commands that talk to members: the cluster, and the certificate to show.
+//! The flags of commands that connect to members: the cluster, and the TLS certificate.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -38,8 +38,8 @@ enum Allowed {
 }
 
 impl RemoteArgs {
-    /// Returns the cluster that the flags name, and prepares clients for it: installs the
-    /// certificate, and lets them follow the members.
+    /// Returns the cluster that the flags name. Also installs the TLS certificate, and makes
+    /// clients of that cluster follow membership changes.
     pub(crate) fn cluster(&self) -> Result<Cluster, Failure> {
         self.prepared(self.cluster.cluster()?)
     }
@@ -59,8 +59,8 @@ impl RemoteArgs {
         self.cluster.file()
     }
 
-    /// Returns the number of the last change of members that the cluster file knows of; 0 if the
-    /// file lists the first members, or if there is none.
+    /// Returns the configuration number in the cluster file. Returns 0 if the file lists the
+    /// founding members, or if no file is given.
     pub(crate) fn configuration(&self) -> Result<u32, Failure> {
         let known = self.cluster.file().map(Cluster::configuration_in).transpose()?;
         Ok(known.flatten().unwrap_or(0))
@@ -91,10 +91,10 @@ impl RemoteArgs {
         Ok(cluster)
     }
 
-    /// Returns the same flags for another member that runs on this machine. Its certificate must be
-    /// in a folder beside that of this member.
-    pub(crate) fn words_of(&self, own: NodeId, other: NodeId) -> Result<Vec<OsString>, Failure> {
-        let mut words = self.cluster.words()?;
+    /// Returns these flags for member `other` on this machine. The certificate folders of `own` and
+    /// `other` must be siblings.
+    pub(crate) fn flags_for(&self, own: NodeId, other: NodeId) -> Result<Vec<OsString>, Failure> {
+        let mut words = self.cluster.to_flags()?;
         if let Some(folder) = &self.certs {
             let folder = absolute(folder)?;
             let name = |node: NodeId| format!("node-{}", node.0);
@@ -121,32 +121,32 @@ mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
-    struct Line {
+    struct RemoteCli {
         #[command(flatten)]
         cluster: RemoteArgs,
     }
 
-    fn words(line: &str) -> Result<String, String> {
-        let line = Line::try_parse_from(["x"].into_iter().chain(line.split_whitespace()));
-        let words = line.expect("it parses").cluster.words_of(NodeId(0), NodeId(1));
+    fn to_flags(line: &str) -> Result<String, String> {
+        let line = RemoteCli::try_parse_from(["x"].into_iter().chain(line.split_whitespace()));
+        let words = line.expect("it parses").cluster.flags_for(NodeId(0), NodeId(1));
         let words = words.map_err(|failure| failure.to_string())?;
         Ok(words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" "))
     }
 
-    /// Fails if a restarted member runs without a certificate, or with that of the other one.
+    /// Fails if a restarted member gets no certificate, or the restarting member's certificate.
     #[test]
     fn a_restarted_member_has_a_certificate_of_its_own() {
-        let words = |flags: &str| words(&format!("--replicas=h:1,h:2 {flags}"));
-        let both = words("--certs=/c/node-0 --tls=prefer").expect("words");
+        let to_flags = |flags: &str| to_flags(&format!("--replicas=h:1,h:2 {flags}"));
+        let both = to_flags("--certs=/c/node-0 --tls=prefer").expect("words");
         assert_eq!(both, "--replicas=h:1,h:2 --certs=/c/node-1 --tls=prefer");
-        let other = words("--certs=/c/mine").expect_err("refused");
+        let other = to_flags("--certs=/c/mine").expect_err("refused");
         assert!(other.contains("side by side, named node-0 and node-1"), "{other}");
     }
 
     /// Fails if a command that was to be encrypted runs without a certificate.
     #[test]
     fn tls_needs_a_certificate() {
-        let line = Line::try_parse_from(["x", "--replicas=h:1", "--tls=require"]);
+        let line = RemoteCli::try_parse_from(["x", "--replicas=h:1", "--tls=require"]);
         let refused = line.expect("it parses").cluster.cluster().expect_err("refused");
         assert!(refused.is(Status::Usage) && refused.to_string().contains("give --certs"));
     }

@@ -1,7 +1,6 @@
-//! Lines that fit into one row of the terminal.
+//! Truncates lines to the width of the terminal.
 //!
-//! A longer line would continue in the next row and push other text away. A status line that is
-//! drawn again and again would leave such a row behind each time.
+//! A longer line would wrap, and each redraw of a wrapped status line would leave a row behind.
 
 use std::io;
 
@@ -14,7 +13,7 @@ pub(crate) fn fit(line: &str) -> String {
     if columns == 0 { line.to_owned() } else { cut(line, columns) }
 }
 
-/// The last column stays free: some terminals begin the next row when it is filled.
+/// Truncates `line`, leaving the last column free, because some terminals wrap when it is filled.
 fn cut(line: &str, columns: usize) -> String {
     let room = columns - 1;
     match line.char_indices().nth(room) {

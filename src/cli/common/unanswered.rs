@@ -1,5 +1,4 @@
-//! The failure of a command that got no answer: the reason of a member that refuses the client, or
-//! else the cause that `diagnosis` finds.
+//! Builds the error message and exit status for a request that was refused or timed out.
 
 use super::diagnosis::Diagnosis;
 use super::exit::{Failure, Status};
@@ -8,7 +7,7 @@ use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::text::terminal::harmless;
 use crate::wire::reason::{Kind, Reason};
 
-/// Returns the failure of a client with unanswered requests, which `what` describes.
+/// Returns the failure for unanswered requests: the refusal, if any, or else a diagnosis.
 pub(crate) async fn by_client(cluster: &Cluster, refusal: Option<&Refused>, what: &str) -> Failure {
     match refusal {
         Some(refusal) => refused(refusal, what),
@@ -23,8 +22,8 @@ pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
     Failure::new(Status::Unavailable, line)
 }
 
-/// Asks the members for the cause of a failure that assumes a lost majority, and corrects the
-/// advice. Other failures stay as they are.
+/// If `failure` blames a lost majority, asks the members for the real cause and corrects the
+/// advice. Returns other failures unchanged.
 pub(crate) async fn diagnosed(cluster: &Cluster, failure: Failure) -> Failure {
     let line = failure.to_string();
     if !failure.is(Status::Unavailable) || !line.ends_with(LOST_MAJORITY) {
@@ -61,19 +60,19 @@ pub(crate) fn by_link(error: LinkError) -> Failure {
     by_reason(&error.to_string())
 }
 
-/// Returns the failure of a command that a member has refused with this sentence.
+/// Returns the failure for a member's refusal, given the text of the refusal.
 pub(crate) fn by_reason(sentence: &str) -> Failure {
     with_reason(Reason::parse(sentence), sentence)
 }
 
-/// Returns a failure with the exit status for this reason, and this line.
+/// Returns a failure with the message `line`, and the exit status that fits `reason`.
 pub(crate) fn with_reason(reason: Option<Reason>, line: &str) -> Failure {
     let status = status_of(reason, reason.is_some_and(Reason::is_permanent));
     Failure::new(status, harmless(line.as_bytes()))
 }
 
-/// Returns the failure of a request that can never succeed. A client is closed if a member denies a
-/// request.
+/// Returns the failure for a permanent client error. If a member's refusal closed the client, the
+/// message is that refusal.
 pub(crate) fn by_error(client: &Client, error: &Error) -> Failure {
     if let (Error::Closed, Some(refused)) = (error, client.refusal()) {
         return Failure::new(status(&refused), harmless(refused.cause.as_bytes()));
@@ -96,11 +95,11 @@ pub(crate) fn status(refused: &Refused) -> Status {
     status_of(Reason::parse(&refused.cause), refused.is_final)
 }
 
-/// `is_final` says whether all members refuse permanently.
+/// Maps a refusal to an exit status. `is_final` says whether all members refuse permanently.
 fn status_of(reason: Option<Reason>, is_final: bool) -> Status {
     match reason.map(Reason::kind) {
         Some(Kind::Permission) => Status::NotOwner,
-        // The node may also have stopped during the handshake.
+        // A failed TLS handshake may also mean that the node stopped midway.
         Some(Kind::Plaintext) => Status::Unavailable,
         Some(Kind::Certificate) => Status::Config,
         _ if is_final => Status::Config,
@@ -135,8 +134,8 @@ mod tests {
         assert_eq!(both.to_string(), "a:1 refuses: it is full\\u{1b}: 0 of 2");
     }
 
-    /// Fails if a command ends with the status of a missing quorum, although the user must change a
-    /// setting or lacks a right, or if a reason that may pass has another status.
+    /// Fails if a configuration or permission error exits as "no quorum", or a transient error does
+    /// not.
     #[test]
     fn the_status_follows_from_the_reason() {
         let ann = Caller { name: "ann", is_member: false, admins: &Default::default() };

@@ -118,12 +118,12 @@ pub(crate) struct BreakArgs {
 
 pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    with_session(&args.common, async |locker, output| {
+    with_session(&args.common, async |client, output| {
         let name =
-            meant(&locker, &args.name).await.map_err(|error| output.failed(&error, false))?;
+            resolve(&client, &args.name).await.map_err(|error| output.failed(&error, false))?;
         let session = Some(args.session);
         let unlock = Ask::Unlock { name: name.clone(), token: Some(token), session };
-        let said = change(&locker, &unlock).await;
+        let said = change(&client, &unlock).await;
         let said = said.map_err(|error| output.failed(&error, false))?;
         if said != Said::Unlocked {
             return Err(not_done(output, &name, token, said));
@@ -134,11 +134,11 @@ pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {
 
 pub(crate) fn run_break(args: &BreakArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    with_session(&args.common, async |locker, output| {
+    with_session(&args.common, async |client, output| {
         let name =
-            meant(&locker, &args.name).await.map_err(|error| output.failed(&error, false))?;
-        let (reason, label) = (Bytes::from(args.reason.clone()), locker.terms().label.clone());
-        let said = change(&locker, &Ask::Break { name: name.clone(), token, reason, label }).await;
+            resolve(&client, &args.name).await.map_err(|error| output.failed(&error, false))?;
+        let (reason, label) = (Bytes::from(args.reason.clone()), client.terms().label.clone());
+        let said = change(&client, &Ask::Break { name: name.clone(), token, reason, label }).await;
         let said = said.map_err(|error| output.failed(&error, false))?;
         if said != Said::Broken {
             return Err(not_done(output, &name, token, said));
@@ -149,10 +149,10 @@ pub(crate) fn run_break(args: &BreakArgs) -> Result<(), Failure> {
 
 pub(crate) fn run_check(args: &CheckArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    with_session(&args.common, async |locker, output| {
+    with_session(&args.common, async |client, output| {
         let name =
-            meant(&locker, &args.name).await.map_err(|error| output.failed(&error, false))?;
-        let answer = locker.question(&Question::Check { name: name.clone(), token }).await;
+            resolve(&client, &args.name).await.map_err(|error| output.failed(&error, false))?;
+        let answer = client.question(&Question::Check { name: name.clone(), token }).await;
         match answer.map_err(|error| output.failed(&error, false))? {
             Answer::Check { current: true, .. } => {
                 output.line("current", &json!({ "result": "current" }))
@@ -166,16 +166,16 @@ pub(crate) fn run_check(args: &CheckArgs) -> Result<(), Failure> {
 }
 
 pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
-    with_session(&args.common, async |locker, output| {
+    with_session(&args.common, async |client, output| {
         let name =
-            meant(&locker, &args.name).await.map_err(|error| output.failed(&error, false))?;
-        let answer = locker.question(&Question::Show { name: name.clone() }).await;
+            resolve(&client, &args.name).await.map_err(|error| output.failed(&error, false))?;
+        let answer = client.question(&Question::Show { name: name.clone() }).await;
         let answer = answer.map_err(|error| output.failed(&error, false))?;
         let Answer::Show { holder, waiting, left_out } = answer else {
             return Err(output.failed(&Error::Foreign, false));
         };
         let left = match &holder {
-            Some(hold) => locker.left(hold.session).await.unwrap_or(None),
+            Some(hold) => client.left(hold.session).await.unwrap_or(None),
             None => None,
         };
         let lock = harmless(&name);
@@ -202,26 +202,26 @@ pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
 
 pub(crate) fn run_ls(args: &LsArgs) -> Result<(), Failure> {
     let prefix = Bytes::copy_from_slice(args.prefix.as_bytes());
-    with_session(&args.common, async |locker, output| {
+    with_session(&args.common, async |client, output| {
         let listed = if args.breaks {
-            list_breaks(&locker, output).await
+            list_breaks(&client, output).await
         } else {
-            list(&locker, output, prefix.clone()).await
+            list(&client, output, prefix.clone()).await
         };
         listed.unwrap_or_else(|error| Err(output.failed(&error, false)))
     })
 }
 
-/// Prints the held locks with this prefix. Markers appear only if the prefix asks for them.
+/// Prints the held locks with this prefix. Internal marker locks need the marker prefix to appear.
 pub(super) async fn list(
-    locker: &LockClient,
+    client: &LockClient,
     output: Output,
     prefix: Bytes,
 ) -> Result<Result<(), Failure>, Error> {
     let mut after = None;
     loop {
         let list = Question::List { after, prefix: prefix.clone() };
-        let Answer::List { locks, next } = locker.question(&list).await? else {
+        let Answer::List { locks, next } = client.question(&list).await? else {
             return Err(Error::Foreign);
         };
         for (name, hold, waiting) in
@@ -241,10 +241,10 @@ pub(super) async fn list(
     }
 }
 
-async fn list_breaks(locker: &LockClient, output: Output) -> Result<Result<(), Failure>, Error> {
+async fn list_breaks(client: &LockClient, output: Output) -> Result<Result<(), Failure>, Error> {
     let mut from = Slot(0);
     loop {
-        let Answer::Breaks { records, next } = locker.question(&Question::Breaks { from }).await?
+        let Answer::Breaks { records, next } = client.question(&Question::Breaks { from }).await?
         else {
             return Err(Error::Foreign);
         };
@@ -271,15 +271,15 @@ async fn list_breaks(locker: &LockClient, output: Output) -> Result<Result<(), F
     }
 }
 
-/// Returns the name without blanks around it, or exactly as given if a lock with that name is held:
-/// release 0.1.0 kept the blanks.
-async fn meant(locker: &LockClient, given: &OsStr) -> Result<Bytes, Error> {
+/// Trims blanks from a lock name, unless a lock with the untrimmed name is held. Release 0.1.0 did
+/// not trim names.
+async fn resolve(client: &LockClient, given: &OsStr) -> Result<Bytes, Error> {
     let exact = Bytes::copy_from_slice(given.as_bytes());
     let name = Bytes::copy_from_slice(names::cut(&exact));
     if name == exact {
         return Ok(name);
     }
-    let answer = locker.question(&Question::Show { name: exact.clone() }).await?;
+    let answer = client.question(&Question::Show { name: exact.clone() }).await?;
     let is_held = matches!(answer, Answer::Show { holder: Some(_), .. });
     Ok(if is_held { exact } else { name })
 }
@@ -297,11 +297,11 @@ fn with_session(
     done
 }
 
-/// Sends a request for a change, and ends the session.
-async fn change(locker: &LockClient, ask: &Ask) -> Result<Said, Error> {
-    let (_, said) = locker.ask(ask).await?;
-    // Without an answer the session ends after its time to live. It holds no lock.
-    let _ = locker.end().await;
+/// Sends a request that modifies a lock, and then ends the session.
+async fn change(client: &LockClient, ask: &Ask) -> Result<Said, Error> {
+    let (_, said) = client.ask(ask).await?;
+    // If `end` fails, the session expires after its time to live. The session holds no lock.
+    let _ = client.end().await;
     Ok(said)
 }
 

@@ -1,21 +1,21 @@
-//! All descendants of this process: its children, their children, and so on.
+//! Finds and signals all descendant processes of this process.
 //!
-//! The kernel makes an orphan a child of the nearest ancestor that has requested this
-//! ([`adopt_orphans`]). So a process that has left its group, its session or its parent is still a
-//! descendant. A process that another service starts for the command is none: systemd, a container
-//! engine, another host.
+//! [`adopt_orphans`] makes this process a subreaper, so the kernel reparents orphans to it. A
+//! process therefore stays a descendant after it leaves its group or session, or loses its parent.
+//! Processes started for the command by systemd, a container engine or another host are not
+//! descendants.
 
 use std::collections::BTreeMap;
 
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
 
-/// A process that runs.
+/// A running process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Running {
-    /// Its id.
+    /// The process id.
     pub(super) pid: Pid,
-    /// The name of its program, shortened by the kernel.
+    /// The program name, as truncated by the kernel.
     pub(super) name: String,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Running {
 ///
 /// # Errors
 ///
-/// If `/proc` is missing or is that of another container: nobody could find the descendants there.
+/// If `/proc` is missing or belongs to another container, so that descendants cannot be found.
 pub(super) fn adopt_orphans() -> std::io::Result<()> {
     if Stat::read("/proc/self").is_none_or(|stat| stat.process.pid != process::getpid()) {
         return Err(std::io::Error::other(
@@ -33,7 +33,7 @@ pub(super) fn adopt_orphans() -> std::io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
-/// Sends this signal to all descendants. Returns those that this user may not signal.
+/// Sends a signal to all descendants. Returns the processes that this user may not signal.
 pub(super) fn send_to_all(signal: Signal) -> Vec<Running> {
     let mut out_of_reach = running();
     // A process that has ended just now needs no signal.
@@ -51,8 +51,8 @@ pub(super) fn is_stopped(pid: Pid) -> bool {
     Stat::read(&format!("/proc/{}", pid.as_raw_nonzero())).is_some_and(|stat| stat.state == "T")
 }
 
-/// Whether a process leads a session. In a container the session of others may lie outside, where
-/// it has no id.
+/// Whether a process is a session leader. Reads `/proc`, because in a container a session whose
+/// leader is outside has no id.
 pub(super) fn leads_a_session(pid: u32) -> bool {
     Stat::read(&format!("/proc/{pid}"))
         .is_some_and(|stat| stat.session == stat.process.pid.as_raw_nonzero().get())
@@ -68,13 +68,13 @@ pub(super) fn running() -> Vec<Running> {
     below(process::getpid(), stats.collect())
 }
 
-/// The status of a process from the kernel.
+/// The fields of `/proc/PID/stat` that this module needs.
 struct Stat {
     process: Running,
     parent: i32,
-    /// Zero if it lies outside the container.
+    /// The session id, or zero if the session leader is outside the container.
     session: i32,
-    /// A letter.
+    /// The one-letter process state, such as `T` for stopped.
     state: String,
 }
 
@@ -98,7 +98,7 @@ impl Stat {
     }
 }
 
-/// Returns the processes that are descendants of this one and have not ended.
+/// Returns the live descendants of `ancestor` among `stats`.
 fn below(ancestor: Pid, stats: Vec<Stat>) -> Vec<Running> {
     let mut children: BTreeMap<i32, Vec<Stat>> = BTreeMap::new();
     for stat in stats {

@@ -1,7 +1,7 @@
-//! The first of the two processes of `lock` with a command: the one that the shell has started.
+//! The *front* process of `lock -- COMMAND`, which the shell starts.
 //!
-//! It starts the *keeper* and waits for it. The keeper has the session with the service and starts
-//! the command (`keeper`). The tree, with the process group and session of each:
+//! The front starts a *keeper* process (module `keeper`) and waits for it. The keeper owns the lock
+//! session and starts the command. The process tree, with each process group and session:
 //!
 //! ```text
 //! indelible lock            the job's own: Ctrl-C, Ctrl-Z and `kill %1` reach it
@@ -9,8 +9,8 @@
 //!    `- the command         the job's own, with the terminal
 //! ```
 //!
-//! So the command belongs to the job as if it ran alone. If the front or the keeper is killed, the
-//! other one ends all processes.
+//! The command thus belongs to the shell's job as if it ran alone. If the front or the keeper is
+//! killed, the survivor kills the command and its descendants.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -21,28 +21,28 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use super::descendants;
-use super::signals::{PASSED_ON, heeded, status_of};
+use super::signals::{FORWARDED, not_ignored, status_of};
 use crate::cli::common::exit::{Failure, Status};
 
-/// The running program, even if its file was replaced or removed.
+/// The path of the running binary, valid even if its file was replaced or removed.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 
-/// The variable that tells the keeper the process id of its front.
+/// The environment variable that passes the front's process id to the keeper.
 pub(super) const FRONT_VARIABLE: &str = "INDELIBLE_LOCK_FRONT";
 
-/// The name of the keeper in `ps`. A kill by the name of this program does not reach the keeper, so
-/// it can still end the command.
+/// The keeper's process name in `ps`. `killall indelible` does not match this name, so the keeper
+/// survives to terminate the command.
 pub(super) const KEEPER: &std::ffi::CStr = c"lock-keeper";
 
-/// The pause between two looks at processes that were killed.
-const LOOK: Duration = Duration::from_millis(10);
+/// Interval between checks whether killed processes have exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Runs this command line again as the keeper, and returns its exit status.
+/// Re-executes this command line as the keeper process, and returns the keeper's exit status.
 pub(super) fn run() -> Result<(), Failure> {
     let system = |error: std::io::Error| Failure::system(&error);
-    // If the keeper is killed, its processes become children of this one.
+    // If the keeper is killed, its descendants are reparented to this process.
     descendants::adopt_orphans().map_err(system)?;
-    let mut numbers: Vec<i32> = heeded(&PASSED_ON).collect();
+    let mut numbers: Vec<i32> = not_ignored(&FORWARDED).collect();
     numbers.push(Signal::CHILD.as_raw());
     let mut signals = SignalsInfo::<WithRawSiginfo>::new(&numbers).map_err(system)?;
     let keeper = Command::new(OWN_PROGRAM)
@@ -58,18 +58,17 @@ pub(super) fn run() -> Result<(), Failure> {
             let number = signal.si_signo;
             if number != Signal::CHILD.as_raw() {
                 seen.push(number);
-                // A signal from the kernel (a key, the end of the terminal) reaches the whole job.
+                // Signals from the kernel (Ctrl-C, hangup) already reach the whole job.
                 let is_from_kernel = signal.si_code > 0;
                 if let Some(signal) = Signal::from_named_raw(number).filter(|_| !is_from_kernel) {
-                    // It may have ended just now.
+                    // The keeper may have exited just now.
                     let _ = process::kill_process(keeper, signal);
                 }
             }
         }
         let options = WaitOptions::NOHANG | WaitOptions::UNTRACED;
         match process::waitpid(Some(keeper), options).map_err(|error| system(error.into()))? {
-            // Somebody has stopped the keeper alone. It must run, or it would lose the lock and
-            // could not end the command.
+            // Resume a stopped keeper, or it would lose the lock while the command runs on.
             Some((_, status)) if status.stopping_signal() == Some(Signal::STOP.as_raw()) => {
                 let _ = process::kill_process(keeper, Signal::CONT);
             }
@@ -79,15 +78,15 @@ pub(super) fn run() -> Result<(), Failure> {
     }
 }
 
-/// Handles the end of the keeper, which has finished or was killed. `seen` are the signals that
-/// this process got.
+/// Handles the keeper's exit, and kills its descendants if a signal ended it. `seen` lists the
+/// signals that the front received.
 fn ended(keeper: WaitStatus, seen: &[i32]) -> Result<(), Failure> {
     if let Some(code) = keeper.exit_status() {
         return if code == 0 { Ok(()) } else { Err(Failure::silent(code as u8)) };
     }
     let mut out_of_reach = descendants::send_to_all(Signal::KILL);
     while descendants::running().len() > out_of_reach.len() {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         descendants::reap();
         out_of_reach = descendants::send_to_all(Signal::KILL);
     }

@@ -1,12 +1,11 @@
-//! The second process of `lock` with a command: it has the session, and starts the command.
+//! The *keeper* process of `lock -- COMMAND`, which owns the lock session and starts the command.
 //!
-//! No process of the command outlives the lock. Three events end the lock while the command runs:
-//! no quorum renews the session; somebody breaks the lock; or somebody kills or stops the front
-//! alone (`front` shows the processes). Then all processes of the command get SIGTERM, and SIGKILL
-//! before the servers can grant the lock to another session. The keeper releases the lock when no
-//! process is left.
+//! No process of the command outlives the lock. The lock is lost if no quorum renews the session,
+//! if somebody breaks the lock, or if only the front process (see `front`) is killed or stopped.
+//! The command's processes then get SIGTERM, and get SIGKILL before the servers can grant the lock
+//! to another session. The keeper releases the lock once all those processes have exited.
 //!
-//! The keeper sends signals before it prints anything, and another thread prints.
+//! Printing can block, so the keeper sends signals first and prints from another thread.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -30,28 +29,27 @@ use crate::paxos::Slot;
 use crate::services::lock::client::LockClient;
 use crate::services::lock::{Answer, Question, Told};
 
-/// The variable with the token, for the command.
+/// The environment variable that passes the fencing token to the command.
 const TOKEN_VARIABLE: &str = "INDELIBLE_LOCK_TOKEN";
 
-/// Tenths of the time to live that are left when the command gets SIGTERM, and when it gets
-/// SIGKILL.
+/// Remaining lease, in tenths of the time to live, at which the command gets SIGTERM and SIGKILL.
 const TENTHS_LEFT: (u32, u32) = (4, 1);
 
-/// Time between SIGTERM and SIGKILL while the session still lives.
-const GRACE: Duration = Duration::from_secs(2);
+/// Time between SIGTERM and SIGKILL while the lease is still valid.
+const KILL_DELAY: Duration = Duration::from_secs(2);
 
-/// Time to wait for the end of a session whose lock was lost, and for messages to be printed.
-const FAREWELL: Duration = Duration::from_millis(500);
+/// Maximum wait at exit for queued messages to print, and for ending a session that lost its lock.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Number of times per time to live that the keeper asks whether the lock is still held. The notice
-/// that somebody has broken the lock may get lost.
-const LOOKS: u32 = 2;
+/// How often per time to live the keeper checks that it still holds its locks. Polling is needed
+/// because the notification of a broken lock can get lost.
+const CHECKS_PER_TTL: u32 = 2;
 
-/// The pause between two looks at processes that were killed, and at those that cannot be killed.
-const LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// Intervals between checks of killed processes: normally, and if some cannot be signalled.
+const KILL_INTERVALS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-/// Returns the process id of the front, if this process is its keeper. From now on the kernel sends
-/// SIGTERM to the keeper when the front ends.
+/// Returns the front's process id if this process is a keeper. Also asks the kernel to send SIGTERM
+/// to the keeper when the front exits.
 pub(super) fn front() -> Result<Option<Pid>, Failure> {
     let Some(front) = std::env::var_os(FRONT_VARIABLE) else { return Ok(None) };
     let front = front.to_str().and_then(|front| front.parse().ok()).and_then(Pid::from_raw);
@@ -61,36 +59,36 @@ pub(super) fn front() -> Result<Option<Pid>, Failure> {
     if process::getppid() == front {
         return Ok(front);
     }
-    // The front was killed before that. No command runs yet.
+    // The front died before the parent-death signal was set up. No command is running yet.
     Err(Failure::silent(status_of(Signal::KILL.as_raw())))
 }
 
 /// The state of the keeper when the locks are granted.
 pub(super) struct Granted<'t> {
-    pub(super) locker: LockClient,
+    pub(super) client: LockClient,
     pub(super) tokens: &'t [(Bytes, Slot)],
     pub(super) front: Pid,
-    /// Signals for the command.
+    /// The signals to forward to the command.
     pub(super) signals: Signals,
     pub(super) output: Output,
 }
 
-/// Runs the command until it or the lock ends, and releases the lock.
+/// Runs the command until it exits or the lock is lost, and then releases the lock.
 pub(super) async fn run(granted: Granted<'_>, command: &[OsString]) -> Result<(), Failure> {
-    let Granted { locker, tokens, front, signals, output } = granted;
-    let started = start(&locker, tokens, command);
+    let Granted { client, tokens, front, signals, output } = granted;
+    let started = start(&client, tokens, command);
     let (command, printer) = match started.and_then(|command| Ok((command, Printer::start()?))) {
         Ok(started) => started,
         Err(error) => {
             descendants::send_to_all(Signal::KILL);
-            let _ = locker.end().await;
+            let _ = client.end().await;
             return Err(Failure::system(&error));
         }
     };
-    let (granted, session) = (tokens.to_vec(), locker.id());
+    let (granted, session) = (tokens.to_vec(), client.id());
     printer.queue(move || output.granted_to_command(&granted, session));
     let mut supervisor = Supervisor {
-        locker,
+        client,
         tokens,
         front,
         command,
@@ -107,9 +105,9 @@ pub(super) async fn run(granted: Granted<'_>, command: &[OsString]) -> Result<()
     supervisor.finish(status).await
 }
 
-/// Starts the command in the job of the front, and then leaves this job.
+/// Starts the command in the shell's job, and then moves the keeper to its own Unix session.
 fn start(
-    locker: &LockClient,
+    client: &LockClient,
     tokens: &[(Bytes, Slot)],
     command: &[OsString],
 ) -> std::io::Result<Pid> {
@@ -123,20 +121,20 @@ fn start(
         .arg("--")
         .args(command)
         .env(TOKEN_VARIABLE, token.to_string())
-        .env(HOLDERS_VARIABLE, nested::holders(locker.id()))
+        .env(HOLDERS_VARIABLE, nested::holders(client.id()))
         .env_remove(FRONT_VARIABLE)
         .spawn()?;
     process::setsid()?;
     Ok(Pid::from_child(&child))
 }
 
-/// Asks, at that time, whether all is still held. That nobody answers is no reason to act: the
-/// lease will be.
-async fn is_held(locker: &LockClient, tokens: &[(Bytes, Slot)], at: Instant) -> bool {
+/// Waits until `at`, and checks that all tokens are still current. An unanswered check counts as
+/// held, because lease expiry handles a lost quorum.
+async fn is_held(client: &LockClient, tokens: &[(Bytes, Slot)], at: Instant) -> bool {
     sleep_until(at).await;
     for (name, token) in tokens {
         let check = Question::Check { name: name.clone(), token: *token };
-        if let Ok(Answer::Check { current: false, .. }) = locker.question(&check).await {
+        if let Ok(Answer::Check { current: false, .. }) = client.question(&check).await {
             return false;
         }
     }
@@ -144,33 +142,33 @@ async fn is_held(locker: &LockClient, tokens: &[(Bytes, Slot)], at: Instant) -> 
 }
 
 struct Supervisor<'t> {
-    locker: LockClient,
+    client: LockClient,
     tokens: &'t [(Bytes, Slot)],
     front: Pid,
     command: Pid,
-    /// How the command ended, if it has.
+    /// The command's exit status, once it has exited.
     status: Option<WaitStatus>,
     stage: Stage,
     /// Processes of other users, which cannot be signalled.
     out_of_reach: Vec<Running>,
-    /// Those of them that were reported last.
+    /// The unsignallable processes in the most recent warning.
     reported: Vec<Running>,
-    /// The user does not wait for them any more.
+    /// Whether the user sent a signal to stop waiting for the remaining processes.
     is_given_up: bool,
-    /// How many looks in a row found the front stopped, and the command not.
+    /// Number of consecutive checks that found the front stopped but the command running.
     stopped_alone: u32,
     printer: Printer,
     output: Output,
 }
 
-/// The stage of the processes of the command.
+/// The shutdown stage of the command's processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
-    /// They run.
+    /// The processes run normally.
     Running,
-    /// They were asked to end, and are killed at this time, or shortly before the lease expires.
+    /// SIGTERM was sent. SIGKILL follows at the given time, or shortly before the lease expires.
     Terminating(StopReason, Option<Instant>),
-    /// They are killed, again and again until none is left.
+    /// SIGKILL is sent repeatedly until no process is left.
     Killed(StopReason),
 }
 
@@ -179,7 +177,7 @@ enum Stage {
 enum StopReason {
     /// The lock is lost.
     Lost(String),
-    /// A signal has ended the command, so it has not left other processes behind on purpose.
+    /// A signal killed the command, so its remaining processes were not left behind on purpose.
     Signalled,
 }
 
@@ -187,49 +185,49 @@ impl Supervisor<'_> {
     async fn until_it_ends(&mut self, mut signals: Signals) -> Result<WaitStatus, Failure> {
         let system = |error: std::io::Error| Failure::system(&error);
         let mut ended = signal(SignalKind::child()).map_err(system)?;
-        let (mut standing, mut ear) = (self.locker.standing(), self.locker.ear());
-        let look = self.locker.terms().ttl / LOOKS;
-        let mut look_at = Instant::now() + look;
+        let (mut changes, mut notifications) = (self.client.standing(), self.client.ear());
+        let check_interval = self.client.terms().ttl / CHECKS_PER_TTL;
+        let mut check_at = Instant::now() + check_interval;
         loop {
             for (pid, status) in descendants::reap() {
                 if pid == self.command {
                     self.status = Some(status);
                 }
             }
-            self.judge();
+            self.enforce_lease();
             if let Some(status) = self.status.filter(|_| self.is_over()) {
                 return Ok(status);
             }
-            let wake = self.next_judgement();
+            let wake = self.next_deadline();
             tokio::select! {
                 _ = ended.recv() => (),
-                number = signals.next() => self.pass_on(number),
-                told = ear.told() => self.on_notification(told),
-                // This cannot fail while the session exists.
-                _ = standing.changed() => (),
+                number = signals.next() => self.forward_signal(number),
+                notification = notifications.told() => self.on_notification(notification),
+                // `changed` cannot fail while the session exists.
+                _ = changes.changed() => (),
                 () = sleep_until(wake) => (),
-                held = is_held(&self.locker, self.tokens, look_at) => {
-                    look_at = Instant::now() + look;
+                held = is_held(&self.client, self.tokens, check_at) => {
+                    check_at = Instant::now() + check_interval;
                     if !held {
                         let why = StopReason::Lost("the servers have given it up".to_owned());
-                        self.terminate(why, Some(GRACE));
+                        self.terminate(why, Some(KILL_DELAY));
                     }
-                    self.look_at_front();
+                    self.check_front();
                 }
             }
         }
     }
 
-    /// Whether nothing is left to wait for after the end of the command. Processes that it has left
-    /// behind on purpose may run on.
+    /// Whether the keeper may finish once the command has exited. Background processes of a command
+    /// that exited normally may keep running.
     fn is_over(&self) -> bool {
         self.stage == Stage::Running || self.is_given_up || descendants::running().is_empty()
     }
 
-    /// Reacts to the end of the front or of the command, and to a session that is about to end.
-    fn judge(&mut self) {
+    /// Signals the command's processes if the front or the command died, or the lease is expiring.
+    fn enforce_lease(&mut self) {
         if let Stage::Killed(_) = self.stage {
-            // A process may have started another one before it was killed.
+            // Kill again: a process may have forked before it was killed.
             self.out_of_reach = descendants::send_to_all(Signal::KILL);
             self.report_out_of_reach();
             return;
@@ -238,15 +236,15 @@ impl Supervisor<'_> {
             return self.kill(StopReason::Lost("`lock` itself was killed".to_owned()));
         }
         if self.status.is_some_and(WaitStatus::signaled) && !descendants::running().is_empty() {
-            self.terminate(StopReason::Signalled, Some(GRACE));
+            self.terminate(StopReason::Signalled, Some(KILL_DELAY));
         }
         let now = Instant::now();
-        match (self.locker.lease(), &self.stage) {
+        match (self.client.lease(), &self.stage) {
             (Lease::Over, _) => self.kill(StopReason::Lost("the session is over".to_owned())),
             (_, Stage::Terminating(why, Some(until))) if *until <= now => self.kill(why.clone()),
             (Lease::Until(until), stage) => {
                 let left = until.saturating_duration_since(now);
-                let ttl = self.locker.terms().ttl;
+                let ttl = self.client.terms().ttl;
                 let why = || {
                     StopReason::Lost(format!(
                         "no quorum has renewed the session for {:?}",
@@ -263,16 +261,16 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Returns the time of the next call of `judge`.
-    fn next_judgement(&self) -> Instant {
-        let (now, ttl) = (Instant::now(), self.locker.terms().ttl);
+    /// Returns the time at which `enforce_lease` must run next.
+    fn next_deadline(&self) -> Instant {
+        let (now, ttl) = (Instant::now(), self.client.terms().ttl);
         let limit = match self.stage {
             Stage::Running => TENTHS_LEFT.0,
             Stage::Terminating(..) => TENTHS_LEFT.1,
-            Stage::Killed(_) if self.out_of_reach.is_empty() => return now + LOOK.0,
-            Stage::Killed(_) => return now + LOOK.1,
+            Stage::Killed(_) if self.out_of_reach.is_empty() => return now + KILL_INTERVALS.0,
+            Stage::Killed(_) => return now + KILL_INTERVALS.1,
         };
-        let by_lease = match self.locker.lease() {
+        let by_lease = match self.client.lease() {
             Lease::Until(until) => until.checked_sub(ttl * limit / 10).unwrap_or(now),
             Lease::None | Lease::Over => now + ttl,
         };
@@ -282,28 +280,28 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Ends the command if somebody has stopped the front alone. Ctrl-Z stops the whole job, which
-    /// keeps its lock.
-    fn look_at_front(&mut self) {
+    /// Terminates the command if only the front is stopped. Ctrl-Z stops the whole job, and a
+    /// stopped job keeps its lock.
+    fn check_front(&mut self) {
         let is_alone =
             descendants::is_stopped(self.front) && !descendants::is_stopped(self.command);
         self.stopped_alone = if is_alone { self.stopped_alone + 1 } else { 0 };
-        if self.stopped_alone == LOOKS {
+        if self.stopped_alone == CHECKS_PER_TTL {
             let why = "`lock` itself is stopped, but its command runs".to_owned();
-            self.terminate(StopReason::Lost(why), Some(GRACE));
+            self.terminate(StopReason::Lost(why), Some(KILL_DELAY));
         }
     }
 
-    fn on_notification(&mut self, told: Told) {
-        if let Told::Broken { name, token, by, reason } = told
+    fn on_notification(&mut self, notification: Told) {
+        if let Told::Broken { name, token, by, reason } = notification
             && self.tokens.contains(&(name.clone(), token))
         {
-            self.terminate(StopReason::Lost(Output::broken(&name, &by, &reason)), Some(GRACE));
+            self.terminate(StopReason::Lost(Output::broken(&name, &by, &reason)), Some(KILL_DELAY));
         }
     }
 
-    /// Sends SIGTERM to all processes. They are killed after the grace, or when the session is
-    /// about to end.
+    /// Sends SIGTERM to all descendants. SIGKILL follows after `grace`, or just before the lease
+    /// expires.
     fn terminate(&mut self, why: StopReason, grace: Option<Duration>) {
         if self.stage == Stage::Running {
             self.out_of_reach = descendants::send_to_all(Signal::TERM);
@@ -336,8 +334,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Passes a signal of the front on to the command.
-    fn pass_on(&mut self, number: i32) {
+    /// Forwards a signal from the front process to the command.
+    fn forward_signal(&mut self, number: i32) {
         if process::getppid() != Some(self.front) {
             // The kernel has sent this signal because the front has ended.
             return;
@@ -345,13 +343,13 @@ impl Supervisor<'_> {
         if self.status.is_some() {
             self.is_given_up = true;
         } else if let Some(signal) = Signal::from_named_raw(number) {
-            // The command may have ended just now. No other process can have its id before `wait`.
+            // The command may have just exited, but its process id is not reused before `wait`.
             let _ = kill_process(self.command, signal);
         }
     }
 
     async fn finish(self, status: WaitStatus) -> Result<(), Failure> {
-        let lost = match (self.stage, self.locker.lease()) {
+        let lost = match (self.stage, self.client.lease()) {
             (
                 Stage::Terminating(StopReason::Lost(why), _) | Stage::Killed(StopReason::Lost(why)),
                 _,
@@ -359,18 +357,18 @@ impl Supervisor<'_> {
             (_, Lease::Over) => Some("the session is over".to_owned()),
             (_, Lease::Until(_) | Lease::None) => None,
         };
-        self.printer.finish(FAREWELL).await;
+        self.printer.finish(DRAIN_TIMEOUT).await;
         if let Some(why) = lost {
             if !self.is_given_up {
                 // Release the other locks of the session, if a quorum answers.
-                let _ = timeout(FAREWELL, self.locker.end()).await;
+                let _ = timeout(DRAIN_TIMEOUT, self.client.end()).await;
             }
             // Let a stopped job continue, so that it can end.
             let _ = kill_process(self.front, Signal::CONT);
             return Err(self.output.lost(&why));
         }
-        if let Err(error) = self.locker.end().await {
-            self.output.not_freed(&error, self.locker.terms().ttl);
+        if let Err(error) = self.client.end().await {
+            self.output.not_freed(&error, self.client.terms().ttl);
         }
         let code = match (status.exit_status(), status.terminating_signal()) {
             (Some(code), _) => code as u8,

@@ -1,9 +1,9 @@
-//! `indelible lock` and its companions: locks from the command line.
+//! `indelible lock` and the related commands of the lock service.
 //!
-//! `lock` takes locks and then runs a command, reads a script (`script`), or prints the tokens.
-//! With a command it runs as two processes: `front`, which the shell knows, and `keeper`, which has
-//! the session. The command starts through `tied`. The module `commands` has `unlock`, `ls`,
-//! `show`, `check` and `break`, `nested` detects deadlocks among nested commands, and `output`
+//! `lock` acquires locks and then runs a command, reads a script (`script`), or prints the tokens.
+//! With a command, `lock` runs as two processes: the shell's child (`front`), and the owner of the
+//! session (`keeper`). The command starts through `tied`. The module `commands` has `unlock`, `ls`,
+//! `show`, `check` and `break`. `nested` detects deadlocks among nested commands, and `output`
 //! formats all output.
 
 mod commands;
@@ -46,7 +46,7 @@ pub(super) use commands::{
 use output::Output;
 pub(super) use output::{text, time};
 pub(super) use signals::interrupted;
-use signals::{PASSED_ON, Signals, status_of};
+use signals::{FORWARDED, Signals, status_of};
 pub(super) use tied::{TiedArgs, run_tied};
 
 /// Hold locks while a command runs; list, show, check and break locks.
@@ -173,10 +173,10 @@ pub(super) struct SessionArgs {
 /// The heading of the flags about a session in `--help`.
 pub(super) const SESSION: &str = "Session";
 
-/// The names of the commands behind `lock`.
+/// The subcommands of `lock`.
 const COMMANDS: [&str; 4] = ["ls", "show", "check", "break"];
 
-/// The command line with the word behind `lock` as the name of a lock, if that word is a command.
+/// If the word after `lock` names a subcommand, rewrites the line to treat it as a lock name.
 pub(super) fn with_name(line: &[OsString]) -> Option<Vec<OsString>> {
     let mut at = 1;
     while let Some(word) = line.get(at).filter(|word| word.as_bytes().starts_with(b"--log")) {
@@ -186,7 +186,7 @@ pub(super) fn with_name(line: &[OsString]) -> Option<Vec<OsString>> {
     let is_command = lock == "lock" && COMMANDS.iter().any(|command| word == command);
     is_command.then(|| {
         let mut line = line.to_vec();
-        // Behind a flag no word is a command; and no such word is more than one name.
+        // clap sees no subcommand after a flag. `--one` is harmless, as these words have no comma.
         line.insert(at + 1, "--one".into());
         line
     })
@@ -204,19 +204,20 @@ impl SessionArgs {
         Ok(cluster)
     }
 
-    /// Opens a session with these options. To be called inside a runtime.
+    /// Opens a session with these options. Must run inside a tokio runtime.
     fn open(&self, cluster: &Cluster) -> Result<LockClient, Failure> {
-        let (ttl, patience) = (*self.ttl, *self.connect_timeout);
-        if !(TTL_LEAST..=TTL_MOST).contains(&ttl) {
+        let (ttl, timeout) = (*self.ttl, *self.connect_timeout);
+        if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
             let line = format!("--ttl {}: give 200ms to 30days", self.ttl);
             return Err(Failure::new(Status::Usage, line));
         }
         let label = Bytes::from(self.label.clone().unwrap_or_else(own_label));
-        let terms = Terms { ttl, patience, way: self.route, loss: self.lossy.loss(), label };
-        let locker = LockClient::open(cluster, terms);
+        let terms =
+            Terms { ttl, patience: timeout, way: self.route, loss: self.lossy.loss(), label };
+        let client = LockClient::open(cluster, terms);
         if self.verbose {
             let (mut routes, output, is_tagged) =
-                (locker.routes(), self.output(), cluster.runs_all());
+                (client.routes(), self.output(), cluster.runs_all());
             tokio::spawn(async move {
                 while let Some((node, request)) = routes.recv().await {
                     let body = if is_tagged {
@@ -230,12 +231,12 @@ impl SessionArgs {
                 }
             });
         }
-        Ok(locker)
+        Ok(client)
     }
 
     /// Returns the flags with which another command reaches the same cluster.
     fn cluster_flags(&self) -> Result<Vec<OsString>, Failure> {
-        let mut flags = self.cluster.offline().words()?;
+        let mut flags = self.cluster.offline().to_flags()?;
         let mut line = std::env::args_os();
         while let Some(word) = line.next() {
             let name = word.as_bytes().split(|byte| *byte == b'=').next().unwrap_or_default();
@@ -252,11 +253,11 @@ impl SessionArgs {
     }
 }
 
-/// The shortest time to live: four keep-alives go into it.
-const TTL_LEAST: std::time::Duration = std::time::Duration::from_millis(200);
+/// Minimum time to live of a session, which must span four keep-alives.
+const TTL_MIN: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// The longest time to live.
-const TTL_MOST: std::time::Duration = std::time::Duration::from_hours(30 * 24);
+/// Maximum time to live of a session.
+const TTL_MAX: std::time::Duration = std::time::Duration::from_hours(30 * 24);
 
 pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
     match &args.about {
@@ -286,7 +287,7 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
     done
 }
 
-/// Returns a hint if the name of the lock looks like a command that the user meant.
+/// Returns a hint if the lock name looks like a mistyped subcommand.
 fn hint(args: &LockArgs) -> Option<String> {
     let name = args.names.as_ref()?.to_str().filter(|_| args.command.is_empty())?;
     let meant = match name.trim().to_lowercase().as_str() {
@@ -304,36 +305,36 @@ fn hint(args: &LockArgs) -> Option<String> {
 
 async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<(), Failure> {
     let names = names(args.names.as_deref().unwrap_or_default(), args.one);
-    let (output, mut signals) = (args.session.output(), Signals::open(&PASSED_ON)?);
+    let (output, mut signals) = (args.session.output(), Signals::open(&FORWARDED)?);
     let want = match (args.nowait, args.wait) {
         (true, _) => Want::Now,
         (false, Some(wait)) => Want::Queue(Instant::now().checked_add(*wait)),
         (false, None) => Want::Again(None),
     };
     loop {
-        let mut locker = args.session.open(cluster)?;
+        let mut client = args.session.open(cluster)?;
         let outcome = tokio::select! {
-            outcome = get(args, &mut locker, &names, want) => outcome?,
+            outcome = get(args, &mut client, &names, want) => outcome?,
             number = signals.next() => {
                 // The locks may be granted by now: release them at once.
-                let _ = locker.end().await;
+                let _ = client.end().await;
                 return Err(Failure::silent(status_of(number)));
             }
         };
-        let is_late = matches!(locker.lease(), Lease::Until(until) if until <= Instant::now());
+        let is_late = matches!(client.lease(), Lease::Until(until) if until <= Instant::now());
         match (outcome, front) {
-            // This job or the machine was stopped for longer than the session lives: try again.
+            // The session expired while this job or the machine was suspended, so retry.
             (None, _) => (),
-            (Some(_), _) if is_late => drop(locker.end().await),
+            (Some(_), _) if is_late => drop(client.end().await),
             (Some(tokens), Some(front)) => {
-                let granted = keeper::Granted { locker, tokens: &tokens, front, signals, output };
+                let granted = keeper::Granted { client, tokens: &tokens, front, signals, output };
                 return keeper::run(granted, &args.command).await;
             }
             (Some(tokens), None) => {
-                output.granted(&tokens, locker.id())?;
+                output.granted(&tokens, client.id())?;
                 if !output.json && std::io::stdout().is_terminal() {
                     let flags = args.session.cluster_flags()?;
-                    output::explain_lease(&tokens, locker.id(), locker.terms().ttl, &flags);
+                    output::explain_lease(&tokens, client.id(), client.terms().ttl, &flags);
                 }
                 return Ok(());
             }
@@ -347,7 +348,7 @@ async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<
 /// Returns the tokens of the locks; `None` if the session ended before they were granted.
 async fn get(
     args: &LockArgs,
-    locker: &mut LockClient,
+    client: &mut LockClient,
     names: &[Bytes],
     want: Want,
 ) -> Result<Option<Vec<(Bytes, Slot)>>, Failure> {
@@ -356,26 +357,26 @@ async fn get(
     let above = match want {
         Want::Now => None,
         Want::Again(_) | Want::Queue(_) => {
-            nested::held_above(locker, names).await.map_err(failed)?
+            nested::held_above(client, names).await.map_err(failed)?
         }
     };
     let failure = if let Some((name, hold)) = above {
-        output.own_wait(&name, &hold, locker.id(), has_command)
+        output.own_wait(&name, &hold, client.id(), has_command)
     } else {
-        let questions = locker.questions();
+        let questions = client.questions();
         let outcome = tokio::select! {
-            outcome = nested::lock(locker, names, want) => outcome,
+            outcome = nested::lock(client, names, want) => outcome,
             never = waiting::explain(questions, names) => match never {},
         };
         match outcome {
             Ok(Ok(Outcome::Granted(tokens))) => return Ok(Some(tokens)),
             Err(Error::Over) => return Ok(None),
-            Ok(Ok(outcome)) => output.refused(locker, outcome, has_command).await,
+            Ok(Ok(outcome)) => output.refused(client, outcome, has_command).await,
             Ok(Err(cycle)) => output.nested_deadlock(&cycle, has_command),
             Err(error) => return Err(failed(error)),
         }
     };
-    let _ = locker.end().await;
+    let _ = client.end().await;
     Err(match args.conflict_exit_code {
         Some(code) if failure.is(Status::Busy) => failure.with_code(code),
         Some(_) | None => failure,
@@ -417,7 +418,7 @@ fn own_label() -> String {
     let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
     let user = user.unwrap_or_else(|_| format!("uid {}", rustix::process::getuid().as_raw()));
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    // People see the process of the front in `ps`.
+    // Use the front's process id, which is the `indelible lock` that users see in `ps`.
     let pid = std::env::var(front::FRONT_VARIABLE);
     format!("{user}@{host} pid {}", pid.unwrap_or_else(|_| std::process::id().to_string()))
 }
@@ -444,7 +445,7 @@ mod tests {
         way("-1").expect_err("no id");
     }
 
-    /// What a command line runs: a command, or a lock with that name.
+    /// Returns how `line` is parsed: as a subcommand, or as holding a lock of that name.
     fn meant(line: &str) -> String {
         let line: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let parsed = match parse(&line) {

@@ -1,12 +1,12 @@
 //! Detects deadlocks among nested `lock` commands.
 //!
-//! Each `lock` has its own session, so the service does not know that an outer command waits for
-//! the commands below it. An inner command that must wait publishes these edges: for each outer
-//! session it holds a *marker*, the lock `.indelible/waits/OUTER/OWN`. Nobody else requests that
-//! name, and the marker ends with the wait or with the session.
+//! Each `lock` command has its own session, so the service does not know that an outer command
+//! waits for its inner commands. A waiting inner command publishes these wait-for edges as
+//! *markers*: it holds the lock `.indelible/waits/OUTER/OWN` for each outer session. No other
+//! session requests that name. A marker is released when the wait or the session ends.
 //!
-//! While it waits, the command searches the wait-for graph for a path to one of its outer sessions.
-//! The search skips commands that began to wait later, so only the last one in a cycle gives up.
+//! A waiting command searches the wait-for graph for a path to one of its outer sessions. The
+//! search skips commands that began to wait later, so only the newest waiter in a cycle aborts.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,29 +20,29 @@ use crate::services::lock::client::{Error, LockClient, Outcome, Questions, Want}
 use crate::services::lock::messages::NAMES_MAX;
 use crate::services::lock::{Answer, Ask, By, Edge, Hold, Line, Question};
 
-/// The variable with the sessions of all `lock` commands above a command.
+/// The environment variable that lists the sessions of all enclosing `lock` commands.
 pub(super) const HOLDERS_VARIABLE: &str = "INDELIBLE_LOCK_HOLDERS";
 
-/// The beginning of the name of each marker.
+/// The name prefix of the marker locks that publish wait-for edges.
 const MARKER_PREFIX: &str = ".indelible/waits/";
 
-/// The first and the longest pause before a search. A later grant can close a cycle, too.
+/// Initial and maximum delay between deadlock searches. A later grant can also create a cycle.
 const SEARCH_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// An edge of a cycle: a session waits for a lock, and another session is in its way.
+/// An edge of the wait-for graph: a session waits for a lock that another session blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Step {
+pub(super) struct WaitEdge {
     pub(super) session: ClientId,
     pub(super) label: Bytes,
     pub(super) name: Bytes,
     pub(super) by: By,
 }
 
-impl Step {
+impl WaitEdge {
     /// Returns the edge in the form in which the service reports its own cycles.
     pub(super) fn edge(&self) -> Edge {
         let (holder, holder_label) = blocking_session(&self.by);
-        let Step { session, label, name, .. } = self.clone();
+        let WaitEdge { session, label, name, .. } = self.clone();
         Edge { session, label, name, holder, holder_label }
     }
 }
@@ -52,20 +52,20 @@ pub(super) fn holders(own: ClientId) -> String {
     [outer_sessions(), vec![short_id(own)]].concat().join(",")
 }
 
-/// Whether a lock is a marker.
+/// Whether a lock is an internal marker of a wait-for edge.
 pub(super) fn is_marker(name: &[u8]) -> bool {
     name.starts_with(MARKER_PREFIX.as_bytes())
 }
 
-/// Returns the short ids of the sessions above this process, which may belong to any cluster.
+/// Returns the short session ids of the enclosing `lock` commands, which may use any cluster.
 fn outer_sessions() -> Vec<String> {
     let holders = std::env::var(HOLDERS_VARIABLE).unwrap_or_default();
     let is_id = |id: &&str| id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     holders.split(',').filter(is_id).map(str::to_owned).collect()
 }
 
-/// Returns a part of an id, because the service takes everybody who knows the full id for the
-/// holder. The part is the end: all sessions of one TLS certificate have the same beginning.
+/// Returns the low 32 bits of a session id, because anyone with the full id can act as the holder.
+/// The high bits would not do: all sessions of one TLS certificate share them.
 fn short_id(session: ClientId) -> String {
     format!("{:08x}", session.0 as u32)
 }
@@ -77,14 +77,14 @@ fn blocking_session(by: &By) -> (ClientId, Bytes) {
     }
 }
 
-/// Returns the first of these locks that is held by a `lock` command above this process.
+/// Returns the first lock in `names` that an enclosing `lock` command holds.
 pub(super) async fn held_above(
-    locker: &LockClient,
+    client: &LockClient,
     names: &[Bytes],
 ) -> Result<Option<(Bytes, Hold)>, Error> {
     let outer = outer_sessions();
     for name in names.iter().filter(|_| !outer.is_empty()) {
-        if let Some(hold) = holder(&locker.questions(), name).await?
+        if let Some(hold) = holder(&client.questions(), name).await?
             && outer.contains(&short_id(hold.session))
         {
             return Ok(Some((name.clone(), hold)));
@@ -93,43 +93,43 @@ pub(super) async fn held_above(
     Ok(None)
 }
 
-/// Like [`LockClient::lock`], but gives up with the cycle if the wait is a deadlock through a
-/// command above this process. The caller must then end the session.
+/// Like [`LockClient::lock`], but returns the cycle if waiting would deadlock with an enclosing
+/// `lock` command. After a deadlock, the caller must end the session.
 pub(super) async fn lock(
-    locker: &mut LockClient,
+    client: &mut LockClient,
     names: &[Bytes],
     want: Want,
-) -> Result<Result<Outcome, Vec<Step>>, Error> {
+) -> Result<Result<Outcome, Vec<WaitEdge>>, Error> {
     let outer = outer_sessions();
     if outer.is_empty() || want == Want::Now {
-        return locker.lock(names, want).await.map(Ok);
+        return client.lock(names, want).await.map(Ok);
     }
-    match locker.lock(names, Want::Now).await? {
+    match client.lock(names, Want::Now).await? {
         Outcome::Busy { .. } => (),
         outcome => return Ok(Ok(outcome)),
     }
-    let own = locker.id();
+    let own = client.id();
     let marker = |outer| Bytes::from(format!("{MARKER_PREFIX}{outer}/{}", short_id(own)));
     let (mut markers, mut since) = (Vec::new(), Slot(u64::MAX));
     for wanted in outer.iter().map(marker).collect::<Vec<_>>().chunks(NAMES_MAX) {
-        if let Outcome::Granted(tokens) = locker.lock(wanted, Want::Now).await? {
+        if let Outcome::Granted(tokens) = client.lock(wanted, Want::Now).await? {
             since = tokens.first().map_or(since, |(_, token)| *token);
             markers.extend(tokens);
         }
     }
-    let label = locker.terms().label.clone();
-    let search = Search { questions: locker.questions(), own, label, outer, since };
+    let label = client.terms().label.clone();
+    let search = Search { questions: client.questions(), own, label, outer, since };
     let outcome = tokio::select! {
-        outcome = locker.lock(names, want) => outcome?,
+        outcome = client.lock(names, want) => outcome?,
         cycle = search.until_found() => return Ok(Err(cycle)),
     };
     for (name, token) in markers.into_iter().filter(|_| matches!(outcome, Outcome::Granted(_))) {
-        locker.ask(&Ask::Unlock { name, token: Some(token), session: None }).await?;
+        client.ask(&Ask::Unlock { name, token: Some(token), session: None }).await?;
     }
     Ok(Ok(outcome))
 }
 
-/// A search for a cycle through the request of this process.
+/// A search for a wait-for cycle that includes this process's request.
 struct Search {
     questions: Questions,
     own: ClientId,
@@ -140,9 +140,9 @@ struct Search {
 }
 
 impl Search {
-    /// Waits until there is a cycle. A search sees each edge at another time, so a cycle counts
-    /// only if the next search finds the same grants and waits. Errors are left to the request.
-    async fn until_found(&self) -> Vec<Step> {
+    /// Searches until a cycle is found. A search is not atomic, so a cycle counts only if the next
+    /// search finds the same edges. Errors are ignored, because the lock request reports them.
+    async fn until_found(&self) -> Vec<WaitEdge> {
         let mut pause = SEARCH_INTERVAL.0;
         loop {
             sleep(pause).await;
@@ -156,14 +156,14 @@ impl Search {
     }
 
     /// Returns the shortest path from this request to an outer session.
-    async fn cycle(&self) -> Result<Option<Vec<Step>>, Error> {
+    async fn cycle(&self) -> Result<Option<Vec<WaitEdge>>, Error> {
         let mut visited = BTreeSet::from([self.own]);
         let mut to_do = VecDeque::from([(Vec::new(), self.own, self.label.clone())]);
         while let Some((path, session, label)) = to_do.pop_front() {
             for (name, by) in self.blockers(session).await? {
                 let (next, next_label) = blocking_session(&by);
                 let mut path = path.clone();
-                path.push(Step { session, label: label.clone(), name, by });
+                path.push(WaitEdge { session, label: label.clone(), name, by });
                 if self.outer.contains(&short_id(next)) {
                     return Ok(Some(path));
                 }
@@ -181,8 +181,8 @@ impl Search {
         Ok(None)
     }
 
-    /// Returns each lock that a session waits for, with the session in its way. Returns nothing for
-    /// a command that began to wait after this one.
+    /// Returns each lock that `session` waits for, with the session that blocks it. Returns nothing
+    /// if `session` began to wait after this process did.
     async fn blockers(&self, session: ClientId) -> Result<Vec<(Bytes, By)>, Error> {
         let mine = Question::Mine { session, after: None };
         let Answer::Mine { held, waits, .. } = self.questions.question(&mine).await? else {
@@ -204,7 +204,7 @@ impl Search {
         Ok(blockers)
     }
 
-    /// Returns the markers of the commands that wait below this session.
+    /// Returns the markers of the waiting commands that are nested inside `session`.
     async fn waiting_below(&self, session: ClientId) -> Result<Vec<Hold>, Error> {
         let prefix = Bytes::from(format!("{MARKER_PREFIX}{}/", short_id(session)));
         let (mut markers, mut after) = (Vec::new(), None);
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     /// Fails if the short id is the part that all sessions of a certificate share. An inner command
-    /// would then take each lock of the same client for one that it runs under.
+    /// would then mistake any lock of the same client for an enclosing command's lock.
     #[test]
     fn sessions_of_one_certificate_have_different_short_ids() {
         let of_certificate = |random: u128| ClientId(0xfeed_f00d_feed_f00d << 64 | random);

@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::descendants::Running;
-use super::nested::Step;
+use super::nested::WaitEdge;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::cli::write_line;
@@ -22,7 +22,7 @@ use crate::text::terminal::harmless;
 
 const LOG_TARGET: &str = "indelible::cli::lock::tell";
 
-/// The form of the output.
+/// The output format of the lock commands: text or JSON.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Output {
     /// Whether to print JSON.
@@ -38,10 +38,10 @@ impl Output {
     ) -> Result<(), Failure> {
         for (name, token) in tokens {
             self.line(
-                &format!("{} {token} {}", harmless(name), whole(session)),
+                &format!("{} {token} {}", harmless(name), full_id(session)),
                 &json!({
                     "result": "granted", "lock": text(name), "token": token.0,
-                    "session": whole(session),
+                    "session": full_id(session),
                 }),
             )?;
         }
@@ -51,14 +51,14 @@ impl Output {
     /// Reports the granted locks on stderr, because stdout belongs to the command.
     pub(super) fn granted_to_command(self, tokens: &[(bytes::Bytes, Slot)], session: ClientId) {
         for (name, token) in tokens.iter().filter(|_| self.json) {
-            aside(&json!({
+            print_json_stderr(&json!({
                 "result": "granted", "lock": text(name), "token": token.0,
-                "session": whole(session),
+                "session": full_id(session),
             }));
         }
     }
 
-    /// Prints the line or the object on stdout.
+    /// Prints `object` on stdout in JSON mode, and `line` otherwise.
     pub(super) fn line(self, line: &str, object: &Value) -> Result<(), Failure> {
         if self.json { write_line(&object.to_string()) } else { write_line(line) }
     }
@@ -66,14 +66,14 @@ impl Output {
     /// Returns the failure of a request that was not granted.
     pub(super) async fn refused(
         self,
-        locker: &LockClient,
+        client: &LockClient,
         outcome: Outcome,
         has_command: bool,
     ) -> Failure {
         let (status, line, object) = match outcome {
             Outcome::Busy { name, by, timed_out } => {
                 let left = match &by {
-                    By::Held(hold) => locker.left(hold.session).await.ok().flatten(),
+                    By::Held(hold) => client.left(hold.session).await.ok().flatten(),
                     By::Reserved(_) => None,
                 };
                 let result = if timed_out { "timed out" } else { "busy" };
@@ -107,8 +107,8 @@ impl Output {
         self.failure(status, &harmless(error.to_string().as_bytes()), &object, has_command)
     }
 
-    /// Returns a failure with this line, or prints the object: on stderr if stdout belongs to a
-    /// command.
+    /// Returns a failure with `line` as its message. In JSON mode, prints `object` instead, on
+    /// stderr if a command owns stdout.
     pub(super) fn failure(
         self,
         status: Status,
@@ -120,7 +120,7 @@ impl Output {
             return Failure::new(status, line);
         }
         if has_command {
-            aside(object);
+            print_json_stderr(object);
             return Failure::silent(status as u8);
         }
         match write_line(&object.to_string()) {
@@ -129,10 +129,10 @@ impl Output {
         }
     }
 
-    /// Reports that the command gets this signal.
+    /// Warns that the lock is at risk, and that the command is being sent `signal`.
     pub(super) fn danger(self, why: &str, signal: &str) {
         if self.json {
-            aside(&json!({ "result": "in danger", "why": why, "sent": signal }));
+            print_json_stderr(&json!({ "result": "in danger", "why": why, "sent": signal }));
         } else {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -145,13 +145,13 @@ impl Output {
     pub(super) fn out_of_reach(self, processes: &[Running]) {
         if self.json {
             let ids = processes.iter().map(|it| it.pid.as_raw_nonzero().get()).collect::<Vec<_>>();
-            aside(&json!({ "result": "out of reach", "processes": ids }));
+            print_json_stderr(&json!({ "result": "out of reach", "processes": ids }));
         } else {
             tracing::warn!(target: LOG_TARGET, "{}", out_of_reach(processes));
         }
     }
 
-    /// Returns the failure of a request that would wait for a command above this process.
+    /// Returns the deadlock failure for requesting a lock that an enclosing `lock` command holds.
     pub(super) fn own_wait(self, name: &[u8], hold: &Hold, own: ClientId, by: bool) -> Failure {
         let edge = Edge {
             session: own,
@@ -169,8 +169,8 @@ impl Output {
         self.failure(Status::Busy, &line, &object, by)
     }
 
-    /// Returns the failure of a request that closes a cycle through a command above this process.
-    pub(super) fn nested_deadlock(self, cycle: &[Step], has_command: bool) -> Failure {
+    /// Returns the deadlock failure for a wait-for cycle through an enclosing `lock` command.
+    pub(super) fn nested_deadlock(self, cycle: &[WaitEdge], has_command: bool) -> Failure {
         let (mut line, mut blocker) = ("deadlock: ".to_owned(), None);
         for step in cycle {
             let Edge { session, label, name, holder, holder_label } = step.edge();
@@ -192,7 +192,7 @@ impl Output {
         self.failure(Status::Busy, &line, &object, has_command)
     }
 
-    /// Reports the replica that gets the first copy of a request.
+    /// Reports which replica a request is sent to first.
     pub(super) fn routed(self, number: u64, ask: &Ask, node: NodeId) {
         let request = match ask {
             Ask::Lock { names, .. } => [&b"lock "[..], &names.join(&b","[..])].concat(),
@@ -202,12 +202,12 @@ impl Output {
         };
         if self.json {
             let request = text(&request);
-            aside(&json!({
+            print_json_stderr(&json!({
                 "result": "sent", "number": number, "request": request, "replica": node.0,
             }));
         } else {
             let request = harmless(&request);
-            print_aside(&format!("request {number} ({request}) goes to replica {}", node.0));
+            print_stderr(&format!("request {number} ({request}) goes to replica {}", node.0));
         }
     }
 
@@ -221,7 +221,7 @@ impl Output {
     pub(super) fn not_freed(self, error: &Error, ttl: Duration) {
         let (why, ttl) = (error.to_string(), humantime::format_duration(ttl));
         if self.json {
-            aside(&json!({ "result": "not freed", "why": why }));
+            print_json_stderr(&json!({ "result": "not freed", "why": why }));
         } else {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -236,7 +236,7 @@ impl Output {
     }
 }
 
-/// Prints how long locks without a command last, and the commands that release them.
+/// Prints when locks taken without a command expire, and the `unlock` commands for them.
 pub(super) fn explain_lease(
     tokens: &[(bytes::Bytes, Slot)],
     session: ClientId,
@@ -244,7 +244,7 @@ pub(super) fn explain_lease(
     cluster_flags: &[OsString],
 ) {
     let flags: Vec<String> = cluster_flags.iter().map(|it| shell_word(it.as_bytes())).collect();
-    let flags = format!("--session {} {}", whole(session), flags.join(" "));
+    let flags = format!("--session {} {}", full_id(session), flags.join(" "));
     let mut lines = format!(
         "indelible: held for {} (--ttl), because no command renews the lease. To release earlier:",
         humantime::format_duration(ttl)
@@ -258,7 +258,7 @@ pub(super) fn explain_lease(
         };
         lines.push_str(&format!("\n  indelible unlock {words}"));
     }
-    print_aside(&lines);
+    print_stderr(&lines);
 }
 
 /// Quotes a word for a shell, if necessary.
@@ -272,13 +272,13 @@ fn shell_word(word: &[u8]) -> String {
     format!("$'{}'", word.escape_ascii())
 }
 
-/// Prints an object on stderr, beside the output of the command.
-fn aside(object: &Value) {
-    print_aside(&object.to_string());
+/// Prints a JSON object on stderr, because stdout belongs to the command.
+fn print_json_stderr(object: &Value) {
+    print_stderr(&object.to_string());
 }
 
-/// Prints a line on stderr, beside the output of the command.
-pub(super) fn print_aside(line: &str) {
+/// Prints a line on stderr, because stdout belongs to the command.
+pub(super) fn print_stderr(line: &str) {
     logging::print(line);
 }
 
@@ -305,13 +305,13 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     text
 }
 
-/// Returns the full id of a session. The service takes everybody who knows it for the holder.
-pub(super) fn whole(session: ClientId) -> String {
+/// Formats the full session id. Anyone who knows the full id can act as the lock's holder.
+pub(super) fn full_id(session: ClientId) -> String {
     format!("{:032x}", session.0)
 }
 
-/// Describes a holder. The line has only a part of the id of its session, which is not enough to
-/// act as the holder.
+/// Describes a lock's holder. The session id is abbreviated, so that readers cannot act as the
+/// holder.
 pub(super) fn hold_line(hold: &Hold, left: Option<Duration>) -> String {
     let mut line = format!(
         "held by {} (session {}) since {}, token {}",
@@ -371,7 +371,7 @@ pub(super) fn by_object(by: &By, left: Option<Duration>) -> Value {
     }
 }
 
-/// `ann waits for "b", held by bob, who waits for "a", held by ann`.
+/// Formats a cycle, as in `ann waits for "b", held by bob, who waits for "a", held by ann`.
 pub(super) fn cycle_line(cycle: &[Edge], left_out: u64) -> String {
     let mut line = String::new();
     for (at, edge) in cycle.iter().enumerate() {
@@ -408,7 +408,7 @@ pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
     }
 }
 
-/// Formats a time of a clock.
+/// Formats milliseconds since the Unix epoch as an RFC 3339 time.
 pub(crate) fn time(since_ms: u64) -> String {
     if !(1..MS_MAX).contains(&since_ms) {
         return "a time unknown".to_owned();
@@ -417,5 +417,5 @@ pub(crate) fn time(since_ms: u64) -> String {
     humantime::format_rfc3339_seconds(at).to_string()
 }
 
-/// The year 10000, which has no RFC 3339 form.
+/// The start of the year 10000 in Unix milliseconds. RFC 3339 cannot express later times.
 const MS_MAX: u64 = 253_402_300_800_000;

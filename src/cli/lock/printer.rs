@@ -1,5 +1,5 @@
-//! A thread that prints messages. A paused terminal (Ctrl-S) or a full pipe can block it for ever,
-//! but not the thread that sends the messages.
+//! Prints from a separate thread, so that a paused terminal (Ctrl-S) or a full pipe never blocks
+//! the caller.
 
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 type Print = Box<dyn FnOnce() + Send>;
 
-/// A thread that prints messages in their order.
+/// A thread that prints queued messages in order.
 pub(super) struct Printer {
     messages: Sender<Print>,
     thread: JoinHandle<()>,
@@ -25,7 +25,7 @@ impl Printer {
 
     /// Queues a message.
     pub(super) fn queue(&self, print: impl FnOnce() + Send + 'static) {
-        // The thread lives longer than this value.
+        // The send cannot fail, because the thread outlives this `Printer`.
         let _ = self.messages.send(Box::new(print));
     }
 

@@ -1,5 +1,5 @@
-//! `indelible lock --script`: sends many requests in one session, and prints a line for each
-//! answer. A file is checked before its first request. Standard input is answered as it comes.
+//! `indelible lock --script`: sends many requests in one session, and prints each reply. A script
+//! file is parsed in full before the first request. Standard input is executed line by line.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Write};
@@ -20,9 +20,9 @@ use crate::services::lock::{Ask, Mode, Said, names};
 use crate::text::terminal::harmless;
 use crate::text::{self, ReadError};
 
-/// A line of the script.
+/// A parsed line of the script.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Order {
+struct ScriptLine {
     verb: Verb,
     /// The name of the lock, or the prefix of the names to list.
     name: Bytes,
@@ -36,39 +36,39 @@ enum Verb {
     Quit,
 }
 
-/// The result of parsing a line. Blank lines and comments have no order.
-type Parsed = Result<Option<Order>, Failure>;
+/// The result of parsing a line: `Ok(None)` for a blank line or a comment.
+type Parsed = Result<Option<ScriptLine>, Failure>;
 
-/// The lines that a script may have.
+/// The script syntax, for error messages and the interactive greeting.
 const USAGE: &str = "`lock NAME`, `unlock NAME`, `list [PREFIX]` or `quit`";
 
 /// Number of requests to send before waiting for the first answer.
 const IN_FLIGHT: usize = crate::client::IN_FLIGHT_MAX;
 
-/// The maximum size of a file, and of a line of standard input.
+/// Maximum size in MiB of a script file, and of a line of standard input.
 const MIB_MAX: u64 = 32;
 
 pub(super) async fn run(args: &SessionArgs, cluster: &Cluster, path: &Path) -> Result<(), Failure> {
     let is_stdin = path == Path::new("-");
     let lines = if is_stdin { read_stdin()? } else { read_file(path)? };
     let (interrupted, is_interactive) = (interrupted()?, is_stdin && io::stdin().is_terminal());
-    let (locker, output) = (args.open(cluster)?, args.output());
+    let (client, output) = (args.open(cluster)?, args.output());
     let done = tokio::select! {
-        done = execute(&locker, output, lines, is_interactive) => done,
+        done = execute(&client, output, lines, is_interactive) => done,
         failure = interrupted => Err(failure),
     };
     if done.as_ref().is_err_and(|failure| failure.is(Status::Unavailable)) {
         return done;
     }
-    let ended = locker.end().await;
+    let ended = client.end().await;
     done?;
     ended.map_err(|error| output.failed(&error, false))
 }
 
-/// Sends the requests that have arrived without waiting, and prints all answers before it waits for
-/// more input. A wrong line ends the script, unless a person has typed it.
+/// Pipelines the available lines as requests, and prints all replies before waiting for more input.
+/// An invalid line ends the script, except in interactive mode.
 async fn execute(
-    locker: &LockClient,
+    client: &LockClient,
     output: Output,
     mut lines: mpsc::Receiver<Parsed>,
     is_interactive: bool,
@@ -76,32 +76,32 @@ async fn execute(
     let failed = |error| output.failed(&error, false);
     let mut under_way = VecDeque::new();
     if is_interactive {
-        output::print_aside(&format!("Type {USAGE}. The locks are released at the end."));
+        output::print_stderr(&format!("Type {USAGE}. The locks are released at the end."));
     }
     loop {
         while under_way.len() == IN_FLIGHT || lines.is_empty() && !under_way.is_empty() {
-            answer(locker, output, &mut under_way).await?;
+            answer(client, output, &mut under_way).await?;
         }
         if is_interactive && lines.is_empty() {
-            // A closed standard error needs no prompt.
+            // A write error means that standard error is closed, and is ignored.
             let _ = write!(io::stderr(), "lock> ");
         }
         let line = lines.recv().await;
         if let Some(Ok(Some(order))) = &line
-            && let Some(ask) = ask(order, locker)
+            && let Some(ask) = ask(order, client)
         {
-            under_way.push_back((order.clone(), locker.submit(&ask).await.map_err(failed)?));
+            under_way.push_back((order.clone(), client.submit(&ask).await.map_err(failed)?));
             continue;
         }
         while !under_way.is_empty() {
-            answer(locker, output, &mut under_way).await?;
+            answer(client, output, &mut under_way).await?;
         }
         match line {
-            Some(Ok(Some(Order { verb: Verb::List, name }))) => {
-                commands::list(locker, output, name).await.map_err(failed)??;
+            Some(Ok(Some(ScriptLine { verb: Verb::List, name }))) => {
+                commands::list(client, output, name).await.map_err(failed)??;
             }
             Some(Ok(None)) => (),
-            Some(Err(failure)) if is_interactive => output::print_aside(&failure.to_string()),
+            Some(Err(failure)) if is_interactive => output::print_stderr(&failure.to_string()),
             Some(Err(failure)) => return Err(failure),
             Some(Ok(Some(_))) | None => return Ok(()),
         }
@@ -115,13 +115,13 @@ fn read_file(path: &Path) -> Result<mpsc::Receiver<Parsed>, Failure> {
     let orders = parse(&script)?;
     let (sender, lines) = mpsc::channel(orders.len().max(1));
     for order in orders {
-        // The channel has room for all orders.
+        // The send cannot fail, because the channel's capacity is the number of lines.
         let _ = sender.try_send(Ok(Some(order)));
     }
     Ok(lines)
 }
 
-/// Reads standard input in a thread, which nobody joins.
+/// Reads and parses standard input on a thread that is never joined.
 fn read_stdin() -> Result<mpsc::Receiver<Parsed>, Failure> {
     let (sender, lines) = mpsc::channel(IN_FLIGHT);
     let read = move || {
@@ -143,7 +143,7 @@ fn read_stdin() -> Result<mpsc::Receiver<Parsed>, Failure> {
 }
 
 /// Parses a whole script.
-fn parse(script: &[u8]) -> Result<Vec<Order>, Failure> {
+fn parse(script: &[u8]) -> Result<Vec<ScriptLine>, Failure> {
     let script = text::normalize(script).map_err(|error| Failure::new(Status::Usage, error))?;
     let lines = (1..).zip(script.split(|byte| *byte == b'\n'));
     lines.filter_map(|(number, line)| parse_line(number, line).transpose()).collect()
@@ -166,32 +166,32 @@ fn parse_line(number: usize, line: &[u8]) -> Parsed {
             return Err(Failure::new(Status::Usage, why));
         }
     };
-    Ok(Some(Order { verb, name }))
+    Ok(Some(ScriptLine { verb, name }))
 }
 
-/// Returns the request for an order that changes a lock.
-fn ask(order: &Order, locker: &LockClient) -> Option<Ask> {
+/// Returns the request for a `lock` or `unlock` line, and `None` for other lines.
+fn ask(order: &ScriptLine, client: &LockClient) -> Option<Ask> {
     let name = order.name.clone();
     match order.verb {
         Verb::Lock => {
-            let label = locker.terms().label.clone();
+            let label = client.terms().label.clone();
             Some(Ask::Lock { names: vec![name], label, mode: Mode::Now })
         }
-        // The token is not known yet. The request is for the lock that this session holds by then.
+        // The token is not known yet, so the request releases whichever grant this session holds.
         Verb::Unlock => Some(Ask::Unlock { name, token: None, session: None }),
         Verb::List | Verb::Quit => None,
     }
 }
 
-/// Prints the next answer.
+/// Waits for the oldest in-flight request, and prints its reply.
 async fn answer(
-    locker: &LockClient,
+    client: &LockClient,
     output: Output,
-    under_way: &mut VecDeque<(Order, Ticket)>,
+    under_way: &mut VecDeque<(ScriptLine, Ticket)>,
 ) -> Result<(), Failure> {
     let Some((order, ticket)) = under_way.pop_front() else { return Ok(()) };
     let (slot, said) =
-        locker.await_reply(ticket).await.map_err(|error| output.failed(&error, false))?;
+        client.await_reply(ticket).await.map_err(|error| output.failed(&error, false))?;
     let verb = if order.verb == Verb::Lock { "lock" } else { "unlock" };
     let (word, line, more) =
         in_words(&said).ok_or_else(|| output.failed(&Error::Foreign, false))?;
@@ -203,7 +203,7 @@ async fn answer(
     output.line(&format!("{verb} {}: {line}", harmless(&order.name)), &object)
 }
 
-/// Returns the result as a word, as a line for people, and further fields for JSON.
+/// Formats a reply as a JSON result name, a text line, and extra JSON fields.
 fn in_words(said: &Said) -> Option<(&'static str, String, serde_json::Value)> {
     Some(match said {
         Said::Granted { tokens } => {
@@ -243,7 +243,7 @@ mod tests {
     fn a_script_is_an_order_a_line() {
         let script = b"\xef\xbb\xbflock x\n\n # no order\nunlock  a b \r\n lock\t\xff";
         let orders = parse(script).expect("a script");
-        let order = |verb, name: &'static [u8]| Order { verb, name: Bytes::from_static(name) };
+        let order = |verb, name: &'static [u8]| ScriptLine { verb, name: Bytes::from_static(name) };
         let expected =
             [order(Verb::Lock, b"x"), order(Verb::Unlock, b"a b"), order(Verb::Lock, b"\xff")];
         assert_eq!(orders, expected);

@@ -1,8 +1,7 @@
 //! Signals that `lock` passes on to its command, and signals that end a process.
 //!
-//! A signal that is ignored at the start stays ignored. `nohup`, and a shell that starts a job in
-//! the background, want this for the command as well. A handler would undo it: the command would
-//! start with the default action.
+//! A signal that is ignored at startup stays ignored, as `nohup` and background jobs expect.
+//! Installing a handler would break that, because `exec` resets handled signals to their default.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -16,23 +15,23 @@ use crate::cli::common::exit::Failure;
 pub(crate) const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
 
 /// Signals that `lock` passes on to its command.
-pub(super) const PASSED_ON: [Signal; 6] =
+pub(super) const FORWARDED: [Signal; 6] =
     [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
-/// Some signals, as a stream of their numbers.
+/// Handlers for a set of signals, merged into one stream of signal numbers.
 pub(super) struct Signals(Vec<(i32, tokio::signal::unix::Signal)>);
 
 impl Signals {
-    /// Registers handlers for those of these signals that are not ignored. Needs a runtime.
+    /// Installs handlers for the `signals` that are not ignored. Must run inside a tokio runtime.
     pub(super) fn open(signals: &[Signal]) -> Result<Signals, Failure> {
-        let streams = heeded(signals).map(|number| {
+        let streams = not_ignored(signals).map(|number| {
             let stream = signal(SignalKind::from_raw(number));
             stream.map(|stream| (number, stream)).map_err(|error| Failure::system(&error))
         });
         Ok(Signals(streams.collect::<Result<_, _>>()?))
     }
 
-    /// Waits for the next signal, and returns its number. The future may be dropped at any time.
+    /// Waits for the next signal, and returns its number. Cancel safe.
     pub(super) async fn next(&mut self) -> i32 {
         poll_fn(|context| {
             for (number, stream) in &mut self.0 {
@@ -51,7 +50,7 @@ pub(crate) fn interrupted() -> Result<impl Future<Output = Failure>, Failure> {
     ended_by(&ENDING)
 }
 
-/// Resolves with the first of these signals, to a failure with the exit status for that signal.
+/// Waits for any of `signals`, and resolves to a failure with that signal's exit status.
 pub(crate) fn ended_by(
     signals: &[Signal],
 ) -> Result<impl Future<Output = Failure> + use<>, Failure> {
@@ -65,7 +64,7 @@ pub(super) fn status_of(signal: i32) -> u8 {
 }
 
 /// Returns the numbers of the signals that this process does not ignore.
-pub(super) fn heeded(signals: &[Signal]) -> impl Iterator<Item = i32> {
+pub(super) fn not_ignored(signals: &[Signal]) -> impl Iterator<Item = i32> {
     let ignored = std::fs::read_to_string("/proc/self/status").map_or(0, |text| ignored(&text));
     let numbers = signals.iter().map(|signal| signal.as_raw());
     numbers.filter(move |number| ignored >> (number - 1) & 1 == 0)

@@ -1,8 +1,8 @@
-//! The step between `lock` and its command.
+//! The hidden `tied` command, which makes the command of `lock` die with the keeper process.
 //!
-//! The kernel can end the command when the keeper ends, but the command itself must request that.
-//! Safe Rust can do nothing between fork and exec. So this program runs once more, makes the
-//! request, and then becomes the command.
+//! A process must request its parent-death signal itself, and safe Rust cannot run code between
+//! fork and exec. The keeper therefore starts `indelible tied`, which makes the request and then
+//! execs the command.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -29,7 +29,7 @@ const STATUS_NOT_RUN: u8 = 126;
 
 pub(crate) fn run_tied(args: TiedArgs) -> Result<(), Failure> {
     tied::die_with(args.parent).map_err(|error| Failure::system(&error))?;
-    wait_until_apart(args.parent);
+    wait_for_setsid(args.parent);
     let Some((program, rest)) = args.command.split_first() else { return Ok(()) };
     let error = std::process::Command::new(program).args(rest).exec();
     let is_missing = error.kind() == std::io::ErrorKind::NotFound;
@@ -38,12 +38,11 @@ pub(crate) fn run_tied(args: TiedArgs) -> Result<(), Failure> {
     Err(Failure::new(Status::Usage, line).with_code(code))
 }
 
-/// Waits until the parent leads a session of its own, which takes it less than a millisecond.
-/// Before that a signal to the whole job would reach both, and nobody would be left to end the
-/// command.
-fn wait_until_apart(parent: u32) {
-    const LOOKS: u32 = 1000;
-    for _ in 0..LOOKS {
+/// Waits until the parent has called `setsid`, which takes less than a millisecond. Until then, a
+/// signal to the whole job would also kill the parent, which must survive to end the command.
+fn wait_for_setsid(parent: u32) {
+    const ATTEMPTS_MAX: u32 = 1000;
+    for _ in 0..ATTEMPTS_MAX {
         if descendants::leads_a_session(parent) {
             return;
         }

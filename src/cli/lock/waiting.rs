@@ -7,24 +7,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use super::output::{by_line, print_aside};
+use super::output::{by_line, print_stderr};
 use crate::services::lock::client::{Error, Questions};
 use crate::services::lock::{Answer, By, Hold, Question};
 use crate::text::terminal::harmless;
 
-/// Time before a wait is explained, and between two looks at the holder.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between queries for the lock's holder. Also the timeout of each query.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Prints on a terminal who holds the lock, if the wait takes long, and again when the holder
-/// changes. Also reports that no quorum answers.
+/// On a terminal, prints the holder of an awaited lock after a second, and whenever the holder
+/// changes. Also reports when no quorum answers.
 pub(super) async fn explain(questions: Questions, names: &[Bytes]) -> Infallible {
     let (mut explained, mut is_silent) = (None, false);
     while std::io::stderr().is_terminal() {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         for name in names {
-            let Ok(answer) = timeout(LOOK, holder(&questions, name)).await else {
+            let Ok(answer) = timeout(POLL_INTERVAL, holder(&questions, name)).await else {
                 if !std::mem::replace(&mut is_silent, true) {
-                    print_aside("indelible: waiting: no quorum answers");
+                    print_stderr("indelible: waiting: no quorum answers");
                 }
                 break;
             };
@@ -33,7 +33,7 @@ pub(super) async fn explain(questions: Questions, names: &[Bytes]) -> Infallible
             if explained.as_ref() != Some(&(name.clone(), hold.token)) {
                 explained = Some((name.clone(), hold.token));
                 let by = by_line(&By::Held(hold), None);
-                print_aside(&format!("indelible: waiting: \"{}\" {by}", harmless(name)));
+                print_stderr(&format!("indelible: waiting: \"{}\" {by}", harmless(name)));
             }
             break;
         }

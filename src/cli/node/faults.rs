@@ -1,4 +1,4 @@
-//! The flags that make a member fail on purpose, for `node` and for `local`.
+//! The fault injection flags of `node` and `local`.
 
 use crate::cli::common::message_loss::{FAULTS, LossArgs};
 
@@ -20,10 +20,10 @@ pub(super) struct FaultArgs {
 }
 
 impl FaultArgs {
-    /// Returns the same flags for another process, by names that release 0.1.0 has, too.
-    pub(super) fn words(&self) -> impl Iterator<Item = String> {
+    /// Returns these flags for a child process, using the flag names of release 0.1.0.
+    pub(super) fn to_flags(&self) -> impl Iterator<Item = String> {
         let allow = self.allow_faults.then(|| "--allow-faults".to_owned());
         let slots = self.leave_slot_empty.iter().map(|slot| format!("--skip-slot={slot}"));
-        allow.into_iter().chain(slots).chain(self.lossy.words())
+        allow.into_iter().chain(slots).chain(self.lossy.to_flags())
     }
 }

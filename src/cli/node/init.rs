@@ -1,6 +1,6 @@
-//! `indelible node --init`: one start command that is safe to repeat.
+//! `indelible node --init`: creates the store on first start, and is safe to pass at every start.
 //!
-//! This module only creates a marked store. `paxos::stores::founding` decides whether it may vote.
+//! The new store is marked as founding. `paxos::stores::founding` decides when it may vote.
 
 use super::revive::Own;
 use super::{BallastArgs, check_is_new};

@@ -72,7 +72,7 @@ pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
         };
         let newcomer = Newcomer { node, address, is_witness: args.witness };
         crate::cli::runtime()?.block_on(async {
-            // A learner that cannot run would be in the way.
+            // Check first, so that a member that cannot run is never added as a learner.
             let listener = args.run.preflight(&own, &newcomer.address).await?;
             let present = check(&cluster, &newcomer).await?;
             let reached = callback::check(listener, &present.cluster, &newcomer).await;
@@ -86,19 +86,19 @@ pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
     serve(&own, made, args.run)
 }
 
-/// Refuses what can never work before anything changes. Returns the present members.
+/// Validates the join before anything changes. Returns the current members.
 async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failure> {
     let present = admin::discover(cluster).await.map_err(unanswered::by_link)?;
     let Some((_, members)) = &present.log else { return Err(reconfiguration::no_answer(cluster)) };
     let Newcomer { node, address, is_witness } = newcomer;
-    let seat = Seat {
+    let member = Seat {
         id: *node,
         address: address.clone().into(),
         is_witness: *is_witness,
         votes: false,
         store: Incarnation::NONE,
     };
-    let learner = members.after(&Change::Learn(seat));
+    let learner = members.after(&Change::Learn(member));
     let voter = learner.and_then(|members| members.after(&Change::Vote(*node)));
     voter.map_err(|why| reconfiguration::impossible(&why))?;
     let is_same = |other: &&Member| other.id != *node && other.address == *address;
@@ -112,7 +112,7 @@ async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failur
     Ok(present)
 }
 
-/// Connects to the first member that answers and is no witness.
+/// Connects to the first non-witness member that answers.
 async fn any_replica(mut present: Present) -> Result<Probe, Failure> {
     let replica = present.ask_until(admin::TIMEOUT, |present, answer| {
         let MemberAnswer { probe, .. } = answer.ok()?;

@@ -95,11 +95,11 @@ const MEMBERS_DEFAULT: u16 = 3;
 
 const PORT_DEFAULT: u16 = 7100;
 
-/// The pause between two looks at the processes.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between checks whether the member processes are alive.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time that a member may take to stop.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Maximum wait for a member to stop. Also paces the status checks of restarted members.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
     crate::cli::runtime()?.block_on(async {
@@ -110,7 +110,8 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
             let line = "--restart-delay is for a cluster with --service poll --witness";
             return Err(Failure::new(Status::Usage, line));
         }
-        // A refusal leaves no folder behind. The members' ports are held until the others are open.
+        // Bind all ports before creating the folder, so that a port conflict leaves no files.
+        // The members' ports stay bound until the gateway has opened its own ports.
         let ports = reserve_ports(args, &cluster, is_new)?;
         let gateway = args.gateway.open(&cluster)?;
         drop(ports);
@@ -133,7 +134,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         };
         let (outcome, ()) = tokio::join!(watching, gateway.serve(&cluster, &ending));
         stop(nodes).await;
-        let _ = timeout(PATIENCE, revival::stop(&args.dir, &cluster)).await;
+        let _ = timeout(STOP_TIMEOUT, revival::stop(&args.dir, &cluster)).await;
         outcome
     })
 }
@@ -161,8 +162,8 @@ fn introduce(
     let client = table::of(cluster).example.replace("FILE", &file.to_string_lossy());
     write_line(&format!("In another terminal, type: {client}"))?;
     gateway.lines().try_for_each(|line| write_line(&line))?;
-    // The folder keeps no flag of the gateway, such as the join code, and no fault.
-    let has_flags = args.restart_delay.is_some() || args.faults.words().next().is_some();
+    // Gateway flags (such as the join code) and fault flags are not saved, so must be repeated.
+    let has_flags = args.restart_delay.is_some() || args.faults.to_flags().next().is_some();
     let again = match gateway.is_on() || has_flags {
         true => "The same command".to_owned(),
         false => format!("`indelible local {}`", args.dir.display()),
@@ -170,7 +171,7 @@ fn introduce(
     write_line(&format!("Ctrl-C stops the cluster. {again} starts it again."))
 }
 
-/// Reads the cluster of an earlier start. Flags for a new cluster must fit it.
+/// Reads an existing cluster file, and checks that the creation flags do not contradict it.
 fn reopen(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     let cluster = Cluster::read(file)?;
     let has_port = |port: &u16| {
@@ -198,7 +199,7 @@ fn reopen(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     Ok(cluster)
 }
 
-/// Opens the ports of all members. Fails if one is in use, which the member could only log.
+/// Binds the ports of all members, so that a conflict is reported here and not in a member's log.
 fn reserve_ports(
     args: &LocalArgs,
     cluster: &Cluster,
@@ -249,14 +250,14 @@ impl LocalArgs {
         Ok(members)
     }
 
-    /// Returns the flags of a member, beside its id, its cluster file, its store and its logging.
+    /// Returns a member's flags other than its id, cluster file, store and logging.
     fn flags_of(&self, cluster: &Cluster, id: u16) -> Result<Vec<OsString>, Failure> {
         let http = self.http_of(id)?.map(|address| ["--http".to_owned(), address]);
-        let words = http.into_iter().flatten().chain(self.faults.words()).map(OsString::from);
+        let words = http.into_iter().flatten().chain(self.faults.to_flags()).map(OsString::from);
         Ok(words.chain(revival::flags(self, cluster, NodeId(id))).collect())
     }
 
-    /// Returns the address at which a member answers monitors, if there is one.
+    /// Returns a member's HTTP monitoring address, if `--http` is given.
     fn http_of(&self, id: u16) -> Result<Option<String>, Failure> {
         let Some(first) = &self.http else { return Ok(None) };
         let port = first.rsplit_once(':').and_then(|(host, port)| {
@@ -292,7 +293,7 @@ fn describe(args: &LocalArgs) -> Result<Cluster, Failure> {
     Ok(cluster)
 }
 
-/// Creates the stores and the cluster file. The file is the last, so it shows that all exist.
+/// Creates the stores, and then the cluster file, whose presence shows that all stores exist.
 fn create(args: &LocalArgs, cluster: &Cluster, file: &Path) -> Result<(), Failure> {
     for member in &cluster.nodes {
         let identity = Identity::of_first_store(&cluster.identity(), member.id);
@@ -329,8 +330,8 @@ fn start(
         .map_err(|error| Failure::system(&error))
 }
 
-/// Reports members that end, and fails when none is left. With `outlives_nodes`, members that
-/// others have restarted count, too.
+/// Reports members that exit, and fails when none is left. With `outlives_nodes`, members restarted
+/// by another process count as running, too.
 async fn watch(
     args: &LocalArgs,
     cluster: &Cluster,
@@ -338,15 +339,16 @@ async fn watch(
     outlives_nodes: bool,
 ) -> Result<(), Failure> {
     while !nodes.is_empty() {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         for (id, process) in nodes.extract_if(.., |(_, process)| !process.is_alive()) {
             report(args, cluster, id, process)?;
         }
     }
     if outlives_nodes {
-        let ask = async || admin::ask_all(cluster, &cluster.nodes, PATIENCE, admin::status).await;
+        let ask =
+            async || admin::ask_all(cluster, &cluster.nodes, STOP_TIMEOUT, admin::status).await;
         while ask().await.iter().any(Result::is_ok) {
-            sleep(PATIENCE).await;
+            sleep(STOP_TIMEOUT).await;
         }
     }
     Err(Failure::new(Status::Unavailable, "all members have ended"))
@@ -375,14 +377,14 @@ fn report(
     ))
 }
 
-/// Asks all members to end, and waits until they have. One that takes too long is killed.
+/// Sends SIGTERM to all members, and waits for them to exit. Kills the rest after a timeout.
 async fn stop(mut nodes: Nodes) {
     nodes.iter_mut().for_each(|(_, process)| process.terminate());
     let all_end = async {
         while nodes.iter_mut().any(|(_, process)| process.is_alive()) {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    // Whoever is alive after that ends with its entry here.
-    let _ = timeout(PATIENCE, all_end).await;
+    // Dropping `nodes` kills any process that is still alive.
+    let _ = timeout(STOP_TIMEOUT, all_end).await;
 }

@@ -1,4 +1,4 @@
-//! `indelible format` and `indelible node`: the store of a member, and its process.
+//! `indelible format` and `indelible node`: create a member's store, and run the member.
 
 mod faults;
 mod init;
@@ -38,8 +38,7 @@ use faults::FaultArgs;
 use revive::{Own, ReviveArgs};
 use signals::Hangups;
 
-/// The time for which a node waits for its own host name. Then it exits, and its supervisor
-/// restarts it.
+/// Maximum wait for a node's own host name to resolve. The node then exits, to be restarted.
 const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Create the store of a member. Run this once for each member, before its first start.
@@ -212,7 +211,7 @@ pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses the file of a cluster whose members have changed: its members have stores already.
+/// Refuses a cluster file that records a membership change, because that cluster already exists.
 pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
     let Some(file) = cluster.file() else { return Ok(()) };
     if Cluster::configuration_in(file)?.is_none() {
@@ -227,7 +226,7 @@ pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
     Err(Failure::new(Status::Config, line))
 }
 
-/// Returns the member with this id.
+/// Checks that `id` is a member of the cluster, and returns its node id.
 pub(super) fn member(cluster: &Cluster, id: u16) -> Result<NodeId, Failure> {
     if cluster.member(NodeId(id)).is_some() {
         return Ok(NodeId(id));
@@ -255,8 +254,8 @@ pub(super) fn run(args: NodeArgs) -> Result<(), Failure> {
     serve(&own, None, args.run)
 }
 
-/// Gives a certificate that is not valid yet a status after which supervisors restart the node. At
-/// boot the clock may not be set.
+/// Turns a "certificate not yet valid" failure into status 69, after which service managers restart
+/// the node. The clock may still be unset at boot.
 fn retry_if_early(failure: Failure) -> Failure {
     let is_early = failure.to_string().contains(&Reason::PeerNotYetValid.format(&[]));
     if is_early { failure.with_code(Status::Unavailable as u8) } else { failure }
@@ -265,7 +264,7 @@ fn retry_if_early(failure: Failure) -> Failure {
 impl RunArgs {
     /// Returns the options of the supervisor, which runs beside each replica of a poll service.
     fn supervisor_options(&self, own: &Own<'_>) -> Result<Option<supervisor::Options>, Failure> {
-        // By names that release 0.1.0 has, too: the file of the program may hold that by now.
+        // Use the flag names of release 0.1.0, because the binary may be downgraded meanwhile.
         let (snapshot, margin) = (self.snapshot_every, self.margin_slots);
         let mut run = vec![
             format!("--snapshot-slots={snapshot}").into(),
@@ -273,7 +272,7 @@ impl RunArgs {
             format!("--log-bytes={}", self.log_bytes).into(),
         ];
         run.extend((self.commit == Commit::Sled).then(|| "--commit=sled".into()));
-        run.extend(self.faults.words().map(OsString::from));
+        run.extend(self.faults.to_flags().map(OsString::from));
         let revival = self.revive.revival(own, &run)?;
         let is_needed =
             table::of(own.cluster).has_supervisor && !own.cluster.witnesses().contains(&own.node);
@@ -283,7 +282,7 @@ impl RunArgs {
         Ok(is_needed.then_some(supervisor::Options { node: own.node, address, revival }))
     }
 
-    /// Ends this process with its parent, if --tied requests that.
+    /// Makes this process exit with its parent, if `--tied` is given.
     pub(super) fn tie(&self) -> Result<(), Failure> {
         let Some(parent) = self.tied else { return Ok(()) };
         tied::die_with(parent).map_err(|error| Failure::system(&error))?;
@@ -291,7 +290,7 @@ impl RunArgs {
     }
 }
 
-/// Runs a member on its store until a signal or an error ends it. `made` is that store if this
+/// Runs a member until a signal or an error stops it. `made` is the member's open store, if this
 /// process has just created it.
 pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result<(), Failure> {
     let Own { cluster, node, store, .. } = *own;
@@ -334,7 +333,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
     {
         supervision.address = String::from_utf8_lossy(&address).into_owned();
     }
-    own.note_start();
+    own.record_start();
     if let Some(line) = no_failover(cluster) {
         tracing::warn!("{line}");
     }
@@ -347,7 +346,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         took_ms = recovery.took.as_millis() as u64,
         "recovered"
     );
-    // Each node flips another bit, so that no two nodes get the same wrong state.
+    // Each node flips a different bit, so that no two nodes reach the same wrong state.
     let flip = args.corrupt_at.map(|at| Flip { at: Slot(at), bit: (node.0 % 8) as u8 });
     if cluster.witnesses().contains(&node) && args.log_file.is_some() {
         tracing::warn!("a witness executes nothing: its --log-file stays empty");
@@ -400,7 +399,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         tokio::select! {
             ended = server.run(storage, machine, stop) => {
                 ended?;
-                own.note_stop();
+                own.record_stop();
                 Ok(())
             }
             () = beside => unreachable!("the supervisor never ends"),
@@ -419,7 +418,7 @@ fn no_failover(cluster: &Cluster) -> Option<&'static str> {
     )
 }
 
-/// Opens the port for monitors.
+/// Binds the `--http` port for metrics and health checks.
 fn open_http(address: &str) -> Result<TcpListener, Failure> {
     let refused = |error| Failure::new(Status::Unavailable, format!("--http: {error}"));
     let listener = listen(address).map_err(refused)?;
@@ -433,8 +432,8 @@ fn open_http(address: &str) -> Result<TcpListener, Failure> {
     Ok(listener)
 }
 
-/// Refuses a `--log-file` that is no log: each line of a log begins with its slot. The node
-/// compares the rest when it knows what it has executed.
+/// Refuses a `--log-file` whose content does not look like an executed log. The node compares the
+/// full content later, once it knows which commands it has executed.
 fn check_log_file(path: &Path) -> Result<(), Failure> {
     // A file that cannot be read is reported when the node opens it to write.
     if !path.is_file() || server::may_be_log(path).unwrap_or(true) {

@@ -13,8 +13,8 @@ use crate::server::transport::listener::listen;
 use crate::services::table;
 
 impl RunArgs {
-    /// Fails wherever [`serve`](super::serve) would, except for the store. Returns the open port of
-    /// the member, which has this address.
+    /// Runs the startup checks of [`serve`](super::serve) that need no store. Returns the listening
+    /// socket for the member's `address`.
     pub(in crate::cli) async fn preflight(
         &self,
         own: &Own<'_>,
@@ -35,8 +35,8 @@ impl RunArgs {
     }
 }
 
-/// Refuses to become a replica beside one that runs another service. Only replicas count on both
-/// sides: a witness applies nothing, so this program can be the witness of any service.
+/// Checks that `replica` runs the same service as this member. Witnesses need no such check,
+/// because they apply no commands.
 pub(super) fn check_service(cluster: &Cluster, replica: &Probe) -> Result<(), Failure> {
     let own = table::of(cluster).name;
     let other = match replica.service() {

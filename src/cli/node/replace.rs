@@ -1,7 +1,7 @@
-//! `indelible replace`: brings back a member whose store is lost, on an empty one.
+//! `indelible replace`: restarts a member on an empty store after its old store is lost.
 //!
-//! This module only creates a store that must not vote yet. `paxos` makes the return safe, and
-//! `server` logs its progress.
+//! This module only creates a store that must not vote yet. `paxos` decides when voting is safe
+//! again, and `server` logs the progress.
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::preflight::check_service;
 use super::revive::Own;
 use super::{BallastArgs, RunArgs, serve};
-use crate::cli::admin::reconfiguration::voter;
+use crate::cli::admin::reconfiguration::check_voter;
 use crate::cli::common::confirm;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
@@ -21,8 +21,8 @@ use crate::paxos::NodeId;
 use crate::server::membership::replacement;
 use crate::storage::wal::Store;
 
-/// The time that a member may take to report the others.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum wait for a member to report its status or the current members.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Recover a member whose store is lost, damaged or an old copy.
 ///
@@ -76,8 +76,8 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
     }
     let runtime = crate::cli::runtime()?;
     // The members may have changed since the cluster file was written.
-    let present = runtime.block_on(async { Present::ask(&cluster, PATIENCE).await });
-    voter(&present, args.id)?;
+    let present = runtime.block_on(async { Present::ask(&cluster, ASK_TIMEOUT).await });
+    check_voter(&present, args.id)?;
     let (others, needed) = (present.cluster.nodes.len() - 1, present.cluster.quorum());
     if others < needed {
         let line = format!(
@@ -108,11 +108,11 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
 }
 
 async fn answers(cluster: &Cluster, member: &Member) -> bool {
-    let asked = admin::ask_all(cluster, slice::from_ref(member), PATIENCE, admin::status).await;
+    let asked = admin::ask_all(cluster, slice::from_ref(member), ASK_TIMEOUT, admin::status).await;
     asked.into_iter().flatten().next().is_some()
 }
 
-/// Asks the operator whether to replace a member that runs, since its id may be a typing error.
+/// Asks the operator to confirm replacing a running member, since the id may be a typo.
 fn confirm(member: &Member) -> Result<(), Failure> {
     let (id, address) = (member.id.0, &member.address);
     let question = format!(

@@ -1,4 +1,4 @@
-//! Flags of a poll replica that restarts the other one when it fails.
+//! The `--revive` flags, with which a poll replica restarts a failed replica on the same host.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -33,7 +33,7 @@ pub(crate) struct ReviveArgs {
 /// The heading of these flags in `--help`.
 const POLLS: &str = "Members of a poll service";
 
-/// The member that restarts others.
+/// The member that this process runs: its cluster, id and store.
 pub(crate) struct Own<'a> {
     pub(crate) cluster: &'a Cluster,
     /// Flags that name the cluster.
@@ -43,7 +43,7 @@ pub(crate) struct Own<'a> {
 }
 
 impl ReviveArgs {
-    /// Returns what the flags request. `run` has the flags that all members share.
+    /// Builds the restart plan from the flags. `run` holds the flags that all members share.
     pub(crate) fn revival(&self, own: &Own<'_>, run: &[OsString]) -> Result<Revival, Failure> {
         let mut launches = BTreeMap::new();
         for (id, store) in &self.revive {
@@ -83,8 +83,8 @@ impl ReviveArgs {
         Ok(())
     }
 
-    /// Returns the command line of the other member. It runs with the same flags, and restarts this
-    /// member in turn.
+    /// Returns the command line that restarts member `id`. The restarted member gets the same
+    /// flags, and can restart this member in turn.
     fn launch(
         &self,
         own: &Own<'_>,
@@ -95,7 +95,7 @@ impl ReviveArgs {
         let program = std::env::current_exe().map_err(|error| Failure::system(&error))?;
         let (store, back) = (absolute(store)?, absolute(own.store)?);
         let mut args = vec![OsString::from("node")];
-        args.extend(own.named.words_of(own.node, NodeId(id))?);
+        args.extend(own.named.flags_for(own.node, NodeId(id))?);
         args.push(format!("--id={id}").into());
         args.push(flag("--store=", &store));
         args.push(flag(&format!("--revive={}=", own.node.0), &back));
@@ -107,19 +107,19 @@ impl ReviveArgs {
 }
 
 impl Own<'_> {
-    /// Notes that the member starts. If it fails later, another member may restart it.
-    pub(crate) fn note_start(&self) {
-        self.note(supervisor::note_start);
+    /// Records that this member has started, so that another member may restart it after a failure.
+    pub(crate) fn record_start(&self) {
+        self.record(supervisor::note_start);
     }
 
-    /// Notes that somebody has stopped the member, so that no other restarts it.
-    pub(crate) fn note_stop(&self) {
-        self.note(supervisor::note_stop);
+    /// Records that this member was stopped on purpose, so that no other member restarts it.
+    pub(crate) fn record_stop(&self) {
+        self.record(supervisor::note_stop);
     }
 
-    fn note(&self, note: fn(&Path) -> std::io::Result<()>) {
+    fn record(&self, record: fn(&Path) -> std::io::Result<()>) {
         if table::of(self.cluster).has_supervisor
-            && let Err(error) = note(self.store)
+            && let Err(error) = record(self.store)
         {
             let store = self.store.display();
             tracing::warn!(
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
-    struct Line {
+    struct ReviveCli {
         #[command(flatten)]
         cluster: RemoteArgs,
         #[command(flatten)]
@@ -168,7 +168,7 @@ mod tests {
     }
 
     fn ordered(line: &str) -> Result<Vec<Launch>, String> {
-        let line = Line::try_parse_from(["x"].into_iter().chain(line.split_whitespace()));
+        let line = ReviveCli::try_parse_from(["x"].into_iter().chain(line.split_whitespace()));
         let line = line.map_err(|error| error.to_string())?;
         let cluster = line.cluster.cluster().expect("a cluster");
         let (node, store) = (NodeId(0), Path::new("/stores/0"));

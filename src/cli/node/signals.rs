@@ -1,8 +1,8 @@
-//! The signals of a node: they end it, or make it open its log file again.
+//! Signal handling of a node: shutdown, and reopening the log file.
 //!
-//! SIGHUP has two meanings. A terminal that closes sends it to its programs, which end. Log
-//! rotation sends it to daemons, which open their logs again. A node looks at its controlling
-//! terminal to tell the two apart: if it had one until now, the terminal has closed.
+//! SIGHUP has two meanings: a closing terminal sends it to end its programs, and log rotation sends
+//! it to make daemons reopen their logs. A node that has just lost its controlling terminal exits
+//! on SIGHUP. Any other node reopens its log file.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,13 +15,13 @@ use tokio::time::{Instant, sleep};
 
 const LOG_TARGET: &str = "indelible::cli::signals";
 
-/// How often a node looks whether its terminal is still there.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between checks whether the controlling terminal still exists.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A terminal that was lost so long ago has sent its signal: the node outlived it (`disown`).
-const LOST: Duration = Duration::from_secs(5);
+/// A SIGHUP later than this after the terminal closed means log rotation (as after `disown`).
+const HUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// SIGHUP, which ends a process that does not take it.
+/// The SIGHUP handler. Without a handler, SIGHUP would kill the process.
 pub(crate) struct Hangups {
     signal: Signal,
     /// The terminal that ends this node when it closes.
@@ -29,9 +29,9 @@ pub(crate) struct Hangups {
 }
 
 impl Hangups {
-    /// Takes them from now on: to be called before anything that takes long.
+    /// Installs the handler. Must be called before any slow startup work.
     pub(crate) fn take() -> io::Result<Hangups> {
-        // To be read before the handler replaces it. `nohup` starts programs so.
+        // `nohup` sets SIGHUP to ignored. Check that before the handler replaces the setting.
         let is_nohup = is_ignored(SignalKind::hangup());
         let terminal = if is_nohup { Terminal::None } else { Terminal::find(None) };
         Ok(Hangups { signal: signal(SignalKind::hangup())?, terminal })
@@ -43,7 +43,7 @@ impl Hangups {
             let is_tied = self.terminal != Terminal::None;
             let is_hangup = tokio::select! {
                 _ = self.signal.recv() => true,
-                () = sleep(LOOK), if is_tied => false,
+                () = sleep(POLL_INTERVAL), if is_tied => false,
             };
             self.terminal = Terminal::find(Some(self.terminal));
             match self.terminal {
@@ -55,8 +55,9 @@ impl Hangups {
     }
 }
 
-/// Resolves when this process is asked to end; notifies `reopen` when its logs were rotated. The
-/// same signal once more ends the process at once. (A terminal and a parent may send one each.)
+/// Resolves when this process is asked to stop, and notifies `reopen` on log rotation. Repeating
+/// the same signal exits immediately. A different signal does not, because a terminal and a parent
+/// process may each send one.
 pub(crate) fn stop(hangups: Hangups, reopen: Arc<Notify>) -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -71,13 +72,13 @@ pub(crate) fn stop(hangups: Hangups, reopen: Arc<Notify>) -> io::Result<impl Fut
         };
         tokio::spawn(async move {
             again.recv().await;
-            // What a shell reports for a process that this signal has ended.
+            // Exit with the status that a shell reports for a process killed by this signal.
             std::process::exit(128 + kind.as_raw_value());
         });
     })
 }
 
-/// Calls this function at each SIGHUP, whatever else the signal means.
+/// Runs `call` at every SIGHUP, in addition to the signal's other effects.
 pub(crate) fn on_hangup(call: impl Fn() + Send + 'static) -> io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
@@ -91,10 +92,10 @@ pub(crate) fn on_hangup(call: impl Fn() + Send + 'static) -> io::Result<()> {
 /// The controlling terminal of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Terminal {
-    /// There is none, or it does not matter.
+    /// The process has no terminal, or ignores its closing.
     None,
     Open,
-    /// It has closed, or its session has ended: at that time, or a little earlier.
+    /// The terminal closed, or its session ended, shortly before this time.
     Lost(Instant),
 }
 
@@ -109,13 +110,13 @@ impl Terminal {
             _ if is_open => Terminal::Open,
             None => Terminal::None,
             Some(Terminal::Open) => Terminal::Lost(now),
-            Some(Terminal::Lost(at)) if now.duration_since(at) < LOST => Terminal::Lost(at),
+            Some(Terminal::Lost(at)) if now.duration_since(at) < HUP_TIMEOUT => Terminal::Lost(at),
             Some(Terminal::Lost(_)) => Terminal::None,
         }
     }
 }
 
-/// Whether this process was started with that signal ignored.
+/// Whether this process was started with the signal `kind` ignored.
 fn is_ignored(kind: SignalKind) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     ignores(&status, kind.as_raw_value())
@@ -142,8 +143,8 @@ mod tests {
         assert_eq!(Terminal::next(Some(open), true, now), Terminal::Open);
         let lost = Terminal::next(Some(open), false, now);
         assert_eq!(lost, Terminal::Lost(now));
-        assert_eq!(Terminal::next(Some(lost), false, now + LOST / 2), lost);
-        assert_eq!(Terminal::next(Some(lost), false, now + LOST), Terminal::None);
+        assert_eq!(Terminal::next(Some(lost), false, now + HUP_TIMEOUT / 2), lost);
+        assert_eq!(Terminal::next(Some(lost), false, now + HUP_TIMEOUT), Terminal::None);
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! `indelible poll client`: joins under a name, answers polls, and keeps the results in a file.
 //!
-//! The file is the only memory of the client. After a crash, the next client with the same file
-//! fetches the results after its last line. A notice from the cluster only makes the client ask; it
-//! also asks each second. Everything that it prints, answers and writes comes from the answers to
-//! these questions.
+//! The results file is the client's only persistent state. After a crash, a client with the same
+//! file fetches the results that follow its last line. The client queries the cluster every second,
+//! and after each notification. Results and open polls always come from these queries, never from a
+//! notification.
 //!
-//! The client survives every outage. While no quorum answers, it continues to ask, and if its
-//! session has ended meanwhile, it joins again in a new one. It ends after a signal, after an error
-//! of the disk, or when another client has joined under its name.
+//! The client survives every outage: it keeps retrying without a quorum, and joins again if its
+//! session has expired. The client exits only on a signal, a disk error, or when another client
+//! joins under its name.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -71,8 +71,8 @@ enum Answering {
     Random,
 }
 
-/// Time between two questions if no notice arrives.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between queries to the cluster if no notification arrives.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn run(args: &ClientArgs) -> Result<(), Failure> {
     let (cluster, terms) = (args.session.cluster()?, args.session.terms()?);
@@ -83,8 +83,8 @@ pub(super) fn run(args: &ClientArgs) -> Result<(), Failure> {
         tokio::select! {
             done = voter.run() => done,
             _ = interrupted()? => {
-                // Without an answer, the session ends after its time to live.
-                let _ = voter.poller.end().await;
+                // If `end` fails, the session expires after its time to live.
+                let _ = voter.poll_client.end().await;
                 Ok(())
             }
         }
@@ -100,21 +100,21 @@ struct Voter {
     name: Bytes,
     answering: Answering,
     results: Results,
-    poller: PollClient,
+    poll_client: PollClient,
     is_joined: bool,
-    /// Whether the results in the file were compared with those of this cluster.
+    /// Whether the results in the file were checked against this cluster's results.
     is_compared: bool,
     /// The client knows the results of all polls up to this one.
     seen: PollId,
-    /// The cluster knows that the results up to this poll are on the disk.
+    /// The client has confirmed to the cluster that the results up to this poll are on disk.
     confirmed: PollId,
-    /// The open polls in which this name has a vote.
+    /// The open polls in which this client may vote.
     open: BTreeMap<PollId, OpenPoll>,
     /// The last announcement of the primary and the backups.
-    office: Office,
+    roles: Office,
     /// Whether votes go to the primary and all backups.
     is_routed: bool,
-    /// Whether the client must ask for news.
+    /// Whether the client must query the cluster again.
     is_stale: bool,
     /// Whether the client has reported that no quorum answers.
     is_silent: bool,
@@ -137,7 +137,7 @@ impl OpenPoll {
 impl Voter {
     fn new(args: &ClientArgs, cluster: Cluster, terms: Terms, results: Results) -> Voter {
         Voter {
-            poller: PollClient::open(&cluster, terms),
+            poll_client: PollClient::open(&cluster, terms),
             cluster,
             terms,
             name: Bytes::from(args.name.clone()),
@@ -148,7 +148,7 @@ impl Voter {
             is_compared: false,
             confirmed: PollId(0),
             open: BTreeMap::new(),
-            office: Office::default(),
+            roles: Office::default(),
             is_routed: false,
             is_stale: true,
             is_silent: false,
@@ -157,25 +157,25 @@ impl Voter {
     }
 
     async fn run(&mut self) -> Result<(), Failure> {
-        let mut look = interval(LOOK);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = interval(POLL_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_typing = self.answering == Answering::Ask;
         let is_person = self.screen.is_terminal() && std::io::stdin().is_terminal();
         let mut typed = Keys::listen(is_typing && is_person);
         loop {
-            // A line of a pipe is the answer to the next poll. A person cannot answer in advance.
+            // Piped lines wait for the next poll, but terminal input cannot answer in advance.
             let reads = is_typing && (self.screen.is_terminal() || self.waiting().is_some());
             tokio::select! {
-                told = self.poller.told() => self.on_notification(told)?,
+                notification = self.poll_client.told() => self.on_notification(notification)?,
                 line = typed.next(), if reads => match line {
                     Some(line) => self.on_typed(&line)?,
                     None => is_typing = false,
                 },
-                _ = look.tick() => self.is_stale = true,
+                _ = ticker.tick() => self.is_stale = true,
             }
-            match self.tend().await {
+            match self.synchronize().await {
                 Ok(()) => self.is_silent = false,
-                Err(StepError::Call(error)) => self.bear(error).await?,
+                Err(StepError::Call(error)) => self.on_error(error).await?,
                 Err(StepError::Final(failure)) => return Err(failure),
             }
             self.draw()?;
@@ -187,8 +187,8 @@ impl Voter {
         self.screen.draw(first.map(|held| (&held.row, held.given)))
     }
 
-    fn on_notification(&mut self, told: Told) -> Result<(), Failure> {
-        match told {
+    fn on_notification(&mut self, notification: Told) -> Result<(), Failure> {
+        match notification {
             Told::Asked { .. } | Told::Result(_) => self.is_stale = true,
             Told::Voted { poll, voted, asked } => {
                 if let Some(held) = self.open.get_mut(&poll)
@@ -199,18 +199,18 @@ impl Voter {
                 }
             }
             Told::TakenOver => return Err(self.taken_over()),
-            Told::Office(office) => self.on_office(office)?,
+            Told::Office(roles) => self.on_roles(roles)?,
         }
         Ok(())
     }
 
-    fn on_office(&mut self, office: Office) -> Result<(), Failure> {
-        if office.announcement > self.office.announcement {
+    fn on_roles(&mut self, roles: Office) -> Result<(), Failure> {
+        if roles.announcement > self.roles.announcement {
             // Scripts know the epoch by the name `view`.
             let is_terminal = self.screen.is_terminal();
-            let line = if is_terminal { format!("{office:#}") } else { office.to_string() };
+            let line = if is_terminal { format!("{roles:#}") } else { roles.to_string() };
             self.screen.print(&line)?;
-            (self.office, self.is_routed, self.is_stale) = (office, false, true);
+            (self.roles, self.is_routed, self.is_stale) = (roles, false, true);
         }
         Ok(())
     }
@@ -233,9 +233,9 @@ impl Voter {
         self.open.values_mut().find(|held| held.waits())
     }
 
-    /// Joins, fetches news, and votes, as far as necessary.
-    async fn tend(&mut self) -> Result<(), StepError> {
-        if self.is_joined && self.poller.is_over() {
+    /// Joins, fetches new results and open polls, and sends votes, where needed.
+    async fn synchronize(&mut self) -> Result<(), StepError> {
+        if self.is_joined && self.poll_client.is_over() {
             return Err(Error::Over.into());
         }
         if !self.is_compared {
@@ -245,58 +245,59 @@ impl Voter {
             self.join().await?;
         }
         if self.is_stale {
-            let office = self.poller.office().await?;
-            self.on_office(office)?;
+            let roles = self.poll_client.office().await?;
+            self.on_roles(roles)?;
             if !std::mem::replace(&mut self.is_routed, true) {
-                self.poller.send_to(&self.office).await?;
+                self.poll_client.send_to(&self.roles).await?;
             }
             self.fetch_results().await?;
-            self.look_at_open().await?;
+            self.fetch_open_polls().await?;
             self.is_stale = false;
         }
         self.vote().await
     }
 
     async fn join(&mut self) -> Result<(), StepError> {
-        if let Err(refusal) = self.poller.join(&self.name).await? {
+        if let Err(refusal) = self.poll_client.join(&self.name).await? {
             return Err(Failure::new(Status::Usage, refusal_line(refusal)).into());
         }
         self.is_joined = true;
         Ok(())
     }
 
-    /// Checks that the last results in the file are those of this cluster. Another cluster may have
-    /// the same name.
+    /// Checks that the last results in the file match this cluster's results. The file may come
+    /// from a different cluster with the same name.
     async fn compare_results(&mut self) -> Result<(), StepError> {
-        let mut kept = self.results.recent().peekable();
-        let mut after = kept.peek().map_or(PollId(0), |kept| PollId(kept.poll.0.saturating_sub(1)));
-        while kept.peek().is_some() {
-            let (rows, next) = self.poller.list(after).await?;
+        let mut saved = self.results.recent().peekable();
+        let mut after =
+            saved.peek().map_or(PollId(0), |saved| PollId(saved.poll.0.saturating_sub(1)));
+        while saved.peek().is_some() {
+            let (rows, next) = self.poll_client.list(after).await?;
             let tallies: BTreeMap<_, _> =
                 rows.iter().filter_map(|row| Some((row.poll, row.tally.as_ref()?))).collect();
-            let is_same = |kept: &Kept| {
-                let tally = tallies.get(&kept.poll);
-                tally.is_some_and(|tally| (tally.yes, tally.no) == (kept.yes, kept.no))
+            let is_same = |saved: &Kept| {
+                let tally = tallies.get(&saved.poll);
+                tally.is_some_and(|tally| (tally.yes, tally.no) == (saved.yes, saved.no))
             };
-            while kept.next_if(is_same).is_some() {}
-            match (kept.peek(), next) {
+            while saved.next_if(is_same).is_some() {}
+            match (saved.peek(), next) {
                 // The result may be on the next page.
-                (Some(kept), Some(next)) if kept.poll > next => after = next,
-                (Some(kept), _) => {
-                    return Err(Failure::from(self.results.of_another_cluster(kept.poll)).into());
+                (Some(saved), Some(next)) if saved.poll > next => after = next,
+                (Some(saved), _) => {
+                    return Err(Failure::from(self.results.of_another_cluster(saved.poll)).into());
                 }
                 (None, _) => (),
             }
         }
-        drop(kept);
+        drop(saved);
         self.is_compared = true;
         Ok(())
     }
 
-    /// Writes new results to the file, and reports that to the cluster.
+    /// Appends new results to the file, and confirms them to the cluster.
     async fn fetch_results(&mut self) -> Result<(), StepError> {
         loop {
-            let (rows, next) = self.poller.results(&self.name, self.seen).await?;
+            let (rows, next) = self.poll_client.results(&self.name, self.seen).await?;
             for row in &rows {
                 let Some(tally) = &row.tally else { break };
                 self.results.append(tally).map_err(Failure::from)?;
@@ -313,15 +314,15 @@ impl Voter {
         if up_to <= self.confirmed {
             return Ok(());
         }
-        if !self.poller.confirm(&self.name, up_to).await? {
+        if !self.poll_client.confirm(&self.name, up_to).await? {
             return Err(self.taken_over().into());
         }
         self.confirmed = up_to;
         Ok(())
     }
 
-    async fn look_at_open(&mut self) -> Result<(), StepError> {
-        let rows = self.poller.open_for(&self.name).await?;
+    async fn fetch_open_polls(&mut self) -> Result<(), StepError> {
+        let rows = self.poll_client.open_for(&self.name).await?;
         self.open.retain(|poll, _| rows.iter().any(|row| row.poll == *poll));
         for row in rows {
             if let Some(held) = self.open.get_mut(&row.poll) {
@@ -346,7 +347,7 @@ impl Voter {
     async fn vote(&mut self) -> Result<(), StepError> {
         let given = self.open.iter().filter_map(|(poll, held)| Some((*poll, held.given?)));
         for (poll, yes) in given.collect::<Vec<_>>() {
-            match self.poller.vote(poll, yes).await? {
+            match self.poll_client.vote(poll, yes).await? {
                 Vote::Recorded(yes) => {
                     if let Some(held) = self.open.get_mut(&poll) {
                         (held.given, held.row.own) = (None, Some(yes));
@@ -364,8 +365,8 @@ impl Voter {
         Ok(())
     }
 
-    /// Handles a call that has failed.
-    async fn bear(&mut self, error: Error) -> Result<(), Failure> {
+    /// Handles a failed request: reports an outage, reopens an expired session, or fails.
+    async fn on_error(&mut self, error: Error) -> Result<(), Failure> {
         self.is_stale = true;
         match error {
             Error::Silent(_) => {
@@ -384,7 +385,7 @@ impl Voter {
                 Ok(())
             }
             Error::Over => {
-                self.poller = PollClient::open(&self.cluster, self.terms);
+                self.poll_client = PollClient::open(&self.cluster, self.terms);
                 (self.is_joined, self.confirmed) = (false, PollId(0));
                 self.is_routed = false;
                 Ok(())
@@ -399,7 +400,7 @@ impl Voter {
     }
 }
 
-/// The failure of a step: of a call, which can be retried, or a final one.
+/// An error of the client's loop: a failed request that may be retried, or a fatal failure.
 enum StepError {
     Call(Error),
     Final(Failure),

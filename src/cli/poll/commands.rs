@@ -6,7 +6,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::SessionArgs;
 use super::output::{
-    add_tally, poll_object, refusal_line, result, row_line, row_object, standing, why,
+    add_tally, poll_object, progress, refusal_line, result, row_line, row_object, why,
 };
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::write_line;
@@ -98,30 +98,30 @@ pub(super) fn open(args: &OpenArgs) -> Result<(), Failure> {
     if every.is_zero() {
         return Err(Failure::new(Status::Usage, "--every 0s: give a longer time"));
     }
-    args.session.with_client(async |poller| {
+    args.session.with_client(async |poll_client| {
         let mut every = interval(every);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for _ in 0..args.count.unwrap_or(1) {
             every.tick().await;
-            let id = begin(poller, question.clone(), for_ms, args.json).await?;
+            let id = begin(poll_client, question.clone(), for_ms, args.json).await?;
             if args.wait {
-                let tally = poller.closed(id).await?;
-                came_out(&tally.ok_or(Error::Foreign)?, args.json)?;
+                let tally = poll_client.closed(id).await?;
+                print_result(&tally.ok_or(Error::Foreign)?, args.json)?;
             }
         }
-        // Without an answer, the session ends after its time to live.
-        let _ = poller.end().await;
+        // If `end` fails, the session expires after its time to live.
+        let _ = poll_client.end().await;
         Ok(())
     })
 }
 
 async fn begin(
-    poller: &PollClient,
+    poll_client: &PollClient,
     question: Bytes,
     for_ms: Option<u64>,
     json: bool,
 ) -> Result<PollId, Failure> {
-    match poller.ask(&Ask::Open { question, for_ms }).await? {
+    match poll_client.ask(&Ask::Open { question, for_ms }).await? {
         Said::Opened { poll, asked, .. } => {
             let object = json!({ "poll": poll.0, "asked": asked, "state": "open" });
             let line = format!("poll {poll}: {asked} are asked");
@@ -133,7 +133,7 @@ async fn begin(
     }
 }
 
-fn came_out(tally: &Tally, json: bool) -> Result<(), Failure> {
+fn print_result(tally: &Tally, json: bool) -> Result<(), Failure> {
     if json {
         let mut object = json!({ "poll": tally.poll.0, "asked": tally.asked() });
         add_tally(&mut object, Some(tally));
@@ -143,16 +143,16 @@ fn came_out(tally: &Tally, json: bool) -> Result<(), Failure> {
 }
 
 pub(super) fn close(args: &CloseArgs) -> Result<(), Failure> {
-    args.session.with_client(async |poller| {
-        let tally = poller.close(PollId(args.id)).await?;
-        let _ = poller.end().await;
-        came_out(&tally.ok_or_else(|| none(args.id))?, args.json)
+    args.session.with_client(async |poll_client| {
+        let tally = poll_client.close(PollId(args.id)).await?;
+        let _ = poll_client.end().await;
+        print_result(&tally.ok_or_else(|| none(args.id))?, args.json)
     })
 }
 
 pub(super) fn show(args: &ShowArgs) -> Result<(), Failure> {
-    args.session.with_client(async |poller| {
-        let poll = poller.show(PollId(args.id)).await?.ok_or_else(|| none(args.id))?;
+    args.session.with_client(async |poll_client| {
+        let poll = poll_client.show(PollId(args.id)).await?.ok_or_else(|| none(args.id))?;
         if args.json {
             return write_line(&poll_object(&poll).to_string());
         }
@@ -160,7 +160,7 @@ pub(super) fn show(args: &ShowArgs) -> Result<(), Failure> {
             "poll {}: {}\n  {}",
             poll.id,
             harmless(&poll.question),
-            standing(&poll.row(None))
+            progress(&poll.row(None))
         );
         if let Some(closed) = poll.closed {
             line.push_str(&format!("\n  closed: {}", why(closed.why)));
@@ -170,13 +170,13 @@ pub(super) fn show(args: &ShowArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn list(args: &LsArgs) -> Result<(), Failure> {
-    args.session.with_client(async |poller| {
+    args.session.with_client(async |poll_client| {
         if args.names {
-            return names(poller, args.json).await;
+            return names(poll_client, args.json).await;
         }
         let mut after = Some(PollId(0));
         while let Some(from) = after {
-            let (rows, next) = poller.list(from).await?;
+            let (rows, next) = poll_client.list(from).await?;
             for row in &rows {
                 write_line(&if args.json { row_object(row).to_string() } else { row_line(row) })?;
             }
@@ -186,8 +186,8 @@ pub(super) fn list(args: &LsArgs) -> Result<(), Failure> {
     })
 }
 
-async fn names(poller: &PollClient, json: bool) -> Result<(), Failure> {
-    for (name, member) in poller.joined().await? {
+async fn names(poll_client: &PollClient, json: bool) -> Result<(), Failure> {
+    for (name, member) in poll_client.joined().await? {
         let (session, confirmed) = (member.session.to_string(), member.confirmed.0);
         let name_text = crate::cli::lock::text(&name);
         let object = json!({ "name": name_text, "session": session, "confirmed": confirmed });

@@ -1,5 +1,5 @@
-//! Answers from standard input. On a terminal a key is an answer, without Enter, so that no typed
-//! text mixes with the status line. Without a terminal a line is an answer.
+//! Reads votes from standard input, one per line. On a terminal, a single key without Enter is a
+//! vote, so that typed text does not mix with the status line.
 
 use rustix::stdio::stdin;
 use rustix::termios::{
@@ -7,15 +7,15 @@ use rustix::termios::{
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines, Stdin};
 
-/// The input. Dropping it restores the terminal.
+/// The reader of standard input. Dropping it restores the terminal settings.
 pub(super) struct Keys {
     lines: Lines<BufReader<Stdin>>,
-    /// Original state of the terminal, if keys are answers.
+    /// The original terminal settings, if single-key mode is on.
     before: Option<Termios>,
 }
 
 impl Keys {
-    /// Starts to read: single keys, if a person types them.
+    /// Opens standard input, in single-key mode if `is_person` is set.
     pub(super) fn listen(is_person: bool) -> Keys {
         let before = if is_person { tcgetattr(stdin()).ok() } else { None };
         let before = before.filter(|before| {
@@ -28,8 +28,7 @@ impl Keys {
         Keys { lines: BufReader::new(tokio::io::stdin()).lines(), before }
     }
 
-    /// Waits for the next key or line; `None` at the end, or if the input is not text. The future
-    /// may be dropped at any time.
+    /// Waits for the next key or line. Returns `None` at end of input or invalid text. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<String> {
         if self.before.is_none() {
             return self.lines.next_line().await.ok().flatten();

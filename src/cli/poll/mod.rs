@@ -1,8 +1,8 @@
 //! `indelible poll`: the commands for polls.
 //!
-//! The module `commands` has `open`, `close`, `show` and `ls`, and `status` has the command of that
-//! name. `client` votes and keeps the results, with its output in `screen` and its input in `keys`.
-//! `output` formats all output.
+//! `commands` implements `open`, `close`, `show` and `ls`, and `status` implements `poll status`.
+//! `client` votes and saves the results, using `screen` for output and `keys` for input. `output`
+//! formats polls and results.
 
 mod client;
 mod commands;
@@ -73,11 +73,11 @@ struct SessionArgs {
     lossy: LossArgs,
 }
 
-/// The shortest time to live: four keep-alives go into it.
-const TTL_LEAST: Duration = Duration::from_millis(200);
+/// Minimum time to live of a session, which must span four keep-alives.
+const TTL_MIN: Duration = Duration::from_millis(200);
 
-/// The longest time to live.
-const TTL_MOST: Duration = Duration::from_hours(30 * 24);
+/// Maximum time to live of a session.
+const TTL_MAX: Duration = Duration::from_hours(30 * 24);
 
 impl SessionArgs {
     fn cluster(&self) -> Result<Cluster, Failure> {
@@ -85,12 +85,12 @@ impl SessionArgs {
     }
 
     fn terms(&self) -> Result<Terms, Failure> {
-        let (ttl, patience) = (*self.ttl, *self.connect_timeout);
-        if !(TTL_LEAST..=TTL_MOST).contains(&ttl) {
+        let (ttl, timeout) = (*self.ttl, *self.connect_timeout);
+        if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
             let line = format!("--ttl {}: give 200ms to 30days", self.ttl);
             return Err(Failure::new(Status::Usage, line));
         }
-        Ok(Terms { ttl, patience, loss: self.lossy.loss() })
+        Ok(Terms { ttl, patience: timeout, loss: self.lossy.loss() })
     }
 
     /// Opens a session and calls `run` with it.
@@ -101,15 +101,15 @@ impl SessionArgs {
         let (cluster, terms) = (self.cluster()?, self.terms()?);
         let runtime = super::runtime()?;
         let done = runtime.block_on(async {
-            let poller = PollClient::open(&cluster, terms);
-            let done = run(&poller).await;
+            let poll_client = PollClient::open(&cluster, terms);
+            let done = run(&poll_client).await;
             match done {
                 Err(failure) if failure.is(Status::Unavailable) => {
                     let (since, failure) = tokio::join!(
                         status::no_quorum(&cluster),
                         unanswered::diagnosed(&cluster, failure)
                     );
-                    // A member without a quorum says when the outage began.
+                    // Add the start time of the outage, if a member reports one.
                     Err(match since {
                         Some(since) => {
                             Failure::new(Status::Unavailable, format!("{since}: {failure}"))

@@ -11,7 +11,7 @@ use crate::cli::lock::{text, time};
 use crate::services::poll::{Poll, Refusal, Row, Tally, Why};
 use crate::text::terminal::harmless;
 
-/// `55 % voted yes (5 yes, 4 no, 0 abstained)`.
+/// Formats a poll's result, as in `55 % voted yes (5 yes, 4 no, 0 abstained)`.
 pub(super) fn result(tally: &Tally) -> String {
     match tally.percent() {
         Some(percent) => format!("{percent} % voted yes ({})", tally.counts()),
@@ -24,15 +24,15 @@ pub(super) fn own(yes: bool) -> String {
     format!("your vote: {} (recorded)", if yes { "yes" } else { "no" })
 }
 
-/// `27 s left, 5 of 9 voted`, or the result.
-pub(super) fn standing(row: &Row) -> String {
+/// Formats an open poll's progress, as in `27 s left, 5 of 9 voted`, or a closed poll's result.
+pub(super) fn progress(row: &Row) -> String {
     match &row.tally {
         Some(tally) => result(tally),
         None => format!("{}{} of {} voted", left(row.closes_ms), row.voted, row.asked),
     }
 }
 
-/// `27 s left, `, by the clock of this machine; nothing if the poll has no time limit.
+/// Formats the time left by the local clock, as in `27 s left, `. Empty if there is no deadline.
 fn left(closes_ms: Option<u64>) -> String {
     let Some(closes) = closes_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)))
     else {
@@ -45,7 +45,7 @@ fn left(closes_ms: Option<u64>) -> String {
 }
 
 pub(super) fn row_line(row: &Row) -> String {
-    format!("{}  {}  {}", row.poll, harmless(&row.question), standing(row))
+    format!("{}  {}  {}", row.poll, harmless(&row.question), progress(row))
 }
 
 pub(super) fn row_object(row: &Row) -> Value {
@@ -74,7 +74,7 @@ pub(super) fn poll_object(poll: &Poll) -> Value {
     object
 }
 
-/// Adds the result of a poll; nulls while it is open.
+/// Adds a poll's result to a JSON object. The counts are null while the poll is open.
 pub(super) fn add_tally(object: &mut Value, tally: Option<&Tally>) {
     object["state"] = json!(if tally.is_some() { "closed" } else { "open" });
     object["yes"] = json!(tally.map(|tally| tally.yes));

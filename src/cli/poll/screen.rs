@@ -1,9 +1,9 @@
-//! The output of a client: lines that stay and, on a terminal, a status line below them. The status
-//! line is drawn again after each change: the time left, the number of votes, the user's own vote.
+//! The output of `poll client`: permanent lines and, on a terminal, a status line below them. The
+//! status line shows the time left, the number of votes and the user's own vote.
 
 use std::io::Write;
 
-use super::output::{own, standing};
+use super::output::{own, progress};
 use crate::cli::common::exit::Failure;
 use crate::cli::common::row::fit;
 use crate::services::poll::Row;
@@ -23,35 +23,35 @@ impl Screen {
         self.is_terminal
     }
 
-    /// Prints a line that stays.
+    /// Prints a permanent line, replacing the status line.
     pub(super) fn print(&self, line: &str) -> Result<(), Failure> {
         let clear = if self.is_terminal { "\r\x1b[K" } else { "" };
         write(&format!("{clear}{line}\n"))
     }
 
-    /// Prints a count, unless the status line of a terminal shows it.
+    /// Prints a vote count, except on a terminal, where the status line shows it.
     pub(super) fn count(&self, line: &str) -> Result<(), Failure> {
         if self.is_terminal { Ok(()) } else { self.print(line) }
     }
 
-    /// Draws the status line: a poll, and an answer to it that is not recorded yet.
+    /// Redraws the status line from an open poll and the user's not yet recorded answer.
     pub(super) fn draw(&self, poll: Option<(&Row, Option<bool>)>) -> Result<(), Failure> {
         if !self.is_terminal {
             return Ok(());
         }
-        let line = poll.map_or_else(String::new, |(row, given)| below(row, given));
+        let line = poll.map_or_else(String::new, |(row, given)| status_line(row, given));
         write(&format!("\r\x1b[K{}", fit(&line)))
     }
 }
 
-fn below(row: &Row, given: Option<bool>) -> String {
+fn status_line(row: &Row, given: Option<bool>) -> String {
     let answer = match (row.own, given) {
         (Some(yes), _) => own(yes),
         (None, Some(true)) => "your vote: yes".to_owned(),
         (None, Some(false)) => "your vote: no".to_owned(),
         (None, None) => "your vote, y or n: ".to_owned(),
     };
-    format!("poll {}: {}, {answer}", row.poll, standing(row))
+    format!("poll {}: {}, {answer}", row.poll, progress(row))
 }
 
 fn write(text: &str) -> Result<(), Failure> {
@@ -69,7 +69,7 @@ mod tests {
 
     /// Fails if an answer is shown as recorded too early, or not at all.
     #[test]
-    fn the_line_below_tells_how_it_stands() {
+    fn the_status_line_shows_progress_and_own_vote() {
         let question = Bytes::from_static(b"why?");
         let (poll, asked, voted) = (PollId(3), 9, 5);
         let row = |own| Row {
@@ -87,7 +87,7 @@ mod tests {
             (Some(false), None, "your vote: no (recorded)"),
         ];
         for (own, given, tail) in cases {
-            assert_eq!(below(&row(own), given), format!("poll 3: 5 of 9 voted, {tail}"));
+            assert_eq!(status_line(&row(own), given), format!("poll 3: 5 of 9 voted, {tail}"));
         }
     }
 }

@@ -47,15 +47,15 @@ struct MemberClients {
 
 /// The state of the poll service, from linearizable reads.
 struct PollStatus {
-    office: Office,
+    roles: Office,
     open: Vec<Row>,
     names: BTreeMap<ClientId, Bytes>,
 }
 
 pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let cluster = args.session.cluster()?;
-    args.session.with_client(async |poller| {
-        let (polls, members) = tokio::join!(ask_quorum(poller), ask_members(&cluster));
+    args.session.with_client(async |poll_client| {
+        let (polls, members) = tokio::join!(ask_quorum(poll_client), ask_members(&cluster));
         let (polls, failed) = match polls {
             Ok(polls) => (Some(polls), None),
             Err(error) => (None, Some(error)),
@@ -70,12 +70,12 @@ pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
     })
 }
 
-async fn ask_quorum(poller: &PollClient) -> Result<PollStatus, Error> {
-    let office = poller.office().await?;
-    let open = poller.all_open().await?;
-    let joined = poller.joined().await?;
+async fn ask_quorum(poll_client: &PollClient) -> Result<PollStatus, Error> {
+    let roles = poll_client.office().await?;
+    let open = poll_client.all_open().await?;
+    let joined = poll_client.joined().await?;
     let names = joined.into_iter().map(|(name, member)| (member.session, name)).collect();
-    Ok(PollStatus { office, open, names })
+    Ok(PollStatus { roles, open, names })
 }
 
 async fn ask_members(cluster: &Cluster) -> Vec<MemberClients> {
@@ -87,8 +87,8 @@ async fn ask_members(cluster: &Cluster) -> Vec<MemberClients> {
     members.into_iter().zip(answers).map(pair).collect()
 }
 
-/// Describes since when there is no quorum, by the reports of the members; `None` if none reports
-/// that.
+/// Describes when the quorum was lost, according to the members. `None` if no member reports a
+/// loss.
 pub(super) async fn no_quorum(cluster: &Cluster) -> Option<String> {
     let members = ask_members(cluster).await;
     let silence = |it: &MemberClients| it.status.as_ref().ok().and_then(|(it, _)| it.leaderless);
@@ -98,7 +98,7 @@ pub(super) async fn no_quorum(cluster: &Cluster) -> Option<String> {
     Some(format!("no quorum since {since}, reports node {node}"))
 }
 
-/// Returns the role of a member, and since when it is suspended.
+/// Returns a member's role and, if the member is suspended, the time when that began.
 fn role(
     cluster: &Cluster,
     polls: Option<&PollStatus>,
@@ -108,14 +108,14 @@ fn role(
     if let Some(silence) = silence.filter(|silence| *silence > heartbeat(cluster) * MISSED) {
         return ("suspended", Some(clock(silence)));
     }
-    let office = polls.map(|polls| &polls.office);
-    let presides = |office: &Office| office.primary.as_ref().map(|it| it.id) == Some(status.node.0);
-    let attends = |office: &Office| office.backups.contains_key(&status.node.0);
+    let roles = polls.map(|polls| &polls.roles);
+    let is_primary = |roles: &Office| roles.primary.as_ref().map(|it| it.id) == Some(status.node.0);
+    let is_backup = |roles: &Office| roles.backups.contains_key(&status.node.0);
     let role = match status.role {
         Role::Witness => "witness",
-        Role::Leader if office.is_some_and(presides) => "primary",
+        Role::Leader if roles.is_some_and(is_primary) => "primary",
         Role::Leader => "taking over",
-        Role::Follower | Role::Canvassing | Role::Campaigning if office.is_some_and(attends) => {
+        Role::Follower | Role::Canvassing | Role::Campaigning if roles.is_some_and(is_backup) => {
             "backup"
         }
         Role::Follower | Role::Canvassing | Role::Campaigning => "joining",
@@ -148,7 +148,7 @@ fn lines(cluster: &Cluster, polls: Option<&PollStatus>, members: &[MemberClients
     });
     let table = table(&["NODE", "ADDRESS", "ROLE", "CLIENTS"], rows);
     let Some(polls) = polls else { return table };
-    let mut lines = format!("{:#}\n{table}", polls.office);
+    let mut lines = format!("{:#}\n{table}", polls.roles);
     for row in &polls.open {
         lines.push_str(&format!("\nopen: {}", row_line(row)));
     }
@@ -170,16 +170,16 @@ fn object(cluster: &Cluster, polls: Option<&PollStatus>, members: &[MemberClient
         }
     };
     let nodes: Vec<Value> = members.iter().map(one).collect();
-    let Some(PollStatus { office, open, .. }) = polls else { return json!({ "nodes": nodes }) };
-    let backups = office
+    let Some(PollStatus { roles, open, .. }) = polls else { return json!({ "nodes": nodes }) };
+    let backups = roles
         .backups
         .iter()
         .map(|(id, it)| json!({ "node": id, "address": text(&it.address), "joined": it.joined.0 }));
     json!({
-        "announcement": office.announcement,
-        "epoch": office.view,
-        "view": office.view,
-        "primary": office.primary.as_ref()
+        "announcement": roles.announcement,
+        "epoch": roles.view,
+        "view": roles.view,
+        "primary": roles.primary.as_ref()
             .map(|it| json!({ "node": it.id, "address": text(&it.address) })),
         "backups": backups.collect::<Vec<_>>(),
         "nodes": nodes,

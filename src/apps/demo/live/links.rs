@@ -1,13 +1,13 @@
-//! The links between the nodes of the live view, and the messages that get lost on them.
+//! Network faults of the live demo: cut links between nodes, and random message loss.
 
 use std::collections::BTreeSet;
 
-use crate::apps::demo::stage;
+use crate::apps::demo::harness;
 use crate::paxos::NodeId;
 use crate::tools::local::Rig;
 use crate::wire::client::Order;
 
-/// The share of messages that get lost on purpose, in percent.
+/// Percentage of messages that are dropped when message loss is on.
 const LOSS_PERCENT: u8 = 10;
 
 /// The state of the links.
@@ -16,25 +16,25 @@ pub(super) struct Links {
     /// The nodes whose links are cut.
     cut: BTreeSet<NodeId>,
     is_lossy: bool,
-    /// The nodes that do not know yet which messages to lose.
-    uninformed: BTreeSet<NodeId>,
+    /// The nodes that have not received the current loss settings yet.
+    outdated: BTreeSet<NodeId>,
 }
 
 impl Links {
-    /// Cuts or mends all links of a node. The nodes that are up must know it.
+    /// Cuts or heals all links of a node, and marks the `up` nodes as needing the new settings.
     pub(super) fn cut(&mut self, node: NodeId, is_cut: bool, up: &BTreeSet<NodeId>) {
         if is_cut {
             self.cut.insert(node)
         } else {
             self.cut.remove(&node)
         };
-        self.uninformed.clone_from(up);
+        self.outdated.clone_from(up);
     }
 
-    /// Sets whether all nodes lose a part of their messages.
+    /// Turns random message loss on or off for all nodes.
     pub(super) fn lose(&mut self, is_lossy: bool, up: &BTreeSet<NodeId>) {
         self.is_lossy = is_lossy;
-        self.uninformed.clone_from(up);
+        self.outdated.clone_from(up);
     }
 
     pub(super) fn is_lossy(&self) -> bool {
@@ -46,7 +46,7 @@ impl Links {
         self.cut.contains(&node)
     }
 
-    /// Returns the nodes that each of these nodes cannot reach.
+    /// Returns, for each node in `all`, the nodes that it cannot reach.
     pub(super) fn unreachable(&self, all: &[NodeId]) -> Vec<Vec<NodeId>> {
         let lacks = |one: &NodeId| -> Vec<NodeId> {
             all.iter().copied().filter(|other| self.is_cut(*one, *other)).collect()
@@ -58,37 +58,37 @@ impl Links {
         one != other && (self.are_cut(one) || self.are_cut(other))
     }
 
-    /// A node that starts has forgotten which messages to lose.
+    /// Marks a started node as needing the loss settings, which a restart clears.
     pub(super) fn on_start(&mut self, node: NodeId) {
-        self.uninformed.insert(node);
+        self.outdated.insert(node);
     }
 
     pub(super) fn on_end(&mut self, node: NodeId) {
-        self.uninformed.remove(&node);
+        self.outdated.remove(&node);
     }
 
-    /// Orders the nodes to lose messages. A paused node gets its order later.
-    pub(super) async fn inform(
+    /// Sends the loss settings to the nodes that lack them. Paused nodes are skipped for now.
+    pub(super) async fn send_settings(
         &mut self,
-        rig: &mut Rig,
+        cluster: &mut Rig,
         up: &BTreeSet<NodeId>,
         paused: &BTreeSet<NodeId>,
     ) {
-        let is_calm = !self.is_lossy && self.cut.is_empty();
-        for node in &self.uninformed - paused {
-            let mut is_informed = true;
-            for to in stage::replicas(rig) {
+        let has_no_faults = !self.is_lossy && self.cut.is_empty();
+        for node in &self.outdated - paused {
+            let mut is_sent = true;
+            for to in harness::replicas(cluster) {
                 let percent = match self.is_cut(node, to) {
                     true => 100,
                     false if self.is_lossy => LOSS_PERCENT,
                     false => 0,
                 };
-                if to != node && is_informed {
-                    is_informed = rig.order(node, Order::Lose { to, percent }).await.is_ok();
+                if to != node && is_sent {
+                    is_sent = cluster.order(node, Order::Lose { to, percent }).await.is_ok();
                 }
             }
-            if is_informed || is_calm && !up.contains(&node) {
-                self.uninformed.remove(&node);
+            if is_sent || has_no_faults && !up.contains(&node) {
+                self.outdated.remove(&node);
             }
         }
     }

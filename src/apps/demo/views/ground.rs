@@ -1,11 +1,10 @@
-//! The ground of a play: the places of its replicas, and a network that may lose their messages.
+//! The environment of the views demo: the hosts of its replicas, and the network between them.
 
 use std::io;
 
 use crate::tools::local::{self, Rig};
 
-/// The places where replicas run. A play creates new replicas for each cluster, after it has
-/// removed the previous ones.
+/// An environment in which replicas run. The demo removes each cluster before it creates the next.
 pub trait Ground {
     /// Creates the replicas with their stores, and starts none of them.
     ///
@@ -14,9 +13,9 @@ pub trait Ground {
     /// If the replicas cannot be created.
     fn rig(&mut self, options: local::Options) -> Result<Rig, local::Error>;
 
-    /// Makes the network lose this share of all messages between the last rig's replicas and their
-    /// clients. Returns the share that the network cannot lose: the processes must drop it
-    /// themselves.
+    /// Makes the network drop `share` of all messages among the latest cluster's replicas and
+    /// clients. Returns the share that the processes must drop themselves because the network
+    /// cannot.
     ///
     /// # Errors
     ///
@@ -24,7 +23,7 @@ pub trait Ground {
     fn lose(&mut self, share: f64) -> io::Result<f64>;
 }
 
-/// The loopback ports of this machine. This network loses nothing.
+/// The loopback interface of this machine, which drops no messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Loopback;
 

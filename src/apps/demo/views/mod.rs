@@ -1,14 +1,14 @@
-//! The demonstration of the replicated chat by views, one step at a time, as it would be shown to a
-//! class. Each step has its own cluster, an introduction, and a check at its end.
+//! A step-by-step demonstration of view changes in the replicated chat. Each step has its own
+//! cluster, an introduction, and a final check.
 //!
 //! View v has the primary v mod n. A view lasts while its primary lives and the others receive its
-//! messages. When the primary dies, the next replica in the ring asks for a view of its own. The
-//! new primary begins its view with everything that the old view may have decided. Each check
-//! compares all logs and disks with the clients' acknowledgements, so any lost, doubled or
+//! messages. When the primary dies, the next replica in the ring starts an election. The new
+//! primary begins its view with every command that the old view may have decided. Each check
+//! compares all logs and disks with the clients' acknowledgements, so any lost, duplicated or
 //! reordered message makes the step fail.
 
 mod ground;
-mod scene;
+mod step_cluster;
 mod steps;
 mod succession;
 
@@ -18,9 +18,9 @@ use std::str::FromStr;
 
 use super::Error;
 pub use ground::{Ground, Loopback};
-use scene::Cast;
+use step_cluster::StepContext;
 
-/// The options of a play.
+/// The options of the views demo.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The parent directory of the runs' folders.
@@ -42,7 +42,7 @@ pub enum Step {
     Normal,
     /// The first primary dies.
     PrimaryDies,
-    /// f primaries die, each as soon as it has replaced the one before.
+    /// f primaries die in succession, each as soon as it has taken over.
     InARow,
     /// The first primary dies together with the f-1 replicas that would follow it.
     AtOnce,
@@ -135,29 +135,28 @@ pub fn steps(names: &[String]) -> Result<Vec<Step>, Error> {
     names.iter().map(|name| name.parse()).collect()
 }
 
-/// Plays these steps and describes them on `out`. Call this on the main thread, inside a
-/// `LocalSet`.
+/// Runs the steps and describes them on `out`. Must run on the main thread, inside a `LocalSet`.
 ///
 /// # Errors
 ///
-/// If a cluster cannot be created or does not start to work, or if a check fails.
+/// If a cluster cannot be created or does not become ready, or if a check fails.
 pub async fn play(
     options: &Options,
     steps: &[Step],
     ground: &mut dyn Ground,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
-    let (f, replicas) = (options.f, scene::replicas(options));
+    let (f, replicas) = (options.f, step_cluster::replicas(options));
     writeln!(
         out,
         "Each step has a fresh cluster: {replicas} replicas, of which f = {f} may be dead, each a \
          process;\nand {} clients that send, and wait for each answer.",
-        super::stage::CLIENTS
+        super::harness::CLIENTS
     )?;
-    let mut cast = Cast { options, ground, out };
+    let mut context = StepContext { options, ground, out };
     for step in steps {
-        writeln!(cast.out, "\n{}. {}", step.name(), step.sentence())?;
-        steps::play(*step, &mut cast).await?;
+        writeln!(context.out, "\n{}. {}", step.name(), step.sentence())?;
+        steps::play(*step, &mut context).await?;
     }
     Ok(())
 }

@@ -1,10 +1,8 @@
-//! The succession of primaries: reads the new primary from the status of the replicas, and checks
-//! it against the order of the ring.
+//! Finds the new primary from the replicas' status, and checks its timing against the ring order.
 //!
-//! The order gives each replica a turn. The replica d places behind the dead primary waits d-1
-//! steps before it asks for votes, so the nearest live replica asks first. A machine that stalls
-//! may let its turn pass unused. But no replica ever leads *before* its turn, and that is what the
-//! check requires.
+//! The replica d places after the dead primary waits d-1 timer steps before it asks for votes, so
+//! the nearest live replica asks first. A stalled replica may miss its turn. The check therefore
+//! requires only that no replica leads *before* its wait is over.
 
 use std::time::Duration;
 
@@ -67,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_is_agreed_when_all_hear_its_primary() {
+    fn a_view_is_agreed_when_all_follow_its_primary() {
         let [first, second] = [status(1, 1, 2, Some(2)), status(2, 1, 2, Some(2))];
         let view = View { number: 7, primary: NodeId(2) };
         assert_eq!(agreed(&[first.clone(), second.clone()]), Some(view));

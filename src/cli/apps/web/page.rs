@@ -1,4 +1,4 @@
-//! The flags of the room's page, which `web` and `local` share, and its port.
+//! The flags and the listening socket of the chat page, shared by `web` and `local`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::text;
 /// The address of the page if none is given.
 pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:7080";
 
-/// The length in characters below which a secret is guessed within days.
+/// Recommended minimum length of a secret. A shorter secret can be guessed within days.
 const SECRET_CHARS_ADVISED: usize = 8;
 
 /// The maximum length of a secret, in bytes.
@@ -72,7 +72,7 @@ impl PageArgs {
         self.join_code.is_some() || self.join_code_file.is_some() || self.user_header.is_some()
     }
 
-    /// Checks that the chat cluster can do what the flags ask for.
+    /// Checks that a moderator secret is only given for a cluster that runs all services.
     pub(crate) fn check_service(&self, runs_all: bool) -> Result<(), Failure> {
         if !runs_all && (self.moderator_secret.is_some() || self.moderator_secret_file.is_some()) {
             return Err(usage("moderators need a cluster with service = \"all\": give no secret"));
@@ -97,16 +97,16 @@ impl PageArgs {
     }
 }
 
-/// The page's port, before it is served.
-pub(crate) struct Page {
+/// The page's listening socket and settings, before serving starts.
+pub(crate) struct WebPage {
     listener: TcpListener,
     address: SocketAddr,
     settings: Settings,
 }
 
-impl Page {
-    /// Reads the secrets, and opens the port at the address that `flag` has given. Needs a runtime.
-    pub(crate) fn prepare(args: &PageArgs, listen: &str, flag: &str) -> Result<Page, Failure> {
+impl WebPage {
+    /// Reads the secrets, and binds `listen`, the value of `flag`. Must run inside a tokio runtime.
+    pub(crate) fn prepare(args: &PageArgs, listen: &str, flag: &str) -> Result<WebPage, Failure> {
         let rules = args.rules()?;
         let listener = listener::listen(listen).map_err(|error| match error {
             listener::Error::Taken(address) => {
@@ -124,10 +124,10 @@ impl Page {
             );
         }
         let settings = Settings { hosts: args.host.clone(), others: args.others.clone(), rules };
-        Ok(Page { listener, address, settings })
+        Ok(WebPage { listener, address, settings })
     }
 
-    /// Returns the line that names the address of the page.
+    /// Returns the startup message with the page's URL.
     pub(crate) fn line(&self) -> String {
         let (address, port) = (self.address, self.address.port());
         if !address.ip().is_unspecified() {
@@ -147,7 +147,7 @@ fn usage(line: impl std::fmt::Display) -> Failure {
     Failure::new(Status::Usage, line)
 }
 
-/// Returns the secret that a flag or its file gives. No message quotes it.
+/// Returns a secret from its flag or its file. Errors and warnings never include the secret.
 fn secret(
     flag: &str,
     given: Option<&String>,
@@ -175,7 +175,7 @@ fn secret(
     Ok(Some(text.to_owned()))
 }
 
-/// Parses `HOST:PORT`, or the URL of a page, which gets a slash at its end.
+/// Parses `HOST:PORT` or a page URL. A URL is normalized to end with a slash.
 fn gateway(text: &str) -> Result<String, String> {
     let text = text.trim();
     let url = text.strip_prefix("https://").or(text.strip_prefix("http://"));

@@ -1,5 +1,5 @@
-//! The list of lines that clients have got. It may be output of `chat`, an executed log, or a file
-//! that an editor has saved.
+//! Reads the `--acks` file of acknowledged chat lines. The file may be output of `chat`, an
+//! executed log, or a file saved by an editor.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -12,7 +12,7 @@ use crate::tools::audit::Acknowledged;
 
 const LOG_TARGET: &str = "indelible::cli::audit::acknowledgements";
 
-/// Reads a list.
+/// Reads the acknowledged lines from a file.
 pub(super) fn read(path: &Path) -> Result<Vec<Acknowledged>, Failure> {
     let failed = |error| Failure::file(path, &error);
     match parse(File::open(path).map_err(failed)?) {
@@ -35,8 +35,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<Acknowledged>, Failure> {
     }
 }
 
-/// Returns the lines of a list, and whether an unfinished line follows; or the number of the first
-/// line that is wrong, from 1.
+/// Returns the acknowledged lines, and whether the last line is torn. The inner error is the
+/// 1-based number of the first malformed line.
 fn parse(list: impl Read) -> io::Result<Result<(Vec<Acknowledged>, bool), u64>> {
     let (mut acknowledged, mut is_torn) = (Vec::new(), false);
     for (place, line) in (1..).zip(Reader::new(list, LOGGED_BYTES_MAX)) {

@@ -8,7 +8,7 @@ use crate::rsm::Extent;
 use crate::text::terminal::harmless;
 use crate::tools::audit::{Exhibit, Invariant, Ledger, Proof, Refuted};
 
-/// A store that was read.
+/// One store's row in the audit report.
 pub(super) struct Row {
     store: String,
     node: u16,
@@ -20,7 +20,7 @@ pub(super) struct Row {
     replayed: Option<AppliedState>,
 }
 
-/// The state that the snapshot and the log lead to.
+/// The state that results from replaying the log on top of the snapshot.
 struct AppliedState {
     applied: Slot,
     lines: u64,
@@ -28,14 +28,14 @@ struct AppliedState {
 }
 
 impl Row {
-    /// A store whose log was read.
-    pub(super) fn of(ledger: &Ledger<'_>) -> Row {
-        let state = ledger.state();
+    /// Creates the row from a store's log, without the applied state.
+    pub(super) fn of(log: &Ledger<'_>) -> Row {
+        let state = log.state();
         Row {
-            store: ledger.name().to_owned(),
-            node: ledger.node().0,
-            incarnation: ledger.incarnation().0,
-            records: ledger.counts().records,
+            store: log.name().to_owned(),
+            node: log.node().0,
+            incarnation: log.incarnation().0,
+            records: log.counts().records,
             promised: state.promised().map(|ballot| ballot.to_string()),
             decided: state.mark(),
             trimmed: state.trimmed(),
@@ -43,8 +43,8 @@ impl Row {
         }
     }
 
-    /// Adds the state of the store, or the copy that a witness has.
-    pub(super) fn note(&mut self, digest: Digest, archive: Extent) {
+    /// Records the store's applied state. For a witness, that is the snapshot it has copied.
+    pub(super) fn record_state(&mut self, digest: Digest, archive: Extent) {
         let state = format!("{:016x}", digest.hash);
         self.replayed = Some(AppliedState { applied: digest.slot, lines: archive.entries, state });
     }

@@ -19,9 +19,9 @@ struct CheckedTrace {
     replayed: Replayed,
     /// Length of an unfinished last line in bytes.
     torn: usize,
-    /// Number of lines from a hole to the next start of the node, which cannot be checked.
+    /// Lines left unchecked between a power cut's hole in the file and the node's next start.
     skipped: u64,
-    /// Broken rule, and the line that shows it.
+    /// The violated rule, and the trace line that violates it.
     broken: Option<(Broken, String)>,
 }
 
@@ -66,7 +66,7 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
                 let line = format!("{name}: line {place} is not a line of a trace: {why}");
                 return Err(Failure::new(Status::Disk, line));
             }
-            // A power cut has ended this run of the node, and has taken some of its lines.
+            // A power cut left a hole in the file. Skip lines until the node's next start.
             Ok(_) | Err(_) => {
                 (skipped, is_after_hole) = (skipped + 1, true);
                 continue;

@@ -1,4 +1,4 @@
-//! Output of a comparison.
+//! Formats the result of `indelible verify`.
 
 use serde_json::{Value, json};
 
@@ -77,7 +77,7 @@ pub(super) fn why(found: &Comparison) -> String {
         }
         Verdict::Differ => {
             let line = found.difference.as_ref().map_or(0, |difference| difference.line);
-            // Other logs have another number for this line if one begins later.
+            // Name the log, because line numbers differ between logs that start at different slots.
             let of = found.from.and_then(|_| sides(found).first()?.1.first().copied());
             let of = of.map(|name| format!(" of {}", harmless(name.as_bytes())));
             let of = of.unwrap_or_default();
@@ -85,11 +85,11 @@ pub(super) fn why(found: &Comparison) -> String {
         }
         Verdict::Disorder => {
             let first = found.logs.iter().find_map(|log| Some((log, log.disorder.as_ref()?)));
-            let told = first.map(|(log, (line, text))| {
+            let detail = first.map(|(log, (line, text))| {
                 let text = harmless(&text[..text.len().min(SHOWN_BYTES)]);
                 format!("{} line {line}: slots must ascend: {text}", harmless(log.name.as_bytes()))
             });
-            format!("{verdict}: {}", told.unwrap_or_default())
+            format!("{verdict}: {}", detail.unwrap_or_default())
         }
     }
 }
@@ -104,12 +104,12 @@ fn word(verdict: Verdict) -> &'static str {
     }
 }
 
-/// Returns where the comparison begins, if that is not at the first line of all logs.
+/// Returns " from slot N on" if the comparison skips the beginning of some log.
 fn begin(found: &Comparison) -> String {
     found.from.map_or_else(String::new, |slot| format!(" from slot {slot} on"))
 }
 
-/// Returns the limits of a verdict.
+/// Returns a caveat for the verdict if some log could not be read.
 fn limits(found: &Comparison) -> &'static str {
     let is_whole = found.logs.iter().all(|log| log.error.is_none());
     if is_whole { "" } else { ", of the logs that could be read" }
@@ -188,7 +188,7 @@ mod tests {
         assert!(text.contains("begins at slot 3"), "{text}");
     }
 
-    /// Fails if a log that could not be read looks like an empty one.
+    /// Fails if an unreadable log is shown as an empty log.
     #[test]
     fn an_unread_log_has_no_length_and_no_hash() {
         let text = super::text(&compare_texts(&["!", "0 a\n!"]));

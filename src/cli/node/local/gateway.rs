@@ -1,11 +1,11 @@
-//! The page and the HTTP API of `indelible local`, which run in the process of the command.
+//! The web page and the HTTP API of `indelible local`, which it serves from its own process.
 
 use futures_util::future::OptionFuture;
 use tokio_util::sync::CancellationToken;
 
 use crate::apps::web::room::Clusters;
 use crate::cli::apps::api::{Api, ApiArgs};
-use crate::cli::apps::web::{self, DEFAULT_LISTEN, Page, PageArgs};
+use crate::cli::apps::web::{self, DEFAULT_LISTEN, PageArgs, WebPage};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cluster::Cluster;
 use crate::server::raise_file_limit;
@@ -24,22 +24,22 @@ pub(super) struct GatewayArgs {
     page: PageArgs,
 }
 
-/// The open ports of the page and of the API, as far as the flags ask for them.
+/// The listening sockets of the web page and the API, where enabled.
 pub(super) struct Gateway {
-    page: Option<(Page, Clusters)>,
+    page: Option<(WebPage, Clusters)>,
     api: Option<Api>,
     hosts: Vec<String>,
 }
 
 impl GatewayArgs {
-    /// Checks the flags for this cluster, and opens the ports. Needs a runtime.
+    /// Checks the flags for this cluster, and opens the ports. Must run inside a tokio runtime.
     pub(super) fn open(&self, cluster: &Cluster) -> Result<Gateway, Failure> {
         let page = self.open_page(cluster)?;
         let api = self.api.open(self.page.has_entry_rules())?;
         Ok(Gateway { page, api, hosts: self.page.host.clone() })
     }
 
-    fn open_page(&self, cluster: &Cluster) -> Result<Option<(Page, Clusters)>, Failure> {
+    fn open_page(&self, cluster: &Cluster) -> Result<Option<(WebPage, Clusters)>, Failure> {
         let Some(address) = &self.web else {
             if self.page.has_entry_rules() || self.page.check_service(false).is_err() {
                 let line = "a join code, a login or a moderator secret is for the page: add --web";
@@ -56,7 +56,7 @@ impl GatewayArgs {
             Failure::new(Status::Usage, line)
         })?;
         self.page.check_service(cluster.runs_all())?;
-        Ok(Some((Page::prepare(&self.page, address, "--web")?, clusters)))
+        Ok(Some((WebPage::prepare(&self.page, address, "--web")?, clusters)))
     }
 
     /// Resolves when a signal asks this process to end.
@@ -70,7 +70,7 @@ impl Gateway {
         self.page.is_some() || self.api.is_some()
     }
 
-    /// Returns the lines that name the addresses.
+    /// Returns the startup messages with the URLs of the API and the page.
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
         self.api.iter().map(Api::line).chain(self.page.iter().map(|(page, _)| page.line()))
     }

@@ -1,7 +1,7 @@
 //! The restart of failed replicas in `indelible local`, for a poll service with a witness.
 //!
-//! The replicas restart each other (`node --revive`). A restarted replica is no child of `local`,
-//! so `local` finds it by the lock of its store when it stops the cluster.
+//! The replicas restart each other (`node --revive`). A restarted replica is not a child of
+//! `local`, so at shutdown `local` reads its process id from the store's lock file.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::path::Path;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::{LOOK, LocalArgs, store};
+use super::{LocalArgs, POLL_INTERVAL, store};
 use crate::cli::node::revive::flag;
 use crate::cluster::{Cluster, Member};
 use crate::paxos::NodeId;
@@ -34,13 +34,13 @@ pub(super) fn flags(args: &LocalArgs, cluster: &Cluster, own: NodeId) -> Vec<OsS
     }
     let revive = |NodeId(id)| flag(&format!("--revive={id}="), &store(&args.dir, id));
     let delay = args.restart_delay.map(|delay| {
-        // A person may type the flag, and a long duration has spaces.
+        // Remove the spaces from a long duration, because users may paste the flag into a shell.
         format!("--restart-delay={delay}").replace(' ', "").into()
     });
     replicas(cluster).filter(|node| *node != own).map(revive).chain(delay).collect()
 }
 
-/// Asks the restarted replicas to end, and waits until they have.
+/// Sends SIGTERM to the restarted replicas, and waits until they release their stores.
 pub(super) async fn stop(dir: &Path, cluster: &Cluster) {
     let identity = cluster.identity();
     for node in replicas(cluster) {
@@ -52,7 +52,7 @@ pub(super) async fn stop(dir: &Path, cluster: &Cluster) {
             && kill_process(pid, Signal::TERM).is_ok()
         {
             while is_used() {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     }

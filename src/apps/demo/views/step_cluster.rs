@@ -1,4 +1,4 @@
-//! A scene: one cluster of the play, from its first start to the check at its end.
+//! The cluster of one demo step, from its start to the final check.
 
 use std::fs;
 use std::io::Write;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::succession::{self, View};
 use super::{Ground, Options};
-use crate::apps::demo::stage::{self, PATIENCE, Stage, names, print_command};
+use crate::apps::demo::harness::{self, DemoHarness, WAIT_TIMEOUT, names, print_command};
 use crate::apps::demo::{Error, executed, program, proof, refuted};
 use crate::cluster::ELECTION_DEFAULT;
 use crate::paxos::NodeId;
@@ -24,34 +24,34 @@ pub(super) struct Setting {
     pub(super) share: f64,
 }
 
-/// An election timeout so long that only a death ends a view, however busy the machine is. The long
-/// timeout delays no scene, because broken connections reveal a death at once.
-const STEADY: Duration = Duration::from_secs(3);
+/// An election timeout long enough that even a busy machine has no spurious view changes. The demo
+/// is no slower for it, because closed connections reveal a killed primary at once.
+const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Setting {
-    /// Returns the basic setting: no extra flags, no loss, and views that only a death ends.
+    /// Returns the basic setting: no extra flags, no message loss, and a long election timeout.
     pub(super) fn steady() -> Setting {
-        Setting { flags: Vec::new(), election: STEADY, share: 0.0 }
+        Setting { flags: Vec::new(), election: LONG_ELECTION_TIMEOUT, share: 0.0 }
     }
 
-    /// Returns a setting with the default election timeout, for scenes where any view may end.
-    pub(super) fn lively() -> Setting {
+    /// Returns a setting with the default election timeout, for steps that allow view changes.
+    pub(super) fn default_timeout() -> Setting {
         Setting { election: ELECTION_DEFAULT, ..Setting::steady() }
     }
 }
 
-/// The resources from which a play creates its scenes.
-pub(super) struct Cast<'a> {
+/// The options, environment and output that all steps share.
+pub(super) struct StepContext<'a> {
     pub(super) options: &'a Options,
     pub(super) ground: &'a mut dyn Ground,
     pub(super) out: &'a mut dyn Write,
 }
 
-impl Cast<'_> {
-    /// Starts a fresh cluster with clients that send.
-    pub(super) async fn enter(&mut self, setting: Setting) -> Result<Scene<'_>, Error> {
+impl StepContext<'_> {
+    /// Starts a fresh cluster, and clients that keep sending messages.
+    pub(super) async fn start(&mut self, setting: Setting) -> Result<StepCluster<'_>, Error> {
         let Options { data, keep, program, seed, .. } = self.options;
-        let mut rig = self.ground.rig(local::Options {
+        let mut cluster = self.ground.rig(local::Options {
             nodes: replicas(self.options),
             data: data.clone(),
             keep: *keep,
@@ -59,13 +59,13 @@ impl Cast<'_> {
             allow_faults: false,
             log: "info".to_owned(),
         })?;
-        rig.set_election(setting.election)?;
+        cluster.set_election(setting.election)?;
         let share = self.ground.lose(setting.share)?;
         let loss = Loss::new(share, *seed).ok_or_else(|| refuted("a share lies in 0..=1"))?;
         let mut flags = setting.flags;
         flags.extend([format!("--drop={share}"), format!("--drop-seed={seed}")]);
-        let stage = Stage::open(rig, flags, loss, self.out).await?;
-        Ok(Scene { stage, program, election: setting.election })
+        let harness = DemoHarness::open(cluster, flags, loss, self.out).await?;
+        Ok(StepCluster { harness, program, election: setting.election })
     }
 }
 
@@ -73,20 +73,20 @@ pub(super) fn replicas(options: &Options) -> u16 {
     2 * options.f + 1
 }
 
-pub(super) struct Scene<'a> {
-    pub(super) stage: Stage<'a>,
+pub(super) struct StepCluster<'a> {
+    pub(super) harness: DemoHarness<'a>,
     program: &'a Path,
     election: Duration,
 }
 
-impl<'a> Scene<'a> {
-    /// Waits until this number of further messages is acknowledged.
-    pub(super) async fn flow(&mut self, more: usize) -> Result<(), Error> {
-        let wanted = self.stage.storm.acknowledged() + more;
-        let until = Instant::now() + PATIENCE;
-        while self.stage.storm.acknowledged() < wanted {
+impl<'a> StepCluster<'a> {
+    /// Waits until `more` additional messages are acknowledged.
+    pub(super) async fn wait_for_acks(&mut self, more: usize) -> Result<(), Error> {
+        let wanted = self.harness.storm.acknowledged() + more;
+        let until = Instant::now() + WAIT_TIMEOUT;
+        while self.harness.storm.acknowledged() < wanted {
             if Instant::now() > until {
-                let came = wanted - self.stage.storm.acknowledged();
+                let came = wanted - self.harness.storm.acknowledged();
                 return Err(refuted(format!("{came} of {more} answers did not come")));
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -95,20 +95,20 @@ impl<'a> Scene<'a> {
     }
 
     /// Queries all live replicas until `wanted` finds a value in their answers. Returns the value.
-    pub(super) async fn until<T>(
+    pub(super) async fn wait_for<T>(
         &mut self,
         what: &str,
         wanted: impl Fn(&[Option<NodeStatus>]) -> Option<T>,
     ) -> Result<T, Error> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         let mut pause = Pause::default();
         loop {
-            let answers = self.stage.rig.statuses().await;
+            let answers = self.harness.cluster.statuses().await;
             if let Some(found) = wanted(&answers) {
                 return Ok(found);
             }
             if Instant::now() > until {
-                return Err(refuted(format!("not after {PATIENCE:?}: {what}")));
+                return Err(refuted(format!("not after {WAIT_TIMEOUT:?}: {what}")));
             }
             pause.wait().await;
         }
@@ -116,27 +116,31 @@ impl<'a> Scene<'a> {
 
     /// Waits until all live replicas are in one view, and returns it.
     pub(super) async fn view(&mut self) -> Result<View, Error> {
-        self.until("all in one view, and led", succession::agreed).await
+        self.wait_for("all in one view, and led", succession::agreed).await
     }
 
     /// Kills the primary of `view` together with the other victims, and returns the next view.
-    pub(super) async fn succeed(&mut self, view: View, victims: &[NodeId]) -> Result<View, Error> {
+    pub(super) async fn kill_primary(
+        &mut self,
+        view: View,
+        victims: &[NodeId],
+    ) -> Result<View, Error> {
         let (number, primary) = (view.number, view.primary.0);
         let rest = if victims.len() > 1 { "; the others would be next" } else { "" };
         let why = format!("Replica {primary} leads view {number}{rest}");
-        let killed = self.stage.kill(victims, &why).await?;
+        let killed = self.harness.kill(victims, &why).await?;
         let other = |answers: &[Option<NodeStatus>]| {
             succession::agreed(answers).filter(|next| next.number != view.number)
         };
-        let next = self.until("all in a view of another primary", other).await?;
+        let next = self.wait_for("all in a view of another primary", other).await?;
         let led = killed.elapsed();
-        self.stage.went_on().await?;
+        self.harness.wait_for_progress().await?;
         let took = killed.elapsed().as_millis();
         let (number, primary) = (next.number, next.primary.0);
         if number < view.number || victims.contains(&next.primary) {
             return Err(refuted(format!("replica {primary} leads view {number}")));
         }
-        let members = self.stage.rig.cluster().members();
+        let members = self.harness.cluster.cluster().members();
         let turn = succession::turn(view.primary, next.primary, members, self.election);
         if led < turn {
             let line =
@@ -144,62 +148,62 @@ impl<'a> Scene<'a> {
             return Err(refuted(line));
         }
         writeln!(
-            self.stage.out,
+            self.harness.out,
             "  Replica {primary} leads view {number}; {took}ms after the kill, answers come."
         )?;
         Ok(next)
     }
 
     pub(super) fn print_status(&mut self) -> Result<(), Error> {
-        let folder = self.stage.rig.folder();
-        let said = program::run(self.program, folder, ["status", "-f", "cluster.toml"])?;
-        if !said.ok {
-            return Err(refuted(format!("status says {}", said.err)));
+        let folder = self.harness.cluster.folder();
+        let output = program::run(self.program, folder, ["status", "-f", "cluster.toml"])?;
+        if !output.ok {
+            return Err(refuted(format!("status says {}", output.err)));
         }
-        print_command(self.stage.out, "status -f cluster.toml", &said.out)
+        print_command(self.harness.out, "status -f cluster.toml", &output.out)
     }
 
     /// Returns the whole lines of a replica's executed log at this moment.
     pub(super) fn executed(&self, node: NodeId) -> Result<String, Error> {
-        let log = fs::read_to_string(self.stage.rig.folder().join(stage::executed(node)))?;
+        let log = fs::read_to_string(self.harness.cluster.folder().join(harness::executed(node)))?;
         Ok(executed::whole_lines(&log).to_owned())
     }
 
     /// Stops the clients after all their messages are answered.
-    pub(super) async fn end(self) -> Result<Ending<'a>, Error> {
-        let (rig, acknowledged, out) = self.stage.end().await?;
-        Ok(Ending { rig, acknowledged, out, program: self.program })
+    pub(super) async fn end(self) -> Result<FinishedStep<'a>, Error> {
+        let (cluster, acknowledged, out) = self.harness.end().await?;
+        Ok(FinishedStep { cluster, acknowledged, out, program: self.program })
     }
 }
 
-/// A cluster at the end of its scene, with nothing under way.
-pub(super) struct Ending<'a> {
-    rig: Rig,
+/// A cluster at the end of its step, with no requests in flight.
+pub(super) struct FinishedStep<'a> {
+    cluster: Rig,
     pub(super) acknowledged: Vec<Acknowledgement>,
     pub(super) out: &'a mut dyn Write,
     program: &'a Path,
 }
 
-impl Ending<'_> {
+impl FinishedStep<'_> {
     /// Compares the executed logs, and then the disks, with the clients' acknowledgements. Then
-    /// prints `claim`, the property that the step has checked before.
+    /// prints `claim`, the property that the step itself has checked.
     pub(super) async fn prove(mut self, claim: &str) -> Result<(), Error> {
-        let (folder, count) = (self.rig.folder().to_owned(), self.acknowledged.len());
-        let (all, alive) = (stage::replicas(&self.rig), self.rig.alive());
+        let (folder, count) = (self.cluster.folder().to_owned(), self.acknowledged.len());
+        let (all, alive) = (harness::replicas(&self.cluster), self.cluster.alive());
         let logs = |nodes: &[NodeId]| -> Vec<String> {
-            nodes.iter().map(|node| stage::executed(*node)).collect()
+            nodes.iter().map(|node| harness::executed(*node)).collect()
         };
         let (logs_of_all, logs_of_alive) = (logs(&all), logs(&alive));
-        executed::settle(self.program, &folder, &logs_of_alive, count, PATIENCE).await?;
-        let said = executed::verify(self.program, &folder, &logs_of_all)?;
-        print_command(self.out, &format!("verify {}", logs_of_all.join(" ")), &said)?;
+        executed::wait_equal(self.program, &folder, &logs_of_alive, count, WAIT_TIMEOUT).await?;
+        let output = executed::verify(self.program, &folder, &logs_of_all)?;
+        print_command(self.out, &format!("verify {}", logs_of_all.join(" ")), &output)?;
         let longest = logs_of_alive.first().ok_or_else(|| refuted("nobody lives"))?;
         let log = fs::read_to_string(folder.join(longest))?;
         executed::check(&log, &self.acknowledged).map_err(Error::Refuted)?;
-        self.rig.kill_all(&alive);
-        let audited = proof::prove(self.program, &self.rig, &self.acknowledged)?;
+        self.cluster.kill_all(&alive);
+        let audited = proof::prove(self.program, &self.cluster, &self.acknowledged)?;
         print_command(self.out, &audited.command, audited.said.lines().last().unwrap_or_default())?;
-        let (n, quorum, whose) = (all.len(), self.rig.cluster().quorum(), names(&alive));
+        let (n, quorum, whose) = (all.len(), self.cluster.cluster().quorum(), names(&alive));
         writeln!(self.out, "Checked: {claim}.")?;
         writeln!(
             self.out,

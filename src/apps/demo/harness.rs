@@ -1,8 +1,8 @@
-//! The stage that all plays share: replicas that die and come back, clients that send meanwhile,
-//! and an output that describes the play.
+//! The harness that the demos share: replicas to kill and restart, clients that keep sending, and
+//! an output for the narration.
 //!
-//! Next to its store, each replica keeps a log of the commands it has executed, as a readable file.
-//! A restarted replica continues that file.
+//! Each replica appends the commands it executes to a text file next to its store. A restarted
+//! replica continues that file.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -13,52 +13,52 @@ use crate::tools::load::storm::{Acknowledgement, Storm};
 use crate::tools::local::Rig;
 use crate::wire::drop::Loss;
 
-/// The time within which a cluster must start to work, or resume it.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum wait for a cluster to start, or to recover from a fault.
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) const CLIENTS: usize = 4;
 
 /// A running cluster with its clients.
-pub(super) struct Stage<'o> {
-    pub(super) rig: Rig,
+pub(super) struct DemoHarness<'o> {
+    pub(super) cluster: Rig,
     pub(super) storm: Storm,
     pub(super) out: &'o mut dyn Write,
     flags: Vec<String>,
 }
 
-impl<'o> Stage<'o> {
-    /// Starts all replicas with these flags. Once they are ready, starts the clients. Each client
-    /// drops the given share of its outgoing messages.
+impl<'o> DemoHarness<'o> {
+    /// Starts all replicas with `flags`, waits until they are ready, and starts the clients. Each
+    /// client drops the share `loss` of its outgoing messages.
     pub(super) async fn open(
-        mut rig: Rig,
+        mut cluster: Rig,
         flags: Vec<String>,
         loss: Loss,
         out: &'o mut dyn Write,
-    ) -> Result<Stage<'o>, Error> {
-        for node in replicas(&rig) {
-            start(&mut rig, node, &flags)?;
+    ) -> Result<DemoHarness<'o>, Error> {
+        for node in replicas(&cluster) {
+            start(&mut cluster, node, &flags)?;
         }
-        rig.ready(PATIENCE).await?;
-        let storm = Storm::lossy(rig.cluster(), CLIENTS, loss);
-        let mut stage = Stage { rig, storm, out, flags };
-        stage.went_on().await?;
-        Ok(stage)
+        cluster.ready(WAIT_TIMEOUT).await?;
+        let storm = Storm::lossy(cluster.cluster(), CLIENTS, loss);
+        let mut harness = DemoHarness { cluster, storm, out, flags };
+        harness.wait_for_progress().await?;
+        Ok(harness)
     }
 
-    /// Kills some replicas at the same time, while messages are unanswered. Prints `why` these
-    /// replicas were selected, and returns the time of the kill.
+    /// Kills the victims simultaneously while requests are in flight. Prints `why` as the reason
+    /// for choosing them, and returns the time of the kill.
     pub(super) async fn kill(&mut self, victims: &[NodeId], why: &str) -> Result<Instant, Error> {
         let open = self.unanswered().await?;
         let names = names(victims);
         writeln!(self.out, "SIGKILL for {names}, with {open} messages unanswered. {why}.")?;
         let killed = Instant::now();
-        self.rig.kill_all(victims);
+        self.cluster.kill_all(victims);
         Ok(killed)
     }
 
     /// Waits until some messages are unanswered, and returns their number.
     async fn unanswered(&self) -> Result<u64, Error> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < until {
             match self.storm.unacknowledged() {
                 0 => tokio::time::sleep(Duration::from_micros(100)).await,
@@ -69,18 +69,18 @@ impl<'o> Stage<'o> {
     }
 
     /// Restarts replicas, and prints what they recovered.
-    pub(super) async fn come_back(&mut self, victims: &[NodeId]) -> Result<(), Error> {
+    pub(super) async fn restart(&mut self, victims: &[NodeId]) -> Result<(), Error> {
         let started = Instant::now();
         for victim in victims {
-            start(&mut self.rig, *victim, &self.flags)?;
+            start(&mut self.cluster, *victim, &self.flags)?;
         }
         for victim in victims {
-            self.rig.answers(*victim, PATIENCE).await?;
+            self.cluster.answers(*victim, WAIT_TIMEOUT).await?;
         }
-        self.went_on().await?;
+        self.wait_for_progress().await?;
         let took = started.elapsed();
         for victim in victims {
-            let log = self.rig.log(*victim);
+            let log = self.cluster.log(*victim);
             let read = last_value(&log, "records=");
             let ms = last_value(&log, "took_ms=");
             let node = victim.0;
@@ -92,23 +92,23 @@ impl<'o> Stage<'o> {
 
     /// Restarts a replica on its own store.
     pub(super) fn start(&mut self, node: NodeId) -> Result<(), Error> {
-        start(&mut self.rig, node, &self.flags)
+        start(&mut self.cluster, node, &self.flags)
     }
 
-    /// Replaces a replica whose store is gone, and removes its readable log.
+    /// Replaces a replica whose store is gone, and removes its executed log file.
     pub(super) fn replace(&mut self, node: NodeId) -> Result<(), Error> {
-        let file = self.rig.folder().join(executed(node));
+        let file = self.cluster.folder().join(executed(node));
         if file.exists() {
             std::fs::remove_file(file)?;
         }
-        set_flags(&mut self.rig, node, &self.flags);
-        Ok(self.rig.replace(node)?)
+        set_flags(&mut self.cluster, node, &self.flags);
+        Ok(self.cluster.replace(node)?)
     }
 
-    /// Prints which replica leads, and what it adopted when it became leader.
+    /// Prints the leader, and how many undecided slots it proposed again after its election.
     pub(super) async fn print_leader(&mut self) -> Result<(), Error> {
-        if let Some(leader) = self.rig.leader().await {
-            let log = self.rig.log(leader);
+        if let Some(leader) = self.cluster.leader().await {
+            let log = self.cluster.log(leader);
             let adopted = last_value(&log, "adopted=");
             let filled = last_value(&log, "filled=");
             let node = leader.0;
@@ -122,22 +122,22 @@ impl<'o> Stage<'o> {
     }
 
     /// Waits until a message sent from now on is answered, and returns the time this took.
-    pub(super) async fn went_on(&mut self) -> Result<Duration, Error> {
-        self.storm.next(PATIENCE).await.ok_or_else(|| refuted("no answer came any more"))
+    pub(super) async fn wait_for_progress(&mut self) -> Result<Duration, Error> {
+        self.storm.next(WAIT_TIMEOUT).await.ok_or_else(|| refuted("no answer came any more"))
     }
 
     /// Stops the clients, and waits until all their messages are answered.
     pub(super) async fn end(self) -> Result<(Rig, Vec<Acknowledgement>, &'o mut dyn Write), Error> {
-        let acknowledged = self.storm.end(PATIENCE).await;
+        let acknowledged = self.storm.end(WAIT_TIMEOUT).await;
         let acknowledged =
             acknowledged.map_err(|open| refuted(format!("{open} messages had no answer")))?;
-        Ok((self.rig, acknowledged, self.out))
+        Ok((self.cluster, acknowledged, self.out))
     }
 }
 
 /// Returns all replicas, dead or alive.
-pub(super) fn replicas(rig: &Rig) -> Vec<NodeId> {
-    rig.cluster().nodes.iter().map(|member| member.id).collect()
+pub(super) fn replicas(cluster: &Rig) -> Vec<NodeId> {
+    cluster.cluster().nodes.iter().map(|member| member.id).collect()
 }
 
 /// Returns the name of the file in the run's folder to which a replica appends its executed log.
@@ -151,16 +151,16 @@ pub(super) fn names(nodes: &[NodeId]) -> String {
     format!("replica{} {}", if nodes.len() == 1 { "" } else { "s" }, names.join(", "))
 }
 
-fn start(rig: &mut Rig, node: NodeId, flags: &[String]) -> Result<(), Error> {
-    set_flags(rig, node, flags);
-    Ok(rig.start(node)?)
+fn start(cluster: &mut Rig, node: NodeId, flags: &[String]) -> Result<(), Error> {
+    set_flags(cluster, node, flags);
+    Ok(cluster.start(node)?)
 }
 
 /// Sets the flags for the next replica that is started.
-fn set_flags(rig: &mut Rig, node: NodeId, flags: &[String]) {
-    let file = format!("--log-file={}", rig.folder().join(executed(node)).display());
+fn set_flags(cluster: &mut Rig, node: NodeId, flags: &[String]) {
+    let file = format!("--log-file={}", cluster.folder().join(executed(node)).display());
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain([file.as_str()]).collect();
-    rig.set_flags(&flags);
+    cluster.set_flags(&flags);
 }
 
 /// Prints a command and its output.
@@ -172,7 +172,7 @@ pub(super) fn print_command(out: &mut dyn Write, command: &str, output: &str) ->
     Ok(())
 }
 
-/// Returns the last value that a log has under this name.
+/// Returns the last value of the field `name` in a node's log output.
 fn last_value<'l>(log: &'l str, name: &str) -> &'l str {
     let from = log.rfind(name).map_or("", |at| &log[at + name.len()..]);
     from.split_whitespace().next().unwrap_or("?")

@@ -1,11 +1,11 @@
-//! The sentence about the cluster, above the live view.
+//! The one-sentence summary of the cluster's state, shown above the live view.
 
 use std::collections::BTreeSet;
 
 use crate::apps::web::live::NodeState;
 use crate::paxos::NodeId;
 
-/// Returns the sentence, and whether the cluster can decide nothing. The `wiped` nodes do not vote.
+/// Returns the summary, and whether the cluster lacks a quorum. The `wiped` nodes do not vote.
 pub(super) fn of(
     nodes: &[NodeState],
     wiped: &BTreeSet<NodeId>,
@@ -19,7 +19,7 @@ pub(super) fn of(
     let is_there = |leader: &NodeId| {
         nodes.get(usize::from(leader.0)).is_some_and(|node| !node.is_paused && !node.is_cut)
     };
-    let news = match leader.filter(is_there) {
+    let summary = match leader.filter(is_there) {
         _ if all - wiped.len() < majority => format!(
             "{} of {all} disks are wiped, so decided lines may be lost. Nothing can be decided any \
              more: start the demonstration again.",
@@ -38,7 +38,7 @@ pub(super) fn of(
         Some(leader) => format!("Node {} leads. {running} of {all} nodes run.", leader.0),
         None => format!("Nobody leads yet. {running} of {all} nodes run."),
     };
-    (news, is_bad)
+    (summary, is_bad)
 }
 
 #[cfg(test)]
@@ -67,8 +67,8 @@ mod tests {
                 true,
             ),
         ];
-        for (nodes, news, is_bad) in cases {
-            assert_eq!(of(&nodes, &BTreeSet::new(), leader), (news.to_owned(), is_bad));
+        for (nodes, summary, is_bad) in cases {
+            assert_eq!(of(&nodes, &BTreeSet::new(), leader), (summary.to_owned(), is_bad));
         }
     }
 
@@ -81,9 +81,9 @@ mod tests {
             ([up, NodeState::default(), up], &[2], "2 of 3 nodes run, but a wiped node", true),
             ([up; 3], &[1, 2], "2 of 3 disks are wiped", true),
         ];
-        for (nodes, wiped, news, is_bad) in cases {
+        for (nodes, wiped, summary, is_bad) in cases {
             let found = of(&nodes, &wiped.iter().copied().map(NodeId).collect(), Some(NodeId(0)));
-            assert!(found.0.starts_with(news) && found.1 == is_bad, "{found:?}");
+            assert!(found.0.starts_with(summary) && found.1 == is_bad, "{found:?}");
         }
     }
 }

@@ -9,42 +9,42 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::node::trace::Line;
 
-/// The number of bytes that may stay in the file after they were read.
+/// Maximum bytes of already-read trace data that may still occupy disk space.
 const READ_BYTES_MAX: u64 = 4 << 20;
 
-/// An open trace.
+/// An incremental reader of one node's trace file.
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(super) struct TraceReader {
     path: PathBuf,
     file: Option<File>,
-    /// Whether to free the space of what was read.
+    /// Whether to punch a hole over the bytes already read, to free their disk space.
     frees: bool,
     read: u64,
     freed: u64,
-    /// The part of a line that is there already.
+    /// The bytes of an incomplete last line.
     rest: Vec<u8>,
     us: u64,
     start: Option<Line>,
-    /// The events that wait for those of other nodes, with their times.
+    /// Events with their times, not yet merged with the events of other nodes.
     pub(super) events: VecDeque<(u64, Line)>,
 }
 
-impl Follower {
+impl TraceReader {
     /// Follows a file that need not exist yet.
-    pub(super) fn new(path: PathBuf, frees: bool) -> Follower {
+    pub(super) fn new(path: PathBuf, frees: bool) -> TraceReader {
         let (rest, events) = (Vec::new(), VecDeque::new());
-        Follower { path, file: None, frees, read: 0, freed: 0, rest, us: 0, start: None, events }
+        TraceReader { path, file: None, frees, read: 0, freed: 0, rest, us: 0, start: None, events }
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Reads what is new.
+    /// Reads the lines appended since the last call, and queues their events.
     ///
     /// # Errors
     ///
-    /// If the file cannot be read, or holds something else. The trace ends there.
+    /// If the file cannot be read, or has a line that is not a trace event.
     pub(super) fn read(&mut self) -> io::Result<()> {
         if self.file.is_none() {
             self.file = File::options().read(true).write(true).open(&self.path).ok();
@@ -66,7 +66,7 @@ impl Follower {
         }
         if self.frees && self.read > self.freed + READ_BYTES_MAX {
             let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // Some file systems cannot do this. Then the file takes its space until the node ends.
+            // Without hole punching, the file keeps its disk space until the node exits.
             let _ = fallocate(file, hole, 0, self.read);
             self.freed = self.read;
         }
