@@ -1,6 +1,6 @@
 //! Queries to all members of a cluster, for the commands and tools of operators.
 //!
-//! All members are asked at the same time, so members that are down cost one timeout together.
+//! All members are queried concurrently, so any number of dead members costs only one timeout.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the library needs only a part"))]
 
@@ -15,10 +15,10 @@ use crate::paxos::Ballot;
 use crate::wire::client::{NodeStatus, Role};
 use crate::wire::introduction::{Connections, Introduction};
 
-/// The default time that a member may take to answer.
+/// The default timeout for a member's answer.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The interval at which a member is asked whether it leads.
+/// The interval between status queries while waiting for a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The delay before another attempt to connect to a member.
@@ -43,7 +43,7 @@ pub(crate) async fn status(mut probe: Probe) -> Result<(Probe, NodeStatus), Link
     Ok((probe, status))
 }
 
-/// Returns the present members, or an error if the cluster refuses this client permanently.
+/// Returns the current members, or an error if the cluster refuses this client permanently.
 pub(crate) async fn discover(cluster: &Cluster) -> Result<Present, LinkError> {
     Probe::check_admission(cluster).await?;
     Ok(Present::ask(cluster, TIMEOUT).await)
@@ -85,23 +85,22 @@ pub(crate) async fn wait_for_leader(
     tokio::time::timeout(timeout, first).await.ok().map(|(leader, ..)| leader)
 }
 
-/// The report of a member or learner about itself.
+/// The status and connection details that a member or learner reports about itself.
 pub(crate) struct MemberReport {
-    /// The member, with the address at which it was asked.
+    /// The member, with the address at which it was queried.
     pub(crate) member: Member,
     pub(crate) status: Result<NodeStatus, LinkError>,
     pub(crate) view: Option<View>,
-    /// The connections. A member that does not answer has none. One that answers but reports none,
-    /// as release 0.1.0, has unencrypted ones from all others.
+    /// The member's connection counts; zero if it does not answer. Release 0.1.0 reports no counts,
+    /// and is assumed to have an unencrypted connection from every peer.
     pub(crate) connections: Connections,
-    /// The member's release and protocol, among other facts; `None` if it accepts no connection.
+    /// The member's handshake data, such as its release; `None` if it accepts no connection.
     pub(crate) introduction: Option<Introduction>,
 }
 
-/// Returns the cluster with its present members, and the reports of all members and learners in the
-/// order of their ids.
+/// Returns the current cluster, and the reports of all members and learners, sorted by id.
 pub(crate) async fn reports(cluster: &Cluster, timeout: Duration) -> (Cluster, Vec<MemberReport>) {
-    // Both run concurrently, because each takes the whole timeout if a member is silent.
+    // The two queries run concurrently: each takes the whole timeout if a member is down.
     let listed = reports_of(cluster, &cluster.nodes, timeout);
     let (present, mut reports) = tokio::join!(Present::ask(cluster, timeout), listed);
     let mut all = present.all();

@@ -1,12 +1,12 @@
 //! Facts that distinguish a session's cluster from others of the same name.
 //!
-//! Many users call their cluster `room` and use the ports of the README. So another cluster may
-//! answer at a known address, and writing to it would be worse than waiting.
+//! Many users call their cluster `room` and use the ports of the README, so a different cluster may
+//! answer at a known address. The client must wait rather than write to that cluster.
 
 use crate::wire::introduction::{Introduction, Stores};
 use crate::wire::reason::Reason;
 
-/// The facts that nodes have reported to this session.
+/// The service and the store ids by which a session recognizes its cluster.
 #[derive(Debug)]
 pub(super) struct ClusterIdentity {
     /// The service that the client requires, if any.
@@ -21,13 +21,13 @@ impl ClusterIdentity {
         ClusterIdentity { service, members, stores: Stores::default() }
     }
 
-    /// Sets the number of members after a change.
+    /// Updates the number of members after a reconfiguration.
     pub(super) fn count(&mut self, members: u16) {
         self.members = members;
     }
 
-    /// Compares a node's introduction with the known facts, and remembers it. A node of release
-    /// 0.1.0 sends no introduction, and is accepted.
+    /// Checks that a node's introduction matches this cluster, and records the store ids in it. A
+    /// node of release 0.1.0 sends no introduction, and is accepted.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! The newest known members and the leader of each cluster, shared by all clients of a process.
 //!
-//! A [`Cluster`] value lists the members of the time when it was read, and all of them may have
-//! been replaced since. So each client reports the members that it learns here, and each connection
-//! starts from them. An entry lasts as long as a client of its cluster is open. Clusters of the
+//! A [`Cluster`] value can be stale: all of its members may have been replaced since it was read.
+//! Each client therefore records the members that it discovers in this directory, and new
+//! connections use them. An entry lasts as long as a client of its cluster is open. Clusters of the
 //! same name share an entry only if they have had a member at the same address.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,6 @@ use crate::paxos::NodeId;
 
 static ENTRIES: Mutex<Vec<Weak<Mutex<Entry>>>> = Mutex::new(Vec::new());
 
-/// A handle to the entry of one cluster.
 #[derive(Debug)]
 pub(super) struct Directory(Arc<Mutex<Entry>>);
 
@@ -24,12 +23,12 @@ struct Entry {
     identity: String,
     /// All members that the cluster is known to have had, with their addresses.
     seen: BTreeSet<(NodeId, String)>,
-    /// The number of the newest configuration, and its voters. Both are empty before a change.
+    /// The newest configuration number and its voters; 0 and empty before any reconfiguration.
     configuration: u32,
     members: Vec<Member>,
     /// The cluster file, which an operator may keep up to date.
     file: Option<PathBuf>,
-    /// The node with which a new connection starts.
+    /// The node that a new connection tries first.
     hint: Option<Hint>,
 }
 
@@ -39,8 +38,8 @@ pub(crate) fn current(cluster: &Cluster) -> Cluster {
     newer.map_or_else(|| cluster.clone(), |(_, cluster)| cluster)
 }
 
-/// Keeps the entry of a cluster until the process ends. Clients that reach no member read `file`
-/// again.
+/// Keeps the cluster's directory entry alive until the process ends. Clients that reach no member
+/// reload the members from `file`.
 #[cfg(feature = "cli")]
 pub(crate) fn keep_members(cluster: &Cluster, file: Option<&std::path::Path>) {
     let directory = Directory::of(cluster);
@@ -99,25 +98,25 @@ impl Directory {
         lock(&self.0).hint
     }
 
-    /// Replaces a client's `old` hint by its `new` one. The hint of another client stays if there
-    /// is no new one, or if that client reaches the same leader directly.
+    /// Replaces a client's `old` leader hint by `new`. Another client's hint takes precedence if
+    /// `new` is `None`, or if the other client is connected directly to the same leader.
     pub(super) fn replace_hint(&self, old: Option<Hint>, new: Option<Hint>) {
         let mut entry = lock(&self.0);
-        let kept = entry.hint.filter(|hint| Some(*hint) != old);
-        let is_direct = |kept: &Hint| new.is_some_and(|new| new.leader == kept.node);
-        entry.hint = kept.filter(is_direct).filter(|it| it.node == it.leader).or(new).or(kept);
+        let other = entry.hint.filter(|hint| Some(*hint) != old);
+        let is_direct = |other: &Hint| new.is_some_and(|new| new.leader == other.node);
+        entry.hint = other.filter(is_direct).filter(|it| it.node == it.leader).or(new).or(other);
     }
 
-    /// Drops the hint if it names this node, which does not answer.
+    /// Drops the leader hint if it points to `node`, which has failed.
     pub(super) fn forget(&self, node: NodeId) {
         lock(&self.0).hint.take_if(|hint| hint.node == node);
     }
 
-    /// Records the members in the cluster file, if there is one and it knows of a later change. A
-    /// file that cannot be read changes nothing: the next attempt reads it again.
+    /// Reloads the members from the cluster file, if the file has a newer configuration. Read
+    /// errors are ignored, because the next connection attempt reads the file again.
     pub(super) fn read_file(&self) {
         let Some(file) = lock(&self.0).file.clone() else { return };
-        // If the file is replaced between both reads, the number is too low, which does no harm.
+        // If the file is replaced between the two reads, `configuration` is too low: harmless.
         let Ok(Some(configuration)) = Cluster::configuration_in(&file) else { return };
         let identity = lock(&self.0).identity.clone();
         if let Some(cluster) = Cluster::read(&file).ok().filter(|it| it.identity() == identity) {

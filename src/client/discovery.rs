@@ -1,7 +1,7 @@
-//! The present members of a cluster, as the cluster reports them.
+//! Discovers the current members of a cluster by querying its nodes.
 //!
-//! Members come and go, and a cluster file may be older than the last change. One member in it that
-//! still answers is enough, because each member knows all others.
+//! A cluster file may be older than the last reconfiguration. Discovery needs only one listed
+//! member that still answers, because each member knows all others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,68 +10,68 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::timeout;
+use tokio::time;
 
 use super::directory::current;
 use super::{LinkError, Probe};
 use crate::cluster::{Cluster, Member};
-use crate::paxos::{Ballot, Config, Incarnation, Members, NodeId, Seat, Slot};
+use crate::paxos::{self, Ballot, Config, Incarnation, Members, NodeId, Slot};
 use crate::wire::client::NoChange;
 use crate::wire::introduction::{Configuration, Place};
 
-/// The present members of a cluster.
+/// The current members of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Present {
-    /// The cluster with its present members, who vote.
+    /// The cluster with its current voting members.
     pub cluster: Cluster,
-    /// The nodes that follow the log until they become members.
+    /// The non-voting nodes that replicate the log until they are promoted to members.
     pub learners: Vec<Member>,
-    /// The members in the log, and the first slot that they decide. `None` if no node has reported
-    /// them: then the cluster has the members of the file.
+    /// The configuration in the log, with the first slot in which it applies. If no node has
+    /// reported one, this is `None` and `cluster` has the members of the cluster file.
     pub log: Option<(Slot, Members)>,
 }
 
-/// The number of a view. It counts anew after each change of members.
+/// A view number, which identifies a leadership term. Numbering restarts in each configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct View {
-    /// The number of the configuration; 0 for the first members.
+    /// The number of the configuration; 0 for the initial members.
     pub configuration: u32,
     /// The number of the view in this configuration.
     pub number: u64,
 }
 
-/// The answer of one node.
+/// One node's answer to a membership query.
 pub(crate) struct MemberAnswer {
     pub(crate) probe: Probe,
-    /// The members that the node knows, with the first slot that they decide. A node of an earlier
-    /// release reports none, because they have never changed.
+    /// The node's newest configuration, with the first slot in which it applies. A node of a
+    /// release without reconfiguration reports none.
     pub(crate) log: Result<(Slot, Members), NoChange>,
 }
 
 impl Present {
-    /// Asks the members in a cluster file, and those that they name, until a majority has answered.
-    /// If too few answer within `patience`, returns the newest members that any has reported.
-    pub async fn ask(cluster: &Cluster, patience: Duration) -> Present {
+    /// Queries the members in a cluster file, and any further members that they report, until a
+    /// majority has answered. After `timeout`, returns the newest configuration seen so far.
+    pub async fn ask(cluster: &Cluster, timeout: Duration) -> Present {
         let (mut present, mut answered) =
             (Present::in_log(&current(cluster), None), BTreeSet::new());
-        let asking = present.ask_until(patience, |present, answer| {
-            // Release 0.1.0 knows no members. Another node may know that they have changed.
+        let asking = present.ask_until(timeout, |present, answer| {
+            // Release 0.1.0 reports no configuration, so its answer does not count.
             answered.extend(answer.ok().filter(|it| it.log.is_ok()).map(|it| it.probe.node()));
             let Cluster { nodes, .. } = &present.cluster;
             let voters = nodes.iter().filter(|member| answered.contains(&member.id));
             (voters.count() >= present.cluster.quorum()).then_some(())
         });
-        // What is known by then counts.
-        let _ = timeout(patience, asking).await;
+        // After a timeout, `present` holds the newest configuration seen so far.
+        let _ = time::timeout(timeout, asking).await;
         present
     }
 
-    /// Returns the cluster with the members in this log, at the addresses with which they joined.
+    /// Returns the members of the configuration `log`, at the addresses with which they joined.
     pub(crate) fn in_log(cluster: &Cluster, log: Option<(Slot, Members)>) -> Present {
         Present::of(cluster, log, &BTreeMap::new())
     }
 
-    /// Returns the cluster with the members in this log, at the addresses where they were found.
+    /// Returns the members of the configuration `log`, at their addresses in `found`, if any.
     pub(super) fn of(
         cluster: &Cluster,
         log: Option<(Slot, Members)>,
@@ -84,11 +84,11 @@ impl Present {
         Present { cluster, learners, log }
     }
 
-    /// Asks the members of this cluster, and those that they name, until `pick` accepts an answer.
-    /// Takes over the newest members on the way.
+    /// Queries the members, and any further members that they report, until `pick` returns a value.
+    /// Updates `self` whenever an answer has a newer configuration.
     pub(crate) async fn ask_until<T>(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         mut pick: impl FnMut(&Present, Result<MemberAnswer, LinkError>) -> Option<T>,
     ) -> Option<T> {
         let name = self.cluster.identity();
@@ -97,7 +97,7 @@ impl Present {
         loop {
             for Member { address, .. } in &self.cluster.nodes {
                 if called.insert(address.clone()) {
-                    calls.push(answer(address.clone(), &name, patience));
+                    calls.push(answer(address.clone(), &name, timeout));
                 }
             }
             let answer = calls.next().await?;
@@ -115,13 +115,13 @@ impl Present {
         }
     }
 
-    /// Returns the cluster with the members after a change.
+    /// Returns this cluster with the voters of the configuration `members`.
     #[must_use]
     pub fn after(&self, members: &Members) -> Cluster {
         with_members(&self.cluster, members.number, &members.seats, &BTreeMap::new()).0
     }
 
-    /// Returns the number of the last change of members; 0 if there was none.
+    /// Returns the configuration number; 0 if the members have never changed.
     #[must_use]
     pub fn configuration(&self) -> u32 {
         self.log.as_ref().map_or(0, |(_, members)| members.number)
@@ -139,56 +139,56 @@ impl Present {
 async fn answer(
     address: String,
     cluster: &str,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<MemberAnswer, LinkError> {
-    let mut probe = Probe::dial(&address, cluster, patience).await?;
+    let mut probe = Probe::dial(&address, cluster, timeout).await?;
     let log = probe.members().await?;
     Ok(MemberAnswer { probe, log })
 }
 
 /// Returns the members that a node has reported in its introduction.
-pub(super) fn introduced(configuration: &Configuration) -> Vec<Seat> {
-    let seat = |(id, place): (&NodeId, &Place)| Seat {
+pub(super) fn introduced(configuration: &Configuration) -> Vec<paxos::Seat> {
+    let member = |(id, place): (&NodeId, &Place)| paxos::Seat {
         id: *id,
         address: Bytes::copy_from_slice(place.address.as_bytes()),
         is_witness: place.is_witness,
         votes: place.votes,
         store: Incarnation::NONE,
     };
-    configuration.seats.iter().map(seat).collect()
+    configuration.seats.iter().map(member).collect()
 }
 
-/// Returns the cluster with the members in this configuration, and the learners. Those that the
-/// cluster lists already keep their addresses. Others have the address where they were found, or
-/// else the one with which they have joined.
+/// Returns the cluster with the voters of a configuration, and separately the learners. A node's
+/// address comes from `cluster` if it is listed there, else from `found`, else from the
+/// configuration.
 pub(super) fn with_members(
     cluster: &Cluster,
     configuration: u32,
-    seats: &[Seat],
+    members: &[paxos::Seat],
     found: &BTreeMap<NodeId, String>,
 ) -> (Cluster, Vec<Member>) {
     if configuration == 0 {
         return (cluster.clone(), Vec::new());
     }
     let (mut nodes, mut learners) = (Vec::new(), Vec::new());
-    for seat in seats {
-        let listed = cluster.member(seat.id).map(|member| &member.address);
-        let joined = String::from_utf8_lossy(&seat.address).into_owned();
-        let address = listed.or_else(|| found.get(&seat.id)).cloned().unwrap_or(joined);
-        let member = Member { id: seat.id, address, witness: seat.is_witness };
-        if seat.votes { nodes.push(member) } else { learners.push(member) }
+    for node in members {
+        let listed = cluster.member(node.id).map(|member| &member.address);
+        let joined = String::from_utf8_lossy(&node.address).into_owned();
+        let address = listed.or_else(|| found.get(&node.id)).cloned().unwrap_or(joined);
+        let member = Member { id: node.id, address, witness: node.is_witness };
+        if node.votes { nodes.push(member) } else { learners.push(member) }
     }
     (Cluster { nodes, ..cluster.clone() }, learners)
 }
 
 impl View {
-    /// Returns the view of a ballot in the first configuration, with this number of members.
+    /// Returns the view of a ballot in the initial configuration, which has `members` members.
     #[must_use]
     pub fn first(ballot: Ballot, members: u16) -> View {
         View { configuration: 0, number: ballot.view(members) }
     }
 
-    /// Returns the view of a ballot, as a node with this configuration knows it.
+    /// Returns the view of a ballot, computed from the members in a node's `config`.
     pub(crate) fn known(ballot: Ballot, config: &Config) -> View {
         let first = View::first(ballot, config.members);
         match ballot.configuration() {
@@ -199,7 +199,7 @@ impl View {
         }
     }
 
-    /// Returns the view of a ballot; `None` if its owner is none of these members.
+    /// Returns the view of a ballot; `None` if the ballot does not belong to this configuration.
     #[must_use]
     pub fn of(ballot: Ballot, members: &Members) -> Option<View> {
         let voters: Vec<NodeId> = members.voters().collect();
@@ -212,7 +212,7 @@ impl View {
     }
 }
 
-/// The first members show `7`, and later ones `3:4`: view 4 of configuration 3.
+/// Formats as `7` in the initial configuration, and otherwise as `3:4`: configuration 3, view 4.
 impl fmt::Display for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.configuration > 0 {
@@ -227,8 +227,8 @@ mod tests {
     use super::*;
     use crate::paxos::{AcceptorState, Record, Timing};
 
-    fn members(number: u32, seats: &[(u16, &str, bool)]) -> Members {
-        let seat = |(id, address, votes): &(u16, &str, bool)| Seat {
+    fn members(number: u32, nodes: &[(u16, &str, bool)]) -> Members {
+        let member = |(id, address, votes): &(u16, &str, bool)| paxos::Seat {
             id: NodeId(*id),
             address: Bytes::copy_from_slice(address.as_bytes()),
             is_witness: false,
@@ -237,7 +237,7 @@ mod tests {
         };
         let timing = Timing::from_election(400);
         let first = Members::first(&Config::new(NodeId(0), Incarnation(1), 1, timing));
-        Members { number, seats: seats.iter().map(seat).collect(), ..first }
+        Members { number, seats: nodes.iter().map(member).collect(), ..first }
     }
 
     /// Fails if a learner counts for the majority, if a former member stays, or if the address of a
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(with_members(&old, 0, &[], &found), (old, Vec::new()));
     }
 
-    /// Fails if ids are taken for places, or if the first members show a configuration.
+    /// Fails if node ids are used as indexes, or if an initial view prints a configuration number.
     #[test]
     fn views_count_anew_in_each_configuration() {
         let ballot = |lowest: Ballot, rounds, node| Ballot {

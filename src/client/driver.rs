@@ -1,5 +1,5 @@
-//! The driver: the task that holds the client's connection. The `session` decides what is sent, and
-//! the `router` to which node.
+//! The driver: the task that owns the client's connection. `session` chooses the messages to send,
+//! and `router` chooses the node to send them to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,49 +16,48 @@ use super::directory::Directory;
 use super::discovery::{introduced, with_members};
 use super::holdback::Holdback;
 use super::link::{Link, LinkError};
-use super::questions::Asked;
+use super::questions::PendingQuery;
 use super::relay::Relay;
-use super::retry::{WAIT, wait};
+use super::retry::{RETRY_TIMEOUT, backoff};
 use super::route::Route;
 use super::router::{CONNECT_TIMEOUT, Dial, Hint, Router};
 use super::session::{Advice, Awaited, Session, Unanswered};
 use super::{Lease, Notice, Options, Page, Refused, Standing};
 use crate::cluster::{Cluster, Member};
-use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Seat, Slot};
+use crate::paxos::{self, ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{FromNode, NodeStatus, Refusal, ToNode};
 use crate::wire::drop::Dropper;
 use crate::wire::hello;
 
-/// The time after which a connection is closed whose node sends pulses, but answers nothing. Such a
-/// link works in one direction only.
+/// The timeout for closing a connection on which the node sends pings but no answers. Such a
+/// connection works in one direction only.
 const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The time after which the client sends a pulse if it has sent nothing else.
-const PULSE: Duration = Duration::from_secs(1);
+/// The idle time after which the client sends a ping.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time after which the client asks again for the members. A client that stays with one leader
-/// must know the others when that leader dies, and nodes of earlier releases report no changes.
-const MEMBERS_COUNT: Duration = Duration::from_secs(10);
+/// The interval between membership queries. A client needs the current members when its leader
+/// dies, and nodes of earlier releases do not announce reconfigurations.
+const MEMBERSHIP_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The reason to leave a node that answers, but is no member any more.
-const HAS_LEFT: &str = "it has left the cluster";
+/// The reason for disconnecting from a node that was removed from the cluster.
+const REMOVED: &str = "it has left the cluster";
 
-/// The first and the maximum delay before requests that a node did not accept are sent again.
-pub(super) const AGAIN: (Duration, Duration) =
+/// The initial and the maximum delay before rejected requests are resent.
+pub(super) const RESEND_DELAY: (Duration, Duration) =
     (Duration::from_millis(25), Duration::from_millis(800));
 
-/// The shortest interval at which the driver checks its timers. Requests do not wait for these
-/// checks.
-const GRAIN: Duration = Duration::from_millis(25);
+/// The minimum interval between timer checks. New requests are sent at once, without a check.
+const TICK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The maximum number of requests that the driver takes from the handle at once.
-const WISHES_MAX: usize = 64;
+const BATCH_MAX: usize = 64;
 
-/// A request from the client's handle to the driver.
+/// A request from the `Client` handle to the driver task.
 #[derive(Debug)]
 pub(super) enum DriverRequest {
     Submit(RequestNumber, Unanswered),
-    Ask(Asked),
+    Ask(PendingQuery),
     End {
         on_ended: oneshot::Sender<()>,
     },
@@ -83,12 +82,12 @@ pub(super) enum DriverRequest {
 pub(super) struct Driver {
     /// The cluster with the newest known members.
     cluster: Cluster,
-    /// The number of the last change of members that the client knows of.
+    /// The newest configuration number that the client knows.
     configuration: u32,
     directory: Directory,
-    /// The addresses at which nodes have found the members.
+    /// The members' addresses as other nodes report them, which may differ from the cluster file.
     found: BTreeMap<NodeId, String>,
-    /// The members that did not answer at the address found. The listed address may be right again.
+    /// The members that did not answer at the address in `found`. Their listed address is next.
     missed: BTreeSet<NodeId>,
     id: ClientId,
     known: ClusterIdentity,
@@ -99,17 +98,17 @@ pub(super) struct Driver {
     relay: Relay,
     router: Router,
     dialer: Dialer,
-    /// The hint that this client has last given to the others of its process.
+    /// The leader hint that this client last shared with the other clients of its process.
     hint: Option<Hint>,
-    wishes: mpsc::Receiver<DriverRequest>,
+    requests: mpsc::Receiver<DriverRequest>,
     publish: watch::Sender<Standing>,
-    /// For each member that refused the last call: the reason.
+    /// The reason of each member that refused the last connection attempt.
     refusals: BTreeMap<NodeId, String>,
     publish_refusal: watch::Sender<Option<Refused>>,
     dropper: Dropper,
     /// The number of connections over which requests were sent.
     used: u64,
-    /// Informs the caller when the client has left. Set while the client leaves.
+    /// The channel that completes `Client::leave`. Set only while that call is in progress.
     leaving: Option<oneshot::Sender<()>>,
 }
 
@@ -117,17 +116,17 @@ pub(super) struct Driver {
 enum End {
     /// The client's handle was dropped, so the driver ends, too.
     Dropped,
-    /// The node does not work at the moment.
+    /// The node is unreachable or unusable, for the given reason.
     Failed(String),
     /// The node refuses this client, for the given reason.
     Refused(String),
     /// The client lacks the right to send a request, for the given reason.
     Denied(String),
-    /// The connection to a better node is open.
+    /// The client switches to this new connection, to a better node.
     Moved(Box<Link>),
 }
 
-/// The attempt to connect that is running, beside the present connection.
+/// The connection attempt in progress, if any. The current connection stays open meanwhile.
 #[derive(Default)]
 struct Dialer(Option<(Dial, Dialing)>);
 
@@ -144,7 +143,7 @@ impl Dialer {
         self.0.as_ref().map(|(dial, _)| *dial)
     }
 
-    /// Waits for the outcome of the attempt, or for ever without one. This method is cancel safe.
+    /// Waits for the connection attempt to finish; for ever if there is none. Cancel safe.
     async fn next(&mut self) -> (NodeId, Result<Link, LinkError>) {
         let Some((dial, dialing)) = &mut self.0 else { return std::future::pending().await };
         let outcome = (dial.node, dialing.await);
@@ -168,7 +167,7 @@ impl Driver {
         id: ClientId,
         options: Options,
         known: ClusterIdentity,
-        wishes: mpsc::Receiver<DriverRequest>,
+        requests: mpsc::Receiver<DriverRequest>,
         (publish, publish_refusal): (watch::Sender<Standing>, watch::Sender<Option<Refused>>),
         notices: broadcast::Sender<Notice>,
     ) -> Driver {
@@ -194,7 +193,7 @@ impl Driver {
             router,
             dialer: Dialer::default(),
             hint: None,
-            wishes,
+            requests,
             publish,
             refusals: BTreeMap::new(),
             publish_refusal,
@@ -204,8 +203,8 @@ impl Driver {
         }
     }
 
-    /// Records that a former client has sent requests of this session. A copy may still be under
-    /// way, so this client must never ask the cluster to forget the session.
+    /// Marks the session as resumed from an earlier client. That client's requests may still be in
+    /// flight, so this client must never ask the cluster to forget the session.
     pub(super) fn on_resumed(&mut self) {
         self.used = 1;
     }
@@ -215,7 +214,7 @@ impl Driver {
         let mut next = self.connect().await;
         while let Some(link) = next {
             let node = link.node;
-            next = match Visit::new(&mut self, link).run().await {
+            next = match Connection::new(&mut self, link).run().await {
                 End::Moved(link) => Some(*link),
                 end => {
                     self.router.on_closed(Instant::now());
@@ -224,53 +223,53 @@ impl Driver {
                 }
             };
         }
-        self.show();
+        self.publish_status();
     }
 
-    /// Connects to any node. Returns `None` if the handle is dropped: its last requests get one
-    /// attempt, and must not arrive long after their callers have gone.
+    /// Connects to any node. Once the handle is dropped, makes at most one more attempt and
+    /// otherwise returns `None`: requests must not arrive long after their callers have gone.
     async fn connect(&mut self) -> Option<Link> {
-        while !(self.wishes.is_closed() && self.wishes.is_empty()) {
-            self.show();
-            self.follow_members();
+        while !(self.requests.is_closed() && self.requests.is_empty()) {
+            self.publish_status();
+            self.sync_members();
             if let Some(hint) = self.directory.hint().filter(|_| self.dialer.dial().is_none()) {
                 self.router.follow(hint, Instant::now());
             }
-            self.steer(Instant::now());
+            self.update_dialer(Instant::now());
             let (node, dialed) = self.dialer.next().await;
             let link = self.on_dialed(node, dialed);
-            if link.is_some() || self.wishes.is_closed() {
+            if link.is_some() || self.requests.is_closed() {
                 return link;
             }
         }
         None
     }
 
-    /// Records why a connection or an attempt has ended. Returns whether the session goes on.
+    /// Handles the end of a connection or connection attempt. Returns whether to reconnect.
     fn on_failure(&mut self, node: NodeId, end: End) -> bool {
         match end {
             End::Dropped | End::Moved(_) => return false,
             End::Denied(cause) => {
-                // The session cannot go on without that request. All calls fail from now on.
+                // Later requests cannot be applied without the denied one, so all calls now fail.
                 self.publish_refusal.send_replace(Some(Refused { cause, is_final: true }));
                 return false;
             }
             End::Failed(reason) => tracing::debug!(client = %self.id, %node, "{reason}"),
             End::Refused(reason) => {
                 tracing::debug!(client = %self.id, %node, "{reason}");
-                self.note_refusal(node, Some(reason));
+                self.record_refusal(node, Some(reason));
             }
         }
         self.directory.forget(node);
         if self.router.route.is_exhausted() {
             self.directory.read_file();
         }
-        self.follow_members();
-        !self.wishes.is_closed()
+        self.sync_members();
+        !self.requests.is_closed()
     }
 
-    /// Records whether the last call to this node was refused, and why.
-    fn note_refusal(&mut self, node: NodeId, cause: Option<String>) {
+    /// Records why `node` refused the last connection attempt; `None` if it accepted.
+    fn record_refusal(&mut self, node: NodeId, cause: Option<String>) {
         match cause {
             Some(cause) => self.refusals.insert(node, cause),
             None => self.refusals.remove(&node),
@@ -283,8 +282,8 @@ impl Driver {
         self.publish_refusal.send_replace(cause.map(|cause| Refused { cause, is_final }));
     }
 
-    /// Starts or stops an attempt to connect, as the router decides.
-    fn steer(&mut self, now: Instant) {
+    /// Starts or cancels a connection attempt as the router decides, and shares the leader hint.
+    fn update_dialer(&mut self, now: Instant) {
         let dial = self.router.poll(self.session.awaited(), now);
         if dial != self.dialer.dial() {
             self.dialer.0 = dial.map(|dial| (dial, self.dial(dial)));
@@ -297,8 +296,8 @@ impl Driver {
 
     fn dial(&mut self, Dial { node, at }: Dial) -> Dialing {
         let listed = self.cluster.member(node).map(|member| &member.address);
-        // The found and the listed address take turns until the member answers, because the found
-        // address may be old.
+        // Attempts alternate between the reported address and the one in the cluster file, because
+        // the reported address may be stale.
         let found = self.found.get(&node).filter(|_| !self.missed.remove(&node));
         let address = found.or(listed).cloned().unwrap_or_default();
         if found.is_some() {
@@ -314,7 +313,7 @@ impl Driver {
         })
     }
 
-    /// Returns the new connection, if the attempt has reached this member of the right cluster.
+    /// Returns the new connection if the attempt reached `node` in the right cluster.
     fn on_dialed(&mut self, node: NodeId, dialed: Result<Link, LinkError>) -> Option<Link> {
         match dialed.map_err(End::from).and_then(|link| self.admit(node, link)) {
             Ok(link) => return Some(link),
@@ -332,27 +331,27 @@ impl Driver {
         }
         self.found.extend(link.found.iter().cloned());
         if let Some(configuration) = &link.introduction.configuration {
-            self.learn(configuration.number, &introduced(configuration));
+            self.adopt_members(configuration.number, &introduced(configuration));
         }
         if link.node != node {
             return Err(End::Failed(format!("{} answers at {}", link.node, link.address())));
         }
         self.missed.remove(&node);
-        self.note_refusal(node, None);
-        if self.router.route.has(node) { Ok(link) } else { Err(End::Failed(HAS_LEFT.to_owned())) }
+        self.record_refusal(node, None);
+        if self.router.route.has(node) { Ok(link) } else { Err(End::Failed(REMOVED.to_owned())) }
     }
 
-    /// Goes over to these members, unless the client knows later ones.
-    fn learn(&mut self, configuration: u32, seats: &[Seat]) {
+    /// Adopts a reported configuration, unless the client already knows a newer one.
+    fn adopt_members(&mut self, configuration: u32, members: &[paxos::Seat]) {
         if configuration > self.configuration {
-            let (cluster, _) = with_members(&self.cluster, configuration, seats, &self.found);
+            let (cluster, _) = with_members(&self.cluster, configuration, members, &self.found);
             self.directory.report(configuration, &cluster.nodes);
-            self.follow_members();
+            self.sync_members();
         }
     }
 
-    /// Goes over to the newest members that any client of this process knows.
-    fn follow_members(&mut self) {
+    /// Adopts the newest configuration that any client of this process knows.
+    fn sync_members(&mut self) {
         let Some(newer) = self.directory.newer(&self.cluster, self.configuration) else { return };
         (self.configuration, self.cluster) = newer;
         let nodes = || self.cluster.nodes.iter().map(|member| member.id);
@@ -361,68 +360,68 @@ impl Driver {
         self.refusals.retain(|node, _| nodes().any(|member| member == *node));
     }
 
-    /// Passes a message to the session, and drops the retries that it makes needless.
-    fn hear(&mut self, message: FromNode, now: Instant) -> Advice {
+    /// Passes a node's message to the session, and cancels the retries that the message answers.
+    fn on_session_message(&mut self, message: FromNode, now: Instant) -> Advice {
         self.holdback.on_message(&message);
-        let advice = self.session.hear(message, now);
+        let advice = self.session.on_message(message, now);
         if self.session.lease() == Lease::Over {
             self.holdback.drop_requests();
         }
         advice
     }
 
-    fn show(&self) {
+    fn publish_status(&self) {
         let (connected, leader) = (self.router.connected(), self.router.leader());
         let retried = self.session.retried().saturating_sub(self.holdback.spared());
         let (unanswered, lease) = (self.session.unanswered(), self.session.lease());
-        let standing = Standing { connected, leader, unanswered, retried, lease };
+        let status = Standing { connected, leader, unanswered, retried, lease };
         self.publish.send_if_modified(|held| {
-            let changed = *held != standing;
-            *held = standing;
+            let changed = *held != status;
+            *held = status;
             changed
         });
     }
 }
 
-/// A connection, from the greeting to its end.
+/// The driver's state for one connection, from the handshake until the connection closes.
 #[derive(Debug)]
-struct Visit<'d> {
+struct Connection<'d> {
     driver: &'d mut Driver,
     link: Link,
-    /// Whether the session's messages are sent over this connection at present.
+    /// Whether the router currently allows the session's messages on this connection.
     is_open: bool,
-    /// The last time at which the node gave an expected answer, or the beginning.
+    /// The time of the node's last expected answer; initially the time of connecting.
     answered_at: Instant,
-    spoke_at: Instant,
-    /// The time of the last question for the members, or the beginning.
+    sent_at: Instant,
+    /// The time of the last membership query; initially the time of connecting.
     members_at: Instant,
-    /// The time at which everything is sent again, because the node did not accept something.
-    again_at: Option<Instant>,
-    /// The number of recent repetitions that made no progress.
-    again_in_vain: u32,
+    /// The time at which all unanswered messages are resent, after the node rejected one.
+    resend_at: Option<Instant>,
+    /// The number of resends since the last expected answer, for the backoff.
+    resends: u32,
     is_used: bool,
 }
 
-impl<'d> Visit<'d> {
-    fn new(driver: &'d mut Driver, link: Link) -> Visit<'d> {
+impl<'d> Connection<'d> {
+    fn new(driver: &'d mut Driver, link: Link) -> Connection<'d> {
         let now = Instant::now();
         driver.router.on_connected((link.node, link.protocol()), link.leader, link.round_trip, now);
         driver.holdback.on_connected(link.round_trip, now);
-        Visit {
+        Connection {
             driver,
             link,
             is_open: false,
             answered_at: now,
-            spoke_at: now,
+            sent_at: now,
             members_at: now,
-            again_at: None,
-            again_in_vain: 0,
+            resend_at: None,
+            resends: 0,
             is_used: false,
         }
     }
 
-    /// Serves the session until the connection ends. No request arrives long after that end, when
-    /// a dead link returns.
+    /// Serves the session until the connection ends. Then discards unsent requests, which could
+    /// otherwise reach the node much later, when a dead network link recovers.
     async fn run(mut self) -> End {
         let end = self.serve().await;
         let session = &self.driver.session;
@@ -437,30 +436,30 @@ impl<'d> Visit<'d> {
     }
 
     async fn serve(&mut self) -> End {
-        let tick = sleep(GRAIN);
+        let tick = sleep(TICK_INTERVAL);
         tokio::pin!(tick);
-        let mut is_rare = false;
-        let mut wishes = Vec::with_capacity(WISHES_MAX);
+        let mut is_slow_tick = false;
+        let mut batch = Vec::with_capacity(BATCH_MAX);
         self.ask_for_unknown_leader(Instant::now());
-        self.steer(Instant::now());
+        self.update_route(Instant::now());
         loop {
-            if is_rare && !self.is_calm() {
-                tick.as_mut().reset(Instant::now() + GRAIN);
-                is_rare = false;
+            if is_slow_tick && !self.is_quiescent() {
+                tick.as_mut().reset(Instant::now() + TICK_INTERVAL);
+                is_slow_tick = false;
             }
             if let Err(error) = self.link.writer.write_now() {
                 return error.into();
             }
-            self.driver.show();
+            self.driver.publish_status();
             let is_written = self.link.writer.is_done();
             let end = tokio::select! {
                 message = self.link.reader.next() => self.on_message(message),
                 message = self.driver.relay.next() => {
-                    self.driver.hear(message, Instant::now());
+                    self.driver.on_session_message(message, Instant::now());
                     None
                 }
-                count = self.driver.wishes.recv_many(&mut wishes, WISHES_MAX), if self.is_open => {
-                    self.on_wishes(count, &mut wishes)
+                count = self.driver.requests.recv_many(&mut batch, BATCH_MAX), if self.is_open => {
+                    self.on_requests(count, &mut batch)
                 }
                 (node, dialed) = self.driver.dialer.next() => {
                     self.driver.on_dialed(node, dialed).map(|link| End::Moved(Box::new(link)))
@@ -469,7 +468,7 @@ impl<'d> Visit<'d> {
                 () = &mut tick => {
                     let now = Instant::now();
                     let end = self.on_tick(now);
-                    is_rare = self.is_calm();
+                    is_slow_tick = self.is_quiescent();
                     tick.as_mut().reset(now + self.until_tick(now));
                     end
                 }
@@ -486,26 +485,25 @@ impl<'d> Visit<'d> {
         }
     }
 
-    /// Carries out the router's decisions: whom to dial, and whether to use this connection.
-    fn steer(&mut self, now: Instant) {
-        self.driver.steer(now);
+    /// Applies the router's decisions: which node to dial, and whether to send on this connection.
+    fn update_route(&mut self, now: Instant) {
+        self.driver.update_dialer(now);
         let was_open = std::mem::replace(&mut self.is_open, self.driver.router.is_open(now));
         if self.is_open && !was_open {
-            self.again_at = None;
-            let introduction = self.driver.session.introduction(now);
+            self.resend_at = None;
+            let introduction = self.driver.session.on_connected(now);
             self.driver.holdback.on_resent(&introduction);
-            self.say(introduction);
+            self.send(introduction);
         }
     }
 
-    /// Asks the node to forget the session, if that is safe. A late copy of a request would begin
-    /// the session anew. So all requests must be answered, and all copies must have been sent over
-    /// this connection, which the node reads in order. Messages over another connection may still
-    /// be under way.
+    /// Asks the node to forget the session, if no late copy of a request can recreate it. All
+    /// requests must be answered, and all copies must have used this connection, which the node
+    /// reads in order. Copies on another connection could still be in flight.
     async fn leave(&mut self) {
         let Driver { session, relay, used, .. } = &*self.driver;
         if session.may_be_forgotten() && !relay.have_sent() && self.is_used && *used == 1 {
-            self.say([ToNode::Leave]);
+            self.send([ToNode::Leave]);
             // If the message does not arrive, the cluster keeps the session.
             let _ = timeout(CONNECT_TIMEOUT, self.link.finish()).await;
         }
@@ -523,43 +521,43 @@ impl<'d> Visit<'d> {
         self.driver.router.on_heard(now);
         if let FromNode::Members { result, .. } = &message {
             if let Ok((_, members)) = result {
-                self.driver.learn(members.number, &members.seats);
+                self.driver.adopt_members(members.number, &members.seats);
             }
             // The leader may be a new member.
-            self.steer(now);
+            self.update_route(now);
             let has_left = !self.driver.router.route.has(self.link.node);
-            return has_left.then(|| End::Failed(HAS_LEFT.to_owned()));
+            return has_left.then(|| End::Failed(REMOVED.to_owned()));
         }
         if let FromNode::Status { id, status } = &message {
             self.on_barrier(*id, status, now);
             return None;
         }
-        match self.driver.hear(message, now) {
+        match self.driver.on_session_message(message, now) {
             Advice::Stay => (),
             Advice::Onward => {
-                (self.again_in_vain, self.answered_at) = (0, now);
+                (self.resends, self.answered_at) = (0, now);
                 self.driver.router.on_progress(Awaited::Answers, now);
             }
             Advice::Advanced => self.driver.router.on_progress(Awaited::Entries, now),
             Advice::Leader(leader) => self.on_leader(leader, now),
             Advice::Refused(leader) => {
-                // The node may lead by now, and then it has no news of a leader for this client.
-                self.repeat_later(now);
+                // The node may have become leader since, and would not announce that again.
+                self.schedule_resend(now);
                 self.on_leader(leader, now);
             }
-            Advice::Again => self.repeat_later(now),
+            Advice::Again => self.schedule_resend(now),
             Advice::Leave(reason) => return Some(End::Failed(reason.to_owned())),
         }
         None
     }
 
-    /// Sends the retries that waited for this barrier.
+    /// Handles the answer to a barrier (see `holdback`): sends the retries that waited for it.
     fn on_barrier(&mut self, id: u64, status: &NodeStatus, now: Instant) {
         let Driver { session, holdback, router, .. } = &mut *self.driver;
         router.on_status(status, now);
         let lost = holdback.on_barrier(id, status.applied, self.link.carried(), now);
         let lost: Vec<ToNode> = lost.into_iter().filter_map(|it| session.refresh(it)).collect();
-        self.say(lost);
+        self.send(lost);
     }
 
     /// Handles the node's report of the leader.
@@ -568,17 +566,17 @@ impl<'d> Visit<'d> {
             return;
         }
         match leader {
-            // A leader that was removed lives on for a while, without any news of the others.
+            // A removed leader keeps running for a while, and never learns of its successor.
             None => self.ask_for_members(now),
             Some(_) => self.ask_for_unknown_leader(now),
         }
         // The node may have ignored earlier messages because it did not lead yet.
         if self.driver.router.is_at_leader() && self.is_open {
-            self.driver.session.on_news();
-            self.again_at = Some(now);
-            self.repeat(now);
+            self.driver.session.reset_backoff();
+            self.resend_at = Some(now);
+            self.resend_if_due(now);
         }
-        self.steer(now);
+        self.update_route(now);
     }
 
     fn ask_for_unknown_leader(&mut self, now: Instant) {
@@ -590,69 +588,69 @@ impl<'d> Visit<'d> {
 
     fn ask_for_members(&mut self, now: Instant) {
         self.members_at = now;
-        self.say([ToNode::Members { id: 0 }]);
+        self.send([ToNode::Members { id: 0 }]);
     }
 
-    /// Lets everything be sent again soon, because the node did not accept something.
-    fn repeat_later(&mut self, now: Instant) {
-        if self.again_at.is_none() && !self.driver.holdback.are_refusals_stale() {
-            self.again_at = Some(now + wait(AGAIN.0, AGAIN.1, self.again_in_vain));
-            self.again_in_vain = self.again_in_vain.saturating_add(1);
+    /// Schedules a resend of all unanswered messages, after the node has rejected one.
+    fn schedule_resend(&mut self, now: Instant) {
+        if self.resend_at.is_none() && !self.driver.holdback.are_refusals_stale() {
+            self.resend_at = Some(now + backoff(RESEND_DELAY.0, RESEND_DELAY.1, self.resends));
+            self.resends = self.resends.saturating_add(1);
         }
     }
 
-    /// Sends everything again if that is due and all earlier messages are written.
-    fn repeat(&mut self, now: Instant) {
-        if self.again_at.is_some_and(|at| at <= now) && self.link.writer.is_done() {
-            self.again_at = None;
-            let everything = self.driver.session.everything(now);
-            if !everything.is_empty() {
+    /// Resends all unanswered messages if the resend is due and the write buffer is empty.
+    fn resend_if_due(&mut self, now: Instant) {
+        if self.resend_at.is_some_and(|at| at <= now) && self.link.writer.is_done() {
+            self.resend_at = None;
+            let copies = self.driver.session.resend_all(now);
+            if !copies.is_empty() {
                 let barrier = self.driver.holdback.before_copies(now);
-                self.driver.holdback.on_resent(&everything);
-                self.say([barrier].into_iter().chain(everything));
+                self.driver.holdback.on_resent(&copies);
+                self.send([barrier].into_iter().chain(copies));
             }
         }
     }
 
-    fn on_wishes(&mut self, count: usize, wishes: &mut Vec<DriverRequest>) -> Option<End> {
+    fn on_requests(&mut self, count: usize, requests: &mut Vec<DriverRequest>) -> Option<End> {
         if count == 0 {
             return Some(End::Dropped);
         }
         let (here, now) = (self.link.node, Instant::now());
         let Driver { session, holdback, relay, cluster, found, leaving, .. } = &mut *self.driver;
-        let mut said = Vec::new();
-        for wish in wishes.drain(..) {
-            if let DriverRequest::CopyTo(nodes) = wish {
+        let mut messages = Vec::new();
+        for request in requests.drain(..) {
+            if let DriverRequest::CopyTo(nodes) = request {
                 relay.copy_to(nodes);
-            } else if let DriverRequest::ReportTo(observer) = wish {
+            } else if let DriverRequest::ReportTo(observer) = request {
                 relay.report_to(observer);
-            } else if let DriverRequest::Leave { on_left } = wish {
+            } else if let DriverRequest::Leave { on_left } = request {
                 *leaving = Some(on_left);
-            } else if let Some(message) = grant(session, wish, now) {
+            } else if let Some(message) = to_message(session, request, now) {
                 if let ToNode::Subscribe { from } = message {
                     holdback.on_subscribed(from);
                 }
-                said.extend(relay.post(message, here, cluster, found));
+                messages.extend(relay.post(message, here, cluster, found));
             }
         }
-        self.say(said);
+        self.send(messages);
         None
     }
 
-    /// Whether the driver has only timers that are longer than [`GRAIN`].
-    fn is_calm(&self) -> bool {
-        let is_settled = self.driver.router.is_at_leader() && self.again_at.is_none();
+    /// Whether timer checks may be less frequent than [`TICK_INTERVAL`].
+    fn is_quiescent(&self) -> bool {
+        let is_settled = self.driver.router.is_at_leader() && self.resend_at.is_none();
         is_settled && self.driver.session.has_only_requests() && self.driver.holdback.is_idle()
     }
 
-    /// The time until the next check. A thousand clients in one process would otherwise spend more
-    /// on these checks than on requests.
+    /// Returns the time until the next timer check. With checks at a fixed short interval, a
+    /// thousand clients in one process would spend more time on timers than on requests.
     fn until_tick(&self, now: Instant) -> Duration {
-        if !self.is_calm() {
-            return GRAIN;
+        if !self.is_quiescent() {
+            return TICK_INTERVAL;
         }
-        let due = self.driver.session.requests_due_at().unwrap_or(now + WAIT.0);
-        due.saturating_duration_since(now).clamp(GRAIN, WAIT.0)
+        let due = self.driver.session.requests_due_at().unwrap_or(now + RETRY_TIMEOUT.0);
+        due.saturating_duration_since(now).clamp(TICK_INTERVAL, RETRY_TIMEOUT.0)
     }
 
     fn on_tick(&mut self, now: Instant) -> Option<End> {
@@ -664,16 +662,16 @@ impl<'d> Visit<'d> {
         if due.is_some_and(|due| now >= due.max(self.answered_at) + UNANSWERED_TIMEOUT) {
             return Some(End::Failed("it answers nothing".to_owned()));
         }
-        self.steer(now);
-        if now.duration_since(self.members_at) >= MEMBERS_COUNT {
+        self.update_route(now);
+        if now.duration_since(self.members_at) >= MEMBERSHIP_REFRESH_INTERVAL {
             self.ask_for_members(now);
         }
         if self.is_open {
-            self.repeat(now);
+            self.resend_if_due(now);
             self.retry(now);
         }
-        if now.duration_since(self.spoke_at) >= PULSE {
-            self.say([ToNode::Pulse]);
+        if now.duration_since(self.sent_at) >= PING_INTERVAL {
+            self.send([ToNode::Pulse]);
         }
         None
     }
@@ -689,10 +687,10 @@ impl<'d> Visit<'d> {
         }
         is_backlogged.store(waits && router.leader().is_some(), Ordering::Relaxed);
         due.extend(holdback.barrier(now));
-        self.say(due);
+        self.send(due);
     }
 
-    fn say(&mut self, messages: impl IntoIterator<Item = ToNode>) {
+    fn send(&mut self, messages: impl IntoIterator<Item = ToNode>) {
         for message in messages {
             let message = self.driver.router.address(message);
             if message.request().is_some() && !self.is_used {
@@ -702,19 +700,19 @@ impl<'d> Visit<'d> {
             // A follower passes the request on over a connection of its own.
             self.driver.used += u64::from(matches!(message, ToNode::Post(_)));
             if !self.driver.dropper.drops() {
-                self.link.writer.say(&message);
+                self.link.writer.enqueue(&message);
             }
-            self.spoke_at = Instant::now();
+            self.sent_at = Instant::now();
         }
     }
 }
 
-fn grant(session: &mut Session, wish: DriverRequest, now: Instant) -> Option<ToNode> {
-    match wish {
+fn to_message(session: &mut Session, request: DriverRequest, now: Instant) -> Option<ToNode> {
+    match request {
         DriverRequest::Submit(number, request) => session.submit(number, request, now),
-        DriverRequest::Ask(asked) if asked.is_closed() => None,
+        DriverRequest::Ask(query) if query.is_closed() => None,
         DriverRequest::KeepAlive { on_alive, .. } if on_alive.is_closed() => None,
-        DriverRequest::Ask(asked) => Some(session.ask(asked, now)),
+        DriverRequest::Ask(query) => Some(session.ask(query, now)),
         DriverRequest::End { on_ended } => session.end(on_ended, now),
         DriverRequest::KeepAlive { after, on_alive } => session.keep_alive(after, on_alive, now),
         DriverRequest::Subscribe { from, feed } => Some(session.subscribe(from, feed, now)),

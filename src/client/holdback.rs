@@ -1,58 +1,59 @@
-//! Holds back a retry until the original or its answer is known to be lost. The caller passes the
-//! time to every method.
+//! Holds back a retry until the original message or its answer is known to be lost. This module
+//! reads no clock: methods take the time as an argument.
 //!
-//! A late answer does not show a loss: on a slow link, the message or its answer may still wait
-//! behind other data, and a copy would make that queue longer. A connection keeps its order, so a
-//! *barrier* tells the two apart. A barrier is a `Status` query, which every release answers.
+//! A late answer does not prove a loss. On a slow link, the message or its answer may still be
+//! queued, and a retry would make the queue longer. A *barrier* distinguishes loss from delay,
+//! because a connection preserves order. A barrier is a `Status` query, which every release
+//! answers.
 //!
-//! The answer to a first barrier shows that the node has read the original. After a pause, the
-//! answer to a second one shows that everything has arrived that the node has sent until then. A
-//! retry is sent only if it is still unanswered after both.
+//! The answer to a first barrier proves that the node has read the original message. The answer to
+//! a second barrier, sent after a pause, proves that all the node's earlier answers have arrived. A
+//! retry is sent only if the message is still unanswered after both barriers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::retry::{WAIT, wait};
+use super::retry::{RETRY_TIMEOUT, backoff};
 use crate::paxos::{RequestNumber, Slot};
 use crate::wire::client::{FromNode, ToNode};
 
-/// The shortest pause between two barriers, and the shortest timeout of one.
+/// The minimum pause between two barriers, which is also a barrier's minimum timeout.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 
 /// The number of barriers that must be answered before a retry is sent.
 const BARRIERS: u64 = 2;
 
-/// The rate in bytes per second below which a link does not count as working.
+/// The minimum throughput of a working link, in bytes per second.
 const RATE_MIN: f64 = 16_000.0;
 
-/// The retries that wait, and the barrier that they wait for.
+/// The retries that are held back, and the barrier in flight.
 #[derive(Debug)]
 pub(super) struct Holdback {
-    /// The retries, each with the number of barriers that had begun before it.
+    /// The held retries, each with the value of `barriers` when it was first held.
     held: BTreeMap<Key, (u64, ToNode)>,
     /// The number of barriers that have begun.
     barriers: u64,
     pending: Option<Barrier>,
     /// The earliest time of the next barrier.
     next_at: Instant,
-    /// The id of a barrier is its sending time, in microseconds since this time.
+    /// The time origin for barrier ids: an id is the sending time in microseconds since `epoch`.
     epoch: Instant,
     round_trip: Duration,
     /// The number of bytes that the connection had carried when the last barrier was answered.
     carried: u64,
     /// The first slot of the last subscription, until its first page arrives.
     subscribed: Option<Slot>,
-    /// The end of the last page of that subscription.
+    /// The slot after the last page received for the current subscription.
     streamed: Slot,
-    /// Whether a retry was sent, for each unanswered request that has had one.
+    /// For each unanswered request that has timed out: whether a retry was actually sent.
     is_resent: BTreeMap<RequestNumber, bool>,
     /// The number of requests whose retries were all held back.
     spared: u64,
 }
 
-/// The identity of a message. Retries are sent in this order.
+/// Identifies a message that can be retried. Retries are sent in key order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Subscription,
@@ -60,13 +61,13 @@ enum Key {
     Query(u64),
 }
 
-/// A barrier without an answer.
+/// A barrier that was sent and is not answered yet.
 #[derive(Clone, Copy, Debug)]
 struct Barrier {
     first_sent: Instant,
     due_at: Instant,
     timeouts: u32,
-    /// Whether all unanswered messages were sent again right behind this barrier.
+    /// Whether all unanswered messages were resent directly after this barrier.
     precedes_copies: bool,
 }
 
@@ -98,7 +99,7 @@ impl Holdback {
         }
     }
 
-    /// Starts over for a new connection with this round-trip time.
+    /// Resets the held retries and the barrier for a new connection.
     pub(super) fn on_connected(&mut self, round_trip: Duration, now: Instant) {
         self.held.clear();
         (self.pending, self.next_at, self.round_trip, self.carried) = (None, now, round_trip, 0);
@@ -109,7 +110,7 @@ impl Holdback {
         self.held.retain(|key, _| !matches!(key, Key::Request(_)));
     }
 
-    /// Holds back a retry. Returns the message if it need not wait.
+    /// Holds back a retry, or returns it if it can be sent without a barrier.
     pub(super) fn hold(&mut self, retry: ToNode) -> Option<ToNode> {
         if let ToNode::Subscribe { from } = retry
             && from < self.streamed
@@ -146,13 +147,13 @@ impl Holdback {
         }
     }
 
-    /// Records that a subscription from this slot on is sent now, which replaces any other.
+    /// Records that a subscription starting at `from` was sent, replacing any earlier one.
     pub(super) fn on_subscribed(&mut self, from: Slot) {
         (self.subscribed, self.streamed) = (Some(from), Slot(0));
         self.held.remove(&Key::Subscription);
     }
 
-    /// Drops the retry that this message answers.
+    /// Drops the held retry, if any, that a node's message answers.
     pub(super) fn on_message(&mut self, message: &FromNode) {
         if let FromNode::Reply { number, .. } | FromNode::ReplyTooLong { number, .. } = message {
             self.held.remove(&Key::Request(*number));
@@ -197,7 +198,7 @@ impl Holdback {
         self.begin(true, now)
     }
 
-    /// Whether a refusal that arrives now concerns a message that was already sent again.
+    /// Whether a rejection that arrives now refers to a message that was already resent.
     pub(super) fn are_refusals_stale(&self) -> bool {
         self.pending.is_some_and(|barrier| barrier.precedes_copies)
     }
@@ -208,7 +209,8 @@ impl Holdback {
     }
 
     fn send(&mut self, barrier: Barrier, now: Instant) -> ToNode {
-        let timeout = wait(PAUSE_MIN.max(self.round_trip * 2), WAIT.1, barrier.timeouts);
+        let timeout =
+            backoff(PAUSE_MIN.max(self.round_trip * 2), RETRY_TIMEOUT.1, barrier.timeouts);
         self.pending = Some(Barrier { due_at: now + timeout, ..barrier });
         ToNode::Status { id: self.id_at(now) }
     }
@@ -217,8 +219,8 @@ impl Holdback {
         time.saturating_duration_since(self.epoch).as_micros() as u64
     }
 
-    /// Handles the answer to a barrier, from a node that has applied everything below `applied`.
-    /// The connection has `carried` this many bytes. Returns the retries to send now.
+    /// Handles the answer to a barrier, and returns the retries to send now. `applied` is the
+    /// node's next slot to apply, and `carried` the connection's total traffic in bytes.
     pub(super) fn on_barrier(
         &mut self,
         id: u64,
@@ -229,12 +231,12 @@ impl Holdback {
         if self.pending.is_none_or(|barrier| id < self.id_at(barrier.first_sent)) {
             return Vec::new();
         }
-        // A node gets as much time for its answer as the messages took to reach it.
+        // Wait one measured round trip before the next barrier, so the node has time to answer.
         let took = Duration::from_micros(self.id_at(now).saturating_sub(id));
-        (self.pending, self.next_at) = (None, now + took.clamp(PAUSE_MIN, WAIT.1));
+        (self.pending, self.next_at) = (None, now + took.clamp(PAUSE_MIN, RETRY_TIMEOUT.1));
         self.carried = carried;
         if self.wanted().is_some_and(|from| applied <= from) {
-            // No page is missing. A retry could cross the next one, which would then come twice.
+            // No page is missing. Resubscribing could make the node send the next page twice.
             self.held.remove(&Key::Subscription);
         }
         let lost = self.held.values().filter(|(since, _)| since + BARRIERS <= self.barriers);
@@ -248,18 +250,17 @@ impl Holdback {
         self.held.is_empty() && self.pending.is_none()
     }
 
-    /// Whether a barrier waits behind data, on a connection that has `carried` this many bytes.
+    /// Whether the pending barrier may still be queued behind data, given `carried` total bytes.
     pub(super) fn is_backlogged(&self, carried: u64, now: Instant) -> bool {
         self.backlog_ends(carried).is_some_and(|end| now < end)
     }
 
-    /// Returns the time by which any working link has answered the pending barrier.
+    /// Returns the time by which a link at [`RATE_MIN`] must have answered the pending barrier.
     pub(super) fn backlog_ends(&self, carried: u64) -> Option<Instant> {
         let needed = carried.saturating_sub(self.carried) as f64 / RATE_MIN;
         Some(self.pending?.first_sent + Duration::from_secs_f64(needed))
     }
 
-    /// Returns the number of requests whose retries were all held back.
     pub(super) fn spared(&self) -> u64 {
         self.spared
     }
@@ -273,17 +274,17 @@ mod tests {
     use crate::paxos::{ClientId, Request};
     use crate::wire::client::Outcome;
 
-    struct Rig {
+    struct HoldbackHarness {
         holdback: Holdback,
         start: Instant,
     }
 
-    impl Rig {
-        fn holding(retries: &[ToNode]) -> Rig {
+    impl HoldbackHarness {
+        fn holding(retries: &[ToNode]) -> HoldbackHarness {
             let start = Instant::now();
             let mut holdback = Holdback::new(start);
             assert!(retries.iter().all(|retry| holdback.hold(retry.clone()).is_none()));
-            Rig { holdback, start }
+            HoldbackHarness { holdback, start }
         }
 
         fn at(&self, ms: u64) -> Instant {
@@ -311,17 +312,17 @@ mod tests {
     /// node gets no time between them, or if an answered request is sent again.
     #[test]
     fn a_retry_is_sent_only_if_it_is_unanswered_after_two_barriers() {
-        let mut rig = Rig::holding(&[request(2), request(1), request(3)]);
-        let (first, again) = (rig.barrier(0).expect("due"), rig.barrier(25).expect("timed out"));
-        assert_eq!(rig.answer(first, 600), []);
-        assert_eq!(rig.barrier(1199), None);
+        let mut it = HoldbackHarness::holding(&[request(2), request(1), request(3)]);
+        let (first, again) = (it.barrier(0).expect("due"), it.barrier(25).expect("timed out"));
+        assert_eq!(it.answer(first, 600), []);
+        assert_eq!(it.barrier(1199), None);
         let (number, outcome) = (RequestNumber(2), Outcome::Forgotten);
-        rig.holdback.on_message(&FromNode::Reply { number, slot: Slot(0), outcome });
-        let second = rig.barrier(1200).expect("due");
-        assert_eq!(rig.answer(again, 1201), []);
-        assert_eq!(rig.answer(second, 1400), [request(1), request(3)]);
-        assert!(rig.holdback.is_idle());
-        assert_eq!(rig.holdback.spared(), 1);
+        it.holdback.on_message(&FromNode::Reply { number, slot: Slot(0), outcome });
+        let second = it.barrier(1200).expect("due");
+        assert_eq!(it.answer(again, 1201), []);
+        assert_eq!(it.answer(second, 1400), [request(1), request(3)]);
+        assert!(it.holdback.is_idle());
+        assert_eq!(it.holdback.spared(), 1);
     }
 
     /// Fails if a subscriber asks again for a page that has arrived or does not exist, or if it
@@ -330,12 +331,12 @@ mod tests {
     fn a_subscription_is_repeated_only_if_a_page_is_lost() {
         for (from, page, is_lost) in [(9, 0..0, false), (4, 4..9, false), (4, 6..9, true)] {
             let retry = [ToNode::Subscribe { from: Slot(from) }];
-            let mut rig = Rig::holding(&retry);
-            let first = rig.barrier(0).expect("due");
-            rig.answer(first, 1);
+            let mut it = HoldbackHarness::holding(&retry);
+            let first = it.barrier(0).expect("due");
+            it.answer(first, 1);
             let (first, next) = (Slot(page.start), Slot(page.end));
-            rig.holdback.on_message(&FromNode::Entries { first, next, entries: Vec::new() });
-            let sent = rig.barrier(100).map(|second| rig.answer(second, 101));
+            it.holdback.on_message(&FromNode::Entries { first, next, entries: Vec::new() });
+            let sent = it.barrier(100).map(|second| it.answer(second, 101));
             assert_eq!(sent, is_lost.then(|| retry.to_vec()), "{from}, {page:?}");
         }
     }
@@ -344,21 +345,21 @@ mod tests {
     /// before make it ask a second time.
     #[test]
     fn a_gap_in_the_stream_needs_no_barrier() {
-        let (mut rig, retry) = (Rig::holding(&[]), ToNode::Subscribe { from: Slot(4) });
+        let (mut it, retry) = (HoldbackHarness::holding(&[]), ToNode::Subscribe { from: Slot(4) });
         for (page, is_sent) in [(6..7, true), (7..8, false), (4..6, true)] {
             let (first, next) = (Slot(page.start), Slot(page.end));
-            rig.holdback.on_message(&FromNode::Entries { first, next, entries: Vec::new() });
-            assert_eq!(rig.holdback.hold(retry.clone()).is_some(), is_sent, "{page:?}");
+            it.holdback.on_message(&FromNode::Entries { first, next, entries: Vec::new() });
+            assert_eq!(it.holdback.hold(retry.clone()).is_some(), is_sent, "{page:?}");
         }
     }
 
     /// Fails if a barrier that is never answered counts as a slow link for ever.
     #[test]
     fn a_backlog_lasts_no_longer_than_its_bytes_need() {
-        let mut rig = Rig::holding(&[request(1)]);
-        assert!(!rig.holdback.is_backlogged(160_000, rig.at(0)));
-        rig.barrier(0);
-        assert!(rig.holdback.is_backlogged(160_000, rig.at(9000)));
-        assert!(!rig.holdback.is_backlogged(160_000, rig.at(11_000)));
+        let mut it = HoldbackHarness::holding(&[request(1)]);
+        assert!(!it.holdback.is_backlogged(160_000, it.at(0)));
+        it.barrier(0);
+        assert!(it.holdback.is_backlogged(160_000, it.at(9000)));
+        assert!(!it.holdback.is_backlogged(160_000, it.at(11_000)));
     }
 }

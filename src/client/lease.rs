@@ -1,9 +1,9 @@
 //! The client's view of its session's lease: the time until which the session cannot end.
 //!
-//! The servers count the time to live from a later moment than the one at which the answered
-//! keep-alive was *sent*. The client counts from the time of sending, so its lease ends first, as
-//! long as both clocks run at the same speed. Users of a lease must leave a margin for clocks that
-//! run faster. The caller passes the time to every method.
+//! The client counts the time to live from when it *sent* the last answered keep-alive, and the
+//! servers count from a later moment. The client's lease therefore ends first, as long as both
+//! clocks run at the same speed. Users of a lease must leave a margin for clock drift. This module
+//! reads no clock: methods take the time as an argument.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Error;
 use crate::wire::client::ToNode;
 
-/// The client's knowledge of its session's lease.
+/// The state of a session's lease, as far as the client knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lease {
     /// The session has no time to live, or no answer has arrived yet.
@@ -26,19 +26,19 @@ pub enum Lease {
     Over,
 }
 
-/// The number of keep-alives during a time to live, if each is answered.
-const KEEP_ALIVES: u32 = 4;
+/// The number of keep-alives per time to live, if none is lost.
+const KEEP_ALIVES_PER_TTL: u32 = 4;
 
-/// The delay before the client repeats a keep-alive that a node did not accept, or an unanswered
-/// end of the session. A new leader accepts neither message at first, and may not lead for long.
-const SOON: Duration = Duration::from_millis(100);
+/// The delay before resending a rejected keep-alive or an unanswered `End`. The delay is short
+/// because a new leader rejects both at first, and its term may be brief.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The maximum number of unanswered keep-alives that are remembered.
-const ASKED_MAX: usize = 64;
+const UNANSWERED_MAX: usize = 64;
 
 /// Sends keep-alives and computes the lease.
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct LeaseState {
     ttl: Duration,
     lease: Lease,
     /// The sending times of the unanswered keep-alives, by id.
@@ -51,11 +51,11 @@ pub(super) struct Keeper {
     callers: Vec<oneshot::Sender<Result<(), Error>>>,
 }
 
-impl Keeper {
-    /// Creates the keeper of a session with this time to live; zero means for ever.
-    pub(super) fn new(ttl: Duration) -> Keeper {
+impl LeaseState {
+    /// Creates the lease state for a session with this time to live; zero means for ever.
+    pub(super) fn new(ttl: Duration) -> LeaseState {
         let (lease, asked) = (Lease::None, BTreeMap::new());
-        Keeper { ttl, lease, asked, last: 0, due: None, is_ending: false, callers: Vec::new() }
+        LeaseState { ttl, lease, asked, last: 0, due: None, is_ending: false, callers: Vec::new() }
     }
 
     pub(super) fn ttl(&self) -> Duration {
@@ -67,22 +67,24 @@ impl Keeper {
     }
 
     /// Whether the session has a time to live and has not ended.
-    pub(super) fn is_kept(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         !self.ttl.is_zero() && self.lease != Lease::Over
     }
 
-    /// Extends the lease after a request was applied, which was first sent at `said`.
-    pub(super) fn on_applied(&mut self, said: Instant) {
-        if self.is_kept() {
-            self.extend(said);
+    /// Extends the lease after a request was applied. `sent_at` is when it was first sent.
+    pub(super) fn on_applied(&mut self, sent_at: Instant) {
+        if self.is_active() {
+            self.extend(sent_at);
         }
     }
 
     /// Handles the answer to a keep-alive. Returns whether the answer was new.
     pub(super) fn on_alive(&mut self, id: u64) -> bool {
-        let Some(said) = self.asked.remove(&id).filter(|_| self.is_kept()) else { return false };
+        let Some(at) = self.asked.remove(&id).filter(|_| self.is_active()) else {
+            return false;
+        };
         self.asked = self.asked.split_off(&id);
-        self.extend(said);
+        self.extend(at);
         self.answer_callers(&Ok(()));
         true
     }
@@ -95,7 +97,7 @@ impl Keeper {
         now: Instant,
     ) -> Option<ToNode> {
         self.callers.push(caller);
-        if !self.is_kept() {
+        if !self.is_active() {
             self.answer_callers(&Err(Error::UnknownSession));
         }
         // Answers to earlier keep-alives must not count.
@@ -119,28 +121,28 @@ impl Keeper {
         self.callers.drain(..).for_each(|caller| drop(caller.send(result.clone())));
     }
 
-    fn extend(&mut self, said: Instant) {
-        let until = said + self.ttl;
+    fn extend(&mut self, sent_at: Instant) {
+        let until = sent_at + self.ttl;
         let held = match self.lease {
             Lease::Until(held) => held,
             Lease::None | Lease::Over => until,
         };
         self.lease = Lease::Until(held.max(until));
-        // A lease that is extended postpones the next keep-alive, but not the end of the session.
-        let next = if self.is_ending { said } else { said + self.ttl / KEEP_ALIVES };
+        // An extended lease postpones the next keep-alive, but not a pending `End` message.
+        let next = if self.is_ending { sent_at } else { sent_at + self.ttl / KEEP_ALIVES_PER_TTL };
         self.due = Some(self.due.map_or(next, |due| due.max(next)));
     }
 
-    pub(super) fn on_over(&mut self) {
+    pub(super) fn on_ended(&mut self) {
         self.lease = Lease::Over;
         self.asked.clear();
         self.is_ending = false;
         self.answer_callers(&Err(Error::UnknownSession));
     }
 
-    /// Repeats the keep-alive soon, because the node does not accept it yet.
+    /// Schedules an early resend of the keep-alive, which the node has rejected as busy.
     pub(super) fn on_busy(&mut self, now: Instant) {
-        self.due = self.due.map(|due| due.min(now + SOON));
+        self.due = self.due.map(|due| due.min(now + RETRY_DELAY));
     }
 
     /// Begins to end the session, and returns the message to send now.
@@ -150,35 +152,35 @@ impl Keeper {
         self.overdue(now)
     }
 
-    /// Makes the end of the session due as soon as a request is applied.
+    /// Schedules the `End` message for the moment when the first request is applied.
     pub(super) fn end_when_applied(&mut self) {
         self.is_ending = true;
     }
 
-    /// Returns the message that is due now, if any.
+    /// Returns the keep-alive or `End` message that is due, if any.
     pub(super) fn overdue(&mut self, now: Instant) -> Option<ToNode> {
         self.due.filter(|due| *due <= now).and_then(|_| self.ask(now))
     }
 
-    /// Returns the message for a node that does not know this client yet, if the session needs one.
-    pub(super) fn introduce(&mut self, now: Instant) -> Option<ToNode> {
+    /// Returns the keep-alive or `End` message for a new connection, if the session needs one.
+    pub(super) fn on_connected(&mut self, now: Instant) -> Option<ToNode> {
         self.due.and_then(|_| self.ask(now))
     }
 
-    /// Returns the next message, and plans to repeat it soon if no answer arrives.
+    /// Returns the next keep-alive or `End` message, and schedules its retry.
     fn ask(&mut self, now: Instant) -> Option<ToNode> {
-        if !self.is_kept() {
+        if !self.is_active() {
             return None;
         }
-        let again = self.ttl / KEEP_ALIVES / 2;
+        let again = self.ttl / KEEP_ALIVES_PER_TTL / 2;
         if self.is_ending {
-            self.due = Some(now + again.min(SOON));
+            self.due = Some(now + again.min(RETRY_DELAY));
             return Some(ToNode::End);
         }
-        self.due = Some(now + if self.is_awaited() { again.min(SOON) } else { again });
+        self.due = Some(now + if self.is_awaited() { again.min(RETRY_DELAY) } else { again });
         self.last += 1;
         self.asked.insert(self.last, now);
-        if self.asked.len() > ASKED_MAX {
+        if self.asked.len() > UNANSWERED_MAX {
             self.asked.pop_first();
         }
         Some(ToNode::KeepAlive { id: self.last })
@@ -191,10 +193,10 @@ mod tests {
 
     const TTL: Duration = Duration::from_millis(800);
 
-    fn asked(said: Option<ToNode>) -> u64 {
-        match said {
+    fn asked(message: Option<ToNode>) -> u64 {
+        match message {
             Some(ToNode::KeepAlive { id }) => id,
-            said => panic!("a keep-alive is due, not {said:?}"),
+            message => panic!("a keep-alive is due, not {message:?}"),
         }
     }
 
@@ -204,55 +206,55 @@ mod tests {
     fn it_is_counted_from_when_the_answered_keep_alive_was_sent() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
-        let mut keeper = Keeper::new(TTL);
-        assert_eq!((keeper.overdue(at(900)), keeper.introduce(at(900))), (None, None));
-        keeper.on_applied(start);
-        assert_eq!(keeper.lease(), Lease::Until(at(800)));
-        assert_eq!(keeper.overdue(at(199)), None);
-        let first = asked(keeper.overdue(at(200)));
-        assert_eq!(keeper.overdue(at(299)), None);
-        let second = asked(keeper.overdue(at(300)));
-        assert!(keeper.on_alive(first));
-        assert_eq!(keeper.lease(), Lease::Until(at(1000)));
-        assert!(keeper.on_alive(second));
-        assert!(!keeper.on_alive(second), "once");
-        keeper.on_applied(at(100));
-        assert_eq!(keeper.lease(), Lease::Until(at(1100)));
+        let mut lease_state = LeaseState::new(TTL);
+        assert_eq!((lease_state.overdue(at(900)), lease_state.on_connected(at(900))), (None, None));
+        lease_state.on_applied(start);
+        assert_eq!(lease_state.lease(), Lease::Until(at(800)));
+        assert_eq!(lease_state.overdue(at(199)), None);
+        let first = asked(lease_state.overdue(at(200)));
+        assert_eq!(lease_state.overdue(at(299)), None);
+        let second = asked(lease_state.overdue(at(300)));
+        assert!(lease_state.on_alive(first));
+        assert_eq!(lease_state.lease(), Lease::Until(at(1000)));
+        assert!(lease_state.on_alive(second));
+        assert!(!lease_state.on_alive(second), "once");
+        lease_state.on_applied(at(100));
+        assert_eq!(lease_state.lease(), Lease::Until(at(1100)));
     }
 
     /// Fails if a keep-alive that a node did not accept is repeated only at the usual time, or if
     /// one is sent although none was due.
     #[test]
-    fn what_was_not_taken_is_said_again_soon() {
+    fn a_rejected_keep_alive_is_resent_soon() {
         let start = Instant::now();
-        let mut keeper = Keeper::new(TTL * 100);
-        keeper.on_busy(start);
-        assert_eq!(keeper.overdue(start + TTL), None);
-        keeper.on_applied(start);
+        let mut lease_state = LeaseState::new(TTL * 100);
+        lease_state.on_busy(start);
+        assert_eq!(lease_state.overdue(start + TTL), None);
+        lease_state.on_applied(start);
         let asked_at = start + TTL * 25;
-        asked(keeper.overdue(asked_at));
-        assert_eq!(keeper.overdue(asked_at + SOON), None);
-        keeper.on_busy(asked_at);
-        asked(keeper.overdue(asked_at + SOON));
+        asked(lease_state.overdue(asked_at));
+        assert_eq!(lease_state.overdue(asked_at + RETRY_DELAY), None);
+        lease_state.on_busy(asked_at);
+        asked(lease_state.overdue(asked_at + RETRY_DELAY));
     }
 
     /// Fails if a caller gets the answer to an earlier keep-alive or to that of another client, if
     /// its keep-alive is not repeated soon, or if it waits for a session that is over.
     #[test]
     fn a_caller_gets_the_answer_to_its_own_keep_alive() {
-        let (start, mut keeper) = (Instant::now(), Keeper::new(TTL * 100));
-        keeper.on_applied(start);
-        let earlier = asked(keeper.introduce(start));
+        let (start, mut lease_state) = (Instant::now(), LeaseState::new(TTL * 100));
+        lease_state.on_applied(start);
+        let earlier = asked(lease_state.on_connected(start));
         let (caller, mut answer) = oneshot::channel();
-        assert_eq!(asked(keeper.renew(70, caller, start)), 71);
-        assert!(!keeper.on_alive(earlier) && answer.try_recv().is_err());
-        let repeated = asked(keeper.overdue(start + SOON));
-        assert!(keeper.on_alive(repeated));
+        assert_eq!(asked(lease_state.renew(70, caller, start)), 71);
+        assert!(!lease_state.on_alive(earlier) && answer.try_recv().is_err());
+        let repeated = asked(lease_state.overdue(start + RETRY_DELAY));
+        assert!(lease_state.on_alive(repeated));
         assert_eq!(answer.try_recv(), Ok(Ok(())));
         for _before_and_after_the_end in 0..2 {
             let (caller, mut answer) = oneshot::channel();
-            if keeper.renew(0, caller, start).is_some() {
-                keeper.on_over();
+            if lease_state.renew(0, caller, start).is_some() {
+                lease_state.on_ended();
             }
             assert_eq!(answer.try_recv(), Ok(Err(Error::UnknownSession)));
         }
@@ -263,18 +265,18 @@ mod tests {
     #[test]
     fn what_is_over_stays_over() {
         let start = Instant::now();
-        let mut keeper = Keeper::new(TTL);
-        keeper.on_applied(start);
-        let id = asked(keeper.overdue(start + TTL));
-        assert_eq!(keeper.end(start + TTL), Some(ToNode::End));
-        assert_eq!(keeper.overdue(start + TTL), None);
-        assert_eq!(keeper.overdue(start + TTL + SOON), Some(ToNode::End));
-        keeper.on_over();
-        keeper.on_applied(start + TTL);
-        assert!(!keeper.on_alive(id));
-        assert_eq!((keeper.lease(), keeper.end(start + TTL)), (Lease::Over, None));
-        let mut keeper = Keeper::new(Duration::ZERO);
-        keeper.on_applied(start);
-        assert_eq!((keeper.lease(), keeper.overdue(start + TTL)), (Lease::None, None));
+        let mut lease_state = LeaseState::new(TTL);
+        lease_state.on_applied(start);
+        let id = asked(lease_state.overdue(start + TTL));
+        assert_eq!(lease_state.end(start + TTL), Some(ToNode::End));
+        assert_eq!(lease_state.overdue(start + TTL), None);
+        assert_eq!(lease_state.overdue(start + TTL + RETRY_DELAY), Some(ToNode::End));
+        lease_state.on_ended();
+        lease_state.on_applied(start + TTL);
+        assert!(!lease_state.on_alive(id));
+        assert_eq!((lease_state.lease(), lease_state.end(start + TTL)), (Lease::Over, None));
+        let mut lease_state = LeaseState::new(Duration::ZERO);
+        lease_state.on_applied(start);
+        assert_eq!((lease_state.lease(), lease_state.overdue(start + TTL)), (Lease::None, None));
     }
 }

@@ -1,8 +1,8 @@
-//! A session with a service that has its own types for requests, questions and notices.
+//! A leased session with typed requests, queries and notices, for the clients of services.
 //!
-//! Each call has a time limit: it fails if no answer arrives within the session's patience, not
-//! counting the time that a slow link needs. A failed call means that no quorum answers, but the
-//! cluster may still decide the request later.
+//! A call fails if no answer arrives within the session's timeout. Time spent behind queued data on
+//! a slow link does not count. A timeout means that no quorum answers, but the cluster may still
+//! decide the request later.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub enum Error {
         "the session has ended after its time to live: somebody else may hold its locks by now"
     )]
     Over,
-    /// The answer does not belong to the service.
+    /// The answer cannot be decoded as a message of this service.
     #[error("this cluster runs another service")]
     Foreign,
     /// The session cannot be used.
@@ -55,14 +55,14 @@ impl From<super::Error> for Error {
 pub(crate) struct Session {
     client: Client,
     id: ClientId,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Session {
     /// Opens a session with a new id. Must be called within a tokio runtime.
-    pub(crate) fn open(cluster: &Cluster, options: Options, patience: Duration) -> Session {
+    pub(crate) fn open(cluster: &Cluster, options: Options, timeout: Duration) -> Session {
         let id = tls::session_id(&cluster.identity(), super::new_id());
-        Session { client: Client::open_with(cluster, id, options), id, patience }
+        Session { client: Client::open_with(cluster, id, options), id, timeout }
     }
 
     pub(crate) fn id(&self) -> ClientId {
@@ -95,7 +95,7 @@ impl Session {
         decode(&self.in_time(ticket.reply()).await?)
     }
 
-    /// Sends a question. The answer reflects every earlier decision.
+    /// Performs a linearizable read, and returns the decoded answer.
     pub(crate) async fn question<A: ServiceMessage>(
         &self,
         question: &impl ServiceMessage,
@@ -113,13 +113,13 @@ impl Session {
         call: impl Future<Output = Result<T, super::Error>>,
     ) -> Result<T, Error> {
         let refusal = || self.client.refusal().map(Error::Refused);
-        match self.client.within(self.patience, call).await {
+        match self.client.within(self.timeout, call).await {
             // A client is closed if a member denies one of its requests.
             Some(Err(super::Error::Closed)) => {
                 Err(refusal().unwrap_or(Error::Client(super::Error::Closed)))
             }
             Some(done) => Ok(done?),
-            None => Err(refusal().unwrap_or(Error::Silent(self.patience))),
+            None => Err(refusal().unwrap_or(Error::Silent(self.timeout))),
         }
     }
 }
@@ -145,8 +145,8 @@ impl<T: ServiceMessage> Notices<T> {
         loop {
             match self.notices.recv().await {
                 Ok(notice) => {
-                    if let Some(told) = T::decode(&notice.body) {
-                        return told;
+                    if let Some(message) = T::decode(&notice.body) {
+                        return message;
                     }
                 }
                 Err(broadcast::error::RecvError::Lagged(_)) => (),

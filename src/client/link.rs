@@ -1,7 +1,7 @@
 //! A connection to one node, from the client's side.
 //!
-//! Reading and writing are separate, and each step of either is cancel safe. So the client notices
-//! a silent node even if that node has stopped reading.
+//! The read and write halves are independent and cancel safe, so the client can time out a silent
+//! node even while a write to that node is blocked.
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use futures_util::StreamExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
 use crate::net::tls::{self, Certificate, Failed, Peer, ReadHalf, Tls, WriteHalf};
@@ -22,13 +22,13 @@ use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
 use crate::wire::reason::{BY_CLIENT, with_address};
 
-/// The reason why there is no connection.
+/// The reason why a connection could not be opened, or has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// No node answers at the address.
     #[error("{0} does not answer: {1}")]
     Unreachable(String, String),
-    /// A node answers, and one end refuses the other.
+    /// The node answers, but it refuses the client or the client refuses it.
     #[error("{}", with_address(.0, .1))]
     Refused(String, String),
     /// The connection broke, or carried invalid data.
@@ -37,56 +37,56 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// The error of a client that refuses the node at this address.
+    /// Creates the error for a node that the client itself refuses.
     pub(super) fn by_client(address: &str, why: &str) -> LinkError {
         LinkError::Refused(address.to_owned(), format!("{BY_CLIENT}{why}"))
     }
 
-    /// Whether a retry is useless.
+    /// Whether the error is a permanent refusal, so that reconnecting is useless.
     pub(super) fn is_lasting(&self) -> bool {
         matches!(self, LinkError::Refused(_, why) if is_lasting(why))
     }
 }
 
-/// A connection to a known node.
+/// An open connection to a node, after the handshake.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) node: NodeId,
     /// The leader that the node reported.
     pub(super) leader: Option<NodeId>,
-    /// The addresses at which the node has found the members.
+    /// The members' current addresses, as the node reports them.
     pub(super) found: Vec<(NodeId, String)>,
     pub(super) introduction: Introduction,
-    /// The time between the hello and the greeting.
+    /// The round-trip time, measured during the handshake.
     pub(super) round_trip: Duration,
     pub(super) reader: Reader,
     pub(super) writer: Writer,
 }
 
-/// The messages from the node.
+/// The read half of a connection.
 #[derive(Debug)]
 pub(super) struct Reader {
     address: String,
-    frames: FramedRead<ReadHalf, Meter>,
-    /// The node, if it has shown a certificate.
+    frames: FramedRead<ReadHalf, MeteredDecoder>,
+    /// The node's identity, if it has presented a TLS certificate.
     peer: Option<Box<Peer>>,
 }
 
-/// A decoder of frames that also records the progress of an incomplete one. On a slow link, a frame
-/// can take longer than any timeout.
+/// A frame decoder that also records when parts of a frame arrive. On a slow link, one frame can
+/// take longer than any timeout.
 #[derive(Debug)]
-struct Meter {
+struct MeteredDecoder {
     codec: LengthDelimitedCodec,
     /// The number of bytes received.
     received: u64,
-    /// The number of bytes that the last call left in the buffer.
+    /// The number of bytes that the last `decode` left in the buffer.
     buffered: usize,
     /// The last time at which a part of a frame arrived, and the value of `received` then.
     part_at: Instant,
     counted: u64,
 }
 
-impl Decoder for Meter {
+impl Decoder for MeteredDecoder {
     type Item = BytesMut;
     type Error = io::Error;
 
@@ -102,7 +102,7 @@ impl Decoder for Meter {
     }
 }
 
-/// The messages to the node that are not written yet.
+/// The write half of a connection, with a buffer of unwritten messages.
 #[derive(Debug)]
 pub(super) struct Writer {
     address: String,
@@ -110,39 +110,39 @@ pub(super) struct Writer {
     unwritten: BytesMut,
     /// The number of bytes of all messages, written or not.
     sent: u64,
-    /// The protocol that both ends speak.
+    /// The negotiated protocol version.
     protocol: u16,
 }
 
 impl Link {
-    /// Connects to a node and exchanges greetings, each within `patience`: the kernel accepts
-    /// connections for a stopped process, but that process never greets. If a node of an earlier
-    /// release refuses our protocol, this method connects again with the older one.
+    /// Connects to a node and performs the handshake. `timeout` applies to each step, because the
+    /// kernel accepts connections even for a stopped process. If the node refuses the newest
+    /// protocol version, reconnects with the node's older version.
     pub(super) async fn dial(
         address: &str,
         cluster: &str,
         client: ClientId,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Link, LinkError> {
-        Link::dial_with(NEWEST, address, cluster, client, patience).await
+        Link::dial_with(NEWEST, address, cluster, client, timeout).await
     }
 
-    /// Like [`Link::dial`], with this protocol first.
+    /// Like [`Link::dial`], but tries the given protocol version first.
     pub(super) async fn dial_with(
         mut protocol: u16,
         address: &str,
         cluster: &str,
         client: ClientId,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Link, LinkError> {
         let unreachable = |why: &str| LinkError::Unreachable(address.to_owned(), why.to_owned());
         let tls = tls::installed(cluster);
         loop {
             let (mut reader, mut writer, certificate) =
-                connect(address, tls.as_ref(), patience).await?;
+                connect(address, tls.as_ref(), timeout).await?;
             writer.put(&Hello::new(cluster, Caller::Client { client }).speaking(protocol));
             let hello_at = Instant::now();
-            let greeting = timeout(patience, async {
+            let greeting = time::timeout(timeout, async {
                 writer.flush().await?;
                 reader.read().await
             });
@@ -155,7 +155,7 @@ impl Link {
                         reader.peer = Some(Box::new(peer));
                     }
                     let introducing = introduce(&mut reader, &mut writer, protocol);
-                    let introduction = timeout(patience, introducing).await;
+                    let introduction = time::timeout(timeout, introducing).await;
                     let introduction =
                         introduction.map_err(|_| unreachable("no introduction in time"))??;
                     writer.protocol = introduction.protocol.min(NEWEST);
@@ -201,10 +201,10 @@ impl Link {
 async fn connect(
     address: &str,
     tls: Option<&Tls>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(Reader, Writer, Option<Certificate>), LinkError> {
     let unreachable = |why: String| LinkError::Unreachable(address.to_owned(), why);
-    let dialled = timeout(patience, tls::connect(address, tls)).await;
+    let dialled = time::timeout(timeout, tls::connect(address, tls)).await;
     let stream = dialled.map_err(|_| unreachable("no connection in time".to_owned()))?;
     let stream = stream.map_err(|error| match error {
         Failed::Io(error) => unreachable(error.to_string()),
@@ -218,7 +218,8 @@ async fn connect(
     let (reading, half) = stream.into_split();
     let (address, unwritten) = (address.to_owned(), BytesMut::new());
     let codec = frame::codec(frame::ANSWER_BYTES_MAX);
-    let meter = Meter { codec, received: 0, buffered: 0, part_at: Instant::now(), counted: 0 };
+    let meter =
+        MeteredDecoder { codec, received: 0, buffered: 0, part_at: Instant::now(), counted: 0 };
     let frames = FramedRead::new(reading, meter);
     let reader = Reader { address: address.clone(), frames, peer: None };
     Ok((reader, Writer { address, half, unwritten, sent: 0, protocol: NEWEST }, certificate))
@@ -252,11 +253,11 @@ impl Link {
 }
 
 impl Reader {
-    /// Returns the next message that this release knows. This method is cancel safe.
+    /// Returns the next message, skipping kinds unknown to this release. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<FromNode, LinkError> {
         loop {
             let bytes = self.frame().await?;
-            // This is no refusal yet: the node may show a new certificate on the next connection.
+            // A failed check is not permanent: the node may present a new certificate next time.
             let checked = self.peer.as_mut().map_or(Ok(()), |peer| peer.check());
             checked.map_err(|why| self.broken(&why))?;
             let message = frame::open_known(&bytes).map_err(|error| self.broken(&error))?;
@@ -293,8 +294,8 @@ impl Reader {
 }
 
 impl Writer {
-    /// Appends a message to the unwritten ones, unless the node's protocol does not have it.
-    pub(super) fn say(&mut self, message: &ToNode) {
+    /// Buffers a message for writing. Drops it if the node's protocol version lacks its kind.
+    pub(super) fn enqueue(&mut self, message: &ToNode) {
         if message.is_known_to(self.protocol) {
             self.put(message);
         }
@@ -304,7 +305,7 @@ impl Writer {
         self.unwritten.is_empty()
     }
 
-    /// Writes the unwritten data that the socket takes at once.
+    /// Writes as much buffered data as the socket accepts without blocking.
     pub(super) fn write_now(&mut self) -> Result<(), LinkError> {
         while !self.is_done() {
             match self.half.try_write(&self.unwritten) {

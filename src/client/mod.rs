@@ -1,29 +1,26 @@
-//! The client library: a session with a cluster that survives lost connections and leaders.
+//! The client library: a session that survives broken connections and leader changes.
 //!
 //! A [`Client`] keeps each request until its reply arrives. The client talks to one node at a time:
-//! the leader if it knows one, or else any live node, so that decided replies still arrive. When
-//! the connection breaks, the node falls silent, or the leader changes, the client connects to the
-//! right node. Then the client sends all unanswered requests again, in the order of their numbers.
-//! The client also repeats requests on a working connection if an answer is late. The cluster
-//! applies each request at most once (Ongaro 6.3), so repeated requests are harmless.
+//! the leader if known, or else any live node, which can still reply to decided requests. The
+//! client reconnects when the connection breaks, the node times out, or the leader changes. After
+//! reconnecting, the client resends all unanswered requests in order. The client also resends a
+//! request whose reply is late. Resending is safe, because the cluster applies each request at most
+//! once (Ongaro 6.3).
 //!
-//! The parts: `session` keeps the unanswered requests and chooses the messages to send, without a
-//! socket. `feed` does the same for the archive. `retry` decides when to send again, and `lease`
-//! until when the session lives. `router` decides when to change nodes, and `route` which one is
-//! next. `driver` holds the connection, and `relay` sends requests through further nodes.
-//! `holdback` keeps needless retries off a slow link.
-//! [`Probe`] queries one given node, and [`Present`] finds the members since their last change.
-//! `admin` queries all members for operators.
+//! - `session` tracks unanswered requests, `feed` a subscription, and `lease` the session's expiry.
+//! - `retry` computes retry timeouts, and `holdback` suppresses needless retries on a slow link.
+//! - `router` decides when to switch nodes, and `route` picks the next node.
+//! - `driver` owns the connection (`link`), and `relay` sends requests through other nodes.
+//! - [`Probe`] queries one node, `admin` queries all, and [`Present`] discovers the members.
 //!
-//! A client that cannot connect to the leader works through a follower.
+//! A client that cannot connect to the leader sends its requests through a follower.
 //!
-//! Clients follow changes of members. All clients of a process share what they learn (`directory`).
-//! So while one of them is open, a new one starts at the leader, and also works with a [`Cluster`]
-//! whose members have all been replaced.
+//! Clients follow reconfigurations, and the clients of one process share the members and the leader
+//! (`directory`). While any client is open, a new client connects directly to the leader, even if
+//! all members in its [`Cluster`] have been replaced.
 //!
-//! Nothing waits without need. A subscriber that does not read delays no reply: its stream pauses,
-//! and later continues from the same place. A node that does not read cannot hide that it is
-//! silent.
+//! A slow subscriber does not delay replies: its stream pauses, and later resumes at the same slot.
+//! A node that stops reading cannot block the client, which times it out.
 //!
 //! **Architecture invariant:** this module depends on no ballot, disk or service.
 
@@ -78,38 +75,38 @@ pub(crate) use session::stepped;
 
 use cluster_identity::ClusterIdentity;
 use driver::{Driver, DriverRequest};
-use questions::Asked;
+use questions::PendingQuery;
 use session::Unanswered;
 use tagging::Tagging;
 
 /// The maximum number of unanswered requests of a client. Further requests wait.
 pub const IN_FLIGHT_MAX: usize = 256;
 
-/// The maximum number of unread pages of a subscription, at which the stream pauses.
+/// The maximum number of unread pages of a subscription. The stream pauses at this limit.
 const PAGES_MAX: usize = 64;
 
 /// A session with a cluster. Clones share the session, which closes when the last clone is dropped.
 /// A closed session repeats no request, and does not wait for an unreachable cluster.
 #[derive(Clone, Debug)]
 pub struct Client {
-    wishes: mpsc::Sender<DriverRequest>,
+    requests: mpsc::Sender<DriverRequest>,
     window: Arc<Semaphore>,
     last: Arc<Mutex<u64>>,
-    standing: watch::Receiver<Standing>,
+    status: watch::Receiver<Standing>,
     refusal: watch::Receiver<Option<Refused>>,
     notices: broadcast::Sender<Notice>,
     is_backlogged: Arc<AtomicBool>,
     tagging: Tagging,
 }
 
-/// The refusal of this client by one or more members.
+/// Describes why one or more members refuse this client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// The address of a member that refuses the client, and the reason that it gave.
     pub cause: String,
-    /// Whether waiting is useless: all members belong to another cluster or do not accept this
-    /// client's certificate, or the client lacks the right to send a request. A client is closed
-    /// after such a request.
+    /// Whether the refusal is permanent. Either all members belong to another cluster or reject the
+    /// client's certificate, or a request was denied for lack of rights. A denied request also
+    /// closes the client.
     pub is_final: bool,
 }
 
@@ -120,12 +117,11 @@ pub struct Options {
     pub ttl: Duration,
     /// The nodes through which the client sends its requests.
     pub way: Way,
-    /// The share of outgoing messages that are dropped, as fault injection for tests. The handshake
-    /// is never dropped.
+    /// Fault injection: the share of outgoing messages to drop, excluding the handshake.
     pub loss: Loss,
 }
 
-/// A message that the state machine sends to a session of its own accord.
+/// An unsolicited message from the state machine to a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
     /// The slot whose command caused the notice.
@@ -134,23 +130,23 @@ pub struct Notice {
     pub body: Bytes,
 }
 
-/// The time limit for leaving, which waits only for the client's own connection.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout of [`Client::leave`], which waits only for the connection to be flushed and closed.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval at which [`Client::within`] checks for a backlog.
-const BACKLOG_CHECK: Duration = Duration::from_millis(100);
+const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum number of unread notices. If more notices arrive, the oldest are lost.
 const NOTICES_MAX: usize = 256;
 
-/// The reason why a request failed for good.
+/// The reason why a request failed permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The cluster has forgotten this session, so nobody can say whether the request was applied.
+    /// The cluster has forgotten this session, so it is unknown whether the request was applied.
     #[error("the cluster has forgotten this session")]
     UnknownSession,
-    /// The request, of this many bytes, is longer than any node accepts, and was not sent.
-    /// `TooLong(0)` is [`Error::REPLY_TOO_LONG`].
+    /// The request was not sent, because its size, given in bytes, exceeds the limit. `TooLong(0)`
+    /// has a different meaning: see [`Error::REPLY_TOO_LONG`].
     #[error("{}", too_long(*.0))]
     TooLong(usize),
     /// The client is closed.
@@ -159,8 +155,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// The reply or the answer does not fit into a frame of 1 MiB. **A command was applied** all
-    /// the same. The session goes on. This constant also works as a pattern.
+    /// The reply to a command or query exceeds the frame limit of 1 MiB. **A command was still
+    /// applied**, and the session remains usable. This constant also works as a pattern.
     pub const REPLY_TOO_LONG: Error = Error::TooLong(0);
 }
 
@@ -196,7 +192,7 @@ pub struct Ticket {
 pub struct Standing {
     /// The node to which the client is connected.
     pub connected: Option<NodeId>,
-    /// The leader that this node reports.
+    /// The leader, as the connected node reports it.
     pub leader: Option<NodeId>,
     /// The number of requests without an answer.
     pub unanswered: usize,
@@ -221,9 +217,9 @@ type Answer = Result<Reply, Error>;
 
 /// Returns a new random id for a session.
 ///
-/// The cluster applies request n of an id once. So an id belongs to one [`Client`] in one process:
-/// if a second process used it, the cluster would take its requests for repeats of those of the
-/// first, and answer them without applying them.
+/// The cluster deduplicates requests by session id and request number, so an id must belong to one
+/// [`Client`] in one process. The requests of a second client with the same id would count as
+/// retries, and be answered without being applied.
 #[must_use]
 pub fn new_id() -> ClientId {
     ClientId(uuid::Uuid::new_v4().as_u128())
@@ -237,7 +233,7 @@ impl Client {
         Client::open(cluster, new_id())
     }
 
-    /// Opens a session with this id, which must never have been used before: [`new_id`] draws one.
+    /// Opens a session with this id, which must never have been used before: see [`new_id`].
     /// Connects like [`connect`](Client::connect).
     #[must_use]
     pub fn open(cluster: &Cluster, id: ClientId) -> Client {
@@ -273,12 +269,12 @@ impl Client {
         Client::open_for(Some(service), cluster, (id, None), options)
     }
 
-    /// Continues a session whose former client is lost, for example with its process. The next
-    /// request gets the number after `after`. Requests up to `after` must be answered.
+    /// Resumes a session whose earlier client is gone, for example after a crash. The next request
+    /// gets the number `after + 1`. All requests up to `after` must have been answered.
     ///
-    /// Requests that had no answer must be submitted again, in the same order. So they get the same
-    /// numbers, and the cluster applies each of them once. Like [`Client::open_service`] otherwise,
-    /// for a session without a time to live.
+    /// Submit the unanswered requests again in their original order: they then get the same
+    /// numbers, and the cluster applies each once. Otherwise this works like
+    /// [`Client::open_service`], for a session without a time to live.
     #[must_use]
     pub fn resume(service: &'static str, cluster: &Cluster, id: ClientId, after: u64) -> Client {
         Client::open_for(Some(service), cluster, (id, Some(after)), Options::default())
@@ -290,15 +286,16 @@ impl Client {
         (id, after): (ClientId, Option<u64>),
         options: Options,
     ) -> Client {
-        let (wishes, wished) = mpsc::channel(IN_FLIGHT_MAX);
-        let (publish, standing) = watch::channel(Standing::default());
+        let (requests, receiver) = mpsc::channel(IN_FLIGHT_MAX);
+        let (publish, status) = watch::channel(Standing::default());
         let (refuse, refusal) = watch::channel(None);
         let (notices, cluster) = (broadcast::Sender::new(NOTICES_MAX), cluster.clone());
         let (tagging, service) = Tagging::of(service, &cluster);
-        let known = ClusterIdentity::new(service, cluster.members());
+        let identity = ClusterIdentity::new(service, cluster.members());
         let id = tls::session_id(&cluster.identity(), id);
         let publish = (publish, refuse);
-        let mut driver = Driver::new(cluster, id, options, known, wished, publish, notices.clone());
+        let mut driver =
+            Driver::new(cluster, id, options, identity, receiver, publish, notices.clone());
         if after.is_some() {
             driver.on_resumed();
         }
@@ -306,12 +303,13 @@ impl Client {
         tokio::spawn(driver.run());
         let window = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let last = Arc::new(Mutex::new(after.unwrap_or(0)));
-        Client { wishes, window, last, standing, refusal, notices, is_backlogged, tagging }
+        Client { requests, window, last, status, refusal, notices, is_backlogged, tagging }
     }
 
-    /// Sends a request. Returns as soon as the request has its number, and waits first if too many
-    /// requests are unanswered. Requests keep the order of their numbers. The client repeats the
-    /// request until it is answered or the session closes, also if the ticket is dropped.
+    /// Submits a request and returns its ticket, without waiting for the reply. Waits only while
+    /// too many requests are unanswered. Requests are applied in the order of submission. The
+    /// client retries until the request is answered or the session closes, even if the ticket is
+    /// dropped.
     ///
     /// # Errors
     ///
@@ -332,15 +330,15 @@ impl Client {
         if body.len() > BODY_BYTES_MAX {
             return Err(Error::TooLong(body.len()));
         }
-        let place = Arc::clone(&self.window).acquire_owned().await.map_err(|_| Error::Closed)?;
-        let way = self.wishes.reserve().await.map_err(|_| Error::Closed)?;
+        let permit = Arc::clone(&self.window).acquire_owned().await.map_err(|_| Error::Closed)?;
+        let way = self.requests.reserve().await.map_err(|_| Error::Closed)?;
         let (on_queued, queued) = oneshot::channel();
         let (on_reply, reply) = oneshot::channel();
-        // The lock covers both drawing the number and sending it, so that numbers arrive in order.
+        // Holding the lock while sending ensures that the driver gets the requests in order.
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         *last += 1;
         let number = RequestNumber(*last);
-        let request = Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, place };
+        let request = Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, permit };
         way.send(DriverRequest::Submit(number, request));
         Ok(Ticket { number: number.0, queued, reply })
     }
@@ -356,78 +354,78 @@ impl Client {
             return Err(Error::TooLong(body.len()));
         }
         let (on_answer, answer) = oneshot::channel();
-        let wish = DriverRequest::Ask(Asked::Machine(body, on_answer));
-        self.wishes.send(wish).await.map_err(|_| Error::Closed)?;
+        let message = DriverRequest::Ask(PendingQuery::Machine(body, on_answer));
+        self.requests.send(message).await.map_err(|_| Error::Closed)?;
         answer.await.unwrap_or(Err(Error::Closed))
     }
 
-    /// Returns the remaining time of a session if no more messages come from its client, or `None`
-    /// if the session has no lease. Waits until a leader has answered.
+    /// Returns the time until a session's lease expires unless it is renewed, or `None` if the
+    /// session has no lease. Waits until a leader has answered.
     ///
     /// # Errors
     ///
     /// Fails if the client is closed.
     pub async fn left(&self, session: ClientId) -> Result<Option<Duration>, Error> {
         let (on_answer, answer) = oneshot::channel();
-        let wish = DriverRequest::Ask(Asked::Lease(session, on_answer));
-        self.wishes.send(wish).await.map_err(|_| Error::Closed)?;
+        let message = DriverRequest::Ask(PendingQuery::Lease(session, on_answer));
+        self.requests.send(message).await.map_err(|_| Error::Closed)?;
         let left = answer.await.map_err(|_| Error::Closed)?;
         Ok(left.map(Duration::from_millis))
     }
 
-    /// Ends the session if it has a time to live, and waits until the end is decided. This releases
-    /// everything that the session holds. Unanswered requests fail.
+    /// Ends the session if it has a time to live, and waits until the end is decided. The service
+    /// releases the session's resources, such as locks. Unanswered requests fail.
     ///
     /// # Errors
     ///
     /// Fails if the client is closed.
     pub async fn end(&self) -> Result<(), Error> {
         let (on_ended, ended) = oneshot::channel();
-        self.wishes.send(DriverRequest::End { on_ended }).await.map_err(|_| Error::Closed)?;
+        self.requests.send(DriverRequest::End { on_ended }).await.map_err(|_| Error::Closed)?;
         ended.await.map_err(|_| Error::Closed)
     }
 
-    /// Sends a keep-alive, and waits until a leader has renewed the lease. The session needs a time
-    /// to live, and another client may have begun it.
+    /// Sends a keep-alive, and waits until a leader has renewed the lease. The session must have a
+    /// time to live, but may have been opened by another client.
     #[cfg(feature = "cli")]
     pub(crate) async fn keep_alive(&self) -> Result<(), Error> {
         let (on_alive, alive) = oneshot::channel();
-        // Nodes send answers to the last connection of a session. With a random id, the answer to
-        // another client's keep-alive does not count for this one.
-        let wish = DriverRequest::KeepAlive { after: fastrand::u64(..u64::MAX / 2), on_alive };
-        self.wishes.send(wish).await.map_err(|_| Error::Closed)?;
+        // Nodes answer on a session's newest connection. A random id prevents mistaking the answer
+        // to another client's keep-alive for the answer to this one.
+        let message = DriverRequest::KeepAlive { after: fastrand::u64(..u64::MAX / 2), on_alive };
+        self.requests.send(message).await.map_err(|_| Error::Closed)?;
         alive.await.unwrap_or(Err(Error::Closed))
     }
 
-    /// Closes the client for good, and lets the cluster forget the session if that is safe and the
-    /// leader is connected. Forgetting is safe if all requests are answered, none was sent over
-    /// more than one connection, and the session has no time to live. The effects of the requests
-    /// remain. Without this call, the cluster keeps a session without a time to live for ever.
+    /// Closes the client, and asks the cluster to forget the session if that is safe and the leader
+    /// is connected. Forgetting is safe if all requests are answered, none was sent over more than
+    /// one connection, and the session has no time to live. The effects of the requests remain.
+    /// Without this call, the cluster keeps a session without a time to live for ever.
     pub async fn leave(&self) {
-        if self.standing.borrow().connected.is_none() {
+        if self.status.borrow().connected.is_none() {
             return;
         }
         let (on_left, left) = oneshot::channel();
         let leaving = async {
-            if self.wishes.send(DriverRequest::Leave { on_left }).await.is_ok() {
+            if self.requests.send(DriverRequest::Leave { on_left }).await.is_ok() {
                 // The sender is dropped if the connection is gone.
                 let _ = left.await;
             }
         };
-        let _ = timeout(LEAVE_PATIENCE, leaving).await;
+        let _ = timeout(LEAVE_TIMEOUT, leaving).await;
     }
 
-    /// Returns the notices that the state machine sends to the session from now on. Notices can be
-    /// lost or arrive twice, so a caller that waits for one should also send a query now and then.
+    /// Returns a receiver for the state machine's future notices to this session. Notices can be
+    /// lost or duplicated, so a caller that waits for one should also poll with queries.
     #[must_use]
     pub fn notices(&self) -> broadcast::Receiver<Notice> {
         self.notices.subscribe()
     }
 
-    /// Subscribes to the archive from a slot on. Each entry arrives once and in order, also
-    /// when the client leaves a node that is cut off. A new
-    /// subscription replaces the previous one. The stream ends only before an entry that does not
-    /// fit into a frame of 1 MiB: its slot is the `next` of the last page, or else `from`.
+    /// Subscribes to the archive, starting at slot `from`. Each entry arrives once and in order,
+    /// even if the client switches nodes. A new subscription replaces the previous one. The stream
+    /// ends only at an entry that exceeds the frame limit of 1 MiB. That entry's slot is the `next`
+    /// of the last page, or `from` if no page arrived.
     ///
     /// # Errors
     ///
@@ -436,11 +434,11 @@ impl Client {
         Ok(self.tagging.filter(self.subscribe_tagged(from).await?))
     }
 
-    /// Like [`Client::subscribe`], but a cluster of all services gives the entries of all of them,
-    /// with their tags.
+    /// Like [`Client::subscribe`], but on a cluster with `service = "all"` returns the entries of
+    /// every service, each with its service tag.
     pub(crate) async fn subscribe_tagged(&self, from: Slot) -> Result<mpsc::Receiver<Page>, Error> {
         let (feed, pages) = mpsc::channel(PAGES_MAX);
-        self.wishes
+        self.requests
             .send(DriverRequest::Subscribe { from, feed })
             .await
             .map_err(|_| Error::Closed)?;
@@ -455,35 +453,34 @@ impl Client {
     ///
     /// Fails if the client is closed.
     pub async fn copy_to(&self, nodes: BTreeSet<NodeId>) -> Result<(), Error> {
-        self.wishes.send(DriverRequest::CopyTo(nodes)).await.map_err(|_| Error::Closed)
+        self.requests.send(DriverRequest::CopyTo(nodes)).await.map_err(|_| Error::Closed)
     }
 
-    /// Returns each new request with the node that gets its first copy. To be called before the
-    /// first request.
+    /// Returns a stream of all new requests, each with the node that it is first sent to. Call this
+    /// before the first request.
     #[cfg(feature = "cli")]
     pub(crate) fn routes(&self) -> mpsc::UnboundedReceiver<(NodeId, crate::paxos::Request)> {
         let (observer, routes) = mpsc::unbounded_channel();
         // The queue is empty before the first request, and a closed client sends nothing.
-        let _ = self.wishes.try_send(DriverRequest::ReportTo(observer));
+        let _ = self.requests.try_send(DriverRequest::ReportTo(observer));
         routes
     }
 
     /// Returns the status of the client, which the receiver can watch for changes.
     #[must_use]
     pub fn standing(&self) -> watch::Receiver<Standing> {
-        self.standing.clone()
+        self.status.clone()
     }
 
-    /// Returns the reason why a member refuses this client: another cluster, another service, or
-    /// too many clients. Returns `None` if no member refuses the client, and then a missing answer
-    /// means that there is no quorum.
+    /// Returns the reason why a member refuses this client: wrong cluster, wrong service, or too
+    /// many clients. If the result is `None`, a missing answer means that there is no quorum.
     #[must_use]
     pub fn refusal(&self) -> Option<Refused> {
         self.refusal.borrow().clone()
     }
 
-    /// Whether messages to or from the leader wait behind other data on a slow link. Then a missing
-    /// answer does not mean that there is no quorum.
+    /// Whether messages to or from the leader are queued behind other data on a slow link. During
+    /// such a backlog, a missing answer does not imply a lost quorum.
     pub(crate) fn is_backlogged(&self) -> bool {
         self.is_backlogged.load(Ordering::Relaxed)
     }
@@ -498,7 +495,7 @@ impl Client {
         tokio::pin!(call);
         loop {
             let since = Instant::now();
-            if let Ok(done) = timeout(limit.min(BACKLOG_CHECK), &mut call).await {
+            if let Ok(done) = timeout(limit.min(BACKLOG_CHECK_INTERVAL), &mut call).await {
                 return Some(done);
             }
             if !self.is_backlogged() {
@@ -512,7 +509,7 @@ impl Ticket {
     /// Waits until the request is in a leader's queue or is answered.
     pub async fn queued(&mut self) {
         if !self.queued.is_terminated() {
-            // The sender is dropped with the answer, so the request was queued in this case, too.
+            // A dropped sender means that the request is finished, which also ends the wait.
             let _ = (&mut self.queued).await;
         }
     }
@@ -521,7 +518,7 @@ impl Ticket {
     ///
     /// # Errors
     ///
-    /// Fails if no reply will come. After [`Error::REPLY_TOO_LONG`], the request is applied.
+    /// Fails if no reply can arrive. With [`Error::REPLY_TOO_LONG`], the request was still applied.
     pub async fn reply(self) -> Result<Reply, Error> {
         self.reply.await.unwrap_or(Err(Error::Closed))
     }

@@ -1,4 +1,4 @@
-//! A connection to one given node, for status queries and orders. For tools and test harnesses.
+//! A connection to one specific node, for the status queries and admin commands of tools and tests.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 
 use super::directory::{Directory, current};
 use super::link::{Link, LinkError};
@@ -21,37 +21,37 @@ use crate::wire::client::{
 use crate::wire::introduction::{self, Connections};
 use crate::wire::protocol::{BACKUP, CHANGING, HANDOVER};
 
-/// A connection to one node for queries and orders.
+/// A connection to one specific node, for queries and admin commands.
 #[derive(Debug)]
 pub struct Probe {
     link: Link,
     address: String,
-    /// The addresses at which the node has found the members.
+    /// The members' current addresses, as the node reports them.
     found: Vec<(NodeId, String)>,
-    patience: Duration,
+    timeout: Duration,
     asked: u64,
     /// The first slot of the next archive page that the node will send without a request.
     due: Option<Slot>,
-    /// The members that the node has reported last. A node reports each change by itself.
+    /// The last configuration that the node reported. Nodes announce each reconfiguration.
     log: Option<(Slot, Members)>,
 }
 
-/// The time that the members have to accept or refuse a client before its first question.
-const ADMISSION: Duration = Duration::from_secs(1);
+/// The timeout for each member's handshake in [`Probe::check_admission`].
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Probe {
-    /// Checks whether the cluster accepts this client, so that a command need not wait for an
-    /// answer that never comes. One member that accepts the client is enough. If none answers, the
-    /// cluster may still start, and this is no error.
+    /// Checks whether the cluster accepts this client, so that a command can fail early instead of
+    /// waiting for ever. One accepting member is enough. Also succeeds if no member answers,
+    /// because the cluster may still be starting.
     ///
     /// # Errors
     ///
-    /// Returns the refusal of a member, if calling again is useless.
+    /// Returns a member's refusal, if the refusal is permanent.
     pub async fn check_admission(cluster: &Cluster) -> Result<(), LinkError> {
         let name = &cluster.identity();
         let dial = |member: &Member| {
             let address = member.address.clone();
-            async move { Probe::dial(&address, name, ADMISSION).await }
+            async move { Probe::dial(&address, name, ADMISSION_TIMEOUT).await }
         };
         let mut dialling: FuturesUnordered<_> = cluster.nodes.iter().map(dial).collect();
         let mut outcome = Ok(());
@@ -69,16 +69,12 @@ impl Probe {
     ///
     /// # Errors
     ///
-    /// Fails if the node does not answer within `patience`, or refuses.
-    pub async fn dial(
-        address: &str,
-        cluster: &str,
-        patience: Duration,
-    ) -> Result<Probe, LinkError> {
+    /// Fails if the node does not answer within `timeout`, or refuses.
+    pub async fn dial(address: &str, cluster: &str, timeout: Duration) -> Result<Probe, LinkError> {
         let client = tls::session_id(cluster, super::new_id());
-        let link = Link::dial(address, cluster, client, patience).await?;
+        let link = Link::dial(address, cluster, client, timeout).await?;
         let (address, found) = (address.to_owned(), link.found.clone());
-        Ok(Probe { link, address, found, patience, asked: 0, due: None, log: None })
+        Ok(Probe { link, address, found, timeout, asked: 0, due: None, log: None })
     }
 
     /// Connects to a member at its address in the cluster file. If the member does not answer
@@ -86,14 +82,14 @@ impl Probe {
     ///
     /// # Errors
     ///
-    /// Fails if the member does not answer within `patience` at any of these addresses, or refuses.
+    /// Fails if the member does not answer within `timeout` at any of these addresses, or refuses.
     pub async fn find(
         cluster: &Cluster,
         member: &Member,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Probe, LinkError> {
         let name = &cluster.identity();
-        let error = match Probe::dial(&member.address, name, patience).await {
+        let error = match Probe::dial(&member.address, name, timeout).await {
             Ok(probe) if probe.link.node == member.id => return Ok(probe),
             Ok(probe) => {
                 let why = format!("{} answers there", probe.link.node);
@@ -102,12 +98,12 @@ impl Probe {
             Err(error) => error,
         };
         let others = cluster.nodes.iter().filter(|other| other.id != member.id);
-        let asking = others.map(|other| Probe::dial(&other.address, name, patience));
-        let told = join_all(asking).await.into_iter().flatten().flat_map(|probe| probe.found);
+        let asking = others.map(|other| Probe::dial(&other.address, name, timeout));
+        let reported = join_all(asking).await.into_iter().flatten().flat_map(|probe| probe.found);
         let found: BTreeSet<String> =
-            told.filter(|(node, _)| *node == member.id).map(|(_, address)| address).collect();
+            reported.filter(|(node, _)| *node == member.id).map(|(_, address)| address).collect();
         for address in found {
-            if let Ok(probe) = Probe::dial(&address, name, patience).await
+            if let Ok(probe) = Probe::dial(&address, name, timeout).await
                 && probe.link.node == member.id
             {
                 return Ok(probe);
@@ -124,15 +120,15 @@ impl Probe {
     pub async fn find_node(
         cluster: &Cluster,
         node: NodeId,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Probe, LinkError> {
         let known = current(cluster);
         if let Some(member) = cluster.member(node).or_else(|| known.member(node)) {
-            return Probe::find(&known, member, patience).await;
+            return Probe::find(&known, member, timeout).await;
         }
-        let present = Present::ask(cluster, patience).await;
+        let present = Present::ask(cluster, timeout).await;
         match present.all().iter().find(|member| member.id == node) {
-            Some(member) => Probe::find(&present.cluster, member, patience).await,
+            Some(member) => Probe::find(&present.cluster, member, timeout).await,
             None => {
                 let (node, why) = (format!("node {}", node.0), "it is no member".to_owned());
                 Err(LinkError::Unreachable(node, why))
@@ -146,7 +142,7 @@ impl Probe {
         self.link.node
     }
 
-    /// Whether the node led when it greeted this probe.
+    /// Whether the node was the leader at the time of the handshake.
     pub(crate) fn led(&self) -> bool {
         self.link.leader == Some(self.link.node)
     }
@@ -157,44 +153,42 @@ impl Probe {
         &self.address
     }
 
-    /// Returns the addresses at which the node has found the others.
     pub(super) fn found(&self) -> &[(NodeId, String)] {
         &self.found
     }
 
-    /// Returns how many connections the node had when it greeted this probe, and how many of them
-    /// were encrypted. Release 0.1.0 does not report this.
+    /// Returns the node's numbers of all and of encrypted connections, at the time of the
+    /// handshake. Release 0.1.0 does not report them.
     #[must_use]
     pub fn connections(&self) -> Option<Connections> {
         self.link.introduction.connections
     }
 
-    /// Returns the facts that the node has reported about itself.
+    /// Returns the node's self-description from the handshake.
     pub(super) fn introduction(&self) -> &introduction::Introduction {
         &self.link.introduction
     }
 
-    /// Returns the members with which the node's cluster began.
+    /// Returns the founding members of the node's cluster.
     #[must_use]
     pub fn first_members(&self) -> Option<introduction::Members> {
         self.link.introduction.members.clone()
     }
 
-    /// Returns the name of the node's service, which is empty if it has none. Release 0.1.0 does
-    /// not report this.
+    /// Returns the node's service name: empty if unnamed, and `None` from release 0.1.0.
     pub(crate) fn service(&self) -> Option<&str> {
         let introduction = &self.link.introduction;
         introduction.members.is_some().then_some(&introduction.service)
     }
 
-    /// Returns the state with which the node's cluster began, if it was restored from a backup.
+    /// Returns the digest of the backup from which the cluster was restored, if any.
     #[must_use]
     pub fn restored(&self) -> Option<Digest> {
         self.link.introduction.restored
     }
 
-    /// Returns a slot above everything that any client was told before this call. Only a leader
-    /// knows it, after a majority has confirmed that it leads: `None` from any other node.
+    /// Returns a slot above every slot that was acknowledged to any client before this call. Only a
+    /// leader that a majority has just confirmed can answer: other nodes yield `None`.
     ///
     /// # Errors
     ///
@@ -210,7 +204,7 @@ impl Probe {
         let asked = self.asked;
         // Any linearizable read would do. The answer of the service does not matter.
         let question = ToNode::Query { id: asked, body: Bytes::new() };
-        let answer = self.ask(question, Some(self.patience / 10), |answer| match answer {
+        let answer = self.ask(question, Some(self.timeout / 10), |answer| match answer {
             FromNode::Answer { id, result } if id == asked => Some(result.is_ok()),
             FromNode::AnswerTooLong { id } if id == asked => Some(true),
             _ => None,
@@ -219,8 +213,8 @@ impl Probe {
         if answer.await? { self.status().await.map(Some) } else { Ok(None) }
     }
 
-    /// Returns an encoded [`Snapshot`](crate::rsm::Snapshot) of everything that the node has
-    /// applied. The inner error is the reason why the node gives none.
+    /// Returns an encoded [`Snapshot`](crate::rsm::Snapshot) of the node's applied state. The inner
+    /// error is the node's reason for refusing.
     ///
     /// # Errors
     ///
@@ -235,7 +229,7 @@ impl Probe {
         loop {
             self.asked += 1;
             let (asked, from) = (self.asked, snapshot.len() as u64);
-            // A repeated question would begin another snapshot.
+            // The request is not retried, because a retry would start another snapshot.
             let answer = self.ask(ToNode::Snapshot { id: asked, from }, None, |answer| {
                 let FromNode::Snapshot { id, result } = answer else { return None };
                 (id == asked).then_some(result)
@@ -262,8 +256,8 @@ impl Probe {
     pub async fn status(&mut self) -> Result<NodeStatus, LinkError> {
         self.asked += 1;
         let asked = self.asked;
-        // The question is repeated now and then, since the node may drop messages as a test fault.
-        self.ask(ToNode::Status { id: asked }, Some(self.patience / 10), |answer| {
+        // The query is retried periodically, because fault injection may drop messages.
+        self.ask(ToNode::Status { id: asked }, Some(self.timeout / 10), |answer| {
             let FromNode::Status { id, status } = answer else { return None };
             (id == asked).then_some(status)
         })
@@ -278,18 +272,18 @@ impl Probe {
     pub async fn guests(&mut self) -> Result<Vec<ClientId>, LinkError> {
         self.asked += 1;
         let asked = self.asked;
-        self.ask(ToNode::Guests { id: asked }, Some(self.patience / 10), |answer| {
+        self.ask(ToNode::Guests { id: asked }, Some(self.timeout / 10), |answer| {
             let FromNode::Guests { id, sessions } = answer else { return None };
             (id == asked).then_some(sessions)
         })
         .await
     }
 
-    /// Sends an order, once. The inner error is the node's reason not to obey.
+    /// Sends an admin command, without retries. The inner error is the node's reason for refusing.
     ///
     /// # Errors
     ///
-    /// Fails if the node does not answer in time. A node that was ordered to die never answers.
+    /// Fails if the node does not answer in time. A node never answers a command to crash.
     pub async fn order(&mut self, order: Order) -> Result<Result<(), String>, LinkError> {
         self.asked += 1;
         let asked = self.asked;
@@ -300,8 +294,8 @@ impl Probe {
         .await
     }
 
-    /// Asks the leader to hand over to this member, or by default to one that it chooses. The inner
-    /// error is the reason why it leads on.
+    /// Asks the leader to transfer its leadership to the member `to`, or else to one of its own
+    /// choice. The inner error is the leader's reason for refusing.
     ///
     /// # Errors
     ///
@@ -319,18 +313,18 @@ impl Probe {
         .await
     }
 
-    /// Returns the members that the node knows, with the first slot that they decide. The inner
-    /// error is the reason why the node does not know.
+    /// Returns the node's newest configuration, with the first slot in which it applies. The inner
+    /// error is the reason why the node cannot report one.
     ///
     /// # Errors
     ///
     /// Fails like [`Probe::status`].
     pub async fn members(&mut self) -> Result<Result<(Slot, Members), NoChange>, LinkError> {
-        let repeat = Some(self.patience / 10);
+        let repeat = Some(self.timeout / 10);
         self.ask_for_members(|id| ToNode::Members { id }, repeat).await
     }
 
-    /// Returns the present members of the node's cluster, as this node alone knows them.
+    /// Returns the current members according to this node, without asking other nodes.
     ///
     /// # Errors
     ///
@@ -340,15 +334,15 @@ impl Probe {
         Ok(self.reported(cluster))
     }
 
-    /// Returns the members that the node has reported last, also if the connection is broken.
+    /// Returns the members that the node last reported. Works even after the connection broke.
     pub(crate) fn reported(&self, cluster: &Cluster) -> Present {
         let present = Present::of(cluster, self.log.clone(), &self.found.iter().cloned().collect());
         Directory::of(cluster).report(present.configuration(), &present.cluster.nodes);
         present
     }
 
-    /// Returns the view in a status of this node; `None` if the node knows none, or has not entered
-    /// the configuration of the view.
+    /// Returns the view of the ballot in `status`. Returns `None` if the status has no ballot, or
+    /// if the node has not entered the ballot's configuration.
     pub async fn view(&mut self, status: &NodeStatus) -> Option<View> {
         let ballot = status.ballot?;
         if ballot.configuration() == 0 {
@@ -358,9 +352,9 @@ impl Probe {
         View::of(ballot, &members)
     }
 
-    /// Asks the leader for a change of members, if the configuration with the number `seen` is
-    /// still in force. Returns the new members when they are decided. The inner error is the reason
-    /// why nothing has changed.
+    /// Asks the leader for a reconfiguration, provided that configuration `seen` is still current.
+    /// Returns the new members once they are decided. The inner error is the leader's reason for
+    /// refusing.
     ///
     /// # Errors
     ///
@@ -391,13 +385,12 @@ impl Probe {
         .await
     }
 
-    /// Returns the page of the archive that begins at this slot. Request pages in order and without
-    /// long pauses: the node sends the following pages by itself, and closes the connection if
-    /// nobody reads them. A page that does not arrive is requested again, since the node may drop
-    /// messages as a test fault.
+    /// Returns the archive page that starts at slot `from`. Request pages in order and without long
+    /// pauses: the node streams the following pages, and closes the connection if nobody reads
+    /// them. A missing page is requested again, because fault injection may drop messages.
     ///
-    /// The page is as the archive has it. In a cluster of all services, that includes hidden lines,
-    /// so a client with a certificate must be an admin.
+    /// The page is unfiltered. On a cluster with `service = "all"`, it includes chat lines that
+    /// were hidden, so a client with a certificate must be an admin.
     ///
     /// # Errors
     ///
@@ -410,19 +403,20 @@ impl Probe {
             Some(_) | None => ToNode::Subscribe { from },
         };
         if self.due != Some(from) {
-            self.link.writer.say(&question);
+            self.link.writer.enqueue(&question);
         }
-        let hearing = self.hear(question, Some(self.patience / 10), |told| match told {
-            FromNode::Entries { first, next, entries } if first == from && next > first => {
-                Some(Ok(Page { first, next, entries }))
-            }
-            FromNode::EntryTooLong { slot } if slot == from => {
-                Some(Err(format!("the archive entry of slot {slot} does not fit into a frame")))
-            }
-            FromNode::Done { id: 0, result: Err(why) } => Some(Err(why)),
-            _ => None,
-        });
-        let page = hearing.await?.map_err(|why| LinkError::Broken(self.address.clone(), why))?;
+        let receiving =
+            self.wait_for_answer(question, Some(self.timeout / 10), |message| match message {
+                FromNode::Entries { first, next, entries } if first == from && next > first => {
+                    Some(Ok(Page { first, next, entries }))
+                }
+                FromNode::EntryTooLong { slot } if slot == from => {
+                    Some(Err(format!("the archive entry of slot {slot} does not fit into a frame")))
+                }
+                FromNode::Done { id: 0, result: Err(why) } => Some(Err(why)),
+                _ => None,
+            });
+        let page = receiving.await?.map_err(|why| LinkError::Broken(self.address.clone(), why))?;
         self.due = Some(page.next);
         Ok(page)
     }
@@ -433,29 +427,29 @@ impl Probe {
         repeat: Option<Duration>,
         is_answer: impl Fn(FromNode) -> Option<T>,
     ) -> Result<T, LinkError> {
-        self.link.writer.say(&question);
-        self.hear(question, repeat, is_answer).await
+        self.link.writer.enqueue(&question);
+        self.wait_for_answer(question, repeat, is_answer).await
     }
 
-    /// Writes all messages and waits for the answer to a question. The time limit starts again
-    /// whenever a part of a long message arrives.
+    /// Flushes the connection and waits for the answer to `question`. The timeout restarts whenever
+    /// a part of a long message arrives.
     ///
-    /// After `repeat` without progress, the question is repeated. A repeated subscription makes the
-    /// node send all pages again that are under way. So a status query goes first, as a barrier: a
-    /// page that has not arrived before its answer is lost.
-    async fn hear<T>(
+    /// The question is resent after `repeat` without progress. Resubscribing would duplicate all
+    /// pages in flight, so a subscription is preceded by a status query, as a barrier. A page is
+    /// lost if it has not arrived before the answer to that query.
+    async fn wait_for_answer<T>(
         &mut self,
         question: ToNode,
         repeat: Option<Duration>,
         is_answer: impl Fn(FromNode) -> Option<T>,
     ) -> Result<T, LinkError> {
-        let repeat = repeat.map_or(self.patience, |repeat| repeat.max(self.link.round_trip * 2));
+        let repeat = repeat.map_or(self.timeout, |repeat| repeat.max(self.link.round_trip * 2));
         let start = Instant::now();
         let (mut asked_at, mut barrier) = (start, None);
         loop {
             let progress_at = self.link.reader.part_at().max(start);
             let (waited, quiet) = (progress_at.elapsed(), progress_at.max(asked_at).elapsed());
-            if waited >= self.patience {
+            if waited >= self.timeout {
                 let why = "no answer in time".to_owned();
                 return Err(LinkError::Unreachable(self.address.clone(), why));
             }
@@ -465,18 +459,19 @@ impl Probe {
                     self.asked += 1;
                     self.link
                         .writer
-                        .say(&ToNode::Status { id: *barrier.get_or_insert(self.asked) });
+                        .enqueue(&ToNode::Status { id: *barrier.get_or_insert(self.asked) });
                 } else {
-                    self.link.writer.say(&question);
+                    self.link.writer.enqueue(&question);
                 }
                 continue;
             }
             let Link { reader, writer, .. } = &mut self.link;
-            let hearing = async {
+            let receiving = async {
                 writer.flush().await?;
                 reader.next().await
             };
-            let Ok(message) = timeout((self.patience - waited).min(repeat - quiet), hearing).await
+            let Ok(message) =
+                time::timeout((self.timeout - waited).min(repeat - quiet), receiving).await
             else {
                 continue;
             };
@@ -486,7 +481,7 @@ impl Probe {
             }
             if matches!(message, FromNode::Status { id, .. } if barrier == Some(id)) {
                 (asked_at, barrier) = (Instant::now(), None);
-                self.link.writer.say(&question);
+                self.link.writer.enqueue(&question);
             } else if let Some(answer) = is_answer(message) {
                 return Ok(answer);
             }

@@ -1,9 +1,9 @@
-//! Requests that travel through another node than the one that holds the session.
+//! Sends requests through nodes other than the one to which the session is connected.
 //!
-//! The other node forwards a request to the leader, and sends the reply after it has applied the
-//! request itself. If the request or its reply gets lost, the session sends the request again over
-//! its own connection. So this module never repeats anything and never waits: a node that does not
-//! accept its connection only delays the requests that were meant for it.
+//! The relay node forwards a request to the leader, and replies once it has applied the request
+//! itself. If the request or its reply is lost, the session resends the request over its own
+//! connection. This module therefore never retries and never blocks: an unreachable relay node
+//! delays only the requests routed through it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::paxos::{ClientId, NodeId, Request};
 use crate::wire::client::{FromNode, ToNode};
 
-/// The node through which a request is sent first. Later copies go to the leader.
+/// Selects the node to which a request is first sent. Retries go to the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Way {
     /// Through the leader.
@@ -32,55 +32,55 @@ pub enum Way {
 /// The maximum number of requests that wait for a connection. Further requests are dropped.
 const WAITING_MAX: usize = 256;
 
-/// The time limit for a node to accept a connection and greet.
-const DIAL_PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout for connecting to a relay node, and for each step of the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The maximum number of unread messages from other nodes.
-const HEARD_MAX: usize = 1024;
+/// The maximum number of unread messages from relay nodes.
+const INBOX_MAX: usize = 1024;
 
-/// The connections to other nodes that carry requests.
+/// The client's connections to relay nodes.
 #[derive(Debug)]
 pub(super) struct Relay {
     way: Way,
     /// The nodes that get an additional copy of each new request.
     copies: BTreeSet<NodeId>,
-    /// The receiver of each new request, with the node that gets its first copy.
+    /// The channel that reports each new request and the node that it is first sent to.
     observer: Option<mpsc::UnboundedSender<(NodeId, Request)>>,
     client: ClientId,
     open: BTreeMap<NodeId, mpsc::Sender<ToNode>>,
-    hand_in: mpsc::Sender<FromNode>,
-    heard: mpsc::Receiver<FromNode>,
+    inbox_sender: mpsc::Sender<FromNode>,
+    inbox: mpsc::Receiver<FromNode>,
 }
 
 impl Way {
     /// Returns the node through which a request travels, or `None` for the leader.
     fn pick(self, request: &Request, cluster: &Cluster) -> Option<NodeId> {
         let members = cluster.nodes.len();
-        let place = match self {
+        let index = match self {
             Way::Leader => return None,
             Way::Node(node) => return Some(node),
             Way::Random => fastrand::usize(..members),
             Way::Hash => crc32fast::hash(&request.body) as usize % members,
         };
-        Some(cluster.nodes[place].id)
+        Some(cluster.nodes[index].id)
     }
 }
 
 impl Relay {
     pub(super) fn new(way: Way, client: ClientId) -> Relay {
-        let (hand_in, heard) = mpsc::channel(HEARD_MAX);
+        let (inbox_sender, inbox) = mpsc::channel(INBOX_MAX);
         Relay {
             way,
             copies: BTreeSet::new(),
             observer: None,
             client,
             open: BTreeMap::new(),
-            hand_in,
-            heard,
+            inbox_sender,
+            inbox,
         }
     }
 
-    /// Whether requests travel through other nodes, and so may overtake each other.
+    /// Whether requests go through relay nodes, and can therefore arrive out of order.
     pub(super) fn are_used(&self) -> bool {
         self.way != Way::Leader
     }
@@ -100,8 +100,8 @@ impl Relay {
         self.observer = Some(observer);
     }
 
-    /// Sends a new request through another node if the chosen way requires it. Otherwise returns
-    /// the request to the caller. Copies are sent in both cases.
+    /// Sends a new request through a relay node if `way` selects one, and otherwise returns it for
+    /// the main connection. The nodes in `copies` get a copy in both cases.
     pub(super) fn post(
         &mut self,
         message: ToNode,
@@ -138,8 +138,8 @@ impl Relay {
         let post = post.unwrap_or_else(|| {
             let address = found.get(&node).unwrap_or(&member.address).clone();
             let (post, posted) = mpsc::channel(WAITING_MAX);
-            let (name, heard) = (cluster.identity(), self.hand_in.clone());
-            tokio::spawn(carry(address, name, self.client, posted, heard));
+            let (name, inbox) = (cluster.identity(), self.inbox_sender.clone());
+            tokio::spawn(run_connection(address, name, self.client, posted, inbox));
             self.open.insert(node, post.clone());
             post
         });
@@ -150,23 +150,23 @@ impl Relay {
 
     /// Returns the next message from another node. This method is cancel safe.
     pub(super) async fn next(&mut self) -> FromNode {
-        match self.heard.recv().await {
+        match self.inbox.recv().await {
             Some(message) => message,
             None => std::future::pending().await,
         }
     }
 }
 
-/// Carries requests to one other node, until the connection fails or the client is dropped.
-async fn carry(
+/// Runs the connection to one relay node, until it fails or the client is dropped.
+async fn run_connection(
     address: String,
     cluster: String,
     client: ClientId,
     mut posted: mpsc::Receiver<ToNode>,
-    heard: mpsc::Sender<FromNode>,
+    inbox: mpsc::Sender<FromNode>,
 ) {
     let carried = async {
-        let mut link = Link::dial(&address, &cluster, client, DIAL_PATIENCE).await?;
+        let mut link = Link::dial(&address, &cluster, client, CONNECT_TIMEOUT).await?;
         loop {
             let is_written = link.writer.is_done();
             tokio::select! {
@@ -178,11 +178,11 @@ async fn carry(
                     {
                         // If the client's queue is full, the message still arrives over the
                         // session's own connection.
-                        let _ = heard.try_send(message);
+                        let _ = inbox.try_send(message);
                     }
                 }
                 message = posted.recv() => match message {
-                    Some(message) => link.writer.say(&message),
+                    Some(message) => link.writer.enqueue(&message),
                     None => return Ok::<(), LinkError>(()),
                 },
                 written = link.writer.write(), if !is_written => written?,

@@ -1,76 +1,76 @@
-//! Decides when an unanswered message is sent again. The caller passes the time to every method.
+//! Retry timeouts with backoff. This module reads no clock: methods take the time as an argument.
 //!
-//! A working connection does not prove that messages arrive. A leader may lose requests when it
-//! loses its office, and a process may drop messages above TCP (`wire::drop`). So every unanswered
-//! message is sent again, at first after a few times the usual answer time. The first few waits are
-//! equal, and then each wait is twice as long as the one before. Clients that wait for a quorum, or
-//! behind an empty slot, must not burden the nodes that work.
+//! Messages can be lost even on a working connection: a deposed leader loses requests, and fault
+//! injection drops messages above TCP (`wire::drop`). Every unanswered message is therefore resent.
+//! The first timeout is a multiple of the average latency. After a few equal timeouts, each timeout
+//! doubles, so that clients blocked by a lost quorum or an empty slot do not overload the live
+//! nodes.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The shortest and the longest wait.
-pub(super) const WAIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// The minimum and the maximum retry timeout.
+pub(super) const RETRY_TIMEOUT: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_secs(1));
 
-/// The number of equal waits before they grow.
-const EVEN: u32 = 3;
+/// The number of equal timeouts before the backoff starts doubling.
+const EQUAL_TIMEOUTS: u32 = 3;
 
-/// The first wait, as a multiple of the usual answer time.
-const USUAL_TIMES: u32 = 4;
+/// The first retry timeout, as a multiple of the average latency.
+const LATENCY_FACTOR: u32 = 4;
 
-/// The weight of the earlier average against one new measurement.
-const MEMORY: u32 = 7;
+/// The weight of the old average latency relative to one new sample.
+const AVERAGE_WEIGHT: u32 = 7;
 
-/// Returns the wait after `in_vain` waits without an answer: the first few are equal, then each is
-/// twice as long as the one before.
-pub(super) fn wait(first: Duration, longest: Duration, in_vain: u32) -> Duration {
-    let doublings = in_vain.saturating_add(1).saturating_sub(EVEN);
+/// Returns the next timeout after `timeouts` earlier ones. The first few are equal to `first`, and
+/// later ones double up to `longest`.
+pub(super) fn backoff(first: Duration, longest: Duration, timeouts: u32) -> Duration {
+    let doublings = timeouts.saturating_add(1).saturating_sub(EQUAL_TIMEOUTS);
     first.saturating_mul(2u32.saturating_pow(doublings)).min(longest)
 }
 
-/// The usual time until an answer.
+/// A moving average of the time from a message to its answer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pace {
-    usual: Duration,
+pub(super) struct Latency {
+    average: Duration,
 }
 
-impl Pace {
+impl Latency {
     /// Includes a new answer in the average. Only messages that were sent once count, since
     /// otherwise it is unknown which copy was answered (Karn's algorithm).
-    pub(super) fn on_answer(&mut self, said: &RetryTimer, now: Instant) {
-        if said.times == 1 {
-            // One answer may wait minutes for a quorum, so the measured time is limited.
-            let took = now.saturating_duration_since(said.said_at).min(WAIT.1);
-            self.usual = (self.usual * MEMORY + took) / (MEMORY + 1);
+    pub(super) fn on_answer(&mut self, timer: &RetryTimer, now: Instant) {
+        if timer.times == 1 {
+            // The sample is capped, because an answer may wait minutes for a quorum.
+            let took = now.saturating_duration_since(timer.sent_at).min(RETRY_TIMEOUT.1);
+            self.average = (self.average * AVERAGE_WEIGHT + took) / (AVERAGE_WEIGHT + 1);
         }
     }
 
     fn first_wait(self) -> Duration {
-        (self.usual * USUAL_TIMES).clamp(WAIT.0, WAIT.1)
+        (self.average * LATENCY_FACTOR).clamp(RETRY_TIMEOUT.0, RETRY_TIMEOUT.1)
     }
 }
 
-/// The sending times of an unanswered message.
+/// The retry state of one unanswered message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryTimer {
-    first_said: Instant,
-    said_at: Instant,
+    first_sent_at: Instant,
+    sent_at: Instant,
     times: u32,
     first_wait: Duration,
-    waits_in_vain: u32,
+    timeouts: u32,
 }
 
 impl RetryTimer {
     /// Records that a message was just sent for the first time.
-    pub(super) fn new(pace: Pace, now: Instant) -> RetryTimer {
-        let first_wait = pace.first_wait();
-        RetryTimer { first_said: now, said_at: now, times: 1, first_wait, waits_in_vain: 0 }
+    pub(super) fn new(latency: Latency, now: Instant) -> RetryTimer {
+        let first_wait = latency.first_wait();
+        RetryTimer { first_sent_at: now, sent_at: now, times: 1, first_wait, timeouts: 0 }
     }
 
-    /// Returns the time at which the message was first sent.
-    pub(super) fn first_said(&self) -> Instant {
-        self.first_said
+    pub(super) fn first_sent_at(&self) -> Instant {
+        self.first_sent_at
     }
 
     /// Whether the message was sent more than once.
@@ -80,7 +80,7 @@ impl RetryTimer {
 
     /// The time at which the message is sent again if no answer comes.
     pub(super) fn due_at(&self) -> Instant {
-        self.said_at + wait(self.first_wait, WAIT.1, self.waits_in_vain)
+        self.sent_at + backoff(self.first_wait, RETRY_TIMEOUT.1, self.timeouts)
     }
 
     /// Whether it is time to send the message again.
@@ -89,19 +89,19 @@ impl RetryTimer {
     }
 
     /// Records that the message was sent again because no answer came.
-    pub(super) fn on_late(&mut self, now: Instant) {
-        self.on_said(now);
-        self.waits_in_vain = self.waits_in_vain.saturating_add(1);
+    pub(super) fn on_timeout(&mut self, now: Instant) {
+        self.on_resent(now);
+        self.timeouts = self.timeouts.saturating_add(1);
     }
 
-    /// Starts again with short waits, because the client now talks to another node.
-    pub(super) fn on_news(&mut self) {
-        self.waits_in_vain = 0;
+    /// Resets the backoff, because the client now talks to another node.
+    pub(super) fn reset_backoff(&mut self) {
+        self.timeouts = 0;
     }
 
-    /// Records that the message was sent again for another reason.
-    pub(super) fn on_said(&mut self, now: Instant) {
-        self.said_at = now;
+    /// Records that the message was resent, without increasing the backoff.
+    pub(super) fn on_resent(&mut self, now: Instant) {
+        self.sent_at = now;
         self.times = self.times.saturating_add(1);
     }
 }
@@ -114,44 +114,43 @@ mod tests {
     #[test]
     fn waits_grow_up_to_a_second() {
         let start = Instant::now();
-        let mut repeat = RetryTimer::new(Pace::default(), start);
-        let mut said = Vec::new();
+        let mut timer = RetryTimer::new(Latency::default(), start);
+        let mut sent = Vec::new();
         for ms in 0..5000 {
             let now = start + Duration::from_millis(ms);
-            if repeat.is_due(now) {
-                repeat.on_late(now);
-                said.push(ms);
+            if timer.is_due(now) {
+                timer.on_timeout(now);
+                sent.push(ms);
             }
         }
-        assert_eq!(said, [100, 200, 300, 500, 900, 1700, 2700, 3700, 4700]);
+        assert_eq!(sent, [100, 200, 300, 500, 900, 1700, 2700, 3700, 4700]);
     }
 
     /// Fails if a client keeps the long waits for its old leader when it connects to a new one.
     #[test]
-    fn who_is_new_is_asked_soon_again() {
+    fn a_new_leader_resets_the_backoff() {
         let now = Instant::now();
-        let mut repeat = RetryTimer::new(Pace::default(), now);
-        (0..9).for_each(|_| repeat.on_late(now));
-        assert!(!repeat.is_due(now + Duration::from_millis(999)));
-        repeat.on_news();
-        assert!(repeat.is_due(now + Duration::from_millis(100)));
+        let mut timer = RetryTimer::new(Latency::default(), now);
+        (0..9).for_each(|_| timer.on_timeout(now));
+        assert!(!timer.is_due(now + Duration::from_millis(999)));
+        timer.reset_backoff();
+        assert!(timer.is_due(now + Duration::from_millis(100)));
     }
 
-    /// Fails if the first wait ignores the usual answer time, or if answers to repeated messages
-    /// count.
+    /// Fails if the first timeout ignores the average latency, or if answers to retries count.
     #[test]
-    fn who_is_slow_is_asked_again_later() {
+    fn high_latency_lengthens_the_timeout() {
         let start = Instant::now();
-        let mut pace = Pace::default();
+        let mut latency = Latency::default();
         let later = start + Duration::from_millis(200);
         for _ in 0..50 {
-            pace.on_answer(&RetryTimer::new(pace, start), later);
+            latency.on_answer(&RetryTimer::new(latency, start), later);
         }
-        let waits = pace.first_wait();
+        let waits = latency.first_wait();
         assert!((780..=800).contains(&waits.as_millis()), "{waits:?}");
-        let mut again = RetryTimer::new(pace, start);
-        again.on_late(start);
-        pace.on_answer(&again, start + Duration::from_secs(60));
-        assert_eq!(pace.first_wait(), waits);
+        let mut again = RetryTimer::new(latency, start);
+        again.on_timeout(start);
+        latency.on_answer(&again, start + Duration::from_secs(60));
+        assert_eq!(latency.first_wait(), waits);
     }
 }

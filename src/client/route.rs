@@ -1,8 +1,8 @@
 //! Chooses the next node to dial, when the `router` wants another connection.
 //!
-//! The leader comes first if a node has named one. Without a known leader, the nodes take turns,
-//! starting with a random one. A node that was unreachable or fell silent is avoided for a while,
-//! even if others name it as leader: they have not noticed yet that it is dead.
+//! A reported leader is tried first. Without a known leader, the nodes are tried round-robin from a
+//! random start. A node that has failed is avoided for a while, even if others report it as leader:
+//! they may not have noticed the failure yet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,26 +13,26 @@ use tokio::time::Instant;
 use crate::paxos::NodeId;
 use crate::wire::protocol::NEWEST;
 
-/// The time for which an unreachable node is avoided while there are others.
-const SHUN: Duration = Duration::from_millis(300);
+/// The time for which a failed node is avoided, if other nodes are available.
+const AVOID_DURATION: Duration = Duration::from_millis(300);
 
-/// The minimum time between two moves to a named leader. This pause keeps a client from moving back
-/// and forth all the time between two nodes that name each other.
-const MOVE_PAUSE: Duration = Duration::from_millis(20);
+/// The minimum time between two redirects to a reported leader. The pause prevents a busy loop
+/// between two nodes that report each other as leader.
+const REDIRECT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The shortest and longest wait after all nodes have failed in turn.
+/// The minimum and the maximum reconnect delay after all nodes have failed.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// The time for which a node is called with the older protocol that it last spoke.
-const EARLIER_COUNTS: Duration = Duration::from_secs(10);
+/// The time for which the client remembers a node's older protocol version.
+const OLD_PROTOCOL_TTL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Route {
     /// For each member: the time until which it is avoided.
-    shunned_until: BTreeMap<NodeId, Option<Instant>>,
-    /// For each node of an earlier release: the protocol that it spoke, and the time.
+    avoided_until: BTreeMap<NodeId, Option<Instant>>,
+    /// The protocol version of each node of an earlier release, and when it was negotiated.
     earlier: BTreeMap<NodeId, (u16, Instant)>,
-    /// The place of the next member, in ascending order of the ids.
+    /// The round-robin index of the next member, in ascending order of ids.
     turn: usize,
     named: Option<NodeId>,
     moved: Option<Instant>,
@@ -41,11 +41,11 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Creates a route for these members, of which there is at least one. The member at the
-    /// place `first` has the first turn, and `seed` decides the random waits.
+    /// Creates a route for a non-empty set of members. The round-robin starts at index `first`, and
+    /// `seed` seeds the jitter of reconnect delays.
     pub(crate) fn new(members: impl IntoIterator<Item = NodeId>, first: usize, seed: u64) -> Route {
         Route {
-            shunned_until: members.into_iter().map(|member| (member, None)).collect(),
+            avoided_until: members.into_iter().map(|member| (member, None)).collect(),
             earlier: BTreeMap::new(),
             turn: first,
             named: None,
@@ -55,18 +55,17 @@ impl Route {
         }
     }
 
-    /// Goes over to other members.
+    /// Replaces the members after a reconfiguration.
     pub(crate) fn change(&mut self, members: impl IntoIterator<Item = NodeId>) {
-        let known = |member| (member, self.shunned_until.get(&member).copied().flatten());
-        self.shunned_until = members.into_iter().map(known).collect();
+        let known = |member| (member, self.avoided_until.get(&member).copied().flatten());
+        self.avoided_until = members.into_iter().map(known).collect();
     }
 
-    /// Whether a node is a member.
     pub(super) fn has(&self, node: NodeId) -> bool {
-        self.shunned_until.contains_key(&node)
+        self.avoided_until.contains_key(&node)
     }
 
-    /// Returns the next node to connect to, and the wait before. Returns `None` if the client is
+    /// Returns the next node to dial, and the delay before dialing. Returns `None` if the client is
     /// `connected` to the only member.
     pub(super) fn pick(
         &mut self,
@@ -75,43 +74,42 @@ impl Route {
     ) -> Option<(NodeId, Duration)> {
         if let Some(named) = self.named.take()
             && self.has(named)
-            && !self.is_shunned(named, now)
+            && !self.is_avoided(named, now)
         {
             return Some((named, Duration::ZERO));
         }
-        let members: Vec<NodeId> = self.shunned_until.keys().copied().collect();
-        let places = (0..members.len()).map(|step| (self.turn + step) % members.len());
-        let others = places.filter(|place| Some(members[*place]) != connected);
-        let picked = others.min_by_key(|place| self.is_shunned(members[*place], now))?;
+        let members: Vec<NodeId> = self.avoided_until.keys().copied().collect();
+        let indexes = (0..members.len()).map(|step| (self.turn + step) % members.len());
+        let others = indexes.filter(|index| Some(members[*index]) != connected);
+        let picked = others.min_by_key(|index| self.is_avoided(members[*index], now))?;
         self.turn = picked + 1;
         Some((members[picked], self.wait()))
     }
 
-    /// Returns the time at which the client may move to a named leader; `None` for unknown nodes.
+    /// Returns the earliest time for a redirect to `node`; `None` if it is not a member.
     pub(super) fn move_at(&self, node: NodeId, now: Instant) -> Option<Instant> {
-        let shunned = *self.shunned_until.get(&node)?;
-        let rested = self.moved.map_or(now, |moved| moved + MOVE_PAUSE);
-        Some(rested.max(shunned.unwrap_or(now)))
+        let avoided = *self.avoided_until.get(&node)?;
+        let rested = self.moved.map_or(now, |moved| moved + REDIRECT_INTERVAL);
+        Some(rested.max(avoided.unwrap_or(now)))
     }
 
-    /// Chooses a named leader for the next connection.
+    /// Makes a reported leader the next node to dial.
     pub(super) fn move_to(&mut self, node: NodeId, now: Instant) {
         self.named = Some(node);
         self.moved = Some(now);
     }
 
     /// Records that a node was unreachable or unreliable.
-    pub(super) fn failed(&mut self, node: NodeId, now: Instant) {
+    pub(super) fn on_failed(&mut self, node: NodeId, now: Instant) {
         self.failures = self.failures.saturating_add(1);
         // The node may return with a later release.
         self.earlier.remove(&node);
-        self.shun(node, now);
+        self.avoid(node, now);
     }
 
-    /// Avoids a node for a while.
-    pub(super) fn shun(&mut self, node: NodeId, now: Instant) {
-        if let Some(until) = self.shunned_until.get_mut(&node) {
-            *until = Some(now + SHUN);
+    pub(super) fn avoid(&mut self, node: NodeId, now: Instant) {
+        if let Some(until) = self.avoided_until.get_mut(&node) {
+            *until = Some(now + AVOID_DURATION);
         }
     }
 
@@ -119,36 +117,36 @@ impl Route {
     /// refused it. An older protocol is remembered only for a short time, because the node may be
     /// upgraded.
     pub(super) fn protocol(&self, node: NodeId, now: Instant) -> u16 {
-        let earlier = self.earlier.get(&node).filter(|(_, at)| now < *at + EARLIER_COUNTS);
+        let earlier = self.earlier.get(&node).filter(|(_, at)| now < *at + OLD_PROTOCOL_TTL);
         earlier.map_or(NEWEST, |(protocol, _)| *protocol)
     }
 
-    /// Records that a node has greeted the client, and the protocol that it speaks.
-    pub(super) fn reached(&mut self, node: NodeId, protocol: u16, now: Instant) {
+    /// Records a successful handshake with a node, and the negotiated protocol version.
+    pub(super) fn on_connected(&mut self, node: NodeId, protocol: u16, now: Instant) {
         self.failures = 0;
         if protocol != self.protocol(node, now) {
             self.earlier.insert(node, (protocol, now));
         }
-        if let Some(until) = self.shunned_until.get_mut(&node) {
+        if let Some(until) = self.avoided_until.get_mut(&node) {
             *until = None;
         }
     }
 
-    /// Whether all members have failed in turn.
+    /// Whether there were at least as many consecutive failures as there are members.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.failures >= self.shunned_until.len()
+        self.failures >= self.avoided_until.len()
     }
 
     /// Whether a node has failed recently.
-    pub(super) fn is_shunned(&self, node: NodeId, now: Instant) -> bool {
-        let until = self.shunned_until.get(&node).copied().flatten();
+    pub(super) fn is_avoided(&self, node: NodeId, now: Instant) -> bool {
+        let until = self.avoided_until.get(&node).copied().flatten();
         until.is_some_and(|until| until > now)
     }
 
-    /// Returns the wait before the next connection: none in the first round, then longer in each
-    /// round, with a random part so that clients do not act in step.
+    /// Returns the delay before the next connection attempt: zero in the first round, then an
+    /// exponential backoff. Jitter keeps clients from reconnecting all at once.
     fn wait(&mut self) -> Duration {
-        let rounds = self.failures / self.shunned_until.len();
+        let rounds = self.failures / self.avoided_until.len();
         if rounds == 0 {
             return Duration::ZERO;
         }
@@ -169,12 +167,12 @@ mod tests {
         route.pick(None, now).expect("a member")
     }
 
-    /// Fails if a new member is never called, if a former one is, or if ids are taken for places.
+    /// Fails if a new member is never dialed, if a removed one is, or if ids are used as indexes.
     #[test]
     fn the_members_change() {
         let now = Instant::now();
         let mut route = route(3, 0);
-        route.failed(NodeId(2), now);
+        route.on_failed(NodeId(2), now);
         route.move_to(NodeId(0), now);
         route.change([2, 5, 9].map(NodeId));
         let mut picked = || pick(&mut route, now).0.0;
@@ -198,22 +196,22 @@ mod tests {
     fn a_dead_node_is_left_alone_even_if_it_is_named() {
         let now = Instant::now();
         let mut route = route(3, 0);
-        route.failed(NodeId(0), now);
+        route.on_failed(NodeId(0), now);
         route.move_to(NodeId(0), now);
         assert_eq!(pick(&mut route, now).0, NodeId(1));
-        assert_eq!(route.move_at(NodeId(0), now), Some(now + SHUN));
-        let later = now + SHUN;
+        assert_eq!(route.move_at(NodeId(0), now), Some(now + AVOID_DURATION));
+        let later = now + AVOID_DURATION;
         route.move_to(NodeId(0), later);
         assert_eq!(pick(&mut route, later).0, NodeId(0));
     }
 
     #[test]
-    fn two_nodes_that_name_each_other_are_not_obeyed_at_once() {
+    fn redirects_are_rate_limited() {
         let now = Instant::now();
         let mut route = route(2, 0);
         assert_eq!(route.move_at(NodeId(1), now), Some(now));
         route.move_to(NodeId(1), now);
-        assert_eq!(route.move_at(NodeId(0), now), Some(now + MOVE_PAUSE));
+        assert_eq!(route.move_at(NodeId(0), now), Some(now + REDIRECT_INTERVAL));
         assert_eq!(route.move_at(NodeId(7), now), None, "no such node");
     }
 
@@ -222,15 +220,15 @@ mod tests {
     #[test]
     fn a_node_is_called_with_the_protocol_it_spoke_until_it_fails_or_time_passes() {
         let (now, node) = (Instant::now(), NodeId(1));
-        let later = now + EARLIER_COUNTS;
+        let later = now + OLD_PROTOCOL_TTL;
         let mut route = route(2, 0);
-        route.reached(node, 3, now);
+        route.on_connected(node, 3, now);
         assert_eq!((route.protocol(node, now), route.protocol(NodeId(0), now)), (3, NEWEST));
-        route.reached(node, 3, now + EARLIER_COUNTS / 2);
+        route.on_connected(node, 3, now + OLD_PROTOCOL_TTL / 2);
         assert_eq!(route.protocol(node, later), NEWEST);
-        route.reached(node, 3, later);
+        route.on_connected(node, 3, later);
         assert_eq!(route.protocol(node, later), 3);
-        route.failed(node, later);
+        route.on_failed(node, later);
         assert_eq!(route.protocol(node, later), NEWEST);
     }
 
@@ -238,17 +236,17 @@ mod tests {
     fn waits_begin_when_everybody_failed_and_grow() {
         let now = Instant::now();
         let mut route = route(3, 0);
-        route.failed(NodeId(0), now);
-        route.failed(NodeId(1), now);
+        route.on_failed(NodeId(0), now);
+        route.on_failed(NodeId(1), now);
         assert_eq!(pick(&mut route, now).1, Duration::ZERO);
-        route.failed(NodeId(2), now);
+        route.on_failed(NodeId(2), now);
         let (_, wait) = pick(&mut route, now);
         assert!(wait > Duration::ZERO && wait <= BACKOFF.0);
         for _ in 0..1000 {
-            route.failed(NodeId(0), now);
+            route.on_failed(NodeId(0), now);
         }
         assert!(pick(&mut route, now).1 <= BACKOFF.1);
-        route.reached(NodeId(1), NEWEST, now);
+        route.on_connected(NodeId(1), NEWEST, now);
         assert_eq!(pick(&mut route, now).1, Duration::ZERO);
     }
 }

@@ -1,15 +1,15 @@
-//! Decides which node a client talks to. This module uses no socket, and the caller passes the time
-//! to every method. So the simulator runs the same decisions as the driver.
+//! Decides which node a client talks to. This module uses no socket or clock, so the simulator runs
+//! the same code as the real client.
 //!
-//! - The client connects to the leader as soon as a node names one.
-//! - If the leader does not accept the connection, the client sends its messages through the
-//!   follower that has named it, and keeps dialing the leader.
-//! - The client closes a connection that is silent. A client that waits for anything also leaves
-//!   a node that does not lead and makes no progress: that node may be cut off from the majority.
-//!   A leader needs no such rule, because it steps down when it loses its majority.
+//! - The client connects to the leader as soon as a node reports one.
+//! - If the leader is unreachable, the client sends its messages through the follower that reported
+//!   the leader, and keeps dialing the leader.
+//! - The client closes a silent connection. A client that waits for answers or entries also leaves
+//!   a non-leader that makes no progress, since that node may be partitioned from the majority. A
+//!   leader needs no such rule, because it steps down when it loses its majority.
 //!
-//! The client keeps a working connection until the next one is open. So during an outage it stays
-//! with the last node that runs, which still serves the archive.
+//! The client keeps a working connection until the next one is open. During an outage, the client
+//! therefore stays with the last live node, which can still serve the archive.
 
 use std::time::Duration;
 
@@ -20,28 +20,26 @@ use super::session::Awaited;
 use crate::paxos::NodeId;
 use crate::wire::client::{NodeStatus, ToNode};
 
-/// The time limit for a node to accept a connection, and again to greet.
+/// The timeout for connecting to a node, and for each step of the handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time without a byte after which a connection is closed. Nodes pulse ten times as often.
-const SILENCE: Duration = Duration::from_secs(1);
+/// The timeout for closing a connection that receives nothing. Nodes ping ten times as often.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The number of round trips by which the timeouts of a connection grow, so that TCP can resend a
-/// lost segment.
+/// The number of round trips added to a connection's timeouts, so that TCP can retransmit.
 const ROUND_TRIPS: u32 = 3;
 
-/// The time after which a waiting client leaves a node that knows no leader, or an election timeout
-/// if that is longer.
-pub(super) const LEADERLESS: Duration = Duration::from_secs(1);
+/// The minimum time before a waiting client leaves a node that knows no leader. A longer election
+/// timeout takes precedence.
+pub(super) const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The multiple of that time after which a waiting client leaves a follower without progress.
-const FOLLOWER_TIMES: u32 = 2;
+/// The timeout for leaving a follower without progress, as a multiple of the leaderless timeout.
+const FOLLOWER_TIMEOUT_FACTOR: u32 = 2;
 
-/// The time for which messages wait for the connection to the leader, before they go through the
-/// follower.
+/// The time for which the client tries to reach the leader before it sends through a follower.
 const FORWARD_DELAY: Duration = Duration::from_millis(250);
 
-/// The client's choice of a node.
+/// Decides when the client switches to another node.
 #[derive(Debug)]
 pub(crate) struct Router {
     pub(crate) route: Route,
@@ -59,11 +57,11 @@ pub(crate) struct Dial {
     pub(crate) at: Instant,
 }
 
-/// A node that has served a session, for other sessions to start with.
+/// The node that serves one session, which other sessions of the process try first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hint {
     pub(crate) node: NodeId,
-    /// The leader, which is another node if the session cannot connect to it.
+    /// The leader; differs from `node` if the session goes through a follower.
     pub(crate) leader: NodeId,
 }
 
@@ -74,12 +72,12 @@ struct Peer {
     /// The leader that the node knows.
     leader: Option<NodeId>,
     round_trip: Duration,
-    heard_at: Instant,
-    /// The last time at which the node led, or gave the client what it waited for.
+    received_at: Instant,
+    /// The last time at which the node was leader, or delivered an awaited answer or entry.
     progress_at: Instant,
-    /// Whether the node has made progress since it named its leader.
+    /// Whether the node has delivered an answer since it last reported a leader change.
     has_served: bool,
-    /// The time from which messages go through the node, if it names another leader.
+    /// The time from which messages may be sent to this node. Delayed if the node is a follower.
     forward_at: Instant,
 }
 
@@ -97,26 +95,24 @@ impl Peer {
 impl Router {
     /// Creates a router for a cluster with this election timeout.
     pub(crate) fn new(route: Route, election: Duration) -> Router {
-        let leaderless_timeout = election.max(LEADERLESS);
+        let leaderless_timeout = election.max(LEADERLESS_TIMEOUT);
         Router { route, leaderless_timeout, peer: None, dial: None, awaited: Awaited::Nothing }
     }
 
-    /// Returns the node to which the client is connected.
     pub(crate) fn connected(&self) -> Option<NodeId> {
         self.peer.as_ref().map(|peer| peer.node)
     }
 
-    /// Returns the leader that this node reports.
+    /// Returns the leader, as the connected node reports it.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.peer.as_ref()?.leader
     }
 
-    /// Whether the client is connected to the leader.
     pub(crate) fn is_at_leader(&self) -> bool {
         self.peer.as_ref().is_some_and(Peer::leads)
     }
 
-    /// Returns the attempt to connect that should run now. It replaces any other attempt.
+    /// Returns the connection attempt that should be running now. The caller cancels any other.
     pub(crate) fn poll(&mut self, awaited: Awaited, now: Instant) -> Option<Dial> {
         let is_idle = self.awaited == Awaited::Nothing;
         self.awaited = awaited;
@@ -143,38 +139,37 @@ impl Router {
         self.dial
     }
 
-    /// Whether any other node may serve the client better.
+    /// Whether the client is disconnected, or has waited too long for progress at its node.
     fn is_stalled(&self, now: Instant) -> bool {
         let Some(peer) = &self.peer else { return true };
-        let times = if peer.leader.is_some() { FOLLOWER_TIMES } else { 1 };
+        let times = if peer.leader.is_some() { FOLLOWER_TIMEOUT_FACTOR } else { 1 };
         let is_late = now >= peer.progress_at + self.leaderless_timeout * times;
         is_late && self.awaited != Awaited::Nothing
     }
 
-    /// Makes a client without a connection start with the node of another session.
+    /// Makes a disconnected client dial the node in another session's hint first.
     pub(super) fn follow(&mut self, hint: Hint, now: Instant) {
         self.route.move_to(hint.node, now);
         if hint.leader != hint.node {
-            self.route.shun(hint.leader, now);
+            self.route.avoid(hint.leader, now);
         }
     }
 
-    /// Returns what other sessions can learn from this one.
+    /// Returns a leader hint for other sessions, if the connected node leads or has answered.
     pub(super) fn hint(&self) -> Option<Hint> {
         let peer = self.peer.as_ref().filter(|peer| peer.leads() || peer.has_served)?;
         Some(Hint { node: peer.node, leader: peer.leader? })
     }
 
-    /// Records that the attempt to connect has failed.
     pub(crate) fn on_dial_failed(&mut self, now: Instant) {
         let Some(Dial { node, .. }) = self.dial.take() else { return };
-        self.route.failed(node, now);
+        self.route.on_failed(node, now);
         if let Some(peer) = self.peer.as_mut().filter(|peer| peer.leader == Some(node)) {
             peer.forward_at = peer.forward_at.min(now);
         }
     }
 
-    /// Records a new connection, which replaces the present one. The node has named this leader.
+    /// Records a new connection, which replaces the current one. `leader` is from the handshake.
     pub(crate) fn on_connected(
         &mut self,
         (node, protocol): (NodeId, u16),
@@ -182,13 +177,13 @@ impl Router {
         round_trip: Duration,
         now: Instant,
     ) {
-        self.route.reached(node, protocol, now);
+        self.route.on_connected(node, protocol, now);
         self.dial = None;
         self.peer = Some(Peer {
             node,
             leader: None,
             round_trip,
-            heard_at: now,
+            received_at: now,
             progress_at: now,
             has_served: false,
             forward_at: now,
@@ -199,7 +194,7 @@ impl Router {
     /// Records that the connection has failed, or was closed as silent.
     pub(crate) fn on_closed(&mut self, now: Instant) {
         if let Some(peer) = self.peer.take() {
-            self.route.failed(peer.node, now);
+            self.route.on_failed(peer.node, now);
         }
     }
 
@@ -215,7 +210,7 @@ impl Router {
         if leader.is_some() {
             self.dial = None;
         }
-        if peer.follows().is_some_and(|leader| !self.route.is_shunned(leader, now)) {
+        if peer.follows().is_some_and(|leader| !self.route.is_avoided(leader, now)) {
             peer.forward_at += FORWARD_DELAY + peer.round_trip * ROUND_TRIPS;
         }
         true
@@ -224,12 +219,12 @@ impl Router {
     /// Records that bytes have arrived from the node at this time.
     pub(crate) fn on_heard(&mut self, at: Instant) {
         if let Some(peer) = &mut self.peer {
-            peer.heard_at = peer.heard_at.max(at);
+            peer.received_at = peer.received_at.max(at);
         }
     }
 
-    /// Records that the node has served what the client awaits. Entries do not count while the
-    /// client awaits answers: a follower may hear a leader that does not hear it.
+    /// Records that the node has delivered answers or entries. Entries do not count while the
+    /// client awaits answers: a follower may receive from the leader but be unable to send to it.
     pub(crate) fn on_progress(&mut self, served: Awaited, now: Instant) {
         if let Some(peer) = self.peer.as_mut().filter(|_| served >= self.awaited) {
             peer.progress_at = now;
@@ -237,14 +232,14 @@ impl Router {
         }
     }
 
-    /// Records the node's status. A follower that has applied all it knows of owes no entries.
+    /// Records the node's status. A follower that is caught up counts as progress for a subscriber.
     pub(super) fn on_status(&mut self, status: &NodeStatus, now: Instant) {
         if status.leader.is_some() && !status.catching_up && status.applied >= status.end {
             self.on_progress(Awaited::Entries, now);
         }
     }
 
-    /// Records that messages wait behind other data on a slow link, so that progress takes longer.
+    /// Restarts the progress timeout, because messages are queued behind data on a slow link.
     pub(super) fn on_backlog(&mut self, now: Instant) {
         let may_serve = |peer: &&mut Peer| peer.leader.is_some() || self.awaited < Awaited::Answers;
         if let Some(peer) = self.peer.as_mut().filter(may_serve) {
@@ -254,16 +249,17 @@ impl Router {
 
     /// Whether the connection must be closed, because the node sends nothing.
     pub(crate) fn is_silent(&self, now: Instant) -> bool {
-        let limit = |peer: &Peer| peer.heard_at + SILENCE + peer.round_trip * ROUND_TRIPS;
+        let limit =
+            |peer: &Peer| peer.received_at + SILENCE_TIMEOUT + peer.round_trip * ROUND_TRIPS;
         self.peer.as_ref().is_some_and(|peer| now >= limit(peer))
     }
 
-    /// Whether the session's messages are sent now. Otherwise they wait for the next connection.
+    /// Whether the session may send on this connection now, rather than wait for the leader's.
     pub(crate) fn is_open(&self, now: Instant) -> bool {
         self.peer.as_ref().is_some_and(|peer| now >= peer.forward_at)
     }
 
-    /// Returns a message in the form in which it reaches the leader through the present node.
+    /// Turns a request into a `Post`, which the node forwards, if the connected node is a follower.
     pub(crate) fn address(&self, message: ToNode) -> ToNode {
         match (message, self.peer.as_ref().and_then(Peer::follows)) {
             (ToNode::Request(request), Some(_)) => ToNode::Post(request),
@@ -277,7 +273,7 @@ mod tests {
     use super::*;
     use crate::wire::protocol::NEWEST;
 
-    /// A router for three nodes, whose times are milliseconds.
+    /// A router for three nodes, with times given in milliseconds.
     struct Harness(Router, Instant);
 
     impl Harness {

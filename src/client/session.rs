@@ -1,13 +1,12 @@
-//! The session: keeps the unanswered requests and chooses the messages to send. This module uses no
-//! socket and no random numbers, and the caller passes the time to every method. So the simulator
-//! can run it (`stepped`).
+//! The session: tracks unanswered requests and chooses the messages to send. This module uses no
+//! socket, clock or random numbers, so the simulator can run it (`stepped`).
 //!
 //! Invariants: requests are always sent in the order of their numbers, and a request is forgotten
 //! only when its reply has arrived or can never come.
 //!
-//! A request that its caller has *withdrawn* is never sent again. But the cluster applies no later
-//! request before that number. So if the session goes on, it sends a command without an effect
-//! under the number. The cluster applies whichever of the two arrives first.
+//! A request is *withdrawn* when its caller drops the call, and is then never resent. The cluster
+//! applies a session's requests without gaps, so the session sends a no-op under the withdrawn
+//! number if later requests need it. The cluster applies whichever of the two arrives first.
 
 #[cfg(feature = "sim")]
 pub(crate) mod stepped;
@@ -21,10 +20,10 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::feed::{Feed, Taken};
-use super::lease::{Keeper, Lease};
-use super::questions::{Asked, Questions};
-use super::retry::{Pace, RetryTimer};
+use super::feed::{Feed, PageOutcome};
+use super::lease::{Lease, LeaseState};
+use super::questions::{PendingQueries, PendingQuery};
+use super::retry::{Latency, RetryTimer};
 use super::{Answer, Error, IN_FLIGHT_MAX, Notice, Page, Reply};
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};
@@ -33,31 +32,31 @@ use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};
 pub(super) struct Session {
     id: ClientId,
     requests: BTreeMap<RequestNumber, (Unanswered, RetryTimer)>,
-    questions: Questions,
+    queries: PendingQueries,
     feed: Option<Feed>,
     lost: bool,
-    pace: Pace,
+    latency: Latency,
     retried: u64,
-    keeper: Keeper,
+    lease_state: LeaseState,
     notices: broadcast::Sender<Notice>,
     /// The callers that wait for the end of the session.
     on_ended: Vec<oneshot::Sender<()>>,
-    /// Whether requests may overtake each other. Then a gap in their numbers is normal.
-    overtakes: bool,
+    /// Whether requests may arrive out of order, so that a `Gap` rejection needs no resend.
+    may_reorder: bool,
 }
 
 /// A request whose reply has not arrived.
 #[derive(Debug)]
 pub(super) struct Unanswered {
     pub(super) body: Bytes,
-    /// The command without an effect that replaces `body` when the caller has gone. Without one,
-    /// the request outlives its caller.
+    /// The no-op that replaces `body` if the caller stops waiting. If this is `None`, the request
+    /// is retried even without a caller.
     pub(super) no_op: Option<Bytes>,
     /// Informs the caller when the request is known to be in a leader's queue.
     pub(super) on_queued: Option<oneshot::Sender<()>>,
     pub(super) on_reply: oneshot::Sender<Answer>,
-    /// The request's place in the window of unanswered requests.
-    pub(super) place: OwnedSemaphorePermit,
+    /// The request's permit in the window that limits unanswered requests.
+    pub(super) permit: OwnedSemaphorePermit,
 }
 
 impl Unanswered {
@@ -66,7 +65,7 @@ impl Unanswered {
     }
 }
 
-/// What a session waits for. Each variant may include the earlier ones.
+/// The kind of response that a session waits for. A later variant takes precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Awaited {
     Nothing,
@@ -76,47 +75,46 @@ pub(crate) enum Awaited {
     Answers,
 }
 
-/// The driver's next step after a message, besides sending the session's messages.
+/// The action that the driver must take after the session has handled a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Advice {
     /// Do nothing.
     Stay,
-    /// Do nothing. An expected answer has arrived.
+    /// An expected answer has arrived, which counts as progress.
     Onward,
-    /// Do nothing. The subscription has advanced.
+    /// The subscription has received a new page, which counts as progress.
     Advanced,
     /// The node reports the leader, or that it knows none.
     Leader(Option<NodeId>),
-    /// The node did not accept something, because it does not lead yet or any more. It reports the
-    /// leader, or that it knows none.
+    /// The node rejected a message because it is not the leader. The value is the leader, if known.
     Refused(Option<NodeId>),
-    /// The node did not accept something, so send everything again a little later.
+    /// The node rejected a message for now: resend all unanswered messages after a delay.
     Again,
-    /// Leave the node, because its messages are invalid.
+    /// Disconnect from the node, because its messages are invalid.
     Leave(&'static str),
 }
 
 impl Session {
-    /// Creates a session with this time to live (zero means for ever). `overtakes` says whether its
-    /// requests may overtake each other.
+    /// Creates a session with this time to live (zero means for ever). `may_reorder` says whether
+    /// its requests may arrive out of order.
     pub(super) fn new(
         id: ClientId,
         ttl: Duration,
-        overtakes: bool,
+        may_reorder: bool,
         notices: broadcast::Sender<Notice>,
     ) -> Session {
         Session {
             id,
             requests: BTreeMap::new(),
-            questions: Questions::default(),
+            queries: PendingQueries::default(),
             feed: None,
             lost: false,
-            pace: Pace::default(),
+            latency: Latency::default(),
             retried: 0,
-            keeper: Keeper::new(ttl),
+            lease_state: LeaseState::new(ttl),
             notices,
             on_ended: Vec::new(),
-            overtakes,
+            may_reorder,
         }
     }
 
@@ -132,31 +130,32 @@ impl Session {
             let _ = request.on_reply.send(Err(Error::UnknownSession));
             return None;
         }
-        self.requests.insert(number, (request, RetryTimer::new(self.pace, now)));
+        self.requests.insert(number, (request, RetryTimer::new(self.latency, now)));
         self.request(number)
     }
 
     /// Adds a new query, and returns the message to send now.
-    pub(super) fn ask(&mut self, asked: Asked, now: Instant) -> ToNode {
-        self.questions.ask(asked, self.pace, now)
+    pub(super) fn ask(&mut self, query: PendingQuery, now: Instant) -> ToNode {
+        self.queries.ask(query, self.latency, now)
     }
 
     /// Begins to end the session, and returns the message to send now.
     ///
-    /// The end waits for the first reply. Until then a node may not know the session and report
-    /// that it has ended, although the first request is under way and will still begin it.
+    /// The `End` message waits for the session's first reply. Sent earlier, it could overtake the
+    /// first request: the node would report the session as ended, and the request would then open
+    /// it.
     pub(super) fn end(&mut self, on_ended: oneshot::Sender<()>, now: Instant) -> Option<ToNode> {
-        if !self.keeper.is_kept() {
+        if !self.lease_state.is_active() {
             // The session has no lease to end, or has already ended.
             let _ = on_ended.send(());
             return None;
         }
         self.on_ended.push(on_ended);
         if self.lease() == Lease::None && !self.requests.is_empty() {
-            self.keeper.end_when_applied();
+            self.lease_state.end_when_applied();
             return None;
         }
-        self.keeper.end(now)
+        self.lease_state.end(now)
     }
 
     /// Renews the lease for a caller that waits, and returns the message to send now.
@@ -166,11 +165,11 @@ impl Session {
         on_alive: oneshot::Sender<Result<(), Error>>,
         now: Instant,
     ) -> Option<ToNode> {
-        self.keeper.renew(after, on_alive, now)
+        self.lease_state.renew(after, on_alive, now)
     }
 
     pub(super) fn lease(&self) -> Lease {
-        self.keeper.lease()
+        self.lease_state.lease()
     }
 
     /// Replaces the subscription with a new one, and returns the message to send now.
@@ -183,80 +182,78 @@ impl Session {
         self.feed.insert(Feed::new(pages, from, now)).begin(now)
     }
 
-    /// Returns all messages for a node that does not know this session yet.
-    pub(super) fn introduction(&mut self, now: Instant) -> Vec<ToNode> {
+    /// Returns the first messages for a new connection: subscription, keep-alive and all retries.
+    pub(super) fn on_connected(&mut self, now: Instant) -> Vec<ToNode> {
         let feed = self.feed.as_mut().map(|feed| feed.begin(now));
-        let alive = self.keeper.introduce(now);
-        self.on_news();
-        feed.into_iter().chain(alive).chain(self.everything(now)).collect()
+        let alive = self.lease_state.on_connected(now);
+        self.reset_backoff();
+        feed.into_iter().chain(alive).chain(self.resend_all(now)).collect()
     }
 
-    /// Resets the repetition times, because the client talks to another node or to a new leader.
-    pub(super) fn on_news(&mut self) {
-        self.requests.values_mut().for_each(|(_, repeat)| repeat.on_news());
-        self.questions.on_news();
+    /// Resets the backoff of all retry timers, after a change of the node or the leader.
+    pub(super) fn reset_backoff(&mut self) {
+        self.requests.values_mut().for_each(|(_, timer)| timer.reset_backoff());
+        self.queries.reset_backoff();
     }
 
     /// Returns all unanswered requests, in the order of their numbers, and all unanswered queries.
-    pub(super) fn everything(&mut self, now: Instant) -> Vec<ToNode> {
-        self.unanswered_where(|repeat| {
-            repeat.on_said(now);
+    pub(super) fn resend_all(&mut self, now: Instant) -> Vec<ToNode> {
+        self.unanswered_where(|timer| {
+            timer.on_resent(now);
             true
         })
     }
 
-    /// Returns all messages whose answer is late, and a request for a subscription without
-    /// progress.
+    /// Returns the retries, the keep-alive and the resubscription that are due.
     pub(super) fn overdue(&mut self, now: Instant) -> Vec<ToNode> {
         let feed = self.feed.as_mut().and_then(|feed| feed.overdue(now));
-        let late = self.unanswered_where(|repeat| {
-            let is_due = repeat.is_due(now);
+        let late = self.unanswered_where(|timer| {
+            let is_due = timer.is_due(now);
             if is_due {
-                repeat.on_late(now);
+                timer.on_timeout(now);
             }
             is_due
         });
-        let alive = self.keeper.overdue(now);
+        let alive = self.lease_state.overdue(now);
         feed.into_iter().chain(alive).chain(late).collect()
     }
 
-    /// Whether only requests can become overdue soon. Questions, leases and a subscription that
-    /// misses a page have short timers of their own.
+    /// Whether requests are the only messages with a short timer. Queries, leases and a
+    /// subscription that misses a page have short timers too.
     pub(super) fn has_only_requests(&self) -> bool {
-        let has_questions = self.questions.are_open() || !self.on_ended.is_empty();
+        let has_queries = self.queries.are_open() || !self.on_ended.is_empty();
         self.feed.as_ref().is_none_or(Feed::is_steady)
-            && !has_questions
-            && self.keeper.ttl().is_zero()
+            && !has_queries
+            && self.lease_state.ttl().is_zero()
     }
 
-    /// The time at which the first of the requests sent until now becomes overdue.
+    /// The earliest retry time of any unanswered request.
     pub(super) fn requests_due_at(&self) -> Option<Instant> {
-        self.requests.values().map(|(_, repeat)| repeat.due_at()).min()
+        self.requests.values().map(|(_, timer)| timer.due_at()).min()
     }
 
-    /// Returns the unanswered requests, in the order of their numbers, and queries for which
-    /// `is_said` returns true.
+    /// Returns the unanswered requests, in order, and the queries that `should_resend` selects.
     fn unanswered_where(
         &mut self,
-        mut is_said: impl FnMut(&mut RetryTimer) -> bool,
+        mut should_resend: impl FnMut(&mut RetryTimer) -> bool,
     ) -> Vec<ToNode> {
         let mut numbers = Vec::new();
-        for (number, (_, repeat)) in &mut self.requests {
-            let is_anew = !repeat.is_repeated();
-            if is_said(repeat) {
+        for (number, (_, timer)) in &mut self.requests {
+            let is_anew = !timer.is_repeated();
+            if should_resend(timer) {
                 numbers.push(*number);
                 self.retried += u64::from(is_anew);
             }
         }
         let requests = numbers.into_iter().filter_map(|number| self.request(number));
-        let mut said: Vec<ToNode> = requests.collect();
-        said.extend(self.questions.where_due(is_said));
-        said
+        let mut messages: Vec<ToNode> = requests.collect();
+        messages.extend(self.queries.where_due(should_resend));
+        messages
     }
 
     /// Whether all requests are answered and the session has no lease, so that it may be forgotten.
     pub(super) fn may_be_forgotten(&self) -> bool {
-        self.requests.is_empty() && !self.lost && self.keeper.ttl().is_zero()
+        self.requests.is_empty() && !self.lost && self.lease_state.ttl().is_zero()
     }
 
     pub(super) fn unanswered(&self) -> usize {
@@ -270,7 +267,7 @@ impl Session {
 
     pub(super) fn awaited(&self) -> Awaited {
         let has_requests = self.needs(RequestNumber(0));
-        if has_requests || self.questions.are_open() || self.keeper.is_waiting() {
+        if has_requests || self.queries.are_open() || self.lease_state.is_waiting() {
             Awaited::Answers
         } else if self.feed.as_ref().is_some_and(Feed::is_waiting) {
             Awaited::Entries
@@ -287,12 +284,12 @@ impl Session {
             || !self.on_ended.is_empty()
     }
 
-    /// Returns the present form of a retry that has waited, during which its caller may have gone.
+    /// Updates a held retry, whose caller may have gone since. Returns `None` if it is obsolete.
     pub(super) fn refresh(&self, retry: ToNode) -> Option<ToNode> {
         match retry {
             ToNode::Request(request) => self.request(request.number),
             ToNode::Query { id, .. } | ToNode::Lease { id, .. } => {
-                self.questions.is_open(id).then_some(retry)
+                self.queries.is_open(id).then_some(retry)
             }
             other => Some(other),
         }
@@ -302,20 +299,20 @@ impl Session {
         self.retried
     }
 
-    pub(super) fn hear(&mut self, message: FromNode, now: Instant) -> Advice {
+    pub(super) fn on_message(&mut self, message: FromNode, now: Instant) -> Advice {
         match message {
             FromNode::Leader(leader) => Advice::Leader(leader),
             FromNode::Queued(number) => self.on_queued(number),
             FromNode::Reply { number, slot, outcome } => match outcome {
                 Outcome::Applied(body) => self.on_reply(number, slot, Ok(Some(body)), now),
                 Outcome::Forgotten => self.on_reply(number, slot, Ok(None), now),
-                Outcome::UnknownSession => self.lose(),
+                Outcome::UnknownSession => self.on_session_ended(),
             },
             FromNode::ReplyTooLong { number, slot } => {
                 self.on_reply(number, slot, Err(Error::REPLY_TOO_LONG), now)
             }
             FromNode::Rejected { number: RequestNumber(0), why: Refusal::Busy } => {
-                self.keeper.on_busy(now);
+                self.lease_state.on_busy(now);
                 Advice::Stay
             }
             FromNode::Rejected { why, .. } => self.on_refusal(&why),
@@ -328,12 +325,12 @@ impl Session {
                 Advice::Stay
             }
             FromNode::Answer { id, result: Ok(body) } => self.on_answer(id, Ok(body), now),
-            FromNode::Answer { result: Err(why), .. } => unanswered_since(&why),
+            FromNode::Answer { result: Err(why), .. } => on_query_rejected(&why),
             FromNode::AnswerTooLong { id } => self.on_answer(id, Err(Error::REPLY_TOO_LONG), now),
             FromNode::Pulse => Advice::Stay,
-            FromNode::Alive { id } if self.keeper.on_alive(id) => Advice::Onward,
+            FromNode::Alive { id } if self.lease_state.on_alive(id) => Advice::Onward,
             FromNode::Alive { .. } => Advice::Stay,
-            FromNode::Ended => self.lose(),
+            FromNode::Ended => self.on_session_ended(),
             FromNode::Notice { slot, body } => {
                 // There may be no subscriber.
                 let _ = self.notices.send(Notice { slot, body });
@@ -359,7 +356,7 @@ impl Session {
             client: self.id,
             number,
             low_water: *lowest,
-            ttl_ms: self.keeper.ttl().as_millis() as u64,
+            ttl_ms: self.lease_state.ttl().as_millis() as u64,
             time_ms: 0,
             body: body.clone(),
         }))
@@ -368,7 +365,7 @@ impl Session {
     fn on_queued(&mut self, number: RequestNumber) -> Advice {
         match self.requests.get_mut(&number) {
             Some((unanswered, _)) if unanswered.on_queued.is_some() => {
-                announce(&mut unanswered.on_queued);
+                notify_queued(&mut unanswered.on_queued);
                 Advice::Onward
             }
             Some(_) | None => Advice::Stay,
@@ -383,16 +380,16 @@ impl Session {
         body: Result<Option<Bytes>, Error>,
         now: Instant,
     ) -> Advice {
-        let Some((mut unanswered, said)) = self.requests.remove(&number) else {
+        let Some((mut unanswered, timer)) = self.requests.remove(&number) else {
             return Advice::Stay;
         };
-        self.pace.on_answer(&said, now);
-        self.keeper.on_applied(said.first_said());
+        self.latency.on_answer(&timer, now);
+        self.lease_state.on_applied(timer.first_sent_at());
         if let Some(feed) = &mut self.feed {
             feed.expect(slot.next(), now);
         }
-        announce(&mut unanswered.on_queued);
-        drop(unanswered.place);
+        notify_queued(&mut unanswered.on_queued);
+        drop(unanswered.permit);
         // The caller may have stopped waiting.
         let _ = unanswered.on_reply.send(body.map(|body| Reply { slot, body }));
         Advice::Onward
@@ -401,18 +398,18 @@ impl Session {
     fn on_refusal(&mut self, why: &Refusal) -> Advice {
         match why {
             Refusal::NotLeader(leader) => Advice::Refused(*leader),
-            Refusal::Gap(_) if self.overtakes => Advice::Stay,
+            Refusal::Gap(_) if self.may_reorder => Advice::Stay,
             Refusal::Busy | Refusal::Gap(_) => Advice::Again,
-            Refusal::UnknownSession => self.lose(),
-            // The driver handles this before.
+            Refusal::UnknownSession => self.on_session_ended(),
+            // The driver handles a denial before the session sees it.
             Refusal::Denied(_) => Advice::Stay,
         }
     }
 
     /// Fails all unanswered requests, because the session has ended and they will never be applied.
-    fn lose(&mut self) -> Advice {
+    fn on_session_ended(&mut self) -> Advice {
         self.lost = true;
-        self.keeper.on_over();
+        self.lease_state.on_ended();
         for on_ended in self.on_ended.drain(..) {
             let _ = on_ended.send(());
         }
@@ -423,8 +420,8 @@ impl Session {
     }
 
     fn on_answer(&mut self, id: u64, result: Result<Bytes, Error>, now: Instant) -> Advice {
-        let Some(asked) = self.answered(id, now) else { return Advice::Stay };
-        if let Asked::Machine(_, on_answer) = asked {
+        let Some(query) = self.answered(id, now) else { return Advice::Stay };
+        if let PendingQuery::Machine(_, on_answer) = query {
             // The caller may have stopped waiting.
             let _ = on_answer.send(result);
         }
@@ -434,38 +431,38 @@ impl Session {
     fn on_left(&mut self, id: u64, result: Result<Option<u64>, Refusal>, now: Instant) -> Advice {
         match result {
             Ok(left) => {
-                let Some(asked) = self.answered(id, now) else { return Advice::Stay };
-                if let Asked::Lease(_, on_answer) = asked {
+                let Some(query) = self.answered(id, now) else { return Advice::Stay };
+                if let PendingQuery::Lease(_, on_answer) = query {
                     let _ = on_answer.send(left);
                 }
                 Advice::Onward
             }
-            Err(why) => unanswered_since(&why),
+            Err(why) => on_query_rejected(&why),
         }
     }
 
     /// Removes and returns the query with this id, which is now answered.
-    fn answered(&mut self, id: u64, now: Instant) -> Option<Asked> {
-        let (asked, said) = self.questions.answered(id)?;
-        self.pace.on_answer(&said, now);
-        Some(asked)
+    fn answered(&mut self, id: u64, now: Instant) -> Option<PendingQuery> {
+        let (query, timer) = self.queries.answered(id)?;
+        self.latency.on_answer(&timer, now);
+        Some(query)
     }
 
     fn on_entries(&mut self, first: Slot, next: Slot, entries: Vec<Entry>, now: Instant) -> Advice {
         let Some(feed) = &mut self.feed else { return Advice::Stay };
         let cursor = feed.cursor();
         match feed.take(first, next, entries, now) {
-            Taken::Absurd => return Advice::Leave("its entries are out of order"),
-            Taken::Well if feed.cursor() > cursor => return Advice::Advanced,
-            Taken::Well => (),
-            Taken::Unwanted => self.feed = None,
+            PageOutcome::Invalid => return Advice::Leave("its entries are out of order"),
+            PageOutcome::Handled if feed.cursor() > cursor => return Advice::Advanced,
+            PageOutcome::Handled => (),
+            PageOutcome::Unsubscribed => self.feed = None,
         }
         Advice::Stay
     }
 }
 
-/// Returns the next step after a node did not accept a query.
-fn unanswered_since(why: &Refusal) -> Advice {
+/// Returns the driver's next action after a node has rejected a query.
+fn on_query_rejected(why: &Refusal) -> Advice {
     match why {
         Refusal::NotLeader(leader) => Advice::Refused(*leader),
         Refusal::Busy | Refusal::Gap(_) | Refusal::UnknownSession | Refusal::Denied(_) => {
@@ -474,7 +471,7 @@ fn unanswered_since(why: &Refusal) -> Advice {
     }
 }
 
-fn announce(on_queued: &mut Option<oneshot::Sender<()>>) {
+fn notify_queued(on_queued: &mut Option<oneshot::Sender<()>>) {
     if let Some(on_queued) = on_queued.take() {
         // The caller may have stopped waiting.
         let _ = on_queued.send(());

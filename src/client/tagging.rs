@@ -1,7 +1,7 @@
-//! Lets the client of one service work with a cluster of all services.
+//! Lets the client of one service work with a cluster that runs all services on one log.
 //!
-//! The client tags its requests and queries, and its subscription has only the entries of its
-//! service. So its caller sees the same bytes as in a cluster of that service alone.
+//! The client adds a service tag to its requests and queries, and filters its subscription by that
+//! tag. The caller sees the same bytes as with a cluster that runs only this service.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -16,8 +16,8 @@ use crate::wire::service_tag;
 pub(super) struct Tagging(Option<u8>);
 
 impl Tagging {
-    /// Returns the tagging for a client of this service, by default that of [`Cluster::service`],
-    /// and the service that the nodes must run.
+    /// Returns the tagging for a client of `service`, and the service name that the nodes must
+    /// report. `service` defaults to [`Cluster::service`].
     pub(super) fn of(
         service: Option<&'static str>,
         cluster: &Cluster,
@@ -32,12 +32,12 @@ impl Tagging {
         (Tagging(Some(tag)), Some(ALL))
     }
 
-    /// Returns a request or a query as the cluster takes it.
+    /// Adds the service tag, if any, to the body of a request or query.
     pub(super) fn tag(self, body: Bytes) -> Bytes {
         self.0.map(|tag| service_tag::tagged(tag, &body)).unwrap_or(body)
     }
 
-    /// Returns these pages with only the entries of the service.
+    /// Filters a stream of pages to the entries of this service, and strips their tags.
     pub(super) fn filter(self, mut pages: mpsc::Receiver<Page>) -> mpsc::Receiver<Page> {
         let Some(tag) = self.0 else { return pages };
         let (sender, filtered) = mpsc::channel(1);

@@ -8,61 +8,61 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use super::driver::AGAIN;
-use super::router::LEADERLESS;
+use super::driver::RESEND_DELAY;
+use super::router::LEADERLESS_TIMEOUT;
 use super::*;
 use crate::cluster::{ELECTION_DEFAULT, Member, Service};
-use crate::paxos::{self, Config, Incarnation, Seat, Timing};
+use crate::paxos::{self, Config, Incarnation, Timing};
 use crate::wire::client::{FromNode, NodeStatus, Outcome, Refusal, Role, ToNode};
 use crate::wire::frame;
 use crate::wire::hello::{Greeting, Hello};
 use crate::wire::introduction::{Introduction, Members};
 
 /// A time limit far above the duration of any step.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A scripted node.
-struct Stage {
+struct MockNode {
     id: NodeId,
     listener: TcpListener,
 }
 
 /// A client's connection to a scripted node.
-struct Scene(Framed<TcpStream, LengthDelimitedCodec>);
+struct MockConnection(Framed<TcpStream, LengthDelimitedCodec>);
 
-async fn stages(count: u16) -> (Cluster, Vec<Stage>) {
-    let (mut nodes, mut stages) = (Vec::new(), Vec::new());
+async fn mocks(count: u16) -> (Cluster, Vec<MockNode>) {
+    let (mut nodes, mut mocks) = (Vec::new(), Vec::new());
     for id in (0..count).map(NodeId) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("any port");
         let address = listener.local_addr().expect("bound").to_string();
         nodes.push(Member { id, address, witness: false });
-        stages.push(Stage { id, listener });
+        mocks.push(MockNode { id, listener });
     }
     let (name, service) = ("room".to_owned(), Service::Chat);
-    (Cluster { name, service, election: ELECTION_DEFAULT, nodes }, stages)
+    (Cluster { name, service, election: ELECTION_DEFAULT, nodes }, mocks)
 }
 
-impl Stage {
-    /// Accepts the next connection and greets.
-    async fn open(&self, leader: Option<u16>) -> Scene {
+impl MockNode {
+    /// Accepts the next connection and performs the handshake.
+    async fn open(&self, leader: Option<u16>) -> MockConnection {
         self.open_as(leader, Introduction::own(None)).await
     }
 
-    /// Accepts the next connection and greets with this introduction.
-    async fn open_as(&self, leader: Option<u16>, introduction: Introduction) -> Scene {
+    /// Accepts the next connection and performs the handshake with this introduction.
+    async fn open_as(&self, leader: Option<u16>, introduction: Introduction) -> MockConnection {
         let (stream, _) = within(self.listener.accept()).await.expect("a call");
-        let mut scene = Scene(Framed::new(stream, frame::codec(64 << 20)));
-        let hello: Hello = scene.next().await.expect("a hello");
+        let mut conn = MockConnection(Framed::new(stream, frame::codec(64 << 20)));
+        let hello: Hello = conn.next().await.expect("a hello");
         assert_eq!(hello.cluster, "room");
         let leader = leader.map(NodeId);
-        scene.say(&Greeting::Welcome { node: self.id, leader, found: Vec::new() }).await;
-        scene.say(&introduction).await;
-        scene.next::<Introduction>().await;
-        scene
+        conn.send(&Greeting::Welcome { node: self.id, leader, found: Vec::new() }).await;
+        conn.send(&introduction).await;
+        conn.next::<Introduction>().await;
+        conn
     }
 }
 
-impl Scene {
+impl MockConnection {
     async fn next<T: serde::de::DeserializeOwned>(&mut self) -> Option<T> {
         let bytes = within(self.0.next()).await?.ok()?;
         Some(frame::open(&bytes).expect("a whole frame"))
@@ -72,13 +72,15 @@ impl Scene {
     async fn message(&mut self) -> Option<ToNode> {
         loop {
             match self.next().await? {
-                ToNode::Status { id } => self.say(&FromNode::Status { id, status: status() }).await,
+                ToNode::Status { id } => {
+                    self.send(&FromNode::Status { id, status: status() }).await
+                }
                 message => return Some(message),
             }
         }
     }
 
-    async fn say<T: serde::Serialize>(&mut self, value: &T) {
+    async fn send<T: serde::Serialize>(&mut self, value: &T) {
         // The client may have moved to another node.
         let _ = self.0.send(frame::seal(value)).await;
     }
@@ -105,8 +107,8 @@ impl Scene {
         }
     }
 
-    /// Sends only pulses until the client leaves.
-    async fn live_on(mut self) {
+    /// Sends only pings until the client disconnects.
+    async fn send_pings(mut self) {
         while self.0.send(frame::seal(&FromNode::Pulse)).await.is_ok() {
             sleep(Duration::from_millis(100)).await;
         }
@@ -115,7 +117,7 @@ impl Scene {
     async fn apply(&mut self, number: u64, slot: u64) {
         let outcome = Outcome::Applied(Bytes::from_static(b"done"));
         let number = RequestNumber(number);
-        self.say(&FromNode::Reply { number, slot: Slot(slot), outcome }).await;
+        self.send(&FromNode::Reply { number, slot: Slot(slot), outcome }).await;
     }
 }
 
@@ -146,7 +148,7 @@ fn status() -> NodeStatus {
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("in time")
+    timeout(TEST_TIMEOUT, future).await.expect("in time")
 }
 
 fn body(text: &str) -> Bytes {
@@ -155,18 +157,18 @@ fn body(text: &str) -> Bytes {
 
 /// Fails if unanswered requests are not sent again, or in another order.
 #[tokio::test]
-async fn what_a_broken_connection_left_unanswered_is_said_again_in_order() {
-    let (cluster, stages) = stages(1).await;
+async fn unanswered_requests_are_resent_in_order_after_a_reconnect() {
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
-    let mut scene = stages[0].open(Some(0)).await;
+    let mut conn = mocks[0].open(Some(0)).await;
     let first = client.submit(body("a")).await.expect("taken");
     let second = client.submit(body("b")).await.expect("taken");
-    assert_eq!((scene.request().await, scene.request().await), (1, 2));
-    drop(scene);
-    let mut scene = stages[0].open(Some(0)).await;
-    assert_eq!((scene.request().await, scene.request().await), (1, 2));
-    scene.apply(1, 7).await;
-    scene.apply(2, 8).await;
+    assert_eq!((conn.request().await, conn.request().await), (1, 2));
+    drop(conn);
+    let mut conn = mocks[0].open(Some(0)).await;
+    assert_eq!((conn.request().await, conn.request().await), (1, 2));
+    conn.apply(1, 7).await;
+    conn.apply(2, 8).await;
     assert_eq!(within(first.reply()).await.expect("applied").slot, Slot(7));
     assert_eq!(within(second.reply()).await.expect("applied").slot, Slot(8));
 }
@@ -175,15 +177,15 @@ async fn what_a_broken_connection_left_unanswered_is_said_again_in_order() {
 /// request of its former client may still be under way.
 #[tokio::test]
 async fn a_resumed_session_goes_on_with_its_numbers() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::resume("chat", &cluster, ClientId(1), 6);
-    let mut scene = stages[0].open(Some(0)).await;
+    let mut conn = mocks[0].open(Some(0)).await;
     let ticket = client.submit(body("a")).await.expect("taken");
-    assert_eq!((ticket.number, scene.request().await), (7, 7));
-    scene.apply(7, 3).await;
+    assert_eq!((ticket.number, conn.request().await), (7, 7));
+    conn.apply(7, 3).await;
     within(ticket.reply()).await.expect("applied");
     within(client.leave()).await;
-    while let Some(message) = scene.next::<ToNode>().await {
+    while let Some(message) = conn.next::<ToNode>().await {
         assert_ne!(message, ToNode::Leave);
     }
 }
@@ -191,65 +193,64 @@ async fn a_resumed_session_goes_on_with_its_numbers() {
 /// Fails if the client does not follow the leader that a greeting, a notice or a refusal names.
 #[tokio::test]
 async fn the_client_goes_to_the_leader_whoever_names_it() {
-    let (cluster, stages) = stages(3).await;
+    let (cluster, mocks) = mocks(3).await;
     let client = Client::open(&cluster, ClientId(1));
-    let mut standing = client.standing();
+    let mut status = client.standing();
     let ticket = client.submit(body("a")).await.expect("taken");
     // The first node that the client reaches names node 2 in its greeting.
-    let (zero, one, two) = (&stages[0], &stages[1], &stages[2]);
-    let mut scene = tokio::select! {
+    let (zero, one, two) = (&mocks[0], &mocks[1], &mocks[2]);
+    let mut conn = tokio::select! {
         _ = zero.open(Some(2)) => two.open(Some(2)).await,
         _ = one.open(Some(2)) => two.open(Some(2)).await,
-        scene = two.open(Some(2)) => scene,
+        conn = two.open(Some(2)) => conn,
     };
-    assert_eq!(scene.request().await, 1);
-    within(standing.wait_for(|standing| standing.connected == Some(NodeId(2))))
-        .await
-        .expect("lives");
-    scene.say(&FromNode::Leader(Some(NodeId(1)))).await;
-    let mut scene = one.open(Some(1)).await;
-    assert_eq!(scene.request().await, 1);
+    assert_eq!(conn.request().await, 1);
+    within(status.wait_for(|status| status.connected == Some(NodeId(2)))).await.expect("lives");
+    conn.send(&FromNode::Leader(Some(NodeId(1)))).await;
+    let mut conn = one.open(Some(1)).await;
+    assert_eq!(conn.request().await, 1);
     let why = Refusal::NotLeader(Some(NodeId(0)));
-    scene.say(&FromNode::Rejected { number: RequestNumber(1), why }).await;
-    let mut scene = zero.open(Some(0)).await;
-    assert_eq!(scene.request().await, 1);
-    scene.apply(1, 0).await;
+    conn.send(&FromNode::Rejected { number: RequestNumber(1), why }).await;
+    let mut conn = zero.open(Some(0)).await;
+    assert_eq!(conn.request().await, 1);
+    conn.apply(1, 0).await;
     within(ticket.reply()).await.expect("applied");
 }
 
 /// Fails if a client waits as long as for a lost message when a new leader was not ready yet.
 #[tokio::test]
 async fn what_the_leader_refuses_is_soon_sent_again() {
-    let backoff = [0, 1, 2, 3, 4, 9].map(|failures| retry::wait(AGAIN.0, AGAIN.1, failures));
+    let backoff =
+        [0, 1, 2, 3, 4, 9].map(|failures| retry::backoff(RESEND_DELAY.0, RESEND_DELAY.1, failures));
     assert_eq!(backoff.map(|delay| delay.as_millis()), [25, 25, 25, 50, 100, 800]);
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
-    let mut scene = stages[0].open(Some(0)).await;
+    let mut conn = mocks[0].open(Some(0)).await;
     let _ticket = client.submit(body("a")).await.expect("taken");
-    assert_eq!(scene.request().await, 1);
+    assert_eq!(conn.request().await, 1);
     let why = Refusal::NotLeader(Some(NodeId(0)));
-    scene.say(&FromNode::Rejected { number: RequestNumber(1), why }).await;
+    conn.send(&FromNode::Rejected { number: RequestNumber(1), why }).await;
     // A retry after a timeout waits for the answers to its barriers, and this node gives none.
-    while scene.next::<ToNode>().await.expect("the retry of a refusal").request().is_none() {}
+    while conn.next::<ToNode>().await.expect("the retry of a refusal").request().is_none() {}
 }
 
 /// Fails if each refusal of a long window makes the client send the whole window again.
 #[tokio::test]
 async fn refusals_of_earlier_copies_cause_no_further_copy() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
-    let mut scene = stages[0].open(Some(0)).await;
+    let mut conn = mocks[0].open(Some(0)).await;
     let _first = client.submit(body("a")).await.expect("taken");
     let _second = client.submit(body("b")).await.expect("taken");
-    assert_eq!((scene.request().await, scene.request().await), (1, 2));
+    assert_eq!((conn.request().await, conn.request().await), (1, 2));
     // The node reads nothing more for now, as if the link were slow.
     for number in [1, 2] {
-        scene.say(&FromNode::Rejected { number: RequestNumber(number), why: Refusal::Busy }).await;
+        conn.send(&FromNode::Rejected { number: RequestNumber(number), why: Refusal::Busy }).await;
         sleep(Duration::from_millis(200)).await;
     }
     drop(client);
     let mut copies = Vec::new();
-    while let Some(message) = scene.next::<ToNode>().await {
+    while let Some(message) = conn.next::<ToNode>().await {
         copies.extend(message.request().map(|request| request.number.0));
     }
     assert!(copies.len() <= 2, "{copies:?}");
@@ -259,17 +260,17 @@ async fn refusals_of_earlier_copies_cause_no_further_copy() {
 /// one that was removed or calls a former member.
 #[tokio::test]
 async fn the_client_goes_to_a_leader_that_has_joined() {
-    let (cluster, stages) = stages(4).await;
+    let (cluster, mocks) = mocks(4).await;
     let address = |id: usize| Bytes::from(cluster.nodes[id].address.clone());
-    let seat = |id: u16| Seat {
+    let member = |id: u16| paxos::Seat {
         id: NodeId(id),
         address: address(usize::from(id)),
         is_witness: false,
         votes: true,
         store: Incarnation(1),
     };
-    let members = |number, seats: &[u16]| {
-        let seats = seats.iter().copied().map(seat).collect();
+    let members = |number, ids: &[u16]| {
+        let seats = ids.iter().copied().map(member).collect();
         let config = Config::new(NodeId(0), Incarnation(1), 4, Timing::from_election(400));
         let members = paxos::Members { number, seats, ..paxos::Members::first(&config) };
         FromNode::Members { id: 0, result: Ok((Slot(9), members)) }
@@ -277,22 +278,22 @@ async fn the_client_goes_to_a_leader_that_has_joined() {
     let old = Cluster { nodes: cluster.nodes[..2].to_vec(), ..cluster.clone() };
     let client = Client::open(&old, ClientId(1));
     let ticket = client.submit(body("a")).await.expect("taken");
-    let mut scene = tokio::select! {
-        scene = stages[0].open(Some(3)) => scene,
-        scene = stages[1].open(Some(3)) => scene,
+    let mut conn = tokio::select! {
+        conn = mocks[0].open(Some(3)) => conn,
+        conn = mocks[1].open(Some(3)) => conn,
     };
-    while !matches!(scene.next::<ToNode>().await, Some(ToNode::Members { .. })) {}
-    scene.say(&members(5, &[2, 3])).await;
-    let mut removed = stages[3].open(Some(3)).await;
+    while !matches!(conn.next::<ToNode>().await, Some(ToNode::Members { .. })) {}
+    conn.send(&members(5, &[2, 3])).await;
+    let mut removed = mocks[3].open(Some(3)).await;
     assert_eq!(removed.request().await, 1);
-    removed.say(&FromNode::Leader(None)).await;
+    removed.send(&FromNode::Leader(None)).await;
     while !matches!(removed.next::<ToNode>().await, Some(ToNode::Members { .. })) {}
-    removed.say(&members(6, &[2])).await;
+    removed.send(&members(6, &[2])).await;
     let mut leader = tokio::select! {
-        scene = stages[2].open(Some(2)) => scene,
-        _ = stages[0].open(None) => panic!("node 0 has left"),
-        _ = stages[1].open(None) => panic!("node 1 has left"),
-        _ = stages[3].open(None) => panic!("node 3 has left"),
+        conn = mocks[2].open(Some(2)) => conn,
+        _ = mocks[0].open(None) => panic!("node 0 has left"),
+        _ = mocks[1].open(None) => panic!("node 1 has left"),
+        _ = mocks[3].open(None) => panic!("node 3 has left"),
     };
     assert_eq!(leader.request().await, 1);
     leader.apply(1, 9).await;
@@ -302,24 +303,24 @@ async fn the_client_goes_to_a_leader_that_has_joined() {
 /// Fails if the client leaves a live node because that node knows no leader.
 #[tokio::test]
 async fn without_a_leader_the_archive_still_comes() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
     let mut pages = client.subscribe(Slot(3)).await.expect("taken");
-    let mut scene = stages[0].open(None).await;
-    assert_eq!(scene.next::<ToNode>().await, Some(ToNode::Subscribe { from: Slot(3) }));
+    let mut conn = mocks[0].open(None).await;
+    assert_eq!(conn.next::<ToNode>().await, Some(ToNode::Subscribe { from: Slot(3) }));
     let entry = Entry { slot: Slot(4), body: body("x") };
     let (first, next) = (Slot(3), Slot(5));
-    scene.say(&FromNode::Entries { first, next, entries: vec![entry.clone()] }).await;
+    conn.send(&FromNode::Entries { first, next, entries: vec![entry.clone()] }).await;
     let page = within(pages.recv()).await.expect("a page");
     assert_eq!(page, Page { first, next, entries: vec![entry] });
     // A node that becomes leader must receive again what it may have refused before.
     let mut ticket = client.submit(body("a")).await.expect("taken");
-    assert_eq!(scene.request().await, 1);
+    assert_eq!(conn.request().await, 1);
     let why = Refusal::NotLeader(None);
-    scene.say(&FromNode::Rejected { number: RequestNumber(1), why }).await;
-    scene.say(&FromNode::Leader(Some(NodeId(0)))).await;
-    assert_eq!(scene.request().await, 1);
-    scene.say(&FromNode::Queued(RequestNumber(1))).await;
+    conn.send(&FromNode::Rejected { number: RequestNumber(1), why }).await;
+    conn.send(&FromNode::Leader(Some(NodeId(0)))).await;
+    assert_eq!(conn.request().await, 1);
+    conn.send(&FromNode::Queued(RequestNumber(1))).await;
     within(ticket.queued()).await;
 }
 
@@ -328,19 +329,22 @@ async fn without_a_leader_the_archive_still_comes() {
 #[tokio::test]
 async fn a_node_that_knows_no_leader_is_left_once_the_client_waits() {
     let leaves = async |subscribes: bool| {
-        let (cluster, stages) = stages(2).await;
+        let (cluster, mocks) = mocks(2).await;
         let client = Client::open(&cluster, ClientId(1));
-        let (zero, one) = (&stages[0], &stages[1]);
-        let (scene, other) = tokio::select! {
-            scene = zero.open(None) => (scene, one),
-            scene = one.open(None) => (scene, zero),
+        let (zero, one) = (&mocks[0], &mocks[1]);
+        let (conn, other) = tokio::select! {
+            conn = zero.open(None) => (conn, one),
+            conn = one.open(None) => (conn, zero),
         };
-        let _living = tokio::spawn(scene.live_on());
-        timeout(LEADERLESS * 2, other.open(None)).await.err().expect("an idle client stays");
+        let _living = tokio::spawn(conn.send_pings());
+        timeout(LEADERLESS_TIMEOUT * 2, other.open(None))
+            .await
+            .err()
+            .expect("an idle client stays");
         if subscribes {
             let _pages = client.subscribe(Slot(7)).await.expect("taken");
-            let mut scene = other.open(Some(other.id.0)).await;
-            assert_eq!(scene.message().await, Some(ToNode::Subscribe { from: Slot(7) }));
+            let mut conn = other.open(Some(other.id.0)).await;
+            assert_eq!(conn.message().await, Some(ToNode::Subscribe { from: Slot(7) }));
         } else {
             let _ticket = client.submit(body("a")).await.expect("taken");
             assert_eq!(other.open(Some(other.id.0)).await.request().await, 1);
@@ -349,45 +353,45 @@ async fn a_node_that_knows_no_leader_is_left_once_the_client_waits() {
     tokio::join!(leaves(false), leaves(true));
 }
 
-/// Fails if pulses keep a client on a link that carries nothing to the node.
+/// Fails if the node's pings keep a client on a link that carries nothing to the node.
 #[tokio::test]
 async fn a_connection_that_works_in_one_direction_is_replaced() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
     let _pages = client.subscribe(Slot(0)).await.expect("taken");
-    let _living = tokio::spawn(stages[0].open(Some(0)).await.live_on());
-    stages[0].open(Some(0)).await;
+    let _living = tokio::spawn(mocks[0].open(Some(0)).await.send_pings());
+    mocks[0].open(Some(0)).await;
 }
 
 /// Fails if a new session starts at a random node although its process knows the leader.
 #[tokio::test]
 async fn a_new_session_starts_at_the_known_leader() {
-    let (cluster, stages) = stages(2).await;
+    let (cluster, mocks) = mocks(2).await;
     let first = Client::open(&cluster, ClientId(1));
-    let (scene, leader, other) = tokio::select! {
-        scene = stages[0].open(Some(0)) => (scene, &stages[0], &stages[1]),
-        scene = stages[1].open(Some(1)) => (scene, &stages[1], &stages[0]),
+    let (conn, leader, other) = tokio::select! {
+        conn = mocks[0].open(Some(0)) => (conn, &mocks[0], &mocks[1]),
+        conn = mocks[1].open(Some(1)) => (conn, &mocks[1], &mocks[0]),
     };
-    let _living = tokio::spawn(scene.live_on());
+    let _living = tokio::spawn(conn.send_pings());
     within(first.standing().wait_for(|it| it.connected.is_some())).await.expect("lives");
     for id in 2..20 {
         let client = Client::open(&cluster, ClientId(id));
-        let _scene = tokio::select! {
-            scene = leader.open(Some(leader.id.0)) => scene,
+        let _conn = tokio::select! {
+            conn = leader.open(Some(leader.id.0)) => conn,
             _ = other.listener.accept() => panic!("session {id} dials a follower"),
         };
         // A connection that breaks would make the process forget the leader.
-        let mut standing = client.standing();
+        let mut status = client.standing();
         drop(client);
-        while within(standing.changed()).await.is_ok() {}
+        while within(status.changed()).await.is_ok() {}
     }
 }
 
 /// Fails if a closed session keeps dialing, and sends its request when the cluster returns.
 #[tokio::test]
 async fn a_dropped_client_does_not_wait_for_the_cluster() {
-    let (cluster, stages) = stages(1).await;
-    drop(stages);
+    let (cluster, mocks) = mocks(1).await;
+    drop(mocks);
     let client = Client::open(&cluster, ClientId(1));
     let ticket = client.submit(body("a")).await.expect("taken");
     drop(client);
@@ -397,25 +401,25 @@ async fn a_dropped_client_does_not_wait_for_the_cluster() {
 /// Fails if a request is lost because its caller drops the ticket and the client at once.
 #[tokio::test]
 async fn the_last_request_of_a_dropped_client_reaches_a_healthy_node() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     Client::open(&cluster, ClientId(1)).submit(body("a")).await.expect("taken");
-    assert_eq!(stages[0].open(Some(0)).await.request().await, 1);
+    assert_eq!(mocks[0].open(Some(0)).await.request().await, 1);
 }
 
 /// Fails if a retry that has waited for its barriers is sent after its caller has gone.
 #[tokio::test]
 async fn a_held_retry_is_withdrawn_with_its_call() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
-    let mut scene = stages[0].open(Some(0)).await;
-    let barrier = async { while !matches!(scene.next().await, Some(ToNode::Status { .. })) {} };
+    let mut conn = mocks[0].open(Some(0)).await;
+    let barrier = async { while !matches!(conn.next().await, Some(ToNode::Status { .. })) {} };
     tokio::select! {
         _ = client.call(body("abandoned")) => panic!("nobody answers"),
         () = barrier => {}
     }
     let _later = client.submit(body("later")).await.expect("taken");
     loop {
-        let message = scene.message().await.expect("a message");
+        let message = conn.message().await.expect("a message");
         if let Some(request) = message.request().filter(|it| it.number == RequestNumber(1)) {
             return assert_eq!(request.body, "");
         }
@@ -425,20 +429,20 @@ async fn a_held_retry_is_withdrawn_with_its_call() {
 /// Fails if the kernel keeps sending the requests of a connection that the client has given up.
 #[tokio::test]
 async fn a_silent_connection_is_reset_with_its_unsent_requests() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
-    let silent = stages[0].open(Some(0)).await;
+    let silent = mocks[0].open(Some(0)).await;
     let _ticket = client.submit(body("a")).await.expect("taken");
-    let _next = stages[0].open(Some(0)).await;
+    let _next = mocks[0].open(Some(0)).await;
     assert!(silent.0.get_ref().take_error().expect("a socket").is_some(), "no reset has arrived");
 }
 
 /// Fails if the client waits for a write to a node that does not read.
 #[tokio::test]
 async fn a_node_that_neither_speaks_nor_reads_is_left() {
-    let (cluster, stages) = stages(2).await;
+    let (cluster, mocks) = mocks(2).await;
     let client = Client::open(&cluster, ClientId(1));
-    let (zero, one) = (&stages[0], &stages[1]);
+    let (zero, one) = (&mocks[0], &mocks[1]);
     // More data than the buffers of any socket can hold.
     let jam = Bytes::from(vec![7; BODY_BYTES_MAX]);
     let mut tickets = Vec::new();
@@ -446,13 +450,13 @@ async fn a_node_that_neither_speaks_nor_reads_is_left() {
         tickets.push(client.submit(jam.clone()).await.expect("taken"));
     }
     let (_stopped, other) = tokio::select! {
-        scene = zero.open(Some(0)) => (scene, one),
-        scene = one.open(Some(1)) => (scene, zero),
+        conn = zero.open(Some(0)) => (conn, one),
+        conn = one.open(Some(1)) => (conn, zero),
     };
-    let mut scene = other.open(Some(other.id.0)).await;
+    let mut conn = other.open(Some(other.id.0)).await;
     for number in 1..=200 {
-        assert_eq!(scene.request().await, number);
-        scene.apply(number, number).await;
+        assert_eq!(conn.request().await, number);
+        conn.apply(number, number).await;
     }
     for ticket in tickets {
         within(ticket.reply()).await.expect("applied");
@@ -462,28 +466,28 @@ async fn a_node_that_neither_speaks_nor_reads_is_left() {
 /// Fails if a reply waits for a subscriber that does not read.
 #[tokio::test]
 async fn a_subscriber_that_does_not_read_holds_up_no_reply_and_misses_nothing() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
     let mut pages = client.subscribe(Slot(0)).await.expect("taken");
-    let mut scene = stages[0].open(Some(0)).await;
+    let mut conn = mocks[0].open(Some(0)).await;
     let ticket = client.submit(body("a")).await.expect("taken");
     let count = 3 * PAGES_MAX as u64;
     let page = |slot: u64| {
         let entries = vec![Entry { slot: Slot(slot), body: Bytes::new() }];
         FromNode::Entries { first: Slot(slot), next: Slot(slot + 1), entries }
     };
-    assert_eq!(scene.next::<ToNode>().await, Some(ToNode::Subscribe { from: Slot(0) }));
-    assert_eq!(scene.request().await, 1);
+    assert_eq!(conn.next::<ToNode>().await, Some(ToNode::Subscribe { from: Slot(0) }));
+    assert_eq!(conn.request().await, 1);
     for slot in 0..count {
-        scene.say(&page(slot)).await;
+        conn.send(&page(slot)).await;
     }
-    scene.apply(1, 0).await;
+    conn.apply(1, 0).await;
     within(ticket.reply()).await.expect("applied, though nobody took a page");
     let playing = tokio::spawn(async move {
-        while let Some(message) = scene.message().await {
+        while let Some(message) = conn.message().await {
             if let ToNode::Subscribe { from } = message {
                 for slot in from.0..count {
-                    scene.say(&page(slot)).await;
+                    conn.send(&page(slot)).await;
                 }
             }
         }
@@ -498,23 +502,23 @@ async fn a_subscriber_that_does_not_read_holds_up_no_reply_and_misses_nothing() 
 
 /// Fails if the client forgets a request that was refused because a queue was full.
 #[tokio::test]
-async fn what_was_refused_for_now_is_said_again() {
-    let (cluster, stages) = stages(1).await;
+async fn a_rejected_request_is_resent() {
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
-    let mut scene = stages[0].open(Some(0)).await;
+    let mut conn = mocks[0].open(Some(0)).await;
     let ticket = client.submit(body("a")).await.expect("taken");
     for why in [Refusal::Busy, Refusal::Gap(RequestNumber(1))] {
-        assert_eq!(scene.request().await, 1);
-        scene.say(&FromNode::Rejected { number: RequestNumber(1), why }).await;
+        assert_eq!(conn.request().await, 1);
+        conn.send(&FromNode::Rejected { number: RequestNumber(1), why }).await;
     }
-    assert_eq!(scene.request().await, 1);
-    scene.apply(1, 0).await;
+    assert_eq!(conn.request().await, 1);
+    conn.apply(1, 0).await;
     within(ticket.reply()).await.expect("applied");
     let question = client.query(body("how many?"));
     let answering = async {
         loop {
-            if let Some(ToNode::Query { id, body }) = scene.next::<ToNode>().await {
-                scene.say(&FromNode::Answer { id, result: Ok(body) }).await;
+            if let Some(ToNode::Query { id, body }) = conn.next::<ToNode>().await {
+                conn.send(&FromNode::Answer { id, result: Ok(body) }).await;
                 return;
             }
         }
@@ -526,16 +530,16 @@ async fn what_was_refused_for_now_is_said_again() {
 /// Fails if two nodes that name each other keep a client moving between them without a pause.
 #[tokio::test]
 async fn two_nodes_that_name_each_other_are_not_called_without_end() {
-    let (cluster, stages) = stages(2).await;
+    let (cluster, mocks) = mocks(2).await;
     let client = Client::open(&cluster, ClientId(1));
     let calls = async {
-        let mut scenes = Vec::new();
+        let mut conns = Vec::new();
         loop {
-            scenes.push(tokio::select! {
-                scene = stages[0].open(Some(1)) => scene,
-                scene = stages[1].open(Some(0)) => scene,
+            conns.push(tokio::select! {
+                conn = mocks[0].open(Some(1)) => conn,
+                conn = mocks[1].open(Some(0)) => conn,
             });
-            if scenes.len() > 200 {
+            if conns.len() > 200 {
                 return;
             }
         }
@@ -547,7 +551,7 @@ async fn two_nodes_that_name_each_other_are_not_called_without_end() {
 /// Fails if the client accepts a body that is too long for a frame.
 #[tokio::test]
 async fn what_no_node_would_take_is_refused_here() {
-    let (cluster, _stages) = stages(1).await;
+    let (cluster, _stages) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
     let long = Bytes::from(vec![0; BODY_BYTES_MAX + 1]);
     let refused = client.submit(long.clone()).await.map(|ticket| ticket.number);
@@ -555,53 +559,53 @@ async fn what_no_node_would_take_is_refused_here() {
     assert_eq!(client.query(long).await, Err(Error::TooLong(BODY_BYTES_MAX + 1)));
 }
 
-/// Fails if the probe confuses a node that is silent, one that refuses, and one that obeys.
+/// Fails if the probe confuses an unreachable node with one that refuses a command.
 #[tokio::test]
 async fn a_probe_asks_one_node_and_says_what_went_wrong() {
     use crate::wire::client::Order;
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let address = cluster.nodes[0].address.clone();
     let playing = async {
-        let mut scene = stages[0].open(Some(0)).await;
-        let Some(ToNode::Order { id, .. }) = scene.next::<ToNode>().await else { panic!("order") };
-        scene.say(&FromNode::Pulse).await;
-        scene.say(&FromNode::Done { id, result: Err("no".to_owned()) }).await;
+        let mut conn = mocks[0].open(Some(0)).await;
+        let Some(ToNode::Order { id, .. }) = conn.next::<ToNode>().await else { panic!("order") };
+        conn.send(&FromNode::Pulse).await;
+        conn.send(&FromNode::Done { id, result: Err("no".to_owned()) }).await;
     };
     let asking = async {
-        let mut probe = Probe::dial(&address, "room", PATIENCE).await.expect("greeted");
+        let mut probe = Probe::dial(&address, "room", TEST_TIMEOUT).await.expect("greeted");
         probe.order(Order::Heal).await.expect("answered")
     };
-    let (obeyed, ()) = tokio::join!(asking, playing);
-    assert_eq!(obeyed, Err("no".to_owned()));
-    drop(stages);
-    let error = Probe::dial(&address, "room", PATIENCE).await.expect_err("nobody there");
+    let (outcome, ()) = tokio::join!(asking, playing);
+    assert_eq!(outcome, Err("no".to_owned()));
+    drop(mocks);
+    let error = Probe::dial(&address, "room", TEST_TIMEOUT).await.expect_err("nobody there");
     assert!(matches!(error, LinkError::Unreachable(..)), "{error}");
 }
 
 /// Fails if a session continues in another cluster that took over the name and ports of its own.
 #[tokio::test]
 async fn a_session_does_not_go_on_in_another_cluster_of_the_same_name() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
     let of_store = |store| {
         let mut introduction = Introduction::own(None);
         introduction.stores.0.insert(NodeId(0), Incarnation(store));
         introduction
     };
-    let mut scene = stages[0].open_as(Some(0), of_store(1)).await;
+    let mut conn = mocks[0].open_as(Some(0), of_store(1)).await;
     let _ticket = client.submit(Bytes::from_static(b"for the first")).await.expect("open");
-    assert_eq!(scene.request().await, 1);
-    drop(scene);
-    let mut other = stages[0].open_as(Some(0), of_store(2)).await;
+    assert_eq!(conn.request().await, 1);
+    drop(conn);
+    let mut other = mocks[0].open_as(Some(0), of_store(2)).await;
     assert_eq!(other.next::<ToNode>().await, None, "hangs up, and asks for nothing");
-    let mut own = stages[0].open_as(Some(0), of_store(1)).await;
+    let mut own = mocks[0].open_as(Some(0), of_store(1)).await;
     assert_eq!(own.request().await, 1);
 }
 
 /// Fails if a message for the chat room can become a command of another service.
 #[tokio::test]
 async fn a_client_of_one_service_leaves_a_node_that_runs_another() {
-    let (cluster, stages) = stages(1).await;
+    let (cluster, mocks) = mocks(1).await;
     let client = Client::open_service("chat", &cluster, ClientId(1), Options::default());
     let _ticket = client.submit(Bytes::from_static(b"hello")).await.expect("open");
     let members = Members([(NodeId(0), false)].into());
@@ -611,8 +615,8 @@ async fn a_client_of_one_service_leaves_a_node_that_runs_another() {
         introduction
     };
     for service in ["", "counter"] {
-        let mut other = stages[0].open_as(Some(0), of_service(service)).await;
+        let mut other = mocks[0].open_as(Some(0), of_service(service)).await;
         assert_eq!(other.next::<ToNode>().await, None, "hangs up, and asks for nothing");
     }
-    assert_eq!(stages[0].open_as(Some(0), of_service("chat")).await.request().await, 1);
+    assert_eq!(mocks[0].open_as(Some(0), of_service("chat")).await.request().await, 1);
 }

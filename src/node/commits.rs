@@ -1,15 +1,15 @@
-//! The node's work around a commit, and beside one that is in flight.
+//! Runs a node's steps before, during and after a commit: one synced write to the log.
 //!
-//! A driver calls [`Node::begin`] with events. After each call of this file it asks
-//! [`Node::take_commit`], and runs that commit. Then it has two choices:
+//! The event loop calls [`Node::begin`] with a batch of events. After `begin`, `proceed` or
+//! `finish`, the loop calls [`Node::take_commit`] and runs any commit in one of two ways:
 //!
-//! - It waits for the commit and calls [`Node::finish`], as [`Node::handle`] does.
-//! - It calls [`Node::proceed`], and passes further events unless the node [is
-//!   blocked](Node::is_blocked). The node then sends heartbeats, counts votes, applies decided
-//!   commands and answers reads without its disk. It calls `finish` later.
+//! - Blocking: wait for the commit and call [`Node::finish`], as [`Node::handle`] does.
+//! - In the background: call [`Node::proceed`], pass further events unless the node [is
+//!   blocked](Node::is_blocked), and call `finish` later. Meanwhile the node sends heartbeats,
+//!   counts votes, applies decided commands and answers reads.
 //!
-//! Invariant: a snapshot leaves the node only after the commits of all its slots. A trim needs a
-//! durable snapshot, so neither overtakes the log.
+//! Invariant: a snapshot goes to the snapshot writer only after all its slots are committed to the
+//! log. Trimming needs a durable snapshot, so a trim is never ahead of the log either.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +54,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if !self.persister.is_due() {
             self.advance(network, &mut outputs)?;
         }
-        Ok(self.with_due_drafts(outputs))
+        Ok(self.with_due_snapshots(outputs))
     }
 
     /// Returns the next commit, if one is due and none is in flight.
@@ -62,14 +62,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.persister.take_commit(&mut self.observer)
     }
 
-    /// Does everything that need not wait for the commit in flight.
+    /// Sends the messages and applies the commands that do not depend on the commit in flight.
     pub(crate) fn proceed(&mut self, network: &mut impl Network) -> Outputs<W> {
         let mut outputs = Vec::new();
         self.advance(network, &mut outputs)?;
-        Ok(self.with_due_drafts(outputs))
+        Ok(self.with_due_snapshots(outputs))
     }
 
-    /// Ends the commit in flight, and sends the messages that waited for it.
+    /// Completes the commit in flight, and sends the messages that waited for it.
     pub(crate) fn finish(
         &mut self,
         committed: Committed<W>,
@@ -80,18 +80,17 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.proceed(network)
     }
 
-    /// Whether a commit is in flight.
     pub(crate) fn is_committing(&self) -> bool {
         self.persister.is_committing()
     }
 
-    /// Whether the node takes no events before the commit in flight has ended.
+    /// Whether the node accepts no events until the commit in flight has completed.
     pub(crate) fn is_blocked(&self) -> bool {
         self.persister.is_blocked() || self.disk_watch.hangs()
     }
 
-    /// Writes the records that make a later loss detectable. Called in idle moments and at a clean
-    /// stop.
+    /// Writes extra log records so that a restart can detect the loss of earlier commits. Called
+    /// when the node is idle, and at a clean shutdown.
     ///
     /// # Errors
     ///
@@ -100,12 +99,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.persister.settle()
     }
 
-    /// Like [`settle`](Node::settle), as the next commit.
+    /// Like [`settle`](Node::settle), but stages the records for the next commit.
     pub(crate) fn stage_settle(&mut self) {
         self.persister.stage_settle();
     }
 
-    /// Sends and applies what is released, until nothing is left or a commit must come first.
+    /// Sends and applies the effects that the persister releases, until the rest needs a commit.
     fn advance(
         &mut self,
         network: &mut impl Network,
@@ -121,7 +120,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.persister.end_founding().map_err(Error::Log)?;
                 self.replica.end_founding();
             }
-            let mut inputs = self.apply(notices, outputs)?;
+            let mut inputs = self.on_notices(notices, outputs)?;
             inputs.extend(own.into_iter().map(Input::Message));
             if inputs.is_empty() {
                 return Ok(self.flush_archive()?);
@@ -134,7 +133,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(())
     }
 
-    /// Steps through the inputs, and sends the messages that claim nothing about the disk.
+    /// Passes the inputs to the Paxos core, and sends the messages that need not wait for a sync.
     fn stage(
         &mut self,
         inputs: Vec<Input>,
@@ -148,20 +147,20 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.persister.stage(effects).map_err(Error::Log)
     }
 
-    /// Reports the messages that leave, and drops those that the network loses on purpose.
+    /// Reports outgoing messages to the observer, and drops those that fault injection discards.
     fn report(&mut self, released: &mut Released, network: &mut impl Network) {
         let lost = released.take_lost(network);
         lost.iter().for_each(|envelope| self.observer.lose(envelope));
         self.observer.sent(released.messages());
     }
 
-    /// Holds the new snapshots behind all pending commits, and adds those whose commits have ended.
-    fn with_due_drafts(&mut self, mut outputs: Vec<Output>) -> Vec<Output> {
+    /// Delays new snapshots until all staged commits complete, and outputs those that are ready.
+    fn with_due_snapshots(&mut self, mut outputs: Vec<Output>) -> Vec<Output> {
         let (staged, committed) = (self.persister.staged(), self.persister.committed());
-        let drafts = outputs.extract_if(.., |output| matches!(output, Output::Draft(_)));
-        self.held_drafts.extend(drafts.map(|draft| (staged, draft)));
-        let due = self.held_drafts.extract_if(.., |(after, _)| *after <= committed);
-        outputs.extend(due.map(|(_, draft)| draft));
+        let snapshots = outputs.extract_if(.., |output| matches!(output, Output::Draft(_)));
+        self.held_snapshots.extend(snapshots.map(|output| (staged, output)));
+        let due = self.held_snapshots.extract_if(.., |(after, _)| *after <= committed);
+        outputs.extend(due.map(|(_, output)| output));
         outputs
     }
 }

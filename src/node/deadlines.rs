@@ -1,12 +1,12 @@
 //! Deadlines of the state machine: the leader proposes a wake-up after each one.
 //!
-//! No node acts on its clock. A deadline expires by a command in the log, and so in the same slot
-//! on every node; the clock decides only when to propose that command. Only a leader that has
-//! proved its leadership proposes wake-ups (as with leases). A leader that was cut off would
-//! otherwise fill its queue with wake-ups that its successor has long decided. A slow clock delays
-//! the wake-up, and a fast clock advances it, but log time never goes back.
+//! Deadlines expire through a wake-up command in the log, so they expire in the same slot on every
+//! node. The leader's clock decides only when that command is proposed. As with leases, the
+//! leadership must be confirmed first (see `leasing`). Otherwise a partitioned leader would fill
+//! its queue with wake-ups that its successor has already decided. A slow clock delays a wake-up
+//! and a fast clock makes it early, but log time never goes back.
 //!
-//! A repeated wake-up, from two leaders, is harmless: the machine has already handled the deadline.
+//! Duplicate wake-ups from two leaders are harmless: the second finds the deadline already handled.
 
 use super::Node;
 use crate::paxos::{Ballot, Command, Input, Wal};
@@ -22,7 +22,7 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
-    pub(super) fn note_clock(&mut self, time_ms: u64) {
+    pub(super) fn set_clock(&mut self, time_ms: u64) {
         self.clock_ms = time_ms;
     }
 }
@@ -35,13 +35,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.executor.deadline()
     }
 
-    /// Proposes a wake-up if the deadline has passed, once for each deadline and leadership.
-    pub(super) fn tend_deadline(&mut self) -> Option<Input> {
+    /// Proposes a wake-up if the deadline has passed, at most once per deadline and ballot.
+    pub(super) fn propose_due_wakeup(&mut self) -> Option<Input> {
         let deadline = self.deadline()?;
         if self.deadlines.clock_ms < deadline {
             return None;
         }
-        let proposed = Some((self.proved_office()?, deadline));
+        let proposed = Some((self.confirmed_ballot()?, deadline));
         if self.deadlines.proposed == proposed {
             return None;
         }
@@ -141,7 +141,7 @@ mod tests {
     /// clock, or never comes. Also fails if one deadline causes two wake-ups, or if the next
     /// deadline causes none.
     #[test]
-    fn a_deadline_is_told_once_when_the_clock_has_passed_it() {
+    fn a_passed_deadline_causes_one_wakeup() {
         for is_stubborn in [false, true] {
             let mut node = leading(&SharedWal::default(), is_stubborn);
             set(&mut node, 1, 10, 1000);
@@ -160,8 +160,7 @@ mod tests {
         assert_eq!(clock(&mut node, &[1001]), [5000]);
     }
 
-    /// Fails if leadership is proved only when there are leases, or if a new leader ignores a
-    /// pending deadline.
+    /// Fails if a new leader without leases ignores a pending deadline.
     #[test]
     fn a_new_leader_finds_what_is_due() {
         let disk = SharedWal::default();

@@ -1,31 +1,31 @@
-//! Notices a disk that is slow or hangs, from the time that passes during commits.
+//! Detects a slow or hanging disk from the duration of commits.
 //!
-//! A leader's disk is slow if the others decide well before its own vote is durable, commit after
-//! commit. The measure is relative, so no disk counts as slow if all are, or stall together.
-//! The leader then hands over, because it would soon have to wait for its disk. But it keeps the
-//! leadership unless one of the members that decide without it reaches all the others of them.
+//! A leader's disk is slow if, in many consecutive commits, the followers decide well before the
+//! leader's own vote is durable. The measure is relative, so equally slow disks do not count. A
+//! leader with a slow disk transfers its leadership, because it would soon block on the disk. The
+//! successor must be in the quorum that decides without the leader, and reach all of that quorum.
 //!
-//! A node whose commit hangs falls silent, so that its peers, clients and monitoring notice. A disk
-//! that is always this slow does not hang: its node would never keep a leadership until a decision.
+//! A node whose commit hangs stops sending, so that peers, clients and monitoring notice. The limit
+//! grows if commits are always slow: otherwise such a node could never lead long enough to decide.
 
 use super::Node;
 use crate::paxos::{Input, Slot, Wal};
 use crate::rsm::StateMachine;
 
-/// A commit is late if it ends this fraction of an election timeout after the decision.
+/// A commit is late if it ends over an election timeout / `LATE_FRACTION` after its decision.
 const LATE_FRACTION: u64 = 16;
 
-/// The factor by which a late commit also exceeds the time of a decision, and a hanging commit the
-/// time of the commit before. Commits on one disk differ by less: they take one sync or two.
+/// A late commit must also exceed the decision latency by this factor, and a hanging commit the
+/// previous commit's duration. Normal commits vary less: they take one sync or two.
 const MARGIN: u64 = 3;
 
-/// The number of election timeouts for which a leader's commits may be late in a row.
+/// The total lateness of consecutive commits, in election timeouts, at which a disk is slow.
 const SLOW_ELECTIONS: u64 = 2;
 
-/// The number of handovers that each double that time. This node may be elected again.
+/// The maximum number of times that the lateness limit doubles, once per leadership transfer.
 const BACKOFF_MAX: u64 = 4;
 
-/// The number of election timeouts after which a commit counts as hanging: at least, and at most.
+/// The minimum and the maximum age at which a commit counts as hanging, in election timeouts.
 const HANG_ELECTIONS: u64 = 5;
 const HANG_ELECTIONS_MAX: u64 = 20;
 
@@ -37,11 +37,11 @@ pub(super) struct DiskWatch {
     age: u64,
     /// The duration of the last commit with votes.
     previous: u64,
-    /// The part of the age in which slots were decided without this leader's vote.
+    /// The time during the current commit in which slots were decided without this leader's vote.
     outrun: u64,
-    /// The time by which the latest commits were late, since the last one that was not.
+    /// The total lateness of the current run of consecutive late commits.
     late: u64,
-    /// The number of handovers that a slow disk has caused.
+    /// The number of leadership transfers that a slow disk has caused.
     handovers: u64,
     decisions: DecisionTimer,
 }
@@ -49,11 +49,11 @@ pub(super) struct DiskWatch {
 /// Measures a leader's time from a proposal to its decision, for one proposal at a time.
 #[derive(Clone, Debug, Default)]
 struct DecisionTimer {
-    /// The end of the proposals at the last tick.
+    /// The slot after the last proposal, as of the last tick.
     proposed: Slot,
-    /// The end of the proposal that is timed, and its age.
+    /// The end slot and the age of the proposal that is being timed.
     sample: Option<(Slot, u64)>,
-    /// The latest result.
+    /// The most recently measured decision latency.
     ticks: u64,
 }
 
@@ -76,8 +76,8 @@ impl DiskWatch {
         DiskWatch { election, age: 0, previous: 0, outrun: 0, late: 0, handovers: 0, decisions }
     }
 
-    /// Notes time in which a commit was in flight.
-    fn pass(&mut self, elapsed: u64, is_outrun: bool) {
+    /// Adds time to the commit in flight. `is_outrun` means that the others decided without it.
+    fn tick(&mut self, elapsed: u64, is_outrun: bool) {
         self.age += elapsed;
         if is_outrun {
             let before = self.lateness();
@@ -92,7 +92,6 @@ impl DiskWatch {
         self.outrun.saturating_sub(tolerance)
     }
 
-    /// Notes the end of a commit.
     pub(super) fn on_commit(&mut self, had_votes: bool) {
         if had_votes && self.lateness() == 0 {
             self.late = 0;
@@ -114,7 +113,7 @@ impl DiskWatch {
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Advances the time. Returns the order to hand over if this node leads with a slow disk.
+    /// Advances the timers. Returns a leadership transfer if this node leads with a slow disk.
     pub(super) fn tick_disk(&mut self, elapsed: u64) -> Option<Input> {
         let (is_leading, decided) = (self.replica.is_leading(), self.replica.decided());
         match is_leading {
@@ -123,7 +122,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         if self.is_committing() {
             let vote = self.persister.first_pending_vote();
-            self.disk_watch.pass(elapsed, is_leading && vote.is_some_and(|slot| slot < decided));
+            self.disk_watch.tick(elapsed, is_leading && vote.is_some_and(|slot| slot < decided));
         }
         if self.replica.is_handing_over() {
             return None;
@@ -137,8 +136,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Some(Input::Handover(successor))
     }
 
-    /// Chooses a successor from a quorum that decides without this node, and checks its links.
-    /// Earlier releases do not forward the probes, so this node keeps leading among them.
+    /// Picks a successor from the quorum that decides without this node, and probes its links.
+    /// Earlier releases do not forward such probes, so with them no transfer happens.
     fn check_successor(&mut self) {
         let voters = self.replica.fastest_voters();
         if voters.len() >= self.replica.config().quorum()
@@ -148,7 +147,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
     }
 
-    /// The number of handovers that this node has begun because its disk was slow.
+    /// The number of leadership transfers that this node has started because its disk was slow.
     pub(crate) fn slow_disk_handovers(&self) -> u64 {
         self.disk_watch.handovers
     }
@@ -158,13 +157,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 mod tests {
     use super::*;
 
-    /// The number of commits after which the disk counts as slow. Each is outrun for one of these
-    /// times, in turn.
+    /// Returns the number of commits until the disk counts as slow. The commits cycle through
+    /// `outrun`, the times by which they end after the decision.
     fn commits_until_slow(outrun: &[u64]) -> Option<usize> {
         let mut watch = DiskWatch::new(400);
         outrun.iter().cycle().take(1000).position(|outrun| {
-            watch.pass(100, false);
-            watch.pass(*outrun, true);
+            watch.tick(100, false);
+            watch.tick(*outrun, true);
             let is_slow = watch.is_slow();
             watch.on_commit(true);
             is_slow
@@ -194,9 +193,9 @@ mod tests {
     #[test]
     fn a_commit_hangs_after_five_election_timeouts() {
         let mut watch = DiskWatch::new(400);
-        watch.pass(1999, false);
+        watch.tick(1999, false);
         assert!(!watch.hangs());
-        watch.pass(1, false);
+        watch.tick(1, false);
         assert!(watch.hangs());
         watch.on_commit(false);
         assert!(!watch.hangs());
@@ -207,12 +206,12 @@ mod tests {
     #[test]
     fn the_limit_for_a_commit_follows_the_one_before() {
         let mut watch = DiskWatch::new(400);
-        watch.pass(2000, false);
+        watch.tick(2000, false);
         watch.on_commit(true);
         for limit in [6000, 8000, 8000] {
-            watch.pass(limit - 1, false);
+            watch.tick(limit - 1, false);
             assert!(!watch.hangs());
-            watch.pass(1, false);
+            watch.tick(1, false);
             assert!(watch.hangs());
             watch.on_commit(true);
         }

@@ -1,13 +1,13 @@
-//! Events at a node, and outputs to its clients, its operator and the snapshot writer.
+//! A node's input events, and its outputs to clients, the operator and the snapshot writer.
 
 use bytes::Bytes;
 
-use super::snapshots::Draft;
+use super::snapshots::PendingSnapshot;
 use crate::paxos::{ClientId, Difference, Envelope, Members, NodeId, Request, RequestNumber, Slot};
 use crate::rsm::SnapshotToken;
 use crate::wire::client::{self, Refusal};
 
-/// An event at a node.
+/// An input to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A message from another node arrived.
@@ -27,9 +27,9 @@ pub enum Event {
     },
     /// A client asks for the remaining time of a session.
     Lease {
-        /// The id of the question, returned with the answer.
+        /// The id of the query, returned with the answer.
         id: u64,
-        /// The session in question.
+        /// The session whose lease is queried.
         session: ClientId,
     },
     /// A client ends its session.
@@ -48,34 +48,34 @@ pub enum Event {
         /// Milliseconds since the last tick.
         elapsed: u64,
     },
-    /// The time of the clock, in milliseconds since 1970. The node needs the time only while the
-    /// machine has a deadline. The clock may be wrong, or go back.
+    /// Reports the wall-clock time, in milliseconds since 1970. The node needs this event only
+    /// while the state machine has a deadline. The clock may be wrong, or go back.
     Clock(u64),
-    /// Leaves the given number of slots empty, from the next one on.
+    /// Fault injection: the leader leaves this number of slots empty, starting with the next one.
     Skip(u64),
-    /// Fills the slots that were left empty.
+    /// The leader fills the slots that [`Event::Skip`] left empty.
     Heal,
-    /// The [`Draft`] at this slot is durable. The token names the snapshot before it, if any.
+    /// The [`PendingSnapshot`] at this slot is durable. The token identifies the previous snapshot.
     Kept(Slot, Option<SnapshotToken>),
-    /// A member supports this protocol version. The event comes when the member connects.
+    /// A member has connected, and supports this protocol version.
     Speaks(NodeId, u16),
-    /// A client leaves. All its requests are answered, and no copy of them is still on its way.
+    /// A client closes its session. All its requests are answered, and no retry is in flight.
     Leave(ClientId),
-    /// If this node leads: hands over to this member. [`Node::heir`](super::Node::heir) chooses one
-    /// that can lead.
+    /// Asks the leader to transfer its leadership to this member. [`Node::heir`](super::Node::heir)
+    /// chooses a suitable one.
     Handover(NodeId),
-    /// If this node leads: these members follow the present ones.
-    /// [`Node::members_after`](super::Node::members_after) makes and checks the list.
+    /// Asks the leader to propose this new configuration.
+    /// [`Node::members_after`](super::Node::members_after) builds and validates it.
     Change(Members),
-    /// These members decide all slots from the given one on. A new store gets this from the cluster
-    /// that it joins.
+    /// Installs a configuration that applies from the given slot on. A new node gets this from the
+    /// cluster that it joins.
     Members(Slot, Members),
 }
 
 /// An output of a node to its clients, its operator or the snapshot writer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// The request waits at this node, which leads, or was already proposed.
+    /// The request is in this leader's queue, or was already proposed.
     Queued(ClientId, RequestNumber),
     /// The request was applied, now or earlier.
     Reply {
@@ -110,7 +110,7 @@ pub enum Output {
     },
     /// The remaining time of a session.
     Left {
-        /// The id of the question.
+        /// The id of the query.
         id: u64,
         /// The remaining milliseconds, `None` for a session without a lease, or the refusal.
         result: Result<Option<u64>, Refusal>,
@@ -123,13 +123,13 @@ pub enum Output {
         result: Result<Bytes, Refusal>,
     },
     /// A snapshot for the snapshot writer, which makes it durable and then reports [`Event::Kept`].
-    Draft(Draft),
+    Draft(PendingSnapshot),
     /// A peer has another address than the cluster file says.
     Moved(NodeId, Bytes),
-    /// This node's store, which replaced a lost one, votes from now on.
+    /// This node has recovered from the loss of its store, and votes again.
     Rejoined,
     /// The state of another node differs from the state of this node and of a majority.
     Differs(Difference),
-    /// These members decide all slots from the given one on.
+    /// A new configuration applies from the given slot on.
     Members(Slot, Members),
 }

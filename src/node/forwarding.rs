@@ -1,12 +1,12 @@
 //! Serves reads and leases at a follower, for clients that cannot connect to the leader.
 //!
-//! The follower asks the leader, which first confirms with a quorum that it still leads. For a
-//! query, the leader returns its applied slot as a *read index* (Ongaro 6.4). The follower answers
-//! from its own state when it has applied that far, so no long answer travels between nodes. The
-//! leader itself renews a lease and knows its remaining time.
+//! The follower forwards each query to the leader, which first confirms its leadership with a
+//! quorum. For a read, the leader returns its applied slot as a *read index* (Ongaro 6.4). The
+//! follower answers from its own state once it has applied that slot, so no large answer travels
+//! between nodes. Keep-alives and lease queries are answered by the leader itself.
 //!
-//! Invariant: a verdict counts only for the question that caused it, also across restarts. Each
-//! question gets an answer or, after a timeout, a refusal.
+//! Invariant: the leader's response is matched only to the query that caused it, even across
+//! restarts. Each query gets an answer or, after a timeout, a refusal.
 
 use std::collections::BTreeMap;
 
@@ -18,31 +18,31 @@ use crate::paxos::{ClientId, Input, NodeId, Rejection, Slot, Wal};
 use crate::rsm::StateMachine;
 use crate::wire::protocol::FORWARDING;
 
-/// The maximum number of forwarded questions without an answer. Further ones are refused.
+/// The maximum number of unanswered forwarded queries. Further queries are refused.
 const PENDING_MAX: usize = 1024;
 
-/// The number of election timeouts after which a forwarded question is refused.
+/// The timeout of a forwarded query, in election timeouts.
 const TIMEOUT_ELECTIONS: u64 = 5;
 
-/// The id of a forwarded question.
+/// The id of a forwarded query, unique across restarts of the follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct QuestionId {
-    /// The seed of the follower, which differs at each of its starts.
-    life: u64,
+pub(super) struct QueryId {
+    /// The follower's random seed, which differs at each start.
+    seed: u64,
     number: u64,
 }
 
-/// What a follower asks the leader.
+/// A query that a follower forwards to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Question {
+pub(super) enum ForwardedQuery {
     ReadIndex,
     KeepAlive(ClientId),
     Lease(ClientId),
 }
 
-/// What the leader answers.
+/// The leader's response to a forwarded query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Verdict {
+pub(super) enum Response {
     ReadIndex(Slot),
     Alive,
     Ended,
@@ -51,7 +51,7 @@ pub(super) enum Verdict {
     Refused,
 }
 
-/// The questions that this node has forwarded.
+/// The unanswered queries that this node has forwarded to the leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Forwarded {
     now: u64,
@@ -63,93 +63,95 @@ struct Pending {
     read: PendingRead,
     leader: NodeId,
     expires_at: u64,
-    verdict: Option<Verdict>,
+    response: Option<Response>,
 }
 
 impl Forwarded {
-    pub(super) fn pass(&mut self, elapsed: u64) {
+    pub(super) fn tick(&mut self, elapsed: u64) {
         self.now = self.now.saturating_add(elapsed);
     }
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Returns the leader, if it is another node and takes forwarded questions from this one.
+    /// Returns the leader, if it is another node and both nodes support forwarding.
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
         let own = self.replica.config().node;
         let leader = self.replica.leader().filter(|leader| *leader != own && !self.is_witness())?;
         // Only a test reports a version for the node itself.
         let is_older =
-            self.peer_versions.has_heard(own) && !self.peer_versions.one(own, FORWARDING);
-        (self.peer_versions.one(leader, FORWARDING) && !is_older).then_some(leader)
+            self.peer_versions.has_connected(own) && !self.peer_versions.supports(own, FORWARDING);
+        (self.peer_versions.supports(leader, FORWARDING) && !is_older).then_some(leader)
     }
 
-    /// Forwards a client's question to the leader, or else asks this node's own core.
-    pub(super) fn ask_leader(&mut self, read: PendingRead) -> Input {
-        let question = match read {
-            PendingRead::Query(..) => Question::ReadIndex,
-            PendingRead::Alive(client, _) => Question::KeepAlive(client),
-            PendingRead::Lease(_, session) => Question::Lease(session),
-            PendingRead::Session(..) | PendingRead::Follower(..) => return self.ask(read),
+    /// Forwards a client's query to the leader if possible, and otherwise starts a local read.
+    pub(super) fn route_read(&mut self, read: PendingRead) -> Input {
+        let query = match read {
+            PendingRead::Query(..) => ForwardedQuery::ReadIndex,
+            PendingRead::Alive(client, _) => ForwardedQuery::KeepAlive(client),
+            PendingRead::Lease(_, session) => ForwardedQuery::Lease(session),
+            PendingRead::Session(..) | PendingRead::Follower(..) => return self.start_read(read),
         };
         let has_room = self.forwarded.pending.len() < PENDING_MAX;
-        let Some(leader) = self.forwards_to().filter(|_| has_room) else { return self.ask(read) };
+        let Some(leader) = self.forwards_to().filter(|_| has_room) else {
+            return self.start_read(read);
+        };
         let config = self.replica.config();
         let timeout = config.timing.election_ticks * TIMEOUT_ELECTIONS;
         let expires_at = self.forwarded.now.saturating_add(timeout);
         self.reads += 1;
-        let id = QuestionId { life: config.seed, number: self.reads };
+        let id = QueryId { seed: config.seed, number: self.reads };
         self.forwarded
             .pending
-            .insert(id.number, Pending { read, leader, expires_at, verdict: None });
-        Input::Transfer(leader, NodeMessage::Question(id, question).encode())
+            .insert(id.number, Pending { read, leader, expires_at, response: None });
+        Input::Transfer(leader, NodeMessage::ForwardedQuery(id, query).encode())
     }
 
-    /// Returns the verdict on a follower's question, after a quorum has confirmed this leader.
-    pub(super) fn judge(&mut self, question: Question) -> Verdict {
-        match question {
-            Question::ReadIndex => Verdict::ReadIndex(self.executor.applied()),
-            Question::KeepAlive(client) => match self.answer_keep_alive(client, 0) {
-                Some(Output::Alive { .. }) => Verdict::Alive,
-                Some(Output::Ended(_)) => Verdict::Ended,
-                Some(_) | None => Verdict::Refused,
+    /// Answers a follower's query. A quorum must have confirmed this node's leadership first.
+    pub(super) fn answer_follower(&mut self, query: ForwardedQuery) -> Response {
+        match query {
+            ForwardedQuery::ReadIndex => Response::ReadIndex(self.executor.applied()),
+            ForwardedQuery::KeepAlive(client) => match self.answer_keep_alive(client, 0) {
+                Some(Output::Alive { .. }) => Response::Alive,
+                Some(Output::Ended(_)) => Response::Ended,
+                Some(_) | None => Response::Refused,
             },
-            Question::Lease(session) => {
-                self.lease_left(session).map_or(Verdict::Refused, Verdict::Left)
+            ForwardedQuery::Lease(session) => {
+                self.lease_left(session).map_or(Response::Refused, Response::Left)
             }
         }
     }
 
-    /// Records the leader's verdict.
-    pub(super) fn on_verdict(&mut self, id: QuestionId, verdict: Verdict) {
-        let is_own = id.life == self.replica.config().seed;
+    /// Records the leader's response to a forwarded query.
+    pub(super) fn on_leader_response(&mut self, id: QueryId, response: Response) {
+        let is_own = id.seed == self.replica.config().seed;
         if let Some(pending) = self.forwarded.pending.get_mut(&id.number).filter(|_| is_own) {
-            pending.verdict.get_or_insert(verdict);
+            pending.response.get_or_insert(response);
         }
     }
 
-    /// Answers the forwarded questions that are ready, and refuses those that wait in vain.
+    /// Answers the forwarded queries that are ready. Refuses them on a timeout or leader change.
     pub(super) fn answer_forwarded(&mut self, outputs: &mut Vec<Output>) {
         let (now, applied, leader) = (self.forwarded.now, self.applied(), self.replica.leader());
-        let is_ready = |verdict| !matches!(verdict, Verdict::ReadIndex(index) if applied < index);
+        let is_ready = |it| !matches!(it, Response::ReadIndex(index) if applied < index);
         let is_due = |_: &u64, it: &mut Pending| {
-            now >= it.expires_at || it.verdict.map_or(Some(it.leader) != leader, is_ready)
+            now >= it.expires_at || it.response.map_or(Some(it.leader) != leader, is_ready)
         };
         let due: Vec<_> = self.forwarded.pending.extract_if(.., is_due).collect();
-        for (_, Pending { read, verdict, .. }) in due {
-            match (read, verdict.filter(|verdict| is_ready(*verdict))) {
-                (PendingRead::Alive(client, id), Some(Verdict::Alive)) => {
+        for (_, Pending { read, response, .. }) in due {
+            match (read, response.filter(|response| is_ready(*response))) {
+                (PendingRead::Alive(client, id), Some(Response::Alive)) => {
                     outputs.push(Output::Alive { client, id });
                 }
-                (PendingRead::Alive(client, _), Some(Verdict::Ended)) => {
+                (PendingRead::Alive(client, _), Some(Response::Ended)) => {
                     outputs.push(Output::Ended(client));
                 }
-                (PendingRead::Lease(id, _), Some(Verdict::Left(left))) => {
+                (PendingRead::Lease(id, _), Some(Response::Left(left))) => {
                     outputs.push(Output::Left { id, result: Ok(left) });
                 }
-                (PendingRead::Query(id, body), Some(Verdict::ReadIndex(_))) => {
+                (PendingRead::Query(id, body), Some(Response::ReadIndex(_))) => {
                     outputs.push(Output::Answer { id, result: Ok(self.executor.query(&body)) });
                 }
-                // A refusal by the leader, or a timeout. No follower is answered from here.
+                // A refusal or a timeout. `read` is never a follower's, so no input is dropped.
                 (read, _) => drop(self.answer_read(read, Some(Rejection::Busy), outputs)),
             }
         }

@@ -1,7 +1,7 @@
-//! Chooses the member to which a leader hands over.
+//! Chooses the target of a leadership transfer.
 //!
-//! By default that is the next member in the ring that can lead. So views follow each other as
-//! after an election.
+//! The default target is the next eligible member by id, wrapping around. View numbers then advance
+//! as they would after an election.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::paxos::{NodeId, Wal};
 use crate::rsm::StateMachine;
 use crate::wire::protocol::HANDOVER;
 
-/// The reason why a node hands over to nobody.
+/// The reason why a leadership transfer is not possible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoHeir {
     /// This node does not lead.
@@ -24,7 +24,7 @@ pub enum NoHeir {
     Nobody(Vec<(NodeId, Obstacle)>),
 }
 
-/// The reason why a member cannot take over.
+/// The reason why a member cannot become the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// The member leads already.
@@ -33,19 +33,19 @@ pub enum Obstacle {
     Witness,
     /// The member does not echo heartbeats: it is down, or may not vote yet.
     Silent,
-    /// The member runs a release that does not know hand-overs.
+    /// The member's release does not support leadership transfers.
     EarlierRelease,
     /// The member lacks this number of decided slots.
     Lags(u64),
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// The member to which this node can hand over: the given one, or by default the next in the
-    /// ring that can lead.
+    /// Returns the target for a leadership transfer: `to` if given, or else the next eligible
+    /// member by id, wrapping around.
     ///
     /// # Errors
     ///
-    /// If this node does not lead, or if no such member can.
+    /// Fails if this node is not the leader, or if the target is not eligible.
     pub fn heir(&self, to: Option<NodeId>) -> Result<NodeId, NoHeir> {
         let me = self.replica.config().node;
         if !self.replica.is_leading() {
@@ -57,7 +57,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.next_in_ring(self.replica.config().peers().collect())
     }
 
-    /// The first of these peers after this node in the ring that can lead.
+    /// Returns the first of `peers` that can lead, in id order after this node and wrapping around.
     pub(super) fn next_in_ring(&self, mut peers: Vec<NodeId>) -> Result<NodeId, NoHeir> {
         let (me, mut unfit) = (self.replica.config().node, Vec::new());
         peers.sort_by_key(|node| (*node < me, *node));
@@ -79,7 +79,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return Some(Obstacle::Witness);
         }
         let Some(lag) = self.replica.lag_of(node) else { return Some(Obstacle::Silent) };
-        if !self.peer_versions.one(node, HANDOVER) {
+        if !self.peer_versions.supports(node, HANDOVER) {
             return Some(Obstacle::EarlierRelease);
         }
         let is_far = lag >= config.limits.window_slots || self.is_long_catch_up(lag);
@@ -160,14 +160,14 @@ mod tests {
         let (yes, decided) = (true, DECIDED);
         for peer in &peers {
             let answer = CanvassAnswer { round: 1, yes, promised: None, decided, seal: seal() };
-            hear(&mut node, *peer, answer);
+            send(&mut node, *peer, answer);
         }
         for peer in &peers {
             let ballot = node.replica().view().expect("it campaigns");
             let (accepted_in, accepted) = (None, Vec::new());
-            let (mark, pledges, seal) = (DECIDED, 1, seal());
-            let promise = Promise { ballot, mark, accepted_in, accepted, pledges, seal };
-            hear(&mut node, *peer, promise);
+            let (mark, seal) = (DECIDED, seal());
+            let promise = Promise { ballot, mark, accepted_in, accepted, pledges: 1, seal };
+            send(&mut node, *peer, promise);
         }
         assert!(node.replica().is_leading());
         node
@@ -177,7 +177,7 @@ mod tests {
         Seal { incarnation: Incarnation(1), known: Vec::new() }
     }
 
-    fn hear(node: &mut Leader, from: NodeId, message: impl Into<Message>) {
+    fn send(node: &mut Leader, from: NodeId, message: impl Into<Message>) {
         let (to, message) = (node.replica().config().node, message.into());
         handle(node, Event::Message(Envelope { from, to, message }));
     }
@@ -191,11 +191,11 @@ mod tests {
         handle(node, Event::Speaks(NodeId(from), protocol));
         let ballot = node.replica().view().expect("it leads");
         let (round, decided, digest) = (1, Slot(decided), None);
-        hear(node, NodeId(from), Echo { ballot, round, decided, seal: seal(), digest });
+        send(node, NodeId(from), Echo { ballot, round, decided, seal: seal(), digest });
     }
 
     /// Fails if a witness, a silent or lagging member, or one of an earlier release can be the
-    /// heir, or if the search does not follow the ring.
+    /// transfer target, or if the search does not follow the order of ids.
     #[test]
     fn the_next_member_that_can_lead_takes_over() {
         let mut node = leading();
@@ -265,8 +265,8 @@ mod tests {
         assert_eq!(answers(0), ["CatchUp"], "one answer has not all slots");
     }
 
-    /// Fails if a replacement store counts as rejoining until it votes: nothing may be written for
-    /// days. Fails also if an echo of the lost store counts for the new one.
+    /// Fails if a replacement store counts as rejoining until its first vote, which may take days
+    /// in an idle cluster. Also fails if an echo of the lost store counts for the new one.
     #[test]
     fn a_replaced_store_has_rejoined_once_it_follows() {
         let mut node = leading();
@@ -276,23 +276,24 @@ mod tests {
         let change = Change::Remove(NodeId(0));
         assert!(node.members_after(&change).is_ok(), "a majority of the others answers");
         let newer = Incarnation(2);
-        hear(&mut node, NodeId(1), Rejoin { incarnation: newer, address: None });
+        send(&mut node, NodeId(1), Rejoin { incarnation: newer, address: None });
         let refused = node.members_after(&change).expect_err("it cannot vote yet");
         assert_eq!(refused.to_string(), "node 1 rejoins: wait for it");
         let ballot = node.replica().view().expect("it leads");
         let seal = Seal { incarnation: newer, known: Vec::new() };
-        hear(&mut node, NodeId(1), Echo { ballot, round: 1, decided: DECIDED, seal, digest: None });
+        send(&mut node, NodeId(1), Echo { ballot, round: 1, decided: DECIDED, seal, digest: None });
         assert!(node.members_after(&change).is_ok(), "it echoes heartbeats, so it may vote");
     }
 
-    /// Fails if a lag counts only in slots, for a learner's vote, for the majority after a removal
-    /// or for a hand-over. Fails also if a learner votes before it has its own place in the log.
+    /// Fails if a promotion, a removal or a leadership transfer measures lag only in slots, not in
+    /// bytes. Also fails if a learner is promoted before it has learned of its own addition.
     #[test]
     fn few_long_commands_are_a_lag() {
         let (learner, store) = (NodeId(6), Incarnation(1));
-        let seat =
+        let added =
             Seat { id: learner, address: "a:1".into(), is_witness: false, votes: false, store };
-        let members = leading().replica().members_after(&Change::Learn(seat)).expect("the next id");
+        let members =
+            leading().replica().members_after(&Change::Learn(added)).expect("the next id");
         let request = crate::paxos::testing::command(1).request().cloned().expect("a request");
         let long = Command::Request(Request { body: vec![0; 190_000].into(), ..request });
         let mut commands = vec![Command::Noop; DECIDED.0 as usize - 21];

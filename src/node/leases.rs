@@ -1,10 +1,9 @@
-//! Tracks the remaining time of leased sessions at the leader. The caller reports how much time has
-//! passed.
+//! Tracks the remaining time of leased sessions at the leader, driven by ticks.
 //!
-//! A lease guarantees that nobody ends a session within its time to live, counted from when the
-//! client last *sent* an answered keep-alive. The leader counts from the answer, which is certainly
-//! later. Only a leader that has proved its leadership tracks leases. A new leader starts with full
-//! leases, since it does not know the guarantees of its predecessor.
+//! A lease guarantees that a session is not ended within its time to live, counted from when the
+//! client *sent* its last answered keep-alive. The leader counts from its answer, which is always
+//! later. Only a confirmed leader (see `leasing`) tracks leases. A new leader gives every session
+//! its full time to live, because it does not know when its predecessor last renewed them.
 //!
 //! Invariant: a session is not renewed after its end was proposed.
 
@@ -12,17 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::paxos::{Ballot, ClientId};
 
-/// The leases that a leader tracks during one leadership.
+/// The leases that a leader tracks during one ballot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     /// The time since the start, in milliseconds.
     now: u64,
     /// The ballot of the current leadership; `None` if this node does not lead.
-    office: Option<Ballot>,
+    ballot: Option<Ballot>,
     leases: BTreeMap<ClientId, Lease>,
     /// The expiry times of all leases, without the sessions whose end is proposed.
     order: BTreeSet<(u64, ClientId)>,
-    /// The sessions that were renewed since the last call of `pass`.
+    /// The sessions that were renewed since the last `tick`.
     renewed: BTreeSet<ClientId>,
 }
 
@@ -36,34 +35,34 @@ struct Lease {
 impl Leases {
     /// Advances the time, in milliseconds. A session that was renewed since the last call gets its
     /// full time from now on, because part of the elapsed time lies before the renewal.
-    pub(super) fn pass(&mut self, elapsed: u64) {
+    pub(super) fn tick(&mut self, elapsed: u64) {
         self.now = self.now.saturating_add(elapsed);
         for client in std::mem::take(&mut self.renewed) {
             if let Some(Lease { ttl_ms, due: Some(_) }) = self.leases.get(&client).copied() {
-                self.put_off(client, ttl_ms);
+                self.extend(client, ttl_ms);
             }
         }
     }
 
     /// The ballot of the leadership in which leases are tracked.
-    pub(super) fn office(&self) -> Option<Ballot> {
-        self.office
+    pub(super) fn ballot(&self) -> Option<Ballot> {
+        self.ballot
     }
 
-    /// Starts tracking for a new leadership. Gives each session its full time to live.
+    /// Starts tracking leases under a new ballot. Gives each session its full time to live.
     pub(super) fn enter(
         &mut self,
-        office: Ballot,
+        ballot: Ballot,
         sessions: impl Iterator<Item = (ClientId, u64)>,
     ) {
         self.leave();
-        self.office = Some(office);
+        self.ballot = Some(ballot);
         sessions.for_each(|(client, ttl_ms)| self.renew(client, ttl_ms));
     }
 
     /// Stops tracking, because this node no longer leads.
     pub(super) fn leave(&mut self) {
-        self.office = None;
+        self.ballot = None;
         self.leases.clear();
         self.order.clear();
         self.renewed.clear();
@@ -71,15 +70,15 @@ impl Leases {
 
     /// Renews the lease of a session, unless the session's end is proposed.
     pub(super) fn renew(&mut self, client: ClientId, ttl_ms: u64) {
-        if ttl_ms == 0 || self.office.is_none() || self.is_ending(client) {
+        if ttl_ms == 0 || self.ballot.is_none() || self.is_ending(client) {
             return;
         }
-        self.put_off(client, ttl_ms);
+        self.extend(client, ttl_ms);
         self.renewed.insert(client);
     }
 
     /// Sets the expiry of a lease to its full time to live from now.
-    fn put_off(&mut self, client: ClientId, ttl_ms: u64) {
+    fn extend(&mut self, client: ClientId, ttl_ms: u64) {
         let due = self.now.saturating_add(ttl_ms);
         if let Some(Lease { due: Some(due), .. }) =
             self.leases.insert(client, Lease { ttl_ms, due: Some(due) })
@@ -123,49 +122,48 @@ mod tests {
     use crate::paxos::{Incarnation, NodeId};
 
     fn leading(sessions: &[(u128, u64)]) -> Leases {
-        let office = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
+        let ballot = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
         let mut leases = Leases::default();
-        leases.pass(1000);
-        leases.enter(office, sessions.iter().map(|(client, ttl)| (ClientId(*client), *ttl)));
+        leases.tick(1000);
+        leases.enter(ballot, sessions.iter().map(|(client, ttl)| (ClientId(*client), *ttl)));
         leases
     }
 
     /// Fails if a lease counts from the start of the node, if a renewal does not move its expiry,
     /// or if a session without a time to live expires.
     #[test]
-    fn a_lease_is_over_when_nothing_was_heard_for_its_time() {
+    fn a_lease_expires_without_renewal() {
         let mut leases = leading(&[(1, 50), (2, 80), (3, 0)]);
-        leases.pass(0);
-        leases.pass(49);
+        leases.tick(0);
+        leases.tick(49);
         assert_eq!((leases.overdue(), leases.left(ClientId(1))), (None, Some(1)));
         leases.renew(ClientId(1), 50);
-        leases.pass(0);
-        leases.pass(31);
+        leases.tick(0);
+        leases.tick(31);
         assert_eq!(leases.overdue(), Some((ClientId(2), 80)));
         assert!(leases.begin_end(ClientId(2)), "news");
         assert_eq!(leases.overdue(), None);
-        leases.pass(19);
+        leases.tick(19);
         assert_eq!(leases.overdue(), Some((ClientId(1), 50)));
-        leases.pass(1_000_000);
+        leases.tick(1_000_000);
         leases.remove(ClientId(1));
         assert_eq!((leases.overdue(), leases.left(ClientId(3))), (None, None));
     }
 
-    /// Fails if time before a renewal counts against the lease, or if a tick revokes a proposed
-    /// end.
+    /// Fails if time before a renewal shortens the lease, or if a tick revokes a proposed end.
     #[test]
     fn what_passed_until_the_next_tick_counts_for_nothing() {
         let mut leases = leading(&[(1, 50), (2, 50)]);
         leases.begin_end(ClientId(2));
-        leases.pass(70);
+        leases.tick(70);
         assert_eq!((leases.overdue(), leases.left(ClientId(1))), (None, Some(50)));
         assert_eq!(leases.left(ClientId(2)), Some(0));
-        leases.pass(49);
+        leases.tick(49);
         leases.renew(ClientId(1), 50);
-        leases.pass(50);
-        leases.pass(49);
+        leases.tick(50);
+        leases.tick(49);
         assert_eq!(leases.overdue(), None);
-        leases.pass(1);
+        leases.tick(1);
         assert_eq!(leases.overdue(), Some((ClientId(1), 50)));
     }
 
@@ -177,7 +175,7 @@ mod tests {
         assert!(leases.begin_end(ClientId(1)));
         leases.renew(ClientId(1), 50);
         assert_eq!((leases.left(ClientId(1)), leases.is_ending(ClientId(1))), (Some(0), true));
-        leases.pass(100);
+        leases.tick(100);
         assert_eq!(leases.overdue(), None);
         assert!(!leases.begin_end(ClientId(1)));
         leases.leave();

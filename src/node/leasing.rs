@@ -4,17 +4,18 @@
 //! propose that command. Two rules keep leases valid when the leader changes.
 //!
 //! First, a keep-alive is answered like a linearizable read: after a quorum has echoed a heartbeat
-//! that was sent *after the keep-alive arrived*. So no other leader had been elected when the
-//! client sent it, and every later leader counts the full time to live from its own election.
+//! that was sent *after the keep-alive arrived*. The echoes prove that no newer leader existed when
+//! the client sent the keep-alive. Every later leader restarts the time to live when elected.
 //!
-//! Second, a leader tracks and confirms leases only after a command of its own ballot is decided;
-//! if it has none, it proposes a no-op. Otherwise a deposed leader could still end a session. A
-//! leader that was cut off proposes an end; one acceptor accepts it and falls silent. The next
-//! leader renews the lease for hours and proposes nothing. The third leader finds the old
-//! acceptance in phase 1 and must adopt it, because nothing marks it as stale. With one slot
-//! decided in the second leader's ballot, the third ignores the old acceptance: from the first slot
-//! of the highest ballot on, acceptances of lower ballots do not count. The simulator attacks both
-//! rules (etcd#15247 shows the failure without them).
+//! Second, a leader tracks and renews leases only once it is *confirmed*: a command of its own
+//! ballot is decided, if necessary a no-op. Otherwise a deposed leader could still end a session:
+//!
+//! 1. Leader A is partitioned and proposes the end. One acceptor accepts it and goes offline.
+//! 2. Leader B renews the lease for hours and proposes nothing.
+//! 3. Leader C finds A's proposal in phase 1 and must adopt it, since nothing marks it as stale.
+//!
+//! If B has decided a slot, C ignores A's proposal: votes of lower ballots do not count from the
+//! highest ballot's first slot on. The simulator tests both rules (etcd#15247 shows the failure).
 
 use super::leases::Leases;
 use super::node_message::NodeMessage;
@@ -24,17 +25,17 @@ use crate::rsm::StateMachine;
 use crate::wire::client::Refusal;
 use crate::wire::protocol::LEAVING;
 
-/// The leases of a node, and the proof of its leadership.
+/// A node's leases, and its progress in confirming its leadership.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leasing {
     leases: Leases,
-    /// The ballot in which this node has proposed a no-op to prove its leadership.
-    proved: Option<Ballot>,
+    /// The ballot in which this node has proposed a no-op to confirm its leadership.
+    noop_ballot: Option<Ballot>,
 }
 
 impl Leasing {
-    pub(super) fn pass(&mut self, elapsed: u64) {
-        self.leases.pass(elapsed);
+    pub(super) fn tick(&mut self, elapsed: u64) {
+        self.leases.tick(elapsed);
     }
 
     pub(super) fn on_request(&mut self, client: ClientId, ttl_ms: u64) {
@@ -47,23 +48,22 @@ impl Leasing {
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Tracks leases at a proved leader, and proposes the end of expired sessions.
+    /// Tracks leases if this node is a confirmed leader, and proposes the end of expired sessions.
     ///
-    /// A session with a pending request at this node is renewed instead. The request will be
-    /// answered, which grants the session its full time from when the request was sent, so the end
-    /// must not follow immediately.
-    pub(super) fn tend_leases(&mut self) -> Vec<Input> {
+    /// A session with a pending request is renewed instead. The reply to that request will extend
+    /// the client's lease, so the session must not end right after it.
+    pub(super) fn expire_leases(&mut self) -> Vec<Input> {
         let Some(tenure) = self.replica.tenure() else {
             self.leasing.leases.leave();
             return Vec::new();
         };
-        let Leasing { leases, proved } = &mut self.leasing;
-        if leases.office() != Some(tenure.ballot) {
+        let Leasing { leases, noop_ballot } = &mut self.leasing;
+        if leases.ballot() != Some(tenure.ballot) {
             leases.leave();
             if self.executor.applied() < tenure.first.plus(tenure.adopted.max(1)) {
-                return self.prove_office(tenure.ballot);
+                return self.confirm_leadership(tenure.ballot);
             }
-            *proved = None;
+            *noop_ballot = None;
             leases.enter(tenure.ballot, self.executor.sessions().leased());
         }
         let mut ends = Vec::new();
@@ -78,16 +78,16 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         ends
     }
 
-    /// Proposes a no-op to get a slot decided in this ballot. Does so only if there is a lease or a
-    /// deadline to track, and no other command is pending.
-    fn prove_office(&mut self, ballot: Ballot) -> Vec<Input> {
+    /// Proposes a no-op to confirm the leadership of `ballot`, if a lease or deadline needs a
+    /// confirmed leader and no other command is pending.
+    fn confirm_leadership(&mut self, ballot: Ballot) -> Vec<Input> {
         let has_leases = self.executor.sessions().leased().next().is_some();
         let counts = has_leases || self.deadline().is_some();
         let is_idle = self.replica.is_ready() && self.replica.outstanding() == 0;
-        if !counts || !is_idle || self.leasing.proved == Some(ballot) {
+        if !counts || !is_idle || self.leasing.noop_ballot == Some(ballot) {
             return Vec::new();
         }
-        self.leasing.proved = Some(ballot);
+        self.leasing.noop_ballot = Some(ballot);
         vec![Input::Own(Command::Noop)]
     }
 
@@ -107,20 +107,19 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return Some(Input::Transfer(leader, NodeMessage::End(client).encode()));
         }
         if sessions.last(client).is_none() || self.replica.tenure().is_none() {
-            return Some(self.ask_leader(PendingRead::Alive(client, 0)));
+            return Some(self.route_read(PendingRead::Alive(client, 0)));
         }
-        if !self.counts_leases() {
+        if !self.tracks_leases() {
             outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));
             return None;
         }
-        let is_news = self.leasing.leases.begin_end(client);
-        is_news.then_some(Input::Own(Command::End(client)))
+        let is_new = self.leasing.leases.begin_end(client);
+        is_new.then_some(Input::Own(Command::End(client)))
     }
 
-    /// Removes the session of a client that leaves. If this node leads, its next request also
-    /// removes the session. Otherwise the session remains, which costs a little memory but does no
-    /// harm. A session with a time to live ends by [`Command::End`] instead, since the machine must
-    /// free what the session holds.
+    /// Asks the core to remove a departing client's session along with the next proposed request.
+    /// On a non-leader the session remains, which only costs a little memory. A leased session ends
+    /// by [`Command::End`] instead, because the state machine must free its resources.
     pub(super) fn admit_leave(&self, client: ClientId) -> Option<Input> {
         let is_for_ever = self.executor.sessions().ttl_ms(client) == Some(0);
         (is_for_ever && self.all_speak(LEAVING)).then_some(Input::Left(client))
@@ -131,7 +130,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let Some(ttl_ms) = self.executor.sessions().ttl_ms(client) else {
             return Some(Output::Ended(client));
         };
-        if !self.counts_leases() {
+        if !self.tracks_leases() {
             return Some(Output::Rejected(client, RequestNumber(0), Refusal::Busy));
         }
         if self.leasing.leases.is_ending(client) {
@@ -141,23 +140,22 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Some(Output::Alive { client, id })
     }
 
-    /// The remaining time of a session in milliseconds. Returns a refusal unless this node tracks
-    /// leases.
+    /// Returns a lease's remaining milliseconds. Refuses unless this node is a confirmed leader.
     pub(super) fn lease_left(&self, session: ClientId) -> Result<Option<u64>, Refusal> {
-        if self.counts_leases() {
+        if self.tracks_leases() {
             Ok(self.leasing.leases.left(session))
         } else {
             Err(Refusal::Busy)
         }
     }
 
-    fn counts_leases(&self) -> bool {
-        self.proved_office().is_some()
+    fn tracks_leases(&self) -> bool {
+        self.confirmed_ballot().is_some()
     }
 
-    /// The ballot of this node's leadership, if it is proved.
-    pub(super) fn proved_office(&self) -> Option<Ballot> {
-        let office = self.replica.tenure()?.ballot;
-        (self.leasing.leases.office() == Some(office)).then_some(office)
+    /// Returns this node's ballot if it is a confirmed leader: a slot was decided in that ballot.
+    pub(super) fn confirmed_ballot(&self) -> Option<Ballot> {
+        let ballot = self.replica.tenure()?.ballot;
+        (self.leasing.leases.ballot() == Some(ballot)).then_some(ballot)
     }
 }

@@ -1,14 +1,14 @@
-//! The size limit of the log: when it requires a snapshot, and how much may be trimmed then.
+//! Bounds the size of the log: decides when a snapshot is due, and how far the log is trimmed.
 //!
-//! The log is in memory, so long commands need a snapshot after fewer slots than short ones.
-//! Commands up to a quarter of the limit may be applied between two snapshots. Another quarter
-//! stays below the older snapshot for replicas that lag. The rest is for commands that are decided
-//! while a snapshot is written.
+//! The log is held in memory, so large commands trigger a snapshot after fewer slots. A snapshot is
+//! due when the commands since the last one reach a quarter of the size limit. Another quarter is
+//! retained below the older snapshot, for lagging replicas. The rest leaves room for commands that
+//! are decided while a snapshot is written.
 //!
-//! Invariant: all replicas take their snapshots at the same slots, or a transfer could not change
-//! its source. So the count depends on the log alone. The count adds the weight of each applied
-//! command, and restarts at each slot where a snapshot is due, even if this node does not take one.
-//! After a start or a transfer, the count begins at the slot of the snapshot.
+//! Invariant: all replicas take snapshots at the same slots, so that a snapshot transfer can switch
+//! its source. The byte count therefore depends only on the log. The count restarts at each slot
+//! where a snapshot is due, even if this node skips that snapshot. After a restart or a transfer,
+//! the count begins at the slot of the restored snapshot.
 
 use super::snapshots::Pace;
 use crate::paxos::{AcceptorState, Command, Slot};
@@ -51,9 +51,9 @@ impl LogLimit {
         self.log_bytes
     }
 
-    /// The first slot that the log must keep once snapshots cover all slots below `held`. For
-    /// replicas that lag, the log keeps at most `slots` earlier slots, and at most a quarter of its
-    /// maximum size.
+    /// Returns the first slot to retain when snapshots cover all slots below `held`. The log
+    /// retains a margin below `held` for lagging replicas: at most `slots` slots, and at most a
+    /// quarter of the size limit.
     pub(super) fn margin(&self, state: &AcceptorState, held: Slot, slots: u64) -> Slot {
         let mut first = Slot(held.0.saturating_sub(slots));
         let mut bytes = weigh(state, first, held);
@@ -111,8 +111,7 @@ mod tests {
         assert_eq!(snapshot_slots(limit, &[100, 5000, 5000]), [2, 3]);
     }
 
-    /// Fails if the margin ignores the size of the commands, keeps one slot too many, or one too
-    /// few.
+    /// Fails if the margin ignores the size of the commands, or is off by one slot.
     #[test]
     fn the_margin_has_a_share_of_the_bytes() {
         let weights = [100, 900, 600, 400, 100];

@@ -1,12 +1,12 @@
-//! Checks whether the leader can change the members now.
+//! Checks whether the leader may start a reconfiguration now.
 //!
-//! The core keeps a change safe at any time. These checks keep the cluster able to go on: a
-//! majority of the new members must answer and have caught up, or nothing would be decided after
-//! the change. No other member can block it: that one may be dead for good.
+//! The Paxos core makes any reconfiguration safe; these checks preserve availability. A majority of
+//! the new members must be reachable and caught up, or nothing could be decided afterwards. The
+//! remaining members cannot block a reconfiguration, because they may be permanently dead.
 //!
-//! They also keep enough copies. A witness lets go of slots that a majority of all members has in
-//! its snapshots. If those members leave while another one still fetches these slots, the only copy
-//! may be on one disk. So as many replicas as may fail must have them, and one more.
+//! The checks also preserve redundancy. A witness trims slots that a majority has in snapshots. If
+//! those members are removed while another replica still fetches the slots, only one copy may
+//! remain. If f members may fail, f + 1 replicas must therefore have the slots.
 
 use super::handover::Obstacle;
 use super::{Node, log_limit};
@@ -15,29 +15,29 @@ use crate::paxos::{Change, Members, NodeId, Slot, Wal};
 use crate::rsm::StateMachine;
 use crate::wire::protocol::CHANGING;
 
-/// The number of election timeouts after its start in which a node expects all running members to
-/// connect and report their release.
+/// The time after a node's start, in election timeouts, within which all live members should have
+/// connected and reported their release.
 const CONNECT_ELECTIONS: u64 = 2;
 
-/// The size of the commands that a node may lack and still count as caught up, in windows.
+/// The maximum lag of a node that counts as caught up, in multiples of the window's byte limit.
 const LAG_WINDOWS: u64 = 4;
 
-/// The reason why the members stay as they are.
+/// The reason why a reconfiguration is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unchanged {
     /// This node does not lead.
     #[error("node {} does not lead", .0.0)]
     NotLeading(NodeId),
-    /// The change makes no sense for these members.
+    /// The change is invalid for the current members.
     #[error(transparent)]
     Impossible(#[from] Impossible),
-    /// Another change is not finished, or this leader has just begun.
+    /// Another reconfiguration is in progress, or this leader is not ready yet.
     #[error("another change is under way")]
     Busy,
-    /// Slots were left empty on purpose.
+    /// Fault injection has left these slots empty.
     #[error("slots {0}..{1} are left empty: heal them first")]
     Holes(Slot, Slot),
-    /// A member runs a release that knows no changes.
+    /// A member's release does not support reconfiguration.
     #[error("node {} runs an earlier release, which knows no changes: upgrade it first", .0.0)]
     EarlierRelease(NodeId),
     /// This node has just started and a member has not connected yet, so its release is unknown.
@@ -58,7 +58,7 @@ pub enum Unchanged {
 }
 
 impl Unchanged {
-    /// Whether the reason soon passes by itself, so that the same order may succeed.
+    /// Whether the refusal is transient, so that a retry of the same change may succeed.
     #[must_use]
     pub fn passes(&self) -> bool {
         matches!(self, Unchanged::NotLeading(_) | Unchanged::Busy | Unchanged::Unheard(..))
@@ -66,11 +66,11 @@ impl Unchanged {
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// The members after this change, for [`Event::Change`](super::Event::Change).
+    /// Validates a change, and returns the new members for [`Event::Change`](super::Event::Change).
     ///
     /// # Errors
     ///
-    /// If the change is not possible now. Nothing has changed then.
+    /// Fails, without any effect, if the change is not possible now.
     pub fn members_after(&self, change: &Change) -> Result<Members, Unchanged> {
         let (replica, config) = (&self.replica, self.replica.config());
         if !replica.is_leading() {
@@ -93,14 +93,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(members)
     }
 
-    /// Checks before the first change that no member that stays is known to run release 0.1.0. A
-    /// member that is down may return with that release, and then takes no part until its upgrade.
+    /// Before the first reconfiguration, checks that no remaining member is known to run release
+    /// 0.1.0. If a dead member returns with that release, it cannot participate until upgraded.
     fn check_releases(&self, change: &Change) -> Result<(), Unchanged> {
         let config = self.replica.config();
         let is_starting = self.schedule.now < config.timing.election_ticks * CONNECT_ELECTIONS;
         let matters = |it: &NodeId| config.configuration() == 0 && *change != Change::Remove(*it);
         for node in self.peer_versions.without(config, CHANGING).filter(matters) {
-            if self.peer_versions.has_heard(node) {
+            if self.peer_versions.has_connected(node) {
                 return Err(Unchanged::EarlierRelease(node));
             } else if is_starting {
                 return Err(Unchanged::Unheard(node, config.node));
@@ -109,7 +109,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(())
     }
 
-    /// Checks that a learner has everything from before it joined, and little less than the rest.
+    /// Checks that a learner has all slots from before it joined, and lags only a little.
     fn check_learner(&self, node: NodeId) -> Result<(), Unchanged> {
         let replica = &self.replica;
         let lag = replica.lag_of(node).ok_or(Unchanged::NotReady(node, Obstacle::Silent))?;
@@ -120,8 +120,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
     }
 
-    /// Whether the cluster cannot wait for a node that lacks the last `lag` decided slots: they
-    /// need a snapshot, or are too many bytes.
+    /// Whether catching up on the last `lag` decided slots would take too long, because it needs a
+    /// snapshot or too many bytes.
     pub(super) fn is_long_catch_up(&self, lag: u64) -> bool {
         let (state, decided) = (self.replica.state(), self.replica.decided());
         let from = Slot(decided.0.saturating_sub(lag));
@@ -129,8 +129,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         from < state.trimmed() || log_limit::weigh(state, from, decided) > bytes_max
     }
 
-    /// Checks that enough of these members have everything that is decided, or can soon learn it
-    /// from the log of this node.
+    /// Checks that a majority of the new `members` is caught up, or can catch up quickly.
     fn check_majority(&self, members: &Members) -> Result<(), Unchanged> {
         let replica = &self.replica;
         let log = replica.decided().since(replica.state().trimmed());
@@ -141,7 +140,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let is_able = |node: &NodeId| lag(*node).is_some_and(|lag| !self.is_long_catch_up(lag));
         let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
         let all = able.len() + unable.len();
-        let is_witness = |node: &NodeId| members.seat(*node).is_some_and(|seat| seat.is_witness);
+        let is_witness =
+            |node: &NodeId| members.seat(*node).is_some_and(|member| member.is_witness);
         let copies = able.iter().filter(|node| !is_witness(node)).count();
         let has_witness = members.voters().any(|node| is_witness(&node));
         let may_fail = (all - 1) / 2;

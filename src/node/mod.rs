@@ -1,26 +1,27 @@
-//! A complete node without sockets: the protocol core, the gate to the disk, and the state machine.
+//! A complete node without sockets: the Paxos core, the write-ahead log and the state machine.
 //!
-//! A node runs this loop: wait for an event, drain the queue, process all of it, send the messages
-//! that claim nothing about the disk, make **one** commit, then send the other messages and apply
-//! decided commands. The server or the simulator waits for events; [`Node::handle`] does the rest
-//! and waits only for the disk. This loop batches by design: everything that arrives during one
-//! commit goes into the next. The server does not wait for a slow commit (`commits`).
+//! For each batch of events, a node steps the Paxos core and sends the messages that need no sync.
+//! The node then makes **one** commit to its log, sends the remaining messages, and applies the
+//! decided commands. The server or the simulator collects the events, and [`Node::handle`] does the
+//! rest, blocking only on the disk. Events that arrive during one commit share the next (group
+//! commit). The server keeps working during a slow commit (see `commits`).
 //!
 //! | files | subject |
 //! |---|---|
 //! | `event`, `node_message`, `status`, [`trace`] | inputs and outputs of a node |
-//! | `commits`, `disk_watch` | work during a commit; a disk that is slow or hangs |
-//! | `storage`, `recovery` | the start from a store |
+//! | `commits`, `disk_watch` | the steps around a commit; detection of a slow or hanging disk |
+//! | `apply` | applies decided commands, and produces the replies |
+//! | `storage`, `recovery` | opening a store, and recovery at the start |
 //! | `snapshots`, `log_limit`, `transfer` | log compaction and snapshot transfer |
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
-//! | `peer_versions`, `last_contact` | facts about the other members |
+//! | `peer_versions`, `last_contact` | each peer's protocol version and last message |
 //! | `forwarding` | reads and leases at a follower |
 //! | `witness` | a member without a state machine |
 //!
-//! **Architecture invariant:** synchronous, without clocks or sockets. The simulator runs this
-//! code.
+//! **Architecture invariant:** synchronous, without clocks or sockets, so the simulator can run it.
 
+mod apply;
 mod commits;
 mod deadlines;
 mod disk_watch;
@@ -49,14 +50,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::paxos::{
-    ClientId, Command, Config, Input, Listener, NodeId, Notice, Observed, Observer, Persister,
-    ReadId, Rejection, Replica, Request, RequestNumber, Slot, Wal,
+    ClientId, Config, Input, Listener, NodeId, Notice, Observed, Observer, Persister, ReadId,
+    Rejection, Replica, Request, RequestNumber, Slot, Wal,
 };
-use crate::rsm::{ArchiveError, Executor, Outcome, SlotEffect, StateMachine};
+use crate::rsm::{ArchiveError, Executor, Outcome, StateMachine};
 use crate::wire::client::{self, Refusal};
 use deadlines::Deadlines;
 use disk_watch::DiskWatch;
-use forwarding::{Forwarded, Question, QuestionId, Verdict};
+use forwarding::{Forwarded, ForwardedQuery, QueryId, Response};
 use last_contact::LastContact;
 use leasing::Leasing;
 use node_message::NodeMessage;
@@ -77,7 +78,7 @@ pub use log_limit::LOG_BYTES;
 #[doc(hidden)]
 pub use membership::Unchanged;
 pub use recovery::{Error, RecoveredFiles, replay};
-pub use snapshots::{Draft, Pace};
+pub use snapshots::{Pace, PendingSnapshot, PendingSnapshot as Draft};
 pub use storage::Storage;
 #[doc(hidden)]
 pub use witness::copied;
@@ -91,8 +92,8 @@ pub struct Node<W, M> {
     replica: Replica,
     persister: Persister<W>,
     disk_watch: DiskWatch,
-    /// The snapshots that wait for the log, each with the number of commits that it needs.
-    held_drafts: Vec<(u64, Output)>,
+    /// The snapshots that wait for the log, each with the commit count at which it is released.
+    held_snapshots: Vec<(u64, Output)>,
     executor: Executor<M>,
     pending_reads: BTreeMap<ReadId, PendingRead>,
     reads: u64,
@@ -102,25 +103,25 @@ pub struct Node<W, M> {
     deadlines: Deadlines,
     last_contact: LastContact,
     peer_versions: PeerVersions,
-    /// Inputs to process before all others. The core must know of an installed snapshot before it
-    /// can decide any slot below it.
+    /// Inputs for the core that precede the next batch of events. For example, the core must know
+    /// of an installed snapshot before it can decide any slot below that snapshot.
     first: Vec<Input>,
     observer: Listener,
 }
 
-/// A question that waits until a quorum has confirmed that this node still leads.
+/// A read that waits until a quorum has confirmed that this node still leads.
 #[derive(Clone, Debug)]
 enum PendingRead {
     /// A query for the state machine, with its id.
     Query(u64, Bytes),
-    /// A check whether a client's session has ended, as its request suggests.
+    /// A check whether a session has ended, for a request whose session is unknown to this node.
     Session(ClientId, RequestNumber),
     /// A keep-alive for a client's session, with its id.
     Alive(ClientId, u64),
-    /// A question for the remaining time of a session, with its id.
+    /// A query for the remaining time of a session's lease, with its id.
     Lease(u64, ClientId),
-    /// A question that this follower has forwarded.
-    Follower(NodeId, QuestionId, Question),
+    /// A query that the given follower has forwarded.
+    Follower(NodeId, QueryId, ForwardedQuery),
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
@@ -128,8 +129,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ///
     /// # Errors
     ///
-    /// Fails if the log or the archive cannot be read, or if acknowledged data is missing or
-    /// damaged.
+    /// Fails if the log or the archive is unreadable, or acknowledged data is missing or damaged.
     pub fn open(
         config: Config,
         mut wal: W,
@@ -150,8 +150,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         };
         check_missing(&state, executor.applied(), &config)?;
         let holds = newest.as_ref().and(older);
-        // A snapshot may be ahead of the decided mark, or of damage in the log. It replaces the log
-        // up to its slot then.
+        // A snapshot may be ahead of the log's decided slots, or cover damaged slots. In both cases
+        // the snapshot replaces the log up to its slot.
         let snapshot = newest.as_ref().map(Offered::slot).filter(|slot| *slot > state.known());
         let first = snapshot.map(Input::Install).into_iter().chain(holds).collect();
         let mut replica = Replica::recover(config, state);
@@ -164,7 +164,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             disk_watch: DiskWatch::new(replica.config().timing.election_ticks),
             replica,
             persister: Persister::new(wal),
-            held_drafts: Vec::new(),
+            held_snapshots: Vec::new(),
             executor,
             pending_reads: BTreeMap::new(),
             reads: 0,
@@ -189,15 +189,15 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.observer.add(observer);
     }
 
-    /// Whether every member supports at least this protocol version, as far as this node knows. A
-    /// command that a version introduced may be proposed only while this is true. A member counts
-    /// only if it has connected since this node started.
+    /// Whether every member is known to support at least this protocol version. A command that the
+    /// version introduced may be proposed only while this is true. A member's version is known only
+    /// if the member has connected since this node started.
     #[must_use]
     pub fn all_speak(&self, protocol: u16) -> bool {
         self.peer_versions.all(self.replica.config(), protocol)
     }
 
-    /// Converts an event into inputs for the core, or answers it at once.
+    /// Converts an event into inputs for the Paxos core, or answers it at once.
     fn admit(
         &mut self,
         event: Event,
@@ -206,57 +206,57 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<(), Arc<ArchiveError>> {
         match event {
             Event::Message(envelope) => {
-                self.last_contact.hear(envelope.from);
-                self.schedule.note_message(&envelope);
+                self.last_contact.on_message(envelope.from);
+                self.schedule.on_message(&envelope);
                 inputs.push(Input::Message(envelope));
             }
             Event::Request(request) => {
                 inputs.extend(self.admit_request(self.executor.admit(request), outputs));
             }
             Event::Post(request) => {
-                inputs.extend(self.pass_on(self.executor.admit(request), outputs));
+                inputs.extend(self.forward(self.executor.admit(request), outputs));
             }
-            Event::Query { id, body } => inputs.push(self.ask_leader(PendingRead::Query(id, body))),
+            Event::Query { id, body } => inputs.push(self.route_read(PendingRead::Query(id, body))),
             Event::KeepAlive { client, id } => {
-                inputs.push(self.ask_leader(PendingRead::Alive(client, id)));
+                inputs.push(self.route_read(PendingRead::Alive(client, id)));
             }
             Event::Lease { id, session } => {
-                inputs.push(self.ask_leader(PendingRead::Lease(id, session)))
+                inputs.push(self.route_read(PendingRead::Lease(id, session)))
             }
             Event::End(client) => inputs.extend(self.admit_end(client, outputs)),
             Event::Reset(node) => inputs.push(Input::Reset(node)),
             Event::Tick { elapsed } => {
                 inputs.push(Input::Tick { elapsed });
-                self.leasing.pass(elapsed);
-                self.forwarded.pass(elapsed);
-                self.last_contact.pass(elapsed);
-                self.last_contact.note_leader(self.replica.leader());
+                self.leasing.tick(elapsed);
+                self.forwarded.tick(elapsed);
+                self.last_contact.tick(elapsed);
+                self.last_contact.record_leader(self.replica.leader());
                 inputs.extend(self.tick_snapshots(elapsed)?);
                 inputs.extend(self.tick_disk(elapsed));
             }
-            Event::Clock(time_ms) => self.deadlines.note_clock(time_ms),
+            Event::Clock(time_ms) => self.deadlines.set_clock(time_ms),
             Event::Skip(count) => inputs.push(Input::Skip(count)),
             Event::Heal => inputs.push(Input::Heal),
-            Event::Kept(slot, older) => self.on_kept(slot, older, outputs)?,
-            Event::Speaks(node, protocol) => self.peer_versions.note(node, protocol),
+            Event::Kept(slot, older) => self.on_snapshot_durable(slot, older, outputs)?,
+            Event::Speaks(node, protocol) => self.peer_versions.record(node, protocol),
             Event::Leave(client) => inputs.extend(self.admit_leave(client)),
-            Event::Handover(heir) => inputs.push(Input::Handover(heir)),
+            Event::Handover(target) => inputs.push(Input::Handover(target)),
             Event::Change(members) => inputs.push(Input::Change(members)),
             Event::Members(at, members) => inputs.push(Input::Members(at, members)),
         }
         Ok(())
     }
 
-    /// Registers a question to answer once a quorum has confirmed that this node still leads.
-    fn ask(&mut self, asked: PendingRead) -> Input {
+    /// Starts a linearizable read, which is answered once a quorum confirms this node's leadership.
+    fn start_read(&mut self, asked: PendingRead) -> Input {
         self.reads += 1;
         self.pending_reads.insert(ReadId(self.reads), asked);
         Input::Read(ReadId(self.reads))
     }
 
-    /// Answers an applied request from its session, and otherwise proposes the request. A request
-    /// of an ended session is refused, but only after the check of a linearizable read: a deposed
-    /// leader that was stopped for a while may not know the session yet.
+    /// Answers a duplicate request from the session table, and proposes a new request. A request
+    /// for an unknown session is refused only after a quorum has confirmed this leader: a deposed
+    /// leader may simply not have seen the session yet.
     fn admit_request(&mut self, request: Request, outputs: &mut Vec<Output>) -> Option<Input> {
         let (client, number) = (request.client, request.number);
         let sessions = self.executor.sessions();
@@ -280,15 +280,15 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 let had_replies = request.low_water > RequestNumber(1);
                 let opened = last.is_some() || self.replica.has_request_of(client);
                 if had_replies && !opened && self.replica.is_ready() {
-                    return Some(self.ask(PendingRead::Session(client, number)));
+                    return Some(self.start_read(PendingRead::Session(client, number)));
                 }
                 Some(Input::Propose { request, applied: last.unwrap_or(RequestNumber(0)) })
             }
         }
     }
 
-    /// Processes the notices of the core, and returns new inputs for it.
-    fn apply(
+    /// Handles the notices of the Paxos core, such as decisions, and returns new inputs for it.
+    fn on_notices(
         &mut self,
         notices: Vec<Notice>,
         outputs: &mut Vec<Output>,
@@ -299,7 +299,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             match notice {
                 Notice::Decided(slot, command) => {
                     self.observer.hear(Observed::Decided(slot));
-                    self.take_decided(slot, command, outputs)?;
+                    self.apply_decided(slot, command, outputs)?;
                 }
                 Notice::Queued(client, number) => outputs.push(Output::Queued(client, number)),
                 Notice::Rejected(client, number, why) => {
@@ -308,7 +308,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 Notice::ReadReady(read, index) => {
                     // Decided commands wait while another node's snapshot is written to disk.
                     let is_late = self.executor.applied() < index;
-                    assert!(!is_late || self.holds_back(), "a read sees all up to its index");
+                    assert!(!is_late || self.is_installing(), "a read sees all up to its index");
                     inputs.extend(self.answer(read, is_late.then_some(Rejection::Busy), outputs));
                 }
                 Notice::ReadRejected(read, why) => {
@@ -317,14 +317,16 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 Notice::Stranded(peer) if self.is_witness() => self.on_witness_stranded(peer),
                 Notice::Stranded(peer) => self.on_stranded(peer),
                 Notice::Transfer(from, body) => match NodeMessage::decode(&body) {
-                    Some(NodeMessage::Parcel(parcel)) => {
-                        inputs.extend(self.on_parcel(from, parcel, outputs)?);
+                    Some(NodeMessage::Parcel(message)) => {
+                        inputs.extend(self.on_transfer_message(from, message, outputs)?);
                     }
                     Some(NodeMessage::Post(request)) => posted.push(request),
-                    Some(NodeMessage::Question(id, question)) => {
-                        inputs.push(self.ask(PendingRead::Follower(from, id, question)));
+                    Some(NodeMessage::ForwardedQuery(id, query)) => {
+                        inputs.push(self.start_read(PendingRead::Follower(from, id, query)));
                     }
-                    Some(NodeMessage::Verdict(id, verdict)) => self.on_verdict(id, verdict),
+                    Some(NodeMessage::Response(id, response)) => {
+                        self.on_leader_response(id, response)
+                    }
                     Some(NodeMessage::End(client)) => ends.push(client),
                     None => (),
                 },
@@ -346,8 +348,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         let passed = self.executor.take_checkpoints();
         self.replica.note_applied(self.executor.applied(), passed);
-        inputs.extend(self.tend_leases());
-        inputs.extend(self.tend_deadline());
+        inputs.extend(self.expire_leases());
+        inputs.extend(self.propose_due_wakeup());
         // Forwarded requests come last, because the commands applied above may include them.
         for request in posted {
             inputs.extend(self.admit_request(request, outputs));
@@ -361,32 +363,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(inputs)
     }
 
-    fn apply_slot(&mut self, slot: Slot, command: &Command, outputs: &mut Vec<Output>) {
-        self.observer.hear(Observed::Applied(slot));
-        let applied = self.executor.apply(slot, command);
-        match applied.fate {
-            SlotEffect::Nothing => (),
-            SlotEffect::Request { client, number, outcome } => {
-                if let Some(ttl_ms) = self.executor.sessions().ttl_ms(client) {
-                    self.leasing.on_request(client, ttl_ms);
-                }
-                let (slot, outcome) = match outcome {
-                    Outcome::Applied(slot, reply) => (slot, client::Outcome::Applied(reply)),
-                    Outcome::Forgotten => (slot, client::Outcome::Forgotten),
-                    Outcome::Unknown => (slot, client::Outcome::UnknownSession),
-                };
-                outputs.push(Output::Reply { client, number, slot, outcome });
-            }
-            SlotEffect::Ended(client) => {
-                self.leasing.on_ended(client);
-                outputs.push(Output::Ended(client));
-            }
-        }
-        for notice in applied.notices {
-            outputs.push(Output::Notice { client: notice.session, slot, body: notice.body });
-        }
-    }
-
     fn answer(
         &mut self,
         read: ReadId,
@@ -397,7 +373,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.answer_read(asked, rejected, outputs)
     }
 
-    /// Answers a client, or returns the message that answers a follower.
+    /// Answers a pending read: adds the output for a client, or returns the message for a follower.
     fn answer_read(
         &mut self,
         asked: PendingRead,
@@ -429,9 +405,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             (PendingRead::Lease(id, session), None) => {
                 Output::Left { id, result: self.lease_left(session) }
             }
-            (PendingRead::Follower(follower, id, question), why) => {
-                let verdict = if why.is_some() { Verdict::Refused } else { self.judge(question) };
-                return Some(Input::Transfer(follower, NodeMessage::Verdict(id, verdict).encode()));
+            (PendingRead::Follower(follower, id, query), why) => {
+                let response =
+                    if why.is_some() { Response::Refused } else { self.answer_follower(query) };
+                return Some(Input::Transfer(
+                    follower,
+                    NodeMessage::Response(id, response).encode(),
+                ));
             }
         });
         None

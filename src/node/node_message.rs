@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::forwarding::{Question, QuestionId, Verdict};
+use super::forwarding::{ForwardedQuery, QueryId, Response};
 use super::transfer::Parcel;
 use super::{Node, Output};
 use crate::paxos::{ClientId, Input, Request, Wal};
@@ -17,12 +17,12 @@ pub(super) enum NodeMessage {
     Parcel(Parcel),
     /// A client's request, forwarded to the leader.
     Post(Request),
-    /// A follower's question to the leader. This variant and the next two are sent only to nodes
-    /// that speak [`FORWARDING`](crate::wire::protocol::FORWARDING).
-    Question(QuestionId, Question),
-    /// The leader's answer to that question.
-    Verdict(QuestionId, Verdict),
-    /// A client's order to end its session, forwarded to the leader.
+    /// A follower's forwarded query. This variant and the next two are sent only to nodes that
+    /// support the protocol version [`FORWARDING`](crate::wire::protocol::FORWARDING).
+    ForwardedQuery(QueryId, ForwardedQuery),
+    /// The leader's response to a forwarded query.
+    Response(QueryId, Response),
+    /// A client's request to end its session, forwarded to the leader.
     End(ClientId),
 }
 
@@ -40,17 +40,17 @@ impl NodeMessage {
 #[cfg(feature = "sim")]
 pub(crate) fn parcel_in(body: &[u8]) -> Option<Parcel> {
     match NodeMessage::decode(body)? {
-        NodeMessage::Parcel(parcel) => Some(parcel),
+        NodeMessage::Parcel(message) => Some(message),
         NodeMessage::Post(_)
-        | NodeMessage::Question(..)
-        | NodeMessage::Verdict(..)
+        | NodeMessage::ForwardedQuery(..)
+        | NodeMessage::Response(..)
         | NodeMessage::End(_) => None,
     }
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Forwards a client's request to the leader. The client repeats a lost request.
-    pub(super) fn pass_on(&mut self, request: Request, outputs: &mut Vec<Output>) -> Option<Input> {
+    /// Forwards a client's request to the leader, without retries: the client resends it if lost.
+    pub(super) fn forward(&mut self, request: Request, outputs: &mut Vec<Output>) -> Option<Input> {
         // A witness applies nothing, so it never has a reply.
         if self.is_witness() {
             return self.admit_request(request, outputs);

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use crate::paxos::{Config, NodeId};
 use crate::wire::protocol::NEWEST;
 
-/// The protocol versions of the members that have connected since this node started. The last
-/// report of a member stays valid while the member is away.
+/// The protocol versions of the members that have connected since this node started. A member's
+/// last reported version stays valid while the member is disconnected.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PeerVersions(BTreeMap<NodeId, u16>);
 
 impl PeerVersions {
     /// Records the protocol version of a member that connects. (This node itself has the newest
     /// version, unless a test reports another.)
-    pub(super) fn note(&mut self, node: NodeId, protocol: u16) {
+    pub(super) fn record(&mut self, node: NodeId, protocol: u16) {
         self.0.insert(node, protocol);
     }
 
@@ -35,12 +35,12 @@ impl PeerVersions {
     }
 
     /// Whether another member has connected since this node started.
-    pub(super) fn has_heard(&self, node: NodeId) -> bool {
+    pub(super) fn has_connected(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)
     }
 
     /// Whether another member supports at least this protocol version.
-    pub(super) fn one(&self, node: NodeId, protocol: u16) -> bool {
+    pub(super) fn supports(&self, node: NodeId, protocol: u16) -> bool {
         self.0.get(&node).is_some_and(|spoken| *spoken >= protocol)
     }
 }
@@ -56,13 +56,13 @@ mod tests {
     fn a_protocol_is_spoken_by_all_once_each_member_has_reported_it() {
         let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(80));
         let mut peer_versions = PeerVersions::default();
-        peer_versions.note(NodeId(1), 4);
+        peer_versions.record(NodeId(1), 4);
         assert!(!peer_versions.all(&config, 3), "node 2 has not connected");
-        peer_versions.note(NodeId(2), 3);
+        peer_versions.record(NodeId(2), 3);
         assert!(peer_versions.all(&config, 3) && !peer_versions.all(&config, 4));
-        peer_versions.note(NodeId(2), 4);
+        peer_versions.record(NodeId(2), 4);
         assert!(peer_versions.all(&config, 4) && !peer_versions.all(&config, 5));
-        peer_versions.note(NodeId(1), 3);
+        peer_versions.record(NodeId(1), 3);
         assert!(!peer_versions.all(&config, 4), "back on the earlier release");
     }
 }

@@ -27,7 +27,7 @@ pub enum Error<E> {
     /// The archive store failed, or the service cannot read a snapshot.
     #[error(transparent)]
     Shelf(#[from] Arc<ArchiveError>),
-    /// The log starts at this slot, and no intact snapshot covers the slots before.
+    /// The log starts at this slot, and no intact snapshot covers the earlier slots.
     #[error(
         "the log begins at slot {0}, and no intact snapshot covers the slots below: this node has \
          lost a part of its history. Move the folder away, keep it, and bring the node back with \
@@ -42,8 +42,8 @@ pub enum Error<E> {
         .0.start, .0.end
     )]
     LostSlots(Range<Slot>),
-    /// Another node has recorded more promises and votes of this store than the store holds, or
-    /// the store is an old copy that has decided other commands than the cluster.
+    /// The store was rolled back: a peer has recorded more of its promises and votes than it holds.
+    /// Also returned if the store is an old copy whose decisions differ from the cluster's.
     #[error(
         "{}, and must not vote again. Keep this folder. If it is an old copy and the current store \
          still exists, start the node on that one. Otherwise bring the node back with `indelible \
@@ -53,7 +53,7 @@ pub enum Error<E> {
     Forgot {
         /// The node that the store belongs to.
         node: NodeId,
-        /// The peer that has the higher number on record.
+        /// The peer that detected the rollback.
         by: NodeId,
         /// The number of promises and votes that the peer has on record; 0 if the logs differ.
         told: u64,
@@ -67,12 +67,12 @@ pub enum Error<E> {
         .0.0
     )]
     Replaced(NodeId),
-    /// This store is empty, but another member has an earlier store of this node on record.
+    /// This store is empty, but another member has recorded an earlier store of this node.
     #[error(
         "node {} knows an earlier store of node {}, but this one is empty: a vote from it could \
          undo what was acknowledged. If the earlier store still exists, start the node on that \
          one. {}",
-        by.0, node.0, way_out(*node, *members)
+        by.0, node.0, remedy(*node, *members)
     )]
     Unadmitted {
         /// The node that the store belongs to.
@@ -82,7 +82,7 @@ pub enum Error<E> {
         /// The number of members of the cluster.
         members: u16,
     },
-    /// This node was removed from the cluster, which has a leader without it.
+    /// This node was removed from the cluster, and the new configuration has a leader.
     #[error(
         "node {} was removed in slot {since}: what is left of this store may be removed",
         node.0
@@ -90,7 +90,7 @@ pub enum Error<E> {
     Removed {
         /// The node that the store belongs to.
         node: NodeId,
-        /// The first slot of members without this node.
+        /// The first slot of the configuration without this node.
         since: Slot,
     },
     /// The state of this node differs from that of a majority after the same slots.
@@ -106,12 +106,12 @@ pub enum Error<E> {
     Differs(Box<Difference>),
 }
 
-/// Describes how a peer has shown that this store is outdated.
-fn rollback(NodeId(by): NodeId, told: u64, held: u64) -> String {
-    if told > held {
+/// Describes a peer's evidence that this store was rolled back.
+fn rollback(NodeId(by): NodeId, recorded: u64, held: u64) -> String {
+    if recorded > held {
         return format!(
-            "this store holds {held} promises and votes, but node {by} knows of {told}: the store \
-             has lost some"
+            "this store holds {held} promises and votes, but node {by} knows of {recorded}: the \
+             store has lost some"
         );
     }
     format!(
@@ -121,8 +121,8 @@ fn rollback(NodeId(by): NodeId, told: u64, held: u64) -> String {
     )
 }
 
-/// Instructions for bringing back a member whose earlier store is lost.
-fn way_out(node: NodeId, members: u16) -> String {
+/// Returns the operator's instructions for recovering a member whose store is lost.
+fn remedy(node: NodeId, members: u16) -> String {
     if members > 2 {
         return format!(
             "If it is lost, run `indelible replace {} -f FILE --store DIR`. {LOST_MAJORITY}",
@@ -136,8 +136,7 @@ fn way_out(node: NodeId, members: u16) -> String {
     )
 }
 
-/// The archive and snapshots that a node finds at its start. The default is an empty archive in
-/// memory.
+/// The archive and snapshots that a node starts from. Defaults to an empty in-memory archive.
 #[derive(Clone, Debug)]
 pub struct RecoveredFiles {
     /// The archive store.
@@ -150,8 +149,8 @@ pub struct RecoveredFiles {
 
 impl Default for RecoveredFiles {
     fn default() -> RecoveredFiles {
-        let shelf = Box::new(MemoryArchive::default());
-        RecoveredFiles { shelf, snapshots: Vec::new(), pace: Pace::NEVER }
+        let archive = Box::new(MemoryArchive::default());
+        RecoveredFiles { shelf: archive, snapshots: Vec::new(), pace: Pace::NEVER }
     }
 }
 
@@ -202,17 +201,17 @@ pub(super) fn recover<M: StateMachine, E>(
     Ok((executor, newest.map(|(snapshot, bytes)| Offered::new(&snapshot, bytes))))
 }
 
-/// Checks that another member can have the decided slots that are missing here.
+/// Checks that decided slots missing from the local log can be fetched from another member.
 ///
 /// # Errors
 ///
-/// If slots are missing, and this node is the only member.
+/// Fails if slots are missing and this node is the only member.
 pub(super) fn check_missing<E>(
     state: &AcceptorState,
     applied: Slot,
     config: &Config,
 ) -> Result<(), Error<E>> {
-    let is_alone = config.present().seats.iter().all(|seat| seat.id == config.node);
+    let is_alone = config.present().seats.iter().all(|member| member.id == config.node);
     if applied >= state.mark() || !is_alone {
         return Ok(());
     }

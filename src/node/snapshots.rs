@@ -1,11 +1,10 @@
-//! Snapshots of a node: when they are due, how far the log may be trimmed then, and how a node that
-//! lags too far gets the snapshot of another.
+//! Takes snapshots, trims the log, and runs snapshot transfers to nodes that lag too far.
 //!
 //! This code never waits for the disk, except for buffered writes to the archive. A new snapshot is
-//! a [`Draft`] that goes to the snapshot writer. That thread syncs the archive, then the snapshot,
-//! and reports [`Event::Kept`]. Only then is the log trimmed, and only below the *older* of the two
-//! stored snapshots, minus a margin for replicas that lag. The log also keeps the slots that the
-//! receiver of a transfer still needs, within its size limit.
+//! a [`PendingSnapshot`] for the snapshot writer thread. That thread syncs the archive, then the
+//! snapshot, and reports [`Event::Kept`]. Only then is the log trimmed, and only below the *older*
+//! of the two stored snapshots, minus a margin for lagging replicas. Within its size limit, the log
+//! also retains the slots that the receiver of a transfer still needs.
 //!
 //! [`Event::Kept`]: super::Event::Kept
 
@@ -16,8 +15,8 @@ use bytes::Bytes;
 use super::log_limit::{LOG_BYTES, LogLimit, weigh};
 use super::node_message::NodeMessage;
 use super::transfer::receivers::Receivers;
-use super::transfer::{self, Arrived, Offered, Parcel, Transfer};
-use super::witness::Logged;
+use super::transfer::{self, Offered, Parcel, ReceivedSnapshot, Transfer};
+use super::witness::WitnessLog;
 use super::{Node, Output};
 use crate::paxos::{Command, Envelope, Input, Message, NodeId, Observed, Observer, Slot, Wal};
 use crate::rsm::executor::{CHECKPOINT_SLOTS, SnapshotTimer};
@@ -27,10 +26,10 @@ use crate::wire::codec;
 
 /// A snapshot that is not durable yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Draft {
+pub struct PendingSnapshot {
     /// The first slot that the snapshot does not include.
     pub slot: Slot,
-    /// The extent of the archive that must be durable before the snapshot.
+    /// The prefix of the archive that must be synced before the snapshot.
     pub archive: Extent,
     /// The encoded snapshot.
     pub bytes: Bytes,
@@ -39,41 +38,37 @@ pub struct Draft {
 /// The settings for snapshots, trims, transfers, and state comparisons between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// The number of applied slots between two snapshots. Long commands cause earlier snapshots
-    /// (see [`LOG_BYTES`]).
+    /// The number of slots between snapshots; fewer if commands are large (see [`LOG_BYTES`]).
     pub snapshot_slots: u64,
     /// The number of slots to keep in the log below the older snapshot, for nodes that lag.
     pub margin_slots: u64,
-    /// The size of snapshot or archive data in one message to another node, in bytes. With one more
-    /// archive entry, it must fit into a frame. Buffered archive entries are written to disk when
-    /// they exceed this size.
+    /// The bytes of snapshot or archive data per transfer message. A chunk plus one archive entry
+    /// must fit into a frame. Buffered archive entries are also flushed when they exceed this size.
     pub chunk_bytes: usize,
-    /// The number of slots between two state comparisons of the nodes. All nodes must use the same
-    /// number.
+    /// The number of slots between state hash comparisons. Must be the same on all nodes.
     pub checkpoint_slots: u64,
     /// The maximum number of slots in the log of a witness. With a longer log, the witness fetches
     /// a replica's snapshot and archive.
     pub witness_log_slots: u64,
 }
 
-/// The snapshots of a node, and those that it sends or receives.
+/// A node's snapshot state: local snapshots, log trimming, and transfers in both directions.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotSchedule {
     pub(super) pace: Pace,
     pub(super) log_limit: LogLimit,
-    pub(super) logged: Logged,
+    pub(super) witness_log: WitnessLog,
     /// The newest durable snapshot, which other nodes can fetch.
     pub(super) offered: Option<Offered>,
     /// The snapshots that are being written to disk.
-    drafted: Vec<Offered>,
+    pending: Vec<Offered>,
     receivers: Receivers,
     /// The slot below which the log may be trimmed, unless a receiver needs earlier slots.
     trim_below: Slot,
     pub(super) transfer: Option<Transfer>,
-    /// A complete snapshot from another node that is being written to disk. The field `held` has
-    /// the commands that were decided meanwhile.
-    arrived: Option<Arrived>,
-    held: Vec<(Slot, Command)>,
+    /// A received snapshot that is being persisted. Decided commands wait in `deferred` meanwhile.
+    arrived: Option<ReceivedSnapshot>,
+    pub(super) deferred: Vec<(Slot, Command)>,
     /// The number of ticks since the start.
     pub(super) now: u64,
 }
@@ -83,8 +78,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The number of election timeouts without a chunk before the transfer changes its source.
 const SOURCE_TIMEOUT_ELECTIONS: u64 = 2;
 
-/// The number of election timeouts without a request after which a source forgets a receiver.
-const RECEIVER_ELECTIONS: u64 = 8;
+/// The idle timeout after which a transfer's source forgets a receiver, in election timeouts.
+const RECEIVER_TIMEOUT_ELECTIONS: u64 = 8;
 
 impl Pace {
     /// No snapshots: the log keeps everything.
@@ -115,20 +110,20 @@ impl SnapshotSchedule {
         SnapshotSchedule {
             pace,
             log_limit: LogLimit::new(pace, log_bytes),
-            logged: Logged::default(),
+            witness_log: WitnessLog::default(),
             offered: newest,
-            drafted: Vec::new(),
+            pending: Vec::new(),
             receivers: Receivers::default(),
             trim_below: Slot(0),
             transfer: None,
             arrived: None,
-            held: Vec::new(),
+            deferred: Vec::new(),
             now: 0,
         }
     }
 
-    /// Notes how far the receiver of a snapshot has fetched the log.
-    pub(super) fn note_message(&mut self, envelope: &Envelope) {
+    /// Records a snapshot receiver's position in the log, if the message is a catch-up request.
+    pub(super) fn on_message(&mut self, envelope: &Envelope) {
         if let Message::CatchUpAsk(ask) = &envelope.message {
             self.receivers.on_catch_up_ask(envelope.from, ask.from, self.now);
         }
@@ -149,49 +144,28 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.executor.time_snapshots(timer);
     }
 
-    /// Counts the commands that a starting node has applied since its newest snapshot.
+    /// Initializes the log's byte count with the commands applied since the newest snapshot.
     pub(super) fn count_log(&mut self) {
-        let (votes, applied) = (self.replica.state().votes(self.kept()), self.executor.applied());
+        let (votes, applied) =
+            (self.replica.state().votes(self.durable_slot()), self.executor.applied());
         for (slot, vote) in votes.take_while(|(slot, _)| *slot < applied) {
             self.schedule.log_limit.count(slot, &vote.command);
         }
     }
 
     /// The slot of this node's newest durable snapshot.
-    pub(super) fn kept(&self) -> Slot {
+    pub(super) fn durable_slot(&self) -> Slot {
         self.schedule.offered.as_ref().map(Offered::slot).unwrap_or_default()
     }
 
-    /// The first slot that the log must keep once snapshots cover all slots below `held`.
+    /// Returns the first slot to retain in the log when snapshots cover all slots below `held`.
     pub(super) fn below_margin(&self, held: Slot) -> Slot {
         let SnapshotSchedule { log_limit, pace, .. } = &self.schedule;
         log_limit.margin(self.replica.state(), held, pace.margin_slots)
     }
 
-    /// Applies a decided command, or holds it back while another node's snapshot is installed.
-    pub(super) fn take_decided(
-        &mut self,
-        slot: Slot,
-        command: Command,
-        outputs: &mut Vec<Output>,
-    ) -> Result<(), Arc<ArchiveError>> {
-        if self.is_witness() {
-            return self.witness_decided(&command);
-        }
-        if self.holds_back() {
-            self.schedule.held.push((slot, command));
-            return Ok(());
-        }
-        self.drop_transfer()?;
-        self.apply_slot(slot, &command, outputs);
-        if self.schedule.log_limit.count(slot, &command) {
-            self.draft(outputs)?;
-        }
-        Ok(())
-    }
-
-    /// Whether decided commands wait for a snapshot that is being installed.
-    pub(super) fn holds_back(&self) -> bool {
+    /// Whether a received snapshot is being installed, so that decided commands must wait.
+    pub(super) fn is_installing(&self) -> bool {
         self.schedule.arrived.is_some()
     }
 
@@ -199,10 +173,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ///
     /// # Errors
     ///
-    /// Refuses while the node gets the snapshot of another, since its archive is then ahead of its
+    /// Refuses during an incoming snapshot transfer, because the archive is then ahead of the
     /// state. A witness always refuses: it has no state.
     pub fn backup(&self) -> Result<Snapshot, Refusal> {
-        let is_changing = self.schedule.transfer.is_some() || self.holds_back();
+        let is_changing = self.schedule.transfer.is_some() || self.is_installing();
         if is_changing || self.is_witness() {
             return Err(Refusal::Busy);
         }
@@ -210,24 +184,27 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Takes a snapshot, unless the previous one is still being written.
-    fn draft(&mut self, outputs: &mut Vec<Output>) -> Result<(), Arc<ArchiveError>> {
-        if self.schedule.drafted.is_empty() {
+    pub(super) fn take_snapshot(
+        &mut self,
+        outputs: &mut Vec<Output>,
+    ) -> Result<(), Arc<ArchiveError>> {
+        if self.schedule.pending.is_empty() {
             let snapshot = self.executor.snapshot();
             let bytes = Bytes::from(codec::encode(&snapshot));
-            self.send_draft(&snapshot, bytes, outputs)?;
+            self.persist_snapshot(&snapshot, bytes, outputs)?;
         }
         Ok(())
     }
 
-    fn send_draft(
+    fn persist_snapshot(
         &mut self,
         snapshot: &Snapshot,
         bytes: Bytes,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
         self.executor.archive_mut().flush()?;
-        self.schedule.drafted.push(Offered::new(snapshot, bytes.clone()));
-        outputs.push(Output::Draft(Draft {
+        self.schedule.pending.push(Offered::new(snapshot, bytes.clone()));
+        outputs.push(Output::Draft(PendingSnapshot {
             slot: snapshot.applied,
             archive: snapshot.archive,
             bytes,
@@ -235,19 +212,21 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(())
     }
 
-    /// Handles the report that a draft is durable. `older` is the snapshot before it, if any.
-    pub(super) fn on_kept(
+    /// Handles a snapshot that has become durable: installs it if received, and trims the log.
+    pub(super) fn on_snapshot_durable(
         &mut self,
         slot: Slot,
         older: Option<SnapshotToken>,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
-        let drafted = &mut self.schedule.drafted;
-        if let Some(at) = drafted.iter().position(|drafted| drafted.slot() == slot) {
-            self.schedule.offered = Some(drafted.swap_remove(at));
+        let pending = &mut self.schedule.pending;
+        if let Some(at) = pending.iter().position(|pending| pending.slot() == slot) {
+            self.schedule.offered = Some(pending.swap_remove(at));
         }
         let arrived = &mut self.schedule.arrived;
-        if let Some(Arrived { snapshot, .. }) = arrived.take_if(|it| it.snapshot.applied == slot) {
+        if let Some(ReceivedSnapshot { snapshot, .. }) =
+            arrived.take_if(|it| it.snapshot.applied == slot)
+        {
             self.observer.hear(Observed::Installed(snapshot.applied));
             if !self.is_witness() {
                 self.executor.try_restore(&snapshot)?;
@@ -255,9 +234,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.replica.note_replaced();
             }
             self.first.push(Input::Install(snapshot.applied));
-            let held = std::mem::take(&mut self.schedule.held);
-            for (slot, command) in held.into_iter().filter(|(slot, _)| *slot >= snapshot.applied) {
-                self.take_decided(slot, command, outputs)?;
+            let deferred = std::mem::take(&mut self.schedule.deferred);
+            for (slot, command) in
+                deferred.into_iter().filter(|(slot, _)| *slot >= snapshot.applied)
+            {
+                self.apply_decided(slot, command, outputs)?;
             }
         }
         if let Some(older) = older.map(SnapshotToken::slot) {
@@ -270,8 +251,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(())
     }
 
-    /// Trims the log as far as the snapshots and the receivers allow. A quarter of the size limit
-    /// stays free for the commands until the next snapshot.
+    /// Trims the log as far as the snapshots allow, retaining the slots that transfer receivers
+    /// need. Drops a receiver whose slots would fill over three quarters of the size limit.
     fn trim(&mut self) {
         let SnapshotSchedule { receivers, trim_below, log_limit, .. } = &mut self.schedule;
         let (state, decided) = (self.replica.state(), self.replica.decided());
@@ -281,19 +262,18 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.first.push(Input::Trim(needed.min(*trim_below)));
     }
 
-    /// Notes that a part of a message from this peer has arrived. Timeouts that wait for the peer
-    /// restart.
+    /// Restarts the timeouts for a peer, because a part of a long message from it has arrived.
     pub(crate) fn note_receiving(&mut self, from: NodeId) {
-        self.last_contact.hear(from);
+        self.last_contact.on_message(from);
         self.replica.note_receiving(from);
         if let Some(transfer) = &mut self.schedule.transfer {
-            transfer.note_receiving(from, self.schedule.now);
+            transfer.on_partial_message(from, self.schedule.now);
         }
     }
 
-    /// Advances the time and returns the next request of a transfer. The transfer first recovers
-    /// archive entries from an earlier run, one piece for each tick, because each piece is read and
-    /// synced.
+    /// Advances the snapshot timers, and returns the next request of an incoming transfer. A
+    /// transfer first recovers archive entries received before a restart. Only one batch is
+    /// recovered per tick, because each batch is read and synced.
     pub(super) fn tick_snapshots(
         &mut self,
         elapsed: u64,
@@ -303,7 +283,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.tick_witness();
         }
         let timing = self.replica.config().timing;
-        let timeout = timing.election_ticks * RECEIVER_ELECTIONS;
+        let timeout = timing.election_ticks * RECEIVER_TIMEOUT_ELECTIONS;
         if self.schedule.receivers.expire(self.schedule.now, timeout) {
             self.trim();
         }
@@ -313,16 +293,17 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         };
         if self.executor.archive().regains() {
             self.executor.archive_mut().regain()?;
-            transfer.note_regained(self.executor.archive(), *now);
+            transfer.on_regained(self.executor.archive(), *now);
             return Ok(None);
         }
         let asked = transfer.ask(self.executor.archive(), *now, timing.heartbeat_ticks);
-        Ok(asked
-            .map(|parcel| Input::Transfer(transfer.source(), NodeMessage::Parcel(parcel).encode())))
+        Ok(asked.map(|message| {
+            Input::Transfer(transfer.source(), NodeMessage::Parcel(message).encode())
+        }))
     }
 
-    /// Starts a transfer from this peer, because the missing slots exist only in snapshots. A
-    /// running transfer changes to this peer if its source has been silent for too long.
+    /// Starts a snapshot transfer from `peer`, which has trimmed slots that this node needs. A
+    /// running transfer switches to `peer` if its current source has timed out.
     pub(super) fn on_stranded(&mut self, peer: NodeId) {
         let reached = self.reached();
         let SnapshotSchedule { now, transfer, arrived, .. } = &mut self.schedule;
@@ -334,26 +315,30 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 *transfer = Some(Transfer::new(peer, reached, own, *now));
             }
             Some(transfer) => {
-                transfer.consider(peer, *now, timing.election_ticks * SOURCE_TIMEOUT_ELECTIONS);
+                transfer.switch_if_silent(
+                    peer,
+                    *now,
+                    timing.election_ticks * SOURCE_TIMEOUT_ELECTIONS,
+                );
             }
         }
     }
 
-    /// Handles a transfer message: answers a request, or uses an answer.
-    pub(super) fn on_parcel(
+    /// Handles a transfer message: serves a peer's request, or stores a received chunk.
+    pub(super) fn on_transfer_message(
         &mut self,
         from: NodeId,
-        parcel: Parcel,
+        message: Parcel,
         outputs: &mut Vec<Output>,
     ) -> Result<Option<Input>, Arc<ArchiveError>> {
-        // A copy is useless if the witness has trimmed the slots that follow it.
+        // A witness must not offer a snapshot if it has trimmed the slots that follow it.
         let is_followed = |newest: &&Offered| newest.slot() >= self.replica.state().trimmed();
         let SnapshotSchedule { offered, receivers, pace, now, .. } = &mut self.schedule;
         receivers.retain(|first| first >= self.replica.state().trimmed());
         if let Some(newest) = offered.as_ref().filter(is_followed)
-            && let offered = receivers.on_request(from, &parcel, newest, *now)
+            && let offered = receivers.on_request(from, &message, newest, *now)
             && let Some(answer) =
-                transfer::serve(&parcel, &offered, self.executor.archive(), pace.chunk_bytes)
+                transfer::serve(&message, &offered, self.executor.archive(), pace.chunk_bytes)
         {
             let answer = answer.among(self.replica.state().members_at(offered.slot()));
             return Ok(Some(Input::Transfer(from, NodeMessage::Parcel(answer).encode())));
@@ -363,21 +348,21 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let Some(ours) = transfer.as_mut().filter(|it| it.source() == from && is_asked) else {
             return Ok(None);
         };
-        let (parcel, members) = parcel.without_members();
-        match ours.take(parcel, self.executor.archive_mut(), *now) {
+        let (message, members) = message.without_members();
+        match ours.take(message, self.executor.archive_mut(), *now) {
             Ok(None) => self.flush_archive()?,
             Ok(Some(whole)) => {
-                self.send_draft(&whole.snapshot, whole.bytes.clone(), outputs)?;
+                self.persist_snapshot(&whole.snapshot, whole.bytes.clone(), outputs)?;
                 self.schedule.transfer = None;
                 self.schedule.arrived = Some(whole);
             }
-            Err(transfer::Useless) => self.drop_transfer()?,
+            Err(transfer::TransferFailed) => self.drop_transfer()?,
         }
-        // These must be on disk before the snapshot is. A restart installs it without its giver.
+        // The members must be durable first: a restart installs the snapshot without its source.
         Ok(members.map(|(since, members)| Input::Members(since, members)))
     }
 
-    /// Discards a transfer and the archive entries that it brought.
+    /// Aborts an incoming transfer, and discards the archive entries received in it.
     pub(super) fn drop_transfer(&mut self) -> Result<(), Arc<ArchiveError>> {
         match self.schedule.transfer.take() {
             Some(transfer) => self.executor.archive_mut().give_up(transfer.own()),
@@ -392,7 +377,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Some(transfer.progress(self.executor.archive(), self.schedule.now))
     }
 
-    /// Writes the buffered archive entries to disk if there are many. Returns any earlier error.
+    /// Flushes the buffered archive entries if they exceed a chunk. Returns any earlier read error.
     pub(super) fn flush_archive(&mut self) -> Result<(), Arc<ArchiveError>> {
         self.executor.archive_mut().check()?;
         let waiting = self.executor.archive().waiting_bytes();

@@ -37,7 +37,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// The slot of the newest durable snapshot. The snapshot covers all slots below.
     #[must_use]
     pub fn snapshot_slot(&self) -> Slot {
-        self.kept()
+        self.durable_slot()
     }
 
     /// The current leader, which may be this node.
@@ -72,14 +72,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         (next, page.into_iter().map(|(slot, body)| Entry { slot, body }).collect())
     }
 
-    /// Like [`Node::entries`], but each entry is as the state machine shows it to readers.
+    /// Like [`Node::entries`], but passes each entry through [`StateMachine::shown`].
     pub(crate) fn shown_entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
         let (next, entries) = self.entries(from, bytes_max);
         let shown = |Entry { slot, body }| Entry { slot, body: self.executor.shown(slot, body) };
         (next, entries.into_iter().map(shown).collect())
     }
 
-    /// The protocol's state, for tests and the simulator.
+    /// The Paxos core, for tests and the simulator.
     #[must_use]
     pub fn replica(&self) -> &Replica {
         &self.replica

@@ -23,16 +23,16 @@ pub struct Storage<W, S> {
 }
 
 impl Storage<Store, DiskArchive> {
-    /// Opens the store of a member; makes it first if there is none, as `indelible node --init`.
+    /// Opens a member's store, and creates it first if it is missing, like `indelible node --init`.
     ///
-    /// An empty folder may also be a lost or unmounted volume. So a store that this call creates
-    /// votes only after **all** other members have answered, and the node logs for whom it waits.
-    /// If one of them knows an earlier store, [`server`](crate::server) ends with
+    /// An empty folder may also be a lost or unmounted volume. A newly created store therefore
+    /// votes only after **all** other members have answered, and the node logs which are missing.
+    /// If any member knows an earlier store of this node, [`server`](crate::server) fails with
     /// [`Error::Unadmitted`]. The loss of all stores of a cluster cannot be detected.
     ///
     /// # Errors
     ///
-    /// If the cluster has no such member, and as [`open_as`](Storage::open_as).
+    /// Fails if the cluster has no such member, and like [`open_as`](Storage::open_as).
     pub fn open_or_format(
         path: &Path,
         cluster: &Cluster,
@@ -58,8 +58,7 @@ impl Storage<Store, DiskArchive> {
     ///
     /// # Errors
     ///
-    /// Fails if there is no store, if another process uses it, or if acknowledged data is missing
-    /// or damaged.
+    /// Fails if the store is missing or in use, or if acknowledged data is missing or damaged.
     pub fn open(path: &Path) -> Result<Self, Error<wal::Error>> {
         Storage::beside(path, Store::open(path).map_err(Error::Log)?)
     }
@@ -73,34 +72,35 @@ impl Storage<Store, DiskArchive> {
         Storage::beside(path, Store::open_as(path, cluster, node).map_err(Error::Log)?)
     }
 
-    /// Opens the archive and the snapshots beside the open log of the store at `path`.
+    /// Opens the archive and the snapshots of the store at `path`, whose log is already open.
     ///
     /// # Errors
     ///
-    /// Fails if they are damaged, or belong to another store.
+    /// Fails if the archive or the snapshots are damaged, or belong to another store.
     pub fn beside(path: &Path, mut wal: Store) -> Result<Self, Error<wal::Error>> {
         DiskArchive::format(path).map_err(Arc::new)?;
-        let shelf = DiskArchive::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
-        wal.fail_with(shelf.failure());
-        Ok(Storage { wal, shelf })
+        let archive = DiskArchive::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
+        wal.fail_with(archive.failure());
+        Ok(Storage { wal, shelf: archive })
     }
 }
 
 impl Storage<Contents, ReadOnlyArchive> {
-    /// Reads a store on which no node runs, and changes nothing.
+    /// Opens the store of a stopped node, read-only.
     ///
     /// # Errors
     ///
     /// Fails like [`open`](Storage::open).
     pub fn read(path: &Path) -> Result<Self, Error<wal::Error>> {
         let wal = Contents::read(path).map_err(Error::Log)?;
-        let shelf = ReadOnlyArchive::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
-        Ok(Storage { wal, shelf })
+        let archive =
+            ReadOnlyArchive::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
+        Ok(Storage { wal, shelf: archive })
     }
 }
 
 impl<W, S: ArchiveStore + SnapshotStore + Clone + 'static> Storage<W, S> {
-    /// The archive and the snapshots for the start of a node.
+    /// Loads the archive handle and the snapshots that a node needs to start.
     ///
     /// # Errors
     ///
@@ -117,7 +117,7 @@ mod tests {
     use crate::paxos::{Record, Slot, Wal};
     use crate::rsm::Extent;
 
-    /// Fails if the log goes on until the node's thread has read the snapshot writer's report.
+    /// Fails if the log accepts commits between a failed snapshot and the node's handling of it.
     #[test]
     fn the_log_acknowledges_nothing_after_a_failed_snapshot() {
         for is_idle in [true, false] {
@@ -125,13 +125,13 @@ mod tests {
             let path = folder.path().join("store");
             let identity = Identity::of_first_store("room", NodeId(0));
             Store::format(&path, &identity, wal::Options { ballast_bytes: 0 }).expect("formatted");
-            let Storage { mut wal, shelf } = Storage::open(&path).expect("opens");
+            let Storage { mut wal, shelf: archive } = Storage::open(&path).expect("opens");
             wal.commit(&[Record::Decided(Slot(1))]).expect("committed");
             std::fs::remove_dir(path.join("snapshots")).expect("removed");
-            shelf.clone().store(Slot(1), Extent::default(), b"").expect_err("there is no folder");
+            archive.clone().store(Slot(1), Extent::default(), b"").expect_err("there is no folder");
             let next = if is_idle { wal.check() } else { wal.commit(&[Record::Decided(Slot(2))]) };
-            let said = next.expect_err("the error is final").to_string();
-            assert!(said.contains("store/snapshots"), "{said}");
+            let message = next.expect_err("the error is final").to_string();
+            assert!(message.contains("store/snapshots"), "{message}");
         }
     }
 

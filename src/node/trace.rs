@@ -1,4 +1,4 @@
-//! The lines of a trace, and their creation from observed events.
+//! The trace format: one JSON line for each disk write, message and decision of a node.
 
 use std::borrow::Cow;
 
@@ -24,7 +24,7 @@ pub enum Line {
     Synced(u64),
     /// A message is sent.
     Sent(Sent),
-    /// A message is lost on purpose and not sent, as somebody has ordered.
+    /// A message is dropped by fault injection instead of being sent.
     Lost(Sent),
     /// A slot is decided.
     Decided(Slot),
@@ -32,11 +32,11 @@ pub enum Line {
     Applied(Slot),
     /// A snapshot replaces all slots below this one.
     Installed(Slot),
-    /// The slots from the first to the second, without that one, are decided and applied in turn:
-    /// each is applied before the next is decided. This line replaces two lines for each slot.
+    /// Each slot in the half-open range is decided and then applied, before the next is decided.
+    /// This line abbreviates a `Decided` and an `Applied` line per slot.
     Executed(Slot, Slot),
-    /// The time of the lines that follow, in microseconds since 1970. The time of a start follows
-    /// its line.
+    /// The timestamp of the following lines, in microseconds since 1970. As an exception, the
+    /// timestamp of a `Started` line comes after that line.
     At(u64),
 }
 
@@ -49,11 +49,11 @@ pub struct Started {
     pub incarnation: Incarnation,
     /// The highest ballot that the node has promised.
     pub promised: Option<Ballot>,
-    /// The chain of runs that the node accepted last.
+    /// The ballot and the slot range of the node's latest contiguous votes.
     pub chain: Option<Chain>,
-    /// The decided mark of the node.
+    /// The slot below which the node has recorded all slots as decided.
     pub mark: Slot,
-    /// The number of pledges that the node has made.
+    /// The number of durable promises and votes that the node has made.
     pub pledges: u64,
     /// The newest known store of each peer.
     pub incarnations: Vec<(NodeId, Incarnation)>,
@@ -64,7 +64,7 @@ pub struct Started {
     pub members: u16,
 }
 
-/// A record, without the values of slots.
+/// A log record without its commands, as it appears in a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Written {
@@ -72,13 +72,13 @@ pub enum Written {
     Promised(Ballot),
     /// See [`Record::Accepted`].
     Accepted {
-        /// The ballot of the run.
+        /// The ballot in which the slots were accepted.
         ballot: Ballot,
-        /// The slot after the last slot of the previous run.
+        /// The end slot of the preceding batch of accepted slots.
         after: Slot,
-        /// The first slot of the run.
+        /// The first accepted slot.
         first: Slot,
-        /// The slot after the last slot of the run.
+        /// The slot after the last accepted slot.
         end: Slot,
     },
     /// See [`Record::Learned`].
@@ -96,18 +96,18 @@ pub enum Written {
     Trimmed {
         /// The lowest slot that the log still holds.
         below: Slot,
-        /// The decided mark.
+        /// The slot below which all slots are decided.
         mark: Slot,
         /// The highest ballot that the node has promised.
         promised: Option<Ballot>,
-        /// The chain of runs.
+        /// The ballot and the slot range of the node's latest contiguous votes.
         chain: Option<Chain>,
         /// The newest known store of each peer.
         incarnations: Vec<(NodeId, Incarnation)>,
     },
     /// See [`Record::Standing`].
     Standing {
-        /// The number of pledges that the store has made.
+        /// The number of durable promises and votes that the store has made.
         pledges: u64,
         /// Whether the store may vote.
         votes: bool,
@@ -120,18 +120,18 @@ pub enum Written {
     Testified(NodeId, Incarnation),
     /// See [`Record::Imported`].
     Imported {
-        /// The highest promise in the testimonies.
+        /// The highest promise in the peers' recovery responses.
         promised: Option<Ballot>,
-        /// The chain of runs in the testimonies.
+        /// The latest contiguous votes in the peers' recovery responses.
         chain: Option<Chain>,
-        /// The number of slots that were taken over.
+        /// The number of slots whose votes were imported.
         slots: u64,
     },
     /// See [`Record::Members`].
     Members {
-        /// The first slot that the members decide.
+        /// The first slot in which the configuration applies.
         at: Slot,
-        /// The lowest ballot of the members, which the record promises.
+        /// The configuration's lowest ballot, which the record implicitly promises.
         promised: Ballot,
     },
 }
@@ -143,7 +143,7 @@ pub struct Sent {
     pub to: NodeId,
     /// The kind of the message.
     pub kind: Cow<'static, str>,
-    /// The claims of the message about the sender's disk.
+    /// The state that must be durable on the sender's disk before the message is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
     /// The first slot of the commands in the message, and the slot after the last one.
@@ -159,8 +159,8 @@ pub struct Teller {
 
 impl Teller {
     /// Converts an event into a line.
-    pub fn line(&mut self, heard: Observed<'_>) -> Line {
-        match heard {
+    pub fn line(&mut self, observed: Observed<'_>) -> Line {
+        match observed {
             Observed::Started(config, state, applied) => {
                 self.next = 0;
                 Line::Started(Started {
@@ -201,7 +201,7 @@ impl Sent {
     }
 }
 
-/// Returns the slots of a message that carries commands. Such a message claims nothing.
+/// Returns the slot range of the commands in a message, if it carries any.
 fn slots(envelope: &Envelope) -> Option<(Slot, Slot)> {
     match &envelope.message {
         Message::Accept(it) => Some((it.run.first, it.run.end())),

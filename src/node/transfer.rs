@@ -1,20 +1,20 @@
 //! Transfers a snapshot and its archive to a node that needs slots which its peers have trimmed.
 //!
 //! The receiver requests each chunk. If the source dies, another peer continues at the same point,
-//! because the snapshots at a slot are identical on all nodes and an archive never changes. Archive
-//! chunks are appended to the existing archive. The snapshot stays in memory, since it is small.
-//! Nothing is used before everything has arrived: the archive must have the rolling hash in the
-//! snapshot, and the snapshot must match the offer. Then the snapshot is made durable, and only
-//! then does it replace the log.
+//! because the snapshots at a slot are identical on all nodes and archive entries never change.
+//! Archive chunks are appended to the existing archive. The snapshot stays in memory, since it is
+//! small. Once all data has arrived, the receiver verifies the archive against the snapshot's hash,
+//! and the snapshot against the offer. The snapshot replaces the log only after it is verified and
+//! durable.
 //!
-//! The received archive entries also survive a restart of the receiver. After the restart, the
-//! receiver recovers the intact entries and continues from there. If the complete data proves
-//! wrong, or if the new source offers less, the excess is cut and not recovered again.
+//! Received archive entries survive a restart: the receiver recovers the intact entries and
+//! continues from there. Entries are discarded permanently if the final verification fails, or if
+//! they go beyond the offer of a new source.
 //!
-//! One request is pending at a time, and it is repeated only if a probe (`paxos::probe`)
-//! shows that it was lost. So a link without loss carries each chunk once, however slow it is.
+//! One request is in flight at a time, and it is resent only if a probe (`paxos::probe`) shows that
+//! it was lost. A lossless link therefore carries each chunk once, however slow it is.
 //!
-//! Deliberately absent: trust in single chunks, and a deadline for the transfer.
+//! By design, a transfer has no overall deadline, and no chunk is used before the final check.
 
 pub(super) mod receivers;
 
@@ -41,8 +41,8 @@ pub(crate) enum Parcel {
     WantArchive(Slot),
     /// A part of the archive: the requested slot, and the entries from there on.
     ArchiveChunk(Slot, Vec<(Slot, Bytes)>),
-    /// Offers a snapshot at whose slot other members decide than those of the cluster file: the
-    /// members, with the first slot that they decide. A receiver must not count without them.
+    /// Offers a snapshot taken after a reconfiguration, with its configuration and the first slot
+    /// in which that applies. The receiver needs these members to count quorums correctly.
     OfferAmong(Offer, Slot, Members),
 }
 
@@ -66,49 +66,47 @@ pub(super) struct Offered {
     bytes: Bytes,
 }
 
-/// A transfer to this node.
+/// The state of an incoming snapshot transfer.
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     source: NodeId,
-    /// The earlier sources that have stayed silent since the last answer.
+    /// The sources that have timed out since the last received answer.
     silent: Vec<NodeId>,
     offer: Option<Offer>,
     snapshot: Vec<u8>,
-    /// The next slot to apply at the start of the transfer. `own` is the archive at that time.
+    /// The next slot to apply when the transfer began. `own` is the archive's extent at that time.
     applied: Slot,
     own: Extent,
-    /// The number of archive entries that an earlier run of this node had received.
+    /// The number of archive entries recovered from a transfer before the last restart.
     regained: u64,
     /// The tick of the first request.
     began: u64,
-    /// The tick at which data last arrived from the source, or at which it became the source.
-    heard: u64,
+    /// The tick at which the source was chosen or last sent data.
+    received_at: u64,
     /// The request that waits for its answer.
     pending: Option<Pending>,
     /// The earliest tick of the next request.
-    rests_until: u64,
+    next_at: u64,
 }
 
 /// A complete snapshot from another node, whose archive has arrived too.
 #[derive(Clone, Debug)]
-pub(super) struct Arrived {
+pub(super) struct ReceivedSnapshot {
     pub(super) snapshot: Snapshot,
     pub(super) bytes: Bytes,
 }
 
 /// The minimum number of ticks between two requests, unless heartbeats are more frequent. An idle
-/// node sleeps this long anyway, so a shorter pause would gain nothing there.
+/// node sleeps this long anyway, so a shorter pause would not speed up its transfer.
 ///
-/// Measured on 2026-11-27 with `make bench-transfer`: two cores for three nodes and 64 clients, a
-/// million missed messages, no other load. During a transfer, clients reach 0.90 of their rate with
-/// two running nodes, and 0.91 of their rate with three (medians of four rounds, 0.76 to 0.93).
-/// Without this pause, clients reached 0.60 to 0.77 of their rate, with other load. The transfer
-/// brings 176,594 entries a second under this load, and 160,691 on an idle cluster.
-const PACE_TICKS: u64 = 10;
+/// The pause protects client throughput. In `make bench-transfer` (two cores, three nodes, 64
+/// clients), clients keep about 0.9 of their rate during a transfer. Without the pause they kept
+/// 0.60 to 0.77, on a machine with other load.
+const REQUEST_INTERVAL_TICKS: u64 = 10;
 
 /// The error of a transfer whose data cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Useless;
+pub(super) struct TransferFailed;
 
 impl Offered {
     pub(super) fn new(snapshot: &Snapshot, bytes: Bytes) -> Offered {
@@ -129,23 +127,23 @@ impl Offered {
 }
 
 impl Parcel {
-    /// Adds the members to an offer.
+    /// Attaches the configuration, if any, to an offer. Other messages are unchanged.
     pub(super) fn among(self, members: Option<(Slot, &Members)>) -> Parcel {
         match (self, members) {
             (Parcel::Offer(offer), Some((since, members))) => {
                 Parcel::OfferAmong(offer, since, members.clone())
             }
-            (parcel, _) => parcel,
+            (message, _) => message,
         }
     }
 
-    /// Separates the members from an offer.
+    /// Splits an offer into a plain offer and its configuration, if any.
     pub(super) fn without_members(self) -> (Parcel, Option<(Slot, Members)>) {
         match self {
             Parcel::OfferAmong(offer, since, members) => {
                 (Parcel::Offer(offer), Some((since, members)))
             }
-            parcel => (parcel, None),
+            message => (message, None),
         }
     }
 }
@@ -167,7 +165,7 @@ pub(super) fn serve(
         // A newer snapshot has replaced the requested one.
         Parcel::WantSnapshot(..) => Some(Parcel::Offer(newest.offer)),
         Parcel::WantArchive(from) => {
-            // A page of large entries can be half empty, and each chunk costs a round trip.
+            // Add one more entry to a page of large entries, since each chunk costs a round trip.
             let mut entries = archive.page(*from, chunk_bytes);
             let is_large = |body: &Bytes| (chunk_bytes / 4..chunk_bytes).contains(&body.len());
             if let Some((last, _)) = entries.last().filter(|(_, body)| is_large(body)) {
@@ -183,12 +181,11 @@ pub(super) fn serve(
 }
 
 impl Transfer {
-    /// Starts a transfer from a peer. `applied` is the next slot to apply, and `own` the local
-    /// archive.
+    /// Starts a transfer from `source`, given the next slot to apply and the local archive.
     pub(super) fn new(source: NodeId, applied: Slot, own: Extent, now: u64) -> Transfer {
         let (silent, snapshot) = (Vec::new(), Vec::new());
         let (regained, offer, pending) = (0, None, None);
-        let (began, heard, rests_until) = (now, now, now);
+        let (began, received_at, next_at) = (now, now, now);
         Transfer {
             source,
             silent,
@@ -198,9 +195,9 @@ impl Transfer {
             own,
             regained,
             began,
-            heard,
+            received_at,
             pending,
-            rests_until,
+            next_at,
         }
     }
 
@@ -213,16 +210,16 @@ impl Transfer {
         self.own
     }
 
-    /// Records that entries of an earlier run extend the archive. Restarts the transfer's times.
-    pub(super) fn note_regained(&mut self, archive: &Archive, now: u64) {
+    /// Records the archive entries recovered from before a restart, and restarts the timers.
+    pub(super) fn on_regained(&mut self, archive: &Archive, now: u64) {
         self.regained = archive.extent().entries - self.own.entries;
-        (self.began, self.heard) = (now, now);
+        (self.began, self.received_at) = (now, now);
     }
 
-    /// Notes that a part of a message from this peer has arrived, which may be the pending chunk.
-    pub(super) fn note_receiving(&mut self, from: NodeId, now: u64) {
+    /// Restarts the source's timeout if a part of a message has arrived from it.
+    pub(super) fn on_partial_message(&mut self, from: NodeId, now: u64) {
         if from == self.source {
-            self.heard = now;
+            self.received_at = now;
         }
     }
 
@@ -239,41 +236,42 @@ impl Transfer {
         }
     }
 
-    /// Turns to this peer if the source has been silent for `timeout` ticks. A peer that was
-    /// silent itself waits twice as long, so that all others get their turn. Otherwise a node that
-    /// has left, or a witness without a copy, could come first every time.
-    pub(super) fn consider(&mut self, peer: NodeId, now: u64, timeout: u64) {
+    /// Switches the source to `peer` if the current source has been silent for `timeout` ticks. The
+    /// timeout doubles for a `peer` that has itself timed out, so that all other peers are tried
+    /// first. Otherwise a removed node, or a witness without a snapshot, could be chosen every
+    /// time.
+    pub(super) fn switch_if_silent(&mut self, peer: NodeId, now: u64, timeout: u64) {
         let was_silent = peer == self.source || self.silent.contains(&peer);
         let wait = if was_silent { timeout * 2 } else { timeout };
-        if now >= self.heard + wait {
+        if now >= self.received_at + wait {
             if was_silent {
                 self.silent.clear();
             } else {
                 self.silent.push(self.source);
             }
-            self.turn_to(peer, now);
+            self.switch_source(peer, now);
         }
     }
 
     /// Continues the transfer from another source.
-    fn turn_to(&mut self, source: NodeId, now: u64) {
+    fn switch_source(&mut self, source: NodeId, now: u64) {
         self.source = source;
-        self.heard = now;
+        self.received_at = now;
         self.pending = None;
         // The new source may offer a newer snapshot. Received entries stay valid.
         self.offer = None;
     }
 
-    /// Returns the next request if it is due, or a probe in each `interval` while one is pending.
+    /// Returns the next request if due, or a loss probe per `interval` while one is in flight.
     pub(super) fn ask(&mut self, archive: &Archive, now: u64, interval: u64) -> Option<Parcel> {
         if let Some(pending) = &mut self.pending {
             return pending.probe(now, interval).map(Parcel::WantArchive);
         }
-        if now < self.rests_until {
+        if now < self.next_at {
             return None;
         }
         self.pending = Some(Pending::new(now));
-        self.rests_until = now + interval.min(PACE_TICKS);
+        self.next_at = now + interval.min(REQUEST_INTERVAL_TICKS);
         Some(match self.offer {
             None => Parcel::WantOffer,
             Some(offer) if (self.snapshot.len() as u64) < offer.bytes => {
@@ -287,14 +285,14 @@ impl Transfer {
     ///
     /// # Errors
     ///
-    /// Fails if the source cannot help, or if the received data does not match the offer. After an
-    /// error, all received data is useless.
+    /// Fails if the source's snapshot is too old, or if the received data does not match the offer.
+    /// The caller must then discard all received data.
     pub(super) fn take(
         &mut self,
         answer: Parcel,
         archive: &mut Archive,
         now: u64,
-    ) -> Result<Option<Arrived>, Useless> {
+    ) -> Result<Option<ReceivedSnapshot>, TransferFailed> {
         match answer {
             Parcel::ArchiveChunk(from, _) if self.pending.is_some_and(|it| it.is_lost(from)) => {
                 self.pending = None;
@@ -327,19 +325,19 @@ impl Transfer {
             | Parcel::WantArchive(_)
             | Parcel::OfferAmong(..) => return Ok(None),
         }
-        (self.heard, self.pending) = (now, None);
+        (self.received_at, self.pending) = (now, None);
         self.silent.clear();
-        self.whole(archive)
+        self.verify(archive)
     }
 
     /// Accepts a new offer, which replaces any earlier one.
-    fn take_offer(&mut self, offer: Offer, archive: &mut Archive) -> Result<(), Useless> {
+    fn take_offer(&mut self, offer: Offer, archive: &mut Archive) -> Result<(), TransferFailed> {
         if offer.slot <= self.applied || offer.archive.entries < self.own.entries {
-            return Err(Useless);
+            return Err(TransferFailed);
         }
         // An earlier source may have sent more entries than the new offer has.
         if offer.archive.entries < archive.extent().entries {
-            archive.cut(offer.archive).map_err(|_| Useless)?;
+            archive.cut(offer.archive).map_err(|_| TransferFailed)?;
         }
         self.snapshot.clear();
         self.offer = Some(offer);
@@ -347,7 +345,7 @@ impl Transfer {
     }
 
     /// Returns the snapshot if all data has arrived and matches the offer.
-    fn whole(&self, archive: &Archive) -> Result<Option<Arrived>, Useless> {
+    fn verify(&self, archive: &Archive) -> Result<Option<ReceivedSnapshot>, TransferFailed> {
         let Some(offer) = self.offer else { return Ok(None) };
         let held = archive.extent();
         if (self.snapshot.len() as u64) < offer.bytes || held.entries < offer.archive.entries {
@@ -363,9 +361,9 @@ impl Transfer {
                     && snapshot.archive == held =>
             {
                 let bytes = Bytes::copy_from_slice(&self.snapshot);
-                Ok(Some(Arrived { snapshot, bytes }))
+                Ok(Some(ReceivedSnapshot { snapshot, bytes }))
             }
-            Some(_) | None => Err(Useless),
+            Some(_) | None => Err(TransferFailed),
         }
     }
 }
@@ -407,13 +405,13 @@ mod tests {
         archive: &mut Archive,
         (offered, theirs): &(Offered, Archive),
         most: usize,
-    ) -> (Result<Option<Arrived>, Useless>, usize) {
+    ) -> (Result<Option<ReceivedSnapshot>, TransferFailed>, usize) {
         for asked in 1..=most {
-            let question = transfer.ask(archive, transfer.rests_until, 100).expect("it is due");
+            let query = transfer.ask(archive, transfer.next_at, 100).expect("it is due");
             let answer =
-                serve(&question, offered, theirs, CHUNK_BYTES).expect("a question is answered");
+                serve(&query, offered, theirs, CHUNK_BYTES).expect("a question is answered");
             let answer = codec::decode(&codec::encode(&answer)).expect("what was encoded");
-            match transfer.take(answer, archive, transfer.rests_until) {
+            match transfer.take(answer, archive, transfer.next_at) {
                 Ok(None) => (),
                 ended => return (ended, asked),
             }
@@ -431,7 +429,7 @@ mod tests {
         assert_eq!(archive.extent(), theirs.1.extent());
         let (mut transfer, mut archive) = begun();
         assert!(fetch(&mut transfer, &mut archive, &theirs, whole - 1).0.is_ok());
-        transfer.turn_to(NodeId(2), 0);
+        transfer.switch_source(NodeId(2), 0);
         let (arrived, more) = fetch(&mut transfer, &mut archive, &source(200), 100);
         assert!(arrived.expect("no fault").is_some());
         assert!(more < whole, "offer, snapshot, and the end of the archive: {more} of {whole}");
@@ -485,7 +483,7 @@ mod tests {
         let mut turns = Vec::new();
         for now in 0..=50 {
             let before = transfer.source();
-            (1..=3).for_each(|peer| transfer.consider(NodeId(peer), now, 10));
+            (1..=3).for_each(|peer| transfer.switch_if_silent(NodeId(peer), now, 10));
             if transfer.source() != before {
                 turns.push((now, transfer.source().0));
             }
@@ -520,14 +518,14 @@ mod tests {
         for (slot, body) in theirs.1.page(Slot(0), 5000 * 120) {
             archive.append(slot, body);
         }
-        transfer.note_regained(&archive, 0);
+        transfer.on_regained(&archive, 0);
         let regained = archive.extent().entries;
         let (arrived, asked) = fetch(&mut transfer, &mut archive, &theirs, 100);
         assert!(arrived.expect("no fault").is_some());
         assert!(asked < 12, "{asked} questions");
-        let told = transfer.progress(&archive, 1000);
-        assert_eq!((told.done, told.regained, told.to_come), (200, regained, 0));
-        assert!((told.rate() - (200 - regained) as f64).abs() < 1e-9, "{}", told.rate());
+        let progress = transfer.progress(&archive, 1000);
+        assert_eq!((progress.done, progress.regained, progress.to_come), (200, regained, 0));
+        assert!((progress.rate() - (200 - regained) as f64).abs() < 1e-9, "{}", progress.rate());
     }
 
     /// Fails if an older snapshot of a peer is refused, or if excess archive entries stay, since

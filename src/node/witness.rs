@@ -1,16 +1,14 @@
-//! A witness: a node that promises, accepts, learns and logs, but has no state machine and no
-//! clients.
+//! A witness: a node that votes and keeps a log, but has no state machine and no clients.
 //!
-//! A witness applies nothing and takes no snapshots; its state machine stays empty. A witness trims
-//! only slots that a quorum of the members covers by snapshots (`snapshot_coverage` in `paxos`).
-//! While a replica is away, there may be no such quorum, and the log grows. Beyond a set size, the
-//! witness fetches a replica's newest snapshot and archive by the usual transfer. The witness
-//! stores this *copy* without interpreting it. As with snapshots, the log is trimmed only after a
-//! second, newer copy is stored, because one copy may be lost. Other nodes can fetch the newest
-//! copy, if the log of the witness continues from it.
+//! A witness applies no commands and takes no snapshots. A witness trims only slots that a quorum
+//! covers with snapshots (`snapshot_coverage` in `paxos`). While a replica is down, there may be no
+//! such quorum, and the log grows. At a size limit, the witness fetches a replica's newest snapshot
+//! and archive by a normal transfer, and stores this *copy* without interpreting it. The log is
+//! trimmed only after a second, newer copy is stored, because one copy may be lost. Other nodes can
+//! fetch the newest copy if the witness still has all slots after it.
 //!
-//! A witness that lags behind its peers' logs needs no copy if a quorum covers the missing slots.
-//! The log of the witness then restarts above the missing slots.
+//! A lagging witness needs no copy if a quorum's snapshots cover its missing slots. The witness
+//! skips those slots, and restarts its log above them.
 
 use std::sync::Arc;
 
@@ -25,13 +23,13 @@ use crate::paxos::{AcceptorState, Command, Digest, Input, NodeId, Observed, Obse
 use crate::rsm::{Archive, ArchiveError, Executor, Extent, Rolling, Snapshot, StateMachine};
 use crate::wire::codec;
 
-/// Recovers a witness: its newest copy with the archive, and an empty state. A copy below the start
-/// of the log is useless to others, but the next copy extends its archive.
+/// Recovers a witness: its newest snapshot copy with the archive, and an empty state machine. A
+/// copy older than the log's start is not offered, but the next transfer reuses its archive.
 ///
 /// # Errors
 ///
-/// Fails if the archive of the copy is missing or damaged, and the log continues from that copy.
-/// Other nodes may have trimmed the slots in the copy.
+/// Fails if the log continues from a copy whose archive is missing or damaged. That copy may be
+/// needed, because other nodes may have trimmed its slots.
 pub(super) fn recover_copy<M: StateMachine, E>(
     state: &AcceptorState,
     files: RecoveredFiles,
@@ -43,12 +41,12 @@ pub(super) fn recover_copy<M: StateMachine, E>(
     Ok((Executor::on(machine, archive), copy))
 }
 
-/// The slot of a witness' newest copy, and the state hash in it. Tools use it to inspect a store on
-/// which no node runs. Cuts the archive to the extent of the copy.
+/// Returns the slot and the state hash of a witness' newest snapshot copy, for tools that inspect a
+/// stopped node. Truncates the archive to the extent of the copy.
 ///
 /// # Errors
 ///
-/// Fails like the start of a witness.
+/// Fails if the copy's archive is needed, but missing or damaged.
 pub fn copied<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Digest, Error<E>> {
     let (_, newest) = newest(state, files)?;
     let of = |snapshot: Snapshot| Digest { slot: snapshot.applied, hash: snapshot.hash };
@@ -56,7 +54,7 @@ pub fn copied<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Digest,
     Ok(newest.map_or(nothing, |(snapshot, _)| of(snapshot)))
 }
 
-/// Returns the archive, and the newest copy that belongs to it.
+/// Returns a witness' archive, and the newest snapshot copy that matches it.
 fn newest<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Found, Error<E>> {
     let mut archive = Archive::on(files.shelf);
     let newest = files.snapshots.into_iter().find_map(|(_, bytes)| {
@@ -79,60 +77,60 @@ type Found = (Archive, Option<(Snapshot, Bytes)>);
 
 /// The size of a witness' log, and how far it may be trimmed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Logged {
+pub(super) struct WitnessLog {
     /// The size of the decided commands in the log, in bytes.
     bytes: u64,
     /// The first slot of the log when its size was last computed.
     from: Option<Slot>,
-    /// The slot up to which other nodes had snapshots when `below` was computed.
+    /// The slot up to which other nodes had snapshots when `below` was last computed.
     held: Slot,
     /// The first slot that the log must keep.
     below: Slot,
 }
 
-/// The number of election timeouts in which a new witness learns of its peers' snapshots.
-const TOLD_ELECTIONS: u64 = 2;
+/// The time that a starting witness waits for its peers' snapshot reports, in election timeouts.
+const STARTUP_WAIT_ELECTIONS: u64 = 2;
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
     pub(super) fn is_witness(&self) -> bool {
         self.replica.config().is_witness()
     }
 
-    /// The slot up to which this node has applied commands, or has a snapshot or copy. Older
-    /// snapshots are useless to this node.
+    /// Returns the applied slot or the newest durable snapshot's slot, whichever is higher. Only a
+    /// snapshot above this slot is worth fetching.
     pub(super) fn reached(&self) -> Slot {
-        self.executor.applied().max(self.kept())
+        self.executor.applied().max(self.durable_slot())
     }
 
     /// Whether this node is a witness whose log exceeds its maximum size.
     #[must_use]
     pub fn is_pressed(&self) -> bool {
-        let SnapshotSchedule { pace, log_limit, logged, .. } = &self.schedule;
+        let SnapshotSchedule { pace, log_limit, witness_log, .. } = &self.schedule;
         let slots = self.replica.decided().since(self.replica.state().trimmed());
-        let is_long = slots > pace.witness_log_slots || logged.bytes > log_limit.log_bytes();
+        let is_long = slots > pace.witness_log_slots || witness_log.bytes > log_limit.log_bytes();
         self.is_witness() && is_long
     }
 
-    /// Counts a decided command at a witness. Drops a running transfer, unless the log is too long.
+    /// Counts a decided command's bytes. Aborts any transfer unless the witness' log is too long.
     pub(super) fn witness_decided(&mut self, command: &Command) -> Result<(), Arc<ArchiveError>> {
-        self.schedule.logged.bytes += command.weight() as u64;
+        self.schedule.witness_log.bytes += command.weight() as u64;
         if self.is_pressed() { Ok(()) } else { self.drop_transfer() }
     }
 
-    /// Starts a transfer if a peer has trimmed slots that this witness lacks, and no quorum covers
-    /// them. A witness that has just started waits first, since its peers soon report their
-    /// snapshots.
+    /// Starts a transfer if a peer has trimmed slots that this witness lacks, and no quorum's
+    /// snapshots cover them. A witness that has just started first waits for its peers to report
+    /// their snapshots.
     pub(super) fn on_witness_stranded(&mut self, peer: NodeId) {
         let timing = self.replica.config().timing;
-        let is_told = self.schedule.now > timing.election_ticks * TOLD_ELECTIONS;
-        if is_told && self.replica.held() <= self.replica.decided() {
+        let has_waited = self.schedule.now > timing.election_ticks * STARTUP_WAIT_ELECTIONS;
+        if has_waited && self.replica.held() <= self.replica.decided() {
             self.on_stranded(peer);
         }
     }
 
-    /// Runs the periodic work of a witness: trims the slots that others have in snapshots, except
-    /// for a margin. Restarts the log above missing slots that others have in snapshots, or fetches
-    /// a copy if the log is too long.
+    /// Runs a witness' periodic work. Trims the slots that a quorum's snapshots cover, except for a
+    /// margin, and skips missing slots that those snapshots cover. Fetches a snapshot copy if the
+    /// log is too long.
     pub(super) fn tick_witness(&mut self) {
         let (held, decided) = (self.replica.held(), self.replica.decided());
         let below = self.weigh_log(held);
@@ -143,32 +141,32 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.observer.hear(Observed::Installed(held));
             self.first.push(Input::Install(held));
         } else if self.is_pressed()
-            && let Some(giver) = self.giver()
+            && let Some(source) = self.source()
         {
-            self.on_stranded(giver);
+            self.on_stranded(source);
         }
     }
 
-    /// Computes the size of the log after a trim, and the first slot that it must keep. Caches both
-    /// results, because each needs a pass over the whole log, and ticks are frequent.
+    /// Updates the log's byte count after a trim, and returns the first slot to retain. Both values
+    /// are cached, because each needs a pass over the whole log, and ticks are frequent.
     fn weigh_log(&mut self, held: Slot) -> Slot {
         let (state, decided) = (self.replica.state(), self.replica.decided());
-        let mut logged = self.schedule.logged;
-        if logged.from != Some(state.trimmed()) {
-            logged.from = Some(state.trimmed());
-            logged.bytes = log_limit::weigh(state, state.trimmed(), decided);
+        let mut witness_log = self.schedule.witness_log;
+        if witness_log.from != Some(state.trimmed()) {
+            witness_log.from = Some(state.trimmed());
+            witness_log.bytes = log_limit::weigh(state, state.trimmed(), decided);
         }
-        if logged.held != held.min(decided) {
-            logged.held = held.min(decided);
-            logged.below = self.below_margin(held);
+        if witness_log.held != held.min(decided) {
+            witness_log.held = held.min(decided);
+            witness_log.below = self.below_margin(held);
         }
-        self.schedule.logged = logged;
-        logged.below
+        self.schedule.witness_log = witness_log;
+        witness_log.below
     }
 
-    /// Chooses the peer with the newest snapshot beyond this node's copy, except for the current
-    /// source. If that has left for good, the next peer that reports missing slots takes its place.
-    fn giver(&self) -> Option<NodeId> {
+    /// Picks the peer with the newest snapshot beyond this node's copy. Skips the current source,
+    /// so that another peer can replace a source that is permanently gone.
+    fn source(&self) -> Option<NodeId> {
         let (reached, trimmed) = (self.reached(), self.replica.state().trimmed());
         // Each peer reports the older of its two snapshots, so a newer snapshot exists.
         let has_newer = |(_, below): &(NodeId, Slot)| *below >= reached && *below > trimmed;

@@ -1,9 +1,9 @@
 //! The archive: entries that a service keeps forever, append-only and keyed by slot.
 //!
 //! Entries never change, so a transfer can stream them while the node keeps working. All entries
-//! are stored on an [`ArchiveStore`]. New entries wait in memory until the node writes them to the
-//! store, so that applying a command never fails and never waits. If the store fails during a
-//! query, which cannot return an error, the next [`check`](Archive::check) returns it.
+//! are stored in an [`ArchiveStore`]. New entries are buffered in memory until the node flushes
+//! them, so applying a command never fails or blocks. A query cannot return an error, so a read
+//! error during a query is reported by the next [`check`](Archive::check).
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -22,19 +22,19 @@ pub struct Archive {
     tail: Vec<(Slot, Bytes)>,
     /// The extent of the store and the tail together.
     extent: Extent,
-    /// Whether the store may hold entries from before a restart that can be taken back.
+    /// Whether the store may hold recoverable entries from before a restart, beyond its end.
     regains: bool,
     fault: RefCell<Option<Arc<ArchiveError>>>,
-    /// The executor's hash, and the bytes that it gets while the next entry is hashed.
+    /// The executor's hash and its pending input, which `append` hashes in one pass with the entry.
     beside: (Rolling, Bytes),
 }
 
 /// The number of bytes that an entry needs in a message in addition to its body.
 const ENTRY_BYTES: usize = 24;
 
-/// The entries that a service reads in queries: a whole archive, or its share of one.
+/// Read access to archive entries: to a whole archive, or to one service's entries in it.
 pub(crate) trait Pages {
-    /// Some entries from a slot on, in order: about `bytes_max` bytes at most, but at least one.
+    /// Returns entries from slot `from` on, in order: up to about `bytes_max`, but at least one.
     fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)>;
 
     /// The slot after the last entry.
@@ -94,8 +94,8 @@ impl Archive {
         self.append(slot, command.cloned().unwrap_or_else(|| Bytes::copy_from_slice(body)));
     }
 
-    /// Adds `bytes` to `hash` during `act`: in one loop with the first entry that it appends, or
-    /// afterwards if there is none.
+    /// Runs `act`, and adds `bytes` to `hash`. If `act` appends an entry, the bytes are hashed in
+    /// one pass with that entry, which is faster.
     pub(super) fn hashing<T>(
         &mut self,
         hash: &mut Rolling,
@@ -147,7 +147,7 @@ impl Archive {
         self.extent.bytes - self.store.extent().bytes
     }
 
-    /// Reports whether every page since the last check could be read.
+    /// Returns any error that a read of a page has hit since the last check.
     ///
     /// # Errors
     ///
@@ -156,15 +156,15 @@ impl Archive {
         self.fault.take().map_or(Ok(()), Err)
     }
 
-    /// Writes the waiting entries to the store. Entries that were left in the store by a restart
-    /// are not written again. So the later ones are not lost and can still be [taken
-    /// back](Archive::regain).
+    /// Writes the buffered entries to the store. Entries that the store still has from before a
+    /// restart are not rewritten, so that the entries after them stay
+    /// [recoverable](Archive::regain).
     ///
     /// # Errors
     ///
     /// If the store fails; such an error is final.
     pub fn flush(&mut self) -> Result<(), Arc<ArchiveError>> {
-        while self.regains && !self.tail.is_empty() && self.meet()? {}
+        while self.regains && !self.tail.is_empty() && self.regain_matching()? {}
         if !self.tail.is_empty() {
             debug_assert_eq!(self.extent, self.store.extent().and_all(&self.tail));
             self.store.append_up_to(&self.tail, self.extent)?;
@@ -174,9 +174,9 @@ impl Archive {
         Ok(())
     }
 
-    /// Takes back the next piece of the store if the tail begins with the same entries. Returns
-    /// whether entries were taken back.
-    fn meet(&mut self) -> Result<bool, Arc<ArchiveError>> {
+    /// Recovers the store's next batch of truncated entries if it matches the start of `tail`.
+    /// Returns whether any entries were recovered.
+    fn regain_matching(&mut self) -> Result<bool, Arc<ArchiveError>> {
         let from = self.store.extent();
         if !self.store.regain()? {
             return Ok(false);
@@ -199,13 +199,13 @@ impl Archive {
         }
     }
 
-    /// Whether there may be entries to [take back](Archive::regain).
+    /// Whether [`regain`](Archive::regain) may still find entries to recover.
     #[must_use]
     pub fn regains(&self) -> bool {
         self.regains
     }
 
-    /// Takes back some of the entries that were left in the store above its end by a restart.
+    /// Recovers one batch of the entries that the store holds beyond its end from before a restart.
     ///
     /// # Errors
     ///
@@ -217,7 +217,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Cuts the archive back to an earlier extent, so that later entries no longer count.
+    /// Truncates the archive to an earlier extent. The removed entries may stay recoverable.
     ///
     /// # Errors
     ///
@@ -229,7 +229,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Cuts the archive back to an earlier extent for good: nothing above can be taken back.
+    /// Truncates the archive to an earlier extent, and makes the removed entries unrecoverable.
     ///
     /// # Errors
     ///
@@ -299,8 +299,7 @@ mod tests {
         }
     }
 
-    /// Fails if a flush compares entries only by length, so that entries of another history replace
-    /// the appended ones.
+    /// Fails if a flush compares entries only by length, and keeps those of another history.
     #[test]
     fn a_flush_writes_over_what_is_not_the_same() {
         for (at, own) in [(0, 3), (3, 9), (9, 12), (50, 120)] {
@@ -317,7 +316,7 @@ mod tests {
         }
     }
 
-    /// Fails if abandoned entries can be taken back, even after a restart, or stay in the store
+    /// Fails if abandoned entries can be recovered, even after a restart, or stay in the store
     /// because they begin like the new ones.
     #[test]
     fn what_is_given_up_is_gone() {

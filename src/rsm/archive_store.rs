@@ -4,9 +4,9 @@
 //! [`SnapshotStore`] stores snapshots of the small remaining state. Appending needs no sync,
 //! because the log can restore the entries. A [`SnapshotToken`] proves that a snapshot and the
 //! archive up to it are synced, so that the log below may be trimmed. At a restart, the node
-//! restores the newest snapshot, cuts the archive to the [`Extent`] that the snapshot names, and
-//! applies the log from there. So nothing is appended twice. Entries above the cut may have taken
-//! long to transfer. They can be [taken back](ArchiveStore::regain) until something else is
+//! restores the newest snapshot, truncates the archive to that snapshot's [`Extent`], and replays
+//! the log from there. Truncating prevents duplicate entries. The truncated entries may come from a
+//! long transfer, so they stay [recoverable](ArchiveStore::regain) until something else is
 //! appended.
 //!
 //! ```
@@ -78,7 +78,7 @@ pub enum ArchiveError {
     Damaged {
         /// The file or folder.
         path: PathBuf,
-        /// The damage and its place.
+        /// A description of the damage and its location.
         what: String,
     },
 }
@@ -96,8 +96,8 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the slots do not ascend, because commands are applied in slot order.
     fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError>;
 
-    /// Appends entries after which the archive has the extent `to`. A store can adopt that extent,
-    /// which saves another hash of all bodies.
+    /// Appends entries, given the archive's resulting extent `to`. An implementation can use that
+    /// extent instead of hashing all bodies again.
     ///
     /// # Errors
     ///
@@ -116,16 +116,15 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the entries cannot be read, or differ from the appended ones.
     fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError>;
 
-    /// Cuts the archive back to an earlier extent. Later entries no longer count, and are lost as
-    /// soon as something is appended.
+    /// Truncates the archive to `to`. The removed entries stay recoverable until the next append.
     ///
     /// # Errors
     ///
-    /// If the archive holds fewer or other entries up to that extent. Then nothing has changed.
+    /// Fails, without any effect, if the archive does not have `to` as a prefix.
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError>;
 
-    /// Takes back some of the entries that a [`cut`](ArchiveStore::cut) removed, even before a
-    /// restart: undamaged entries that continue from the end. The returned entries are durable.
+    /// Recovers one batch of the entries that a [`cut`](ArchiveStore::cut) removed, even before a
+    /// restart. The recovered entries are intact, contiguous with the archive's end, and durable.
     /// Returns `false` if there are no such entries; damaged ones are not an error.
     ///
     /// # Errors
@@ -146,8 +145,8 @@ pub struct SnapshotToken {
 /// The storage of the two newest snapshots.
 pub trait SnapshotStore {
     /// Syncs the archive at least up to `archive`, then durably stores the snapshot of the state
-    /// before `slot`. Keeps one earlier snapshot, and removes all older ones, those of later slots,
-    /// and those of a history that was cut.
+    /// before `slot`. Retains one earlier snapshot. Removes all others, including snapshots of
+    /// later slots and snapshots whose archive entries were truncated.
     ///
     /// # Errors
     ///
@@ -175,7 +174,7 @@ pub trait SnapshotStore {
         Ok(self.kept()?.get(1).map(|(slot, _)| SnapshotToken { slot: *slot }))
     }
 
-    /// The undamaged snapshots whose archive was not cut, newest first, each with its slot.
+    /// Returns the intact snapshots with their slots, newest first, unless their archive was cut.
     ///
     /// # Errors
     ///
@@ -184,17 +183,15 @@ pub trait SnapshotStore {
 }
 
 impl ArchiveError {
-    /// Makes an error from a failed operation on a file.
     pub(crate) fn io(path: &Path, source: io::Error) -> ArchiveError {
         ArchiveError::Io { path: path.to_owned(), source }
     }
 
-    /// Makes an error about missing or changed data.
     pub(crate) fn damaged(path: &Path, what: impl Into<String>) -> ArchiveError {
         ArchiveError::Damaged { path: path.to_owned(), what: what.into() }
     }
 
-    /// Makes an error about an intact snapshot that the service cannot read, for this reason.
+    /// Makes the error for an intact snapshot that the service cannot decode.
     pub(crate) fn unreadable(slot: Slot, why: &str) -> ArchiveError {
         let line = format!(
             "the service cannot read the snapshot of slot {slot} ({why}). Its checksum is right, \
@@ -239,7 +236,7 @@ impl Extent {
         self.then_beside(slot, body, &mut Rolling::default(), &[])
     }
 
-    /// Like [`then`](Extent::then), and adds `others` to another hash at no extra cost.
+    /// Like [`then`](Extent::then), and also adds `others` to the hash `other` in the same pass.
     pub(super) fn then_beside(
         self,
         slot: Slot,

@@ -1,7 +1,6 @@
-//! Calls into a state machine. If one panics, the panic names its method, slot and session.
+//! Wraps calls into a state machine, so that a panic reports the method, slot and session.
 //!
-//! The panic always continues. A node that went on would skip a decided command, or keep a state
-//! that is half updated.
+//! The panic always propagates: continuing would skip a command or keep a half-updated state.
 
 use std::any::Any;
 use std::fmt;
@@ -18,7 +17,6 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Describes a call of this method.
     #[inline]
     pub(crate) fn of(method: &'static str) -> Call {
         Call { method, slot: None, session: None }
@@ -40,7 +38,7 @@ impl Call {
     ///
     /// # Panics
     ///
-    /// If `call` panics, with this description before its message.
+    /// If `call` panics. The new message starts with the method, slot and session.
     #[inline]
     pub(crate) fn run<T>(self, call: impl FnOnce() -> T) -> T {
         catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|payload| self.fail(&*payload))

@@ -1,8 +1,8 @@
-//! The sender of a command, as its certificate names it, and its rights.
+//! Authorization: the certificate identity and the rights of a command's sender.
 
 use std::collections::BTreeSet;
 
-/// The rule of a service about who may send which command. Returns the reason for a refusal.
+/// A service's authorization check for a command. Returns the reason if the command is denied.
 pub type Guard = fn(&Caller<'_>, &[u8]) -> Result<(), String>;
 
 /// The sender of a command on an encrypted connection.
@@ -23,7 +23,7 @@ impl Caller<'_> {
         self.admins.contains(self.name)
     }
 
-    /// Checks the right to do what only operators may do, such as "take a lock away".
+    /// Checks that the caller is an admin. `what` names the action for the error message.
     ///
     /// # Errors
     ///
@@ -37,7 +37,7 @@ impl Caller<'_> {
         Err(format!("only admins may {what}; {:?} is none (admins: {admins})", self.name))
     }
 
-    /// Checks the right to speak under a name: everybody may use their own.
+    /// Checks that the caller may act under `name`. Only admins may use another's name.
     ///
     /// # Errors
     ///

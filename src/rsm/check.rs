@@ -1,10 +1,10 @@
-//! A test for the author of a service: is the state machine deterministic, does its snapshot hold
-//! the whole state, and does it accept any bytes?
+//! A test for service authors. Checks that a state machine is deterministic, that its snapshot
+//! holds the whole state, and that it accepts arbitrary bytes.
 //!
-//! A first replica applies a generated log, and everything that it shows after each slot is
-//! recorded. A second replica applies the same log later. A third one does so, too, and is restored
-//! from snapshots on the way. A difference in the second replica is nondeterminism. A difference in
-//! the third alone is a flaw of the snapshot.
+//! A first replica applies a generated log, and its observable state is recorded after each slot. A
+//! second replica replays the same log later. A third replica replays it too, and is restored from
+//! snapshots at random slots. A difference in the second replica is nondeterminism. A difference in
+//! only the third is a snapshot bug.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,20 +20,20 @@ use super::machine::StateMachine;
 use super::sessions::Outcome;
 use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
 
-/// The pause between the first replica and the others. A clock in seconds advances during it.
+/// The pause after the first replica's run, long enough to expose a clock that counts seconds.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The log time of the first slot, in milliseconds since 1970.
 const START_MS: u64 = 1_700_000_000_000;
 
-/// The furthest that log time jumps to reach a deadline: a year.
+/// The maximum jump of log time to reach a deadline: a year.
 const JUMP_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
 
-/// The time to live of each session that is open at a time. The first one never ends.
+/// The times to live of the three concurrent sessions. The first session never ends.
 const TTL_MS: [u64; 3] = [0, 10_000, 60_000];
 
-/// The minimum number of stray commands.
-const STRAYS_MIN: usize = 256;
+/// The minimum number of fuzzed commands.
+const FUZZED_MIN: usize = 256;
 
 /// The number of bytes of a value that an error shows.
 const EXCERPT_BYTES: usize = 48;
@@ -45,7 +45,7 @@ const EXCERPT_BYTES: usize = 48;
 pub struct CheckError {
     /// The kind of the flaw.
     pub flaw: Flaw,
-    /// The slot of the generated log at which the flaw showed.
+    /// The slot of the generated log at which the flaw was detected.
     pub slot: Slot,
     detail: String,
 }
@@ -64,17 +64,16 @@ pub enum Flaw {
     Panic,
 }
 
-/// Tests that replicas of a state machine stay equal. `make` returns the machine before its first
-/// command.
+/// Tests that replicas of a state machine stay equal. `make` returns a new, empty machine.
 ///
-/// The log holds `commands` in order, from random sessions. Then it holds them again, among stray
-/// bytes, wake-ups and ends of sessions. Each command also serves as a query, so `commands` may
-/// include queries. After each slot, replicas must agree on the reply, the notices, the archive,
-/// the answer to the query, the snapshot, the deadline and the state hash. The same `seed` gives
-/// the same log.
+/// The generated log first has `commands` in order, from random sessions. The commands then repeat,
+/// mixed with fuzzed bytes, wake-ups and session ends. Each command is also used as a query, so
+/// `commands` may include queries. After each slot, replicas must agree on the reply, the notices,
+/// the archive, the answer to the query, the snapshot, the deadline and the state hash. The same
+/// `seed` gives the same log.
 ///
-/// The check sleeps for one second, to expose clocks, and keeps a snapshot of each slot in memory.
-/// It finds only flaws that these commands bring into one of the compared values.
+/// The check sleeps for one second, to expose use of a clock, and keeps a snapshot of each slot in
+/// memory. A flaw is found only if these commands make it visible in a compared value.
 ///
 /// # Errors
 ///
@@ -105,7 +104,7 @@ struct Input {
     sent: Bytes,
 }
 
-/// A slot, and the values that the first replica showed after it.
+/// A slot of the generated log, and the first replica's observable values after it.
 struct Step {
     input: Input,
     shown: Vec<Value>,
@@ -125,10 +124,10 @@ fn record<M: StateMachine>(
 ) -> Result<Vec<Step>, CheckError> {
     let mut bodies = commands.to_vec();
     bodies.push(Bytes::new());
-    for at in 0..commands.len().max(STRAYS_MIN) {
+    for at in 0..commands.len().max(FUZZED_MIN) {
         let model = commands.get(at % commands.len().max(1));
         bodies.extend(model.cloned());
-        bodies.push(stray(model.map_or(&[], |model| model), rng));
+        bodies.push(fuzz(model.map_or(&[], |model| model), rng));
     }
     let (mut replica, mut log) = (Executor::new(machine), Vec::new());
     let mut generator = Generator { rng, time_ms: START_MS, sessions: [1, 2, 3] };
@@ -148,7 +147,7 @@ fn record<M: StateMachine>(
     Ok(log)
 }
 
-/// The random choices of sessions and times.
+/// Generates random requests, session ends and wake-ups for the log.
 struct Generator<'r> {
     rng: &'r mut Rng,
     time_ms: u64,
@@ -185,14 +184,14 @@ impl Generator<'_> {
         }
     }
 
-    /// The id of an open session. Its number is in the bits that messages show.
+    /// Returns an open session's id. The session number is in the high bits, which errors print.
     fn session(&self, at: usize) -> ClientId {
         ClientId(u128::from(self.sessions[at]) << 96)
     }
 }
 
 /// Returns random bytes, or a command that is truncated, extended, or changed in one byte.
-fn stray(model: &[u8], rng: &mut Rng) -> Bytes {
+fn fuzz(model: &[u8], rng: &mut Rng) -> Bytes {
     let mut bytes = model.to_vec();
     match rng.u8(..4) {
         0 => bytes.truncate(rng.usize(..=model.len())),
@@ -203,12 +202,12 @@ fn stray(model: &[u8], rng: &mut Rng) -> Bytes {
     bytes.into()
 }
 
-/// Passes a request through the methods that a node calls before it proposes it. The guard's
-/// verdict does not count, because nodes without certificates do not ask it.
+/// Calls `guard` and `admit` on a request, as a node does before proposing it. The guard's result
+/// is ignored, because nodes without certificates do not call the guard.
 fn admit<M: StateMachine>(replica: &Executor<M>, request: Request) -> Request {
     let caller = Caller { name: "client", is_member: false, admins: &BTreeSet::new() };
     let guard = || replica.machine().guard()(&caller, &request.body);
-    let _verdict = Call::of("guard").by(request.client).run(guard);
+    let _result = Call::of("guard").by(request.client).run(guard);
     replica.admit(request)
 }
 
@@ -276,8 +275,8 @@ impl Input {
         shown
     }
 
-    /// Returns everything that a replica shows of its state. The hash comes last, so that it takes
-    /// the blame only if all else is equal.
+    /// Returns a replica's observable state. The state hash comes last, so that it is reported as
+    /// the flaw only if all other values are equal.
     fn state<M: StateMachine>(&self, replica: &Executor<M>) -> Vec<Value> {
         vec![
             (SNAPSHOT, replica.snapshot().machine),
@@ -309,7 +308,7 @@ impl Step {
         &found.expect("every step shows all values").1
     }
 
-    /// Compares the values of another replica, which was last restored after this slot, if ever.
+    /// Compares another replica's values with this step's. `restored_at` is its last restore.
     fn compare(&self, shown: &[Value], restored_at: Option<Slot>) -> Result<(), CheckError> {
         let Some((name, found)) = shown.iter().find(|(name, found)| self.value(name) != found)
         else {

@@ -37,7 +37,6 @@ pub struct Executor<M> {
 
 /// Measures the time that snapshots take, since the executor has no clock.
 pub(crate) trait SnapshotTimer: std::fmt::Debug + Send + Sync {
-    /// Marks the beginning of a snapshot.
     fn start(&self);
 
     /// Marks the end of a snapshot, in which the service's state has this size.
@@ -108,7 +107,7 @@ impl<M: StateMachine> Executor<M> {
         self.timer = Some(timer);
     }
 
-    /// Returns the request with the command that the service admits in place of the client's.
+    /// Replaces the request's command by the result of [`StateMachine::admit`].
     pub(crate) fn admit(&self, request: Request) -> Request {
         let call = self.call("admit").by(request.client);
         Request { body: call.run(|| self.machine.admit(&request.body)), ..request }
@@ -118,8 +117,7 @@ impl<M: StateMachine> Executor<M> {
     ///
     /// # Panics
     ///
-    /// If `slot` is not the next slot (R2: commands are applied in slot order), or if the state
-    /// machine panics. The executor must not be used afterwards.
+    /// If `slot` is out of order or the state machine panics. The executor is then unusable.
     pub fn apply(&mut self, slot: Slot, command: &Command) -> Applied {
         assert_eq!(slot, self.applied, "R2: commands are applied in slot order, without a gap");
         let Executor { machine, archive, sessions, time_ms, hash, .. } = self;
@@ -144,7 +142,7 @@ impl<M: StateMachine> Executor<M> {
         if let Command::RequestAfter(left, _) = command {
             sessions.forget(slot, left);
         }
-        let fate = match command {
+        let effect = match command {
             Command::Noop | Command::Members(_) => SlotEffect::Nothing,
             Command::Request(request) | Command::RequestAfter(_, request) => {
                 let (client, number) = (request.client, request.number);
@@ -172,7 +170,7 @@ impl<M: StateMachine> Executor<M> {
                 SlotEffect::Nothing
             }
         };
-        Applied { fate, notices: context.into_notices() }
+        Applied { fate: effect, notices: context.into_notices() }
     }
 
     /// A snapshot of everything applied.
@@ -189,10 +187,10 @@ impl<M: StateMachine> Executor<M> {
         })
     }
 
-    /// Continues from a snapshot. The archive must already hold the entries named in the snapshot.
+    /// Restores a snapshot. The archive must already hold the entries that the snapshot covers.
     ///
-    /// The snapshot's last checkpoint becomes this node's. If the snapshot was taken exactly at a
-    /// checkpoint, the hash is computed again from the restored state.
+    /// The executor adopts the snapshot's last checkpoint. If the snapshot was taken exactly at a
+    /// checkpoint, the hash is recomputed from the restored state.
     ///
     /// # Panics
     ///
@@ -201,8 +199,8 @@ impl<M: StateMachine> Executor<M> {
         self.try_restore(snapshot).expect("a snapshot of this service");
     }
 
-    /// Continues from a snapshot like [`restore`](Executor::restore). After an error, the executor
-    /// must not be used any more.
+    /// Like [`restore`](Executor::restore), but returns an error instead of panicking. After an
+    /// error, the executor must not be used any more.
     pub(crate) fn try_restore(&mut self, snapshot: &Snapshot) -> Result<(), ArchiveError> {
         self.restore_state(snapshot).map_err(|why| ArchiveError::unreadable(snapshot.applied, &why))
     }
@@ -243,7 +241,7 @@ impl<M: StateMachine> Executor<M> {
         self.call("state_hash").run(|| self.machine.state_hash())
     }
 
-    /// The slot up to which everything is applied.
+    /// The next slot to apply; all earlier slots are applied.
     #[must_use]
     pub fn applied(&self) -> Slot {
         self.applied
@@ -278,7 +276,7 @@ impl<M: StateMachine> Executor<M> {
         &self.archive
     }
 
-    /// The archive, for changes by the node that stores it.
+    /// Mutable access to the archive, so that the node can flush, truncate and extend it.
     pub fn archive_mut(&mut self) -> &mut Archive {
         &mut self.archive
     }
@@ -294,7 +292,7 @@ impl<M: StateMachine> Executor<M> {
         Call::of(method).at(self.applied)
     }
 
-    /// Passes the service's snapshot to `then`. The timer measures both.
+    /// Takes the service's snapshot and passes it to `then`, timing both steps together.
     fn with_machine_snapshot<T>(&self, then: impl FnOnce(Vec<u8>) -> T) -> T {
         self.timer.iter().for_each(|timer| timer.start());
         let machine = self.call("snapshot").run(|| self.machine.snapshot());
@@ -341,7 +339,7 @@ impl<M: StateMachine> Executor<M> {
     }
 }
 
-/// Hashes a slot and its command, up to the body of a request.
+/// Hashes a slot number and its command, except for the body of a request.
 fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
     hash.mix(&slot.0.to_le_bytes());
     match command {

@@ -97,9 +97,9 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
 mod tests {
     use super::*;
 
-    struct Keeper;
+    struct Archiver;
 
-    impl StateMachine for Keeper {
+    impl StateMachine for Archiver {
         fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
             context.archive.append(context.at, Bytes::copy_from_slice(command));
             Vec::new()
@@ -123,14 +123,14 @@ mod tests {
     /// Fails if the trait's default hides the hash of the wrapped machine.
     #[test]
     fn the_state_hash_is_forwarded() {
-        assert_eq!(Flipped::new(Keeper, None).state_hash(), Some(7));
+        assert_eq!(Flipped::new(Archiver, None).state_hash(), Some(7));
     }
 
     /// Fails if the bit flips at another slot, or at every slot.
     #[test]
     fn one_bit_of_one_command_flips() {
         let flip = Flip { at: Slot(1), bit: 3 };
-        let (mut machine, mut archive) = (Flipped::new(Keeper, Some(flip)), Archive::default());
+        let (mut machine, mut archive) = (Flipped::new(Archiver, Some(flip)), Archive::default());
         for slot in (0..3).map(Slot) {
             machine.apply(&mut Context::new(slot, &mut archive), b"aa");
         }

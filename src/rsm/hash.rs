@@ -31,8 +31,8 @@ impl Rolling {
         }
     }
 
-    /// Adds bytes to this hash and others to another one, in the time of one: each step of a hash
-    /// waits for the step before, so the processor has room for a second chain.
+    /// Adds `bytes` to this hash and `others` to `other` in one loop. The second hash is nearly
+    /// free, because the processor runs the two independent dependency chains in parallel.
     pub(crate) fn mix_beside(&mut self, bytes: &[u8], other: &mut Rolling, others: &[u8]) {
         let (mut one, mut two) = (self.0, other.0);
         for (first, second) in bytes.iter().zip(others) {

@@ -8,10 +8,10 @@ use crate::paxos::{ClientId, Slot};
 
 /// A service that can be replicated.
 ///
-/// Commands and queries cannot fail: a user's mistake gets a reply. The same commands in the
-/// same slots must always give the same state, replies and archive on every node. So a service uses
-/// no clock, no random numbers and no iteration over hash maps. [`check`](super::check()) tests
-/// that.
+/// Commands and queries cannot fail: a user's mistake is reported in the reply. The same commands
+/// in the same slots must give the same state, replies and archive on every node. A service must
+/// therefore not read a clock, draw random numbers, or iterate over hash maps.
+/// [`check`](super::check()) tests for such nondeterminism.
 ///
 /// A panic stops the node, with an error that names the method, the slot and the session. A node
 /// never skips a decided command, so a panic in [`apply`](StateMachine::apply) stops every replica,
@@ -23,15 +23,15 @@ pub trait StateMachine {
         ""
     }
 
-    /// Returns the command that a node proposes for a client's command. New rules for names and
-    /// lengths belong here. [`apply`](StateMachine::apply) must never treat a decided command
-    /// differently than before, or replicas of two releases would differ.
+    /// Validates or rewrites a client's command before the node proposes it. Put new validation
+    /// rules, such as length limits, here. [`apply`](StateMachine::apply) must never change how it
+    /// treats a decided command, or replicas of two releases would diverge.
     fn admit(&self, command: &Bytes) -> Bytes {
         command.clone()
     }
 
-    /// Returns the rule about who may send which command. A node applies the rule to clients with a
-    /// certificate, before it proposes their commands.
+    /// Returns the service's authorization check. A node runs the check on the commands of clients
+    /// with a certificate, before it proposes them.
     fn guard(&self) -> Guard {
         |_, _| Ok(())
     }
@@ -82,8 +82,8 @@ pub trait StateMachine {
         None
     }
 
-    /// Replaces the state with a snapshot made by [`snapshot`](StateMachine::snapshot). Nodes call
-    /// [`try_restore`](StateMachine::try_restore), so a service that has it can unwrap it here.
+    /// Replaces the state with a snapshot made by [`snapshot`](StateMachine::snapshot). If you
+    /// implement [`try_restore`](StateMachine::try_restore), nodes call only that: unwrap it here.
     fn restore(&mut self, snapshot: &[u8]);
 
     /// Replaces the state with a snapshot, or reports that it is unreadable. The default calls
@@ -92,9 +92,9 @@ pub trait StateMachine {
     ///
     /// # Errors
     ///
-    /// Returns the reason why the bytes are no state of this service, for example because another
-    /// version wrote them. The node then stops. Never fall back to an empty state: the service
-    /// would forget what it has acknowledged.
+    /// Returns the reason why the snapshot cannot be decoded, for example because another version
+    /// wrote it. The node then stops. Never fall back to an empty state: the service would lose
+    /// acknowledged writes.
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.restore(snapshot);
         Ok(())

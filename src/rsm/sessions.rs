@@ -1,8 +1,8 @@
 //! Client sessions: each request is applied at most once (Ongaro 6.3).
 //!
-//! A session begins with request number 1. The requests of a session are applied in the order of
-//! their numbers. If a request arrives again, it is answered with the stored reply, while the
-//! client may still ask. All nodes have the same table, because only decided commands change it.
+//! A session begins with request number 1, and its requests are applied in the order of their
+//! numbers. A duplicate request is answered with the stored reply, which is retained until the
+//! client acknowledges it. All nodes have the same table, because only decided commands change it.
 //!
 //! A session with a time to live is *leased*. If the client is silent for that time, the leader
 //! proposes a command that ends the session. This module reads no clock. Ended sessions are
@@ -145,16 +145,16 @@ impl Sessions {
 
     /// Forgets the sessions of clients that have left, except leased sessions.
     ///
-    /// A client reports that it leaves only if no copy of its requests can still be in transit. The
-    /// session is still remembered for a while, like an ended one, in case there is a copy.
+    /// A client leaves only if none of its requests can still be in flight. As a precaution against
+    /// a late copy, the session is still remembered for a while, like an ended one.
     pub fn forget(&mut self, slot: Slot, left: &[ClientId]) {
         for client in left {
             if self.ttl_ms(*client) != Some(0) {
                 continue;
             }
             self.table.remove(client);
-            // Each slot can remember only one ended session. Each session that left had used a slot
-            // for its own request, so there is always a free slot below.
+            // `ended` holds one session per slot, so use the nearest free slot. One always exists,
+            // because each departed session has used a slot for a request of its own.
             let held = self.ended.range(..=slot).rev().map(|(held, _)| *held);
             let run = (0..=slot.0).rev().map(Slot).zip(held).take_while(|(one, held)| one == held);
             if let Some(free) = slot.0.checked_sub(run.count() as u64) {
@@ -165,8 +165,8 @@ impl Sessions {
 
     /// Remembers an ended session, and forgets those that ended long ago.
     fn remember(&mut self, slot: Slot, client: ClientId) {
-        let kept = self.ended.split_off(&Slot(slot.0.saturating_sub(ENDED_SLOTS)));
-        for client in std::mem::replace(&mut self.ended, kept).into_values() {
+        let recent = self.ended.split_off(&Slot(slot.0.saturating_sub(ENDED_SLOTS)));
+        for client in std::mem::replace(&mut self.ended, recent).into_values() {
             self.ended_at.remove(&client);
         }
         self.ended.insert(slot, client);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     /// Fails if the session of a client that left remains, if a leased session is forgotten, if a
-    /// late request 1 restarts a session, or if two clients that left together share one memory.
+    /// late request 1 restarts a session, or if only one of two clients that left is remembered.
     #[test]
     fn who_has_left_is_forgotten_and_its_requests_are_not_applied_again() {
         let mut sessions = Sessions::default();

@@ -1,7 +1,7 @@
 //! A snapshot: the result of applying the log up to a slot, with the extent of the archive.
 //!
-//! All nodes take their snapshots at the same slots, and applying is deterministic. So snapshots at
-//! the same slot are identical, and one node can finish a transfer that another began.
+//! All nodes take their snapshots at the same slots, and applying is deterministic. Snapshots at
+//! one slot are therefore identical, and one node can finish a transfer that another began.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::paxos::{Digest, Slot};
 /// The state of an executor at a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The slot up to which everything was applied.
+    /// The first slot that the snapshot does not include.
     pub applied: Slot,
     /// The log time: the highest timestamp of any command applied, in milliseconds since 1970.
     pub time_ms: u64,

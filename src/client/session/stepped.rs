@@ -1,8 +1,8 @@
 //! A session that the simulator drives step by step, without a task, a socket or a real clock.
 //!
-//! [`Stepped`] takes the place of the client's handle: it holds the callers' ends of the session's
-//! channels, and returns what arrives in them. Times are milliseconds on the caller's clock. The
-//! [`Router`] needs no such wrapper, only an [`Epoch`].
+//! [`Stepped`] replaces the `Client` handle: it holds the callers' ends of the session's channels,
+//! and returns their results. Times are simulated milliseconds. The [`Router`] needs no such
+//! wrapper, only an [`Epoch`] to convert times.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 pub(crate) use super::{Advice, Awaited};
 use super::{Session, Unanswered};
-use crate::client::questions::Asked;
+use crate::client::questions::PendingQuery;
 pub(crate) use crate::client::route::Route;
 pub(crate) use crate::client::router::{CONNECT_TIMEOUT, Router};
 use crate::client::{Answer, Error, IN_FLIGHT_MAX, Lease, Notice, Page, Reply};
@@ -23,8 +23,8 @@ use crate::wire::client::{FromNode, ToNode};
 /// The maximum number of unread pages. It is small, so that streams pause.
 const PAGES_MAX: usize = 6;
 
-/// The instant that stands for time 0. Its value has no effect, because the client uses only
-/// differences between instants.
+/// The `Instant` that represents simulated time 0. Its value has no effect, because the client uses
+/// only differences between instants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Epoch(Instant);
 
@@ -38,7 +38,7 @@ impl Epoch {
     }
 }
 
-/// A session with its callers' channels.
+/// A client session for the simulator, together with the callers' ends of its channels.
 #[derive(Debug)]
 pub(crate) struct Stepped {
     session: Session,
@@ -54,7 +54,6 @@ pub(crate) struct Stepped {
 /// A result that the session hands to its callers.
 #[derive(Debug)]
 pub(crate) enum Delivery {
-    /// The reply to a request.
     Reply(RequestNumber, Reply),
     /// The answer to the latest query.
     Answer(Bytes),
@@ -66,10 +65,10 @@ pub(crate) enum Delivery {
 impl Stepped {
     /// Opens a session whose next request gets the number after `after`, like
     /// [`Client::resume`](crate::client::Client::resume).
-    pub(crate) fn open(id: ClientId, after: u64, ttl_ms: u64, overtakes: bool) -> Stepped {
+    pub(crate) fn open(id: ClientId, after: u64, ttl_ms: u64, may_reorder: bool) -> Stepped {
         let (notify, notices) = broadcast::channel(1);
         Stepped {
-            session: Session::new(id, Duration::from_millis(ttl_ms), overtakes, notify),
+            session: Session::new(id, Duration::from_millis(ttl_ms), may_reorder, notify),
             epoch: Epoch::new(),
             last: RequestNumber(after),
             window: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
@@ -86,11 +85,11 @@ impl Stepped {
 
     /// Adds a request. Returns its number, and the message to send now.
     pub(crate) fn submit(&mut self, body: Bytes, now_ms: u64) -> (RequestNumber, Option<ToNode>) {
-        let place = Arc::clone(&self.window).try_acquire_owned().expect("the window has room");
+        let permit = Arc::clone(&self.window).try_acquire_owned().expect("the window has room");
         let (on_reply, reply) = oneshot::channel();
         self.last.0 += 1;
         self.replies.push((self.last, reply));
-        let request = Unanswered { body, no_op: None, on_queued: None, on_reply, place };
+        let request = Unanswered { body, no_op: None, on_queued: None, on_reply, permit };
         (self.last, self.session.submit(self.last, request, self.at(now_ms)))
     }
 
@@ -98,7 +97,7 @@ impl Stepped {
     pub(crate) fn query(&mut self, body: Bytes, now_ms: u64) -> ToNode {
         let (on_answer, answer) = oneshot::channel();
         self.answer = Some(answer);
-        self.session.ask(Asked::Machine(body, on_answer), self.at(now_ms))
+        self.session.ask(PendingQuery::Machine(body, on_answer), self.at(now_ms))
     }
 
     /// Stops waiting for the answer to the query.
@@ -113,7 +112,6 @@ impl Stepped {
         self.session.subscribe(from, feed, self.at(now_ms))
     }
 
-    /// Whether the session has a subscription.
     pub(crate) fn is_subscribed(&self) -> bool {
         self.pages.is_some()
     }
@@ -134,12 +132,12 @@ impl Stepped {
 
     /// Returns the messages for a new connection.
     pub(crate) fn introduction(&mut self, now_ms: u64) -> Vec<ToNode> {
-        self.session.introduction(self.at(now_ms))
+        self.session.on_connected(self.at(now_ms))
     }
 
     /// Returns all unanswered requests and queries.
     pub(crate) fn everything(&mut self, now_ms: u64) -> Vec<ToNode> {
-        self.session.everything(self.at(now_ms))
+        self.session.resend_all(self.at(now_ms))
     }
 
     /// Returns the retries and the keep-alive that are due.
@@ -147,10 +145,10 @@ impl Stepped {
         self.session.overdue(self.at(now_ms))
     }
 
-    /// Handles a message. Returns the advice for the driver, and the results for the callers.
+    /// Handles a node's message. Returns the driver's next action, and the results for callers.
     pub(crate) fn hear(&mut self, message: FromNode, now_ms: u64) -> (Advice, Vec<Delivery>) {
         let was_over = self.is_over();
-        let advice = self.session.hear(message, self.at(now_ms));
+        let advice = self.session.on_message(message, self.at(now_ms));
         let mut results = Vec::new();
         self.replies.retain_mut(|(number, reply)| {
             let Ok(result) = reply.try_recv() else { return true };

@@ -1,4 +1,4 @@
-//! Tests the session's messages and its advice to the driver.
+//! Tests the messages that a session sends, and the actions that it asks of the driver.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,21 +9,21 @@ use super::*;
 
 type OnReply = oneshot::Receiver<Answer>;
 
-struct Rig {
+struct SessionHarness {
     session: Session,
     window: Arc<Semaphore>,
     now: Instant,
 }
 
-impl Rig {
-    fn new() -> Rig {
-        Rig::with_ttl(Duration::ZERO)
+impl SessionHarness {
+    fn new() -> SessionHarness {
+        SessionHarness::with_ttl(Duration::ZERO)
     }
 
-    fn with_ttl(ttl: Duration) -> Rig {
+    fn with_ttl(ttl: Duration) -> SessionHarness {
         let notices = broadcast::Sender::new(8);
         let session = Session::new(ClientId(7), ttl, false, notices);
-        Rig { session, window: Arc::new(Semaphore::new(8)), now: Instant::now() }
+        SessionHarness { session, window: Arc::new(Semaphore::new(8)), now: Instant::now() }
     }
 
     fn submit(&mut self, number: u64) -> (oneshot::Receiver<()>, OnReply) {
@@ -33,134 +33,134 @@ impl Rig {
     fn send(&mut self, number: u64, no_op: Option<Bytes>) -> (oneshot::Receiver<()>, OnReply) {
         let (on_queued, queued) = oneshot::channel();
         let (on_reply, reply) = oneshot::channel();
-        let place = Arc::clone(&self.window).try_acquire_owned().expect("room");
+        let permit = Arc::clone(&self.window).try_acquire_owned().expect("room");
         let body = Bytes::from(format!("body {number}"));
-        let unanswered = Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, place };
-        let said = self.session.submit(RequestNumber(number), unanswered, self.now);
-        assert!(matches!(said, Some(ToNode::Request(_))));
+        let unanswered = Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, permit };
+        let messages = self.session.submit(RequestNumber(number), unanswered, self.now);
+        assert!(matches!(messages, Some(ToNode::Request(_))));
         (queued, reply)
     }
 
     fn reply(&mut self, number: u64, slot: u64) -> Advice {
         let outcome = Outcome::Applied(Bytes::from_static(b"done"));
         let number = RequestNumber(number);
-        self.hear(FromNode::Reply { number, slot: Slot(slot), outcome })
+        self.on_message(FromNode::Reply { number, slot: Slot(slot), outcome })
     }
 
-    fn hear(&mut self, message: FromNode) -> Advice {
-        self.session.hear(message, self.now)
+    fn on_message(&mut self, message: FromNode) -> Advice {
+        self.session.on_message(message, self.now)
     }
 
     /// Returns the numbers and low-water marks of all requests that are sent again.
     fn again(&mut self) -> Vec<(u64, u64)> {
-        let said = self.session.everything(self.now);
+        let messages = self.session.resend_all(self.now);
         let request = |message: &ToNode| match message {
             ToNode::Request(request) => Some((request.number.0, request.low_water.0)),
             _ => None,
         };
-        said.iter().filter_map(request).collect()
+        messages.iter().filter_map(request).collect()
     }
 }
 
 #[test]
-fn what_is_unanswered_is_said_again_in_order() {
-    let mut rig = Rig::new();
-    let _first = rig.submit(1);
-    let (_, mut second) = rig.submit(2);
-    let _third = rig.submit(3);
-    assert_eq!(rig.session.retried(), 0);
-    assert_eq!(rig.again(), [(1, 1), (2, 1), (3, 1)]);
-    assert_eq!(rig.reply(2, 40), Advice::Onward);
+fn unanswered_requests_are_resent_in_order() {
+    let mut it = SessionHarness::new();
+    let _first = it.submit(1);
+    let (_, mut second) = it.submit(2);
+    let _third = it.submit(3);
+    assert_eq!(it.session.retried(), 0);
+    assert_eq!(it.again(), [(1, 1), (2, 1), (3, 1)]);
+    assert_eq!(it.reply(2, 40), Advice::Onward);
     assert_eq!(second.try_recv().expect("a reply").expect("applied").slot, Slot(40));
-    assert_eq!(rig.again(), [(1, 1), (3, 1)], "1 is still the low-water mark");
-    assert_eq!(rig.reply(1, 41), Advice::Onward);
-    assert_eq!(rig.again(), [(3, 3)]);
-    assert_eq!(rig.session.retried(), 3, "each is counted once, however often it is said");
-    assert_eq!(rig.window.available_permits(), 7, "answered requests leave the window");
-    assert_eq!(rig.reply(1, 41), Advice::Stay, "a reply twice is no news");
+    assert_eq!(it.again(), [(1, 1), (3, 1)], "1 is still the low-water mark");
+    assert_eq!(it.reply(1, 41), Advice::Onward);
+    assert_eq!(it.again(), [(3, 3)]);
+    assert_eq!(it.session.retried(), 3, "each is counted once, however often it is said");
+    assert_eq!(it.window.available_permits(), 7, "answered requests leave the window");
+    assert_eq!(it.reply(1, 41), Advice::Stay, "a reply twice is no news");
 }
 
 #[test]
 fn a_reply_says_that_the_request_was_queued() {
-    let mut rig = Rig::new();
-    let (mut first, _) = rig.submit(1);
-    let (mut second, _reply) = rig.submit(2);
-    rig.hear(FromNode::Queued(RequestNumber(2)));
+    let mut it = SessionHarness::new();
+    let (mut first, _) = it.submit(1);
+    let (mut second, _reply) = it.submit(2);
+    it.on_message(FromNode::Queued(RequestNumber(2)));
     assert!(first.try_recv().is_err());
     second.try_recv().expect("queued");
-    rig.reply(1, 0);
+    it.reply(1, 0);
     first.try_recv().expect("queued, as it was applied");
 }
 
 #[test]
 fn refusals_say_where_to_go_or_to_try_again() {
-    let mut rig = Rig::new();
-    let _first = rig.submit(1);
+    let mut it = SessionHarness::new();
+    let _first = it.submit(1);
     let number = RequestNumber(1);
-    let mut refused = |why| rig.hear(FromNode::Rejected { number, why });
+    let mut refused = |why| it.on_message(FromNode::Rejected { number, why });
     let leader = Some(NodeId(2));
     assert_eq!(refused(Refusal::NotLeader(leader)), Advice::Refused(leader));
     assert_eq!(refused(Refusal::Busy), Advice::Again);
     assert_eq!(refused(Refusal::Gap(number)), Advice::Again);
-    assert_eq!(rig.again(), [(1, 1)], "nothing was lost by it");
+    assert_eq!(it.again(), [(1, 1)], "nothing was lost by it");
 }
 
 #[test]
 fn a_lost_session_fails_what_waits_and_what_comes() {
-    let mut rig = Rig::new();
-    let (_, mut reply) = rig.submit(1);
-    rig.hear(FromNode::Rejected { number: RequestNumber(1), why: Refusal::UnknownSession });
+    let mut it = SessionHarness::new();
+    let (_, mut reply) = it.submit(1);
+    it.on_message(FromNode::Rejected { number: RequestNumber(1), why: Refusal::UnknownSession });
     assert_eq!(reply.try_recv().expect("told"), Err(Error::UnknownSession));
-    assert_eq!(rig.again(), []);
-    assert_eq!(rig.window.available_permits(), 8);
+    assert_eq!(it.again(), []);
+    assert_eq!(it.window.available_permits(), 8);
 }
 
 /// Fails if one late message causes all to be sent again, or if late queries are never repeated.
 #[test]
-fn what_is_late_is_said_again_and_nothing_else() {
-    let mut rig = Rig::new();
+fn only_overdue_messages_are_resent() {
+    let mut it = SessionHarness::new();
     let start = Instant::now();
-    rig.now = start;
-    let (_queued, _reply) = rig.submit(1);
+    it.now = start;
+    let (_queued, _reply) = it.submit(1);
     let (on_answer, _answer) = oneshot::channel();
-    rig.session.ask(Asked::Machine(Bytes::new(), on_answer), start);
-    rig.now = start + Duration::from_millis(60);
-    let _late = rig.submit(2);
-    assert_eq!(rig.session.overdue(start + Duration::from_millis(99)), []);
-    let said = rig.session.overdue(start + Duration::from_millis(100));
+    it.session.ask(PendingQuery::Machine(Bytes::new(), on_answer), start);
+    it.now = start + Duration::from_millis(60);
+    let _late = it.submit(2);
+    assert_eq!(it.session.overdue(start + Duration::from_millis(99)), []);
+    let messages = it.session.overdue(start + Duration::from_millis(100));
     assert!(
-        matches!(&said[..], [ToNode::Request(one), ToNode::Query { id: 1, .. }]
+        matches!(&messages[..], [ToNode::Request(one), ToNode::Query { id: 1, .. }]
         if one.number == RequestNumber(1)),
-        "{said:?}"
+        "{messages:?}"
     );
-    let said = rig.session.overdue(start + Duration::from_millis(160));
-    assert!(matches!(&said[..], [ToNode::Request(two)] if two.number == RequestNumber(2)));
+    let messages = it.session.overdue(start + Duration::from_millis(160));
+    assert!(matches!(&messages[..], [ToNode::Request(two)] if two.number == RequestNumber(2)));
 }
 
 #[test]
-fn news_is_told_from_what_is_known() {
-    let mut rig = Rig::new();
-    let (_queued, _reply) = rig.submit(1);
+fn duplicate_answers_are_no_progress() {
+    let mut it = SessionHarness::new();
+    let (_queued, _reply) = it.submit(1);
     let queued = FromNode::Queued(RequestNumber(1));
-    assert_eq!(rig.hear(queued.clone()), Advice::Onward);
-    assert_eq!(rig.hear(queued), Advice::Stay);
-    assert_eq!((rig.reply(1, 4), rig.reply(1, 4)), (Advice::Onward, Advice::Stay));
+    assert_eq!(it.on_message(queued.clone()), Advice::Onward);
+    assert_eq!(it.on_message(queued), Advice::Stay);
+    assert_eq!((it.reply(1, 4), it.reply(1, 4)), (Advice::Onward, Advice::Stay));
 }
 
 /// Fails if the end can overtake the request that begins the session, or if the end then waits
 /// until the next keep-alive would be due.
 #[test]
 fn the_end_waits_for_the_first_reply() {
-    let mut rig = Rig::with_ttl(Duration::from_secs(60));
-    let _first = rig.submit(1);
+    let mut it = SessionHarness::with_ttl(Duration::from_secs(60));
+    let _first = it.submit(1);
     let (on_ended, mut ended) = oneshot::channel();
-    assert_eq!(rig.session.end(on_ended, rig.now), None);
-    rig.now += Duration::from_secs(1);
-    assert!(!rig.session.introduction(rig.now).contains(&ToNode::End));
-    rig.reply(1, 0);
-    assert_eq!(rig.session.overdue(rig.now), [ToNode::End]);
+    assert_eq!(it.session.end(on_ended, it.now), None);
+    it.now += Duration::from_secs(1);
+    assert!(!it.session.on_connected(it.now).contains(&ToNode::End));
+    it.reply(1, 0);
+    assert_eq!(it.session.overdue(it.now), [ToNode::End]);
     assert!(ended.try_recv().is_err());
-    rig.hear(FromNode::Ended);
+    it.on_message(FromNode::Ended);
     ended.try_recv().expect("ended");
 }
 
@@ -168,11 +168,11 @@ fn the_end_waits_for_the_first_reply() {
 /// session, or if a request without a no-op is withdrawn with its ticket.
 #[test]
 fn a_withdrawn_request_is_replaced_by_a_no_op_if_the_session_goes_on() {
-    let bodies = |it: &mut Rig| {
-        let sent = it.session.everything(it.now);
+    let bodies = |it: &mut SessionHarness| {
+        let sent = it.session.resend_all(it.now);
         sent.iter().filter_map(|it| Some(it.request()?.body.clone())).collect::<Vec<_>>()
     };
-    let mut it = Rig::with_ttl(Duration::from_secs(60));
+    let mut it = SessionHarness::with_ttl(Duration::from_secs(60));
     let call = it.send(1, Some("no-op".into()));
     assert_eq!(bodies(&mut it), ["body 1"]);
     drop(call);
@@ -180,7 +180,7 @@ fn a_withdrawn_request_is_replaced_by_a_no_op_if_the_session_goes_on() {
     it.submit(2);
     assert_eq!(bodies(&mut it), ["no-op", "body 2"]);
 
-    let mut it = Rig::with_ttl(Duration::from_secs(60));
+    let mut it = SessionHarness::with_ttl(Duration::from_secs(60));
     it.send(1, Some("no-op".into()));
     it.session.end(oneshot::channel().0, it.now);
     assert_eq!(bodies(&mut it), ["no-op"]);
@@ -189,16 +189,16 @@ fn a_withdrawn_request_is_replaced_by_a_no_op_if_the_session_goes_on() {
 /// Fails if withdrawn requests can fill the window for ever.
 #[test]
 fn a_full_window_of_withdrawn_requests_drains() {
-    let mut it = Rig::new();
+    let mut it = SessionHarness::new();
     it.window.add_permits(IN_FLIGHT_MAX);
     (1..=IN_FLIGHT_MAX as u64).for_each(|number| drop(it.send(number, Some(Bytes::new()))));
     assert_eq!(it.again().len(), IN_FLIGHT_MAX);
 }
 
-/// Fails if the holder of a lease has no reason to leave a node that is cut off.
+/// Fails if an unanswered keep-alive does not make the client leave a partitioned node.
 #[test]
 fn an_unanswered_keep_alive_is_awaited() {
-    let mut it = Rig::with_ttl(Duration::from_secs(8));
+    let mut it = SessionHarness::with_ttl(Duration::from_secs(8));
     it.submit(1);
     it.reply(1, 0);
     assert_eq!(it.session.awaited(), Awaited::Nothing);

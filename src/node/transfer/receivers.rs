@@ -1,8 +1,8 @@
-//! The source's side of transfers: keeps what each receiver still needs.
+//! The source's side of snapshot transfers: retains the data that each receiver still needs.
 //!
-//! A transfer on a slow link can outlast several snapshots of its source. If the source offered
-//! only its newest snapshot, or trimmed the slots that follow the offered one, the receiver would
-//! begin again for ever. So the source keeps both while the receiver sends requests.
+//! A transfer on a slow link can outlast several snapshots of its source. The receiver would
+//! restart for ever if the source dropped the offered snapshot, or trimmed the slots after it. The
+//! source therefore retains both for as long as the receiver sends requests.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +20,12 @@ struct Receiver {
     snapshot: Option<Offered>,
     /// The first slot that the receiver needs from the log.
     needs: Slot,
-    /// The tick of its last request.
-    heard: u64,
+    /// The tick of the receiver's last request.
+    received_at: u64,
 }
 
 impl Receivers {
-    /// Notes a request of a transfer, and returns the snapshot from which to answer it.
+    /// Records a receiver's request, and returns the snapshot from which to serve it.
     pub(in crate::node) fn on_request(
         &mut self,
         from: NodeId,
@@ -33,25 +33,25 @@ impl Receivers {
         newest: &Offered,
         now: u64,
     ) -> Offered {
-        let kept = self.0.get_mut(&from).and_then(|receiver| {
-            receiver.heard = now;
+        let pinned = self.0.get_mut(&from).and_then(|receiver| {
+            receiver.received_at = now;
             receiver.snapshot.clone()
         });
-        match (request, kept) {
-            (Parcel::WantSnapshot(slot, _), Some(kept)) if kept.slot() == *slot => return kept,
+        match (request, pinned) {
+            (Parcel::WantSnapshot(slot, _), Some(it)) if it.slot() == *slot => return it,
             (Parcel::WantOffer | Parcel::WantSnapshot(..), _) => {
                 let (snapshot, needs) = (Some(newest.clone()), newest.slot());
-                self.0.insert(from, Receiver { snapshot, needs, heard: now });
+                self.0.insert(from, Receiver { snapshot, needs, received_at: now });
             }
             _ => (),
         }
         newest.clone()
     }
 
-    /// Notes that a peer asks for the log from this slot on.
+    /// Records that a peer has requested the log from `slot` on.
     pub(in crate::node) fn on_catch_up_ask(&mut self, from: NodeId, slot: Slot, now: u64) {
         if let Some(receiver) = self.0.get_mut(&from) {
-            receiver.heard = now;
+            receiver.received_at = now;
             if receiver.needs <= slot && !is_probe(slot) {
                 (receiver.snapshot, receiver.needs) = (None, slot);
             }
@@ -61,11 +61,11 @@ impl Receivers {
     /// Drops the receivers without a request for `timeout` ticks. Returns whether there were any.
     pub(in crate::node) fn expire(&mut self, now: u64, timeout: u64) -> bool {
         let before = self.0.len();
-        self.0.retain(|_, receiver| now < receiver.heard + timeout);
+        self.0.retain(|_, receiver| now < receiver.received_at + timeout);
         self.0.len() < before
     }
 
-    /// Drops the receivers for which the log cannot keep the slots from the given one on.
+    /// Drops each receiver whose first needed slot fails `can_keep`.
     pub(in crate::node) fn retain(&mut self, can_keep: impl Fn(Slot) -> bool) {
         self.0.retain(|_, receiver| can_keep(receiver.needs));
     }

@@ -1,15 +1,15 @@
 //! A test suite that every archive store must pass.
 //!
-//! Fails, for example, if a page leaves out an entry that fits, if a cut ignores the hash, if a
-//! third snapshot remains, if the token names the newer snapshot, or if entries that were cut are
-//! taken back after other entries.
+//! The suite fails, for example, if a page omits an entry that fits, if a cut ignores the hash, or
+//! if a third snapshot remains. It also fails if the token names the newer snapshot, or if
+//! truncated entries are recovered after a later append.
 
 use bytes::Bytes;
 
 use super::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 use crate::paxos::Slot;
 
-/// Runs the suite on a store. `open` opens the store again, and `tear` damages its last entry.
+/// Runs the suite on a store. `open` reopens the store, and `tear` damages its last entry.
 ///
 /// # Panics
 ///
@@ -19,7 +19,7 @@ pub fn run<S: ArchiveStore + SnapshotStore>(mut open: impl FnMut() -> S, mut tea
     begins_empty(&open());
     let mut store = open();
     grows(&mut store, &entries);
-    let extents = keeps_two(&mut store, &entries);
+    let extents = stores_two_snapshots(&mut store, &entries);
     drop(store);
     outlives(&mut open(), &entries, &extents);
     refuses_what_it_does_not_hold(&mut open(), &extents);
@@ -34,7 +34,7 @@ pub fn run<S: ArchiveStore + SnapshotStore>(mut open: impl FnMut() -> S, mut tea
 fn begins_empty(store: &impl WholeStore) {
     assert_eq!(store.extent(), Extent::default());
     assert_eq!(page(store, 0, 100), []);
-    assert_eq!(kept(store), []);
+    assert_eq!(stored(store), []);
 }
 
 /// Appends the first half of the entries in batches of different sizes, and reads each batch back.
@@ -50,7 +50,7 @@ fn grows(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
 }
 
 /// Appends the second half in three parts, each with a snapshot. Returns the last two extents.
-fn keeps_two(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) -> [Extent; 2] {
+fn stores_two_snapshots(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) -> [Extent; 2] {
     let half = entries.len() / 2;
     let mut extents = Vec::new();
     let mut tokens = Vec::new();
@@ -61,14 +61,14 @@ fn keeps_two(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) -> [Extent;
         tokens.push(token.expect("kept").map(super::SnapshotToken::slot));
     }
     assert_eq!(tokens, [None, Some(extents[0].end), Some(extents[1].end)], "the older's token");
-    assert_eq!(kept(store), [(extents[2].end, snapshot(2)), (extents[1].end, snapshot(1))]);
+    assert_eq!(stored(store), [(extents[2].end, snapshot(2)), (extents[1].end, snapshot(1))]);
     pages_are_right(store, entries);
     [extents[1], extents[2]]
 }
 
 /// Checks after a restart that the stored entries are back, and that a cut removes the others.
 fn outlives(store: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
-    assert_eq!(kept(store), [(extents[1].end, snapshot(2)), (extents[0].end, snapshot(1))]);
+    assert_eq!(stored(store), [(extents[1].end, snapshot(2)), (extents[0].end, snapshot(1))]);
     store.append(&[(extents[1].end, "above".into())]).expect("appended");
     store.cut(extents[1]).expect("cut");
     assert_eq!(store.extent(), extents[1]);
@@ -95,7 +95,7 @@ fn refuses_what_it_does_not_hold(store: &mut impl WholeStore, extents: &[Extent;
 /// Cuts back to the older snapshot and continues with a different history.
 fn goes_back(store: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
     store.cut(extents[0]).expect("cut");
-    assert_eq!(kept(store), [(extents[0].end, snapshot(1))], "the newer's archive is not there");
+    assert_eq!(stored(store), [(extents[0].end, snapshot(1))], "the newer's archive is not there");
     assert!(store.cut(extents[1]).is_err(), "what was cut is gone");
     let mut entries = entries[..extents[0].entries as usize].to_vec();
     pages_are_right(store, &entries);
@@ -107,15 +107,15 @@ fn goes_back(store: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[
     assert_eq!(token.map(super::SnapshotToken::slot), Some(extents[0].end), "the later one went");
     store.cut(Extent::default()).expect("cut");
     assert_eq!(page(store, 0, 100), [], "nothing is left");
-    assert_eq!(kept(store), [], "nor is a snapshot");
+    assert_eq!(stored(store), [], "nor is a snapshot");
     store.append(&entries).expect("appended");
     assert_eq!(store.extent(), extent(&entries));
     pages_are_right(store, &entries);
-    assert_eq!(kept(store), [], "the same entries do not bring it back");
+    assert_eq!(stored(store), [], "the same entries do not bring it back");
     store.keep(store.extent().end, store.extent(), b"all").expect("kept");
 }
 
-/// Takes back the entries above several cuts. Returns the extent of the last snapshot.
+/// Checks that entries are recovered after several cuts. Returns the last snapshot's extent.
 fn takes_back(store: &mut impl WholeStore) -> Extent {
     let entries = example();
     assert!(!regain(store), "nothing was cut");
@@ -139,13 +139,13 @@ fn takes_back(store: &mut impl WholeStore) -> Extent {
     base
 }
 
-/// Takes back entries above the snapshot after a restart.
+/// Checks that entries above the snapshot are recovered after a restart.
 fn takes_back_what_an_earlier_life_left(store: &mut impl WholeStore, base: Extent) {
     store.cut(base).expect("cut");
     assert_regains(store, &example());
 }
 
-/// Takes back all entries except the damaged one and those stored together with it.
+/// Checks that all entries are recovered, except the damaged one and those stored with it.
 fn takes_back_what_is_whole(store: &mut impl WholeStore, base: Extent) {
     store.cut(base).expect("cut");
     while regain(store) {}
@@ -172,7 +172,7 @@ fn takes_back_nothing_behind_another(store: &mut impl WholeStore, base: Extent) 
     assert_regains(store, &entries);
 }
 
-/// Checks that the store takes back all of these entries, piece by piece.
+/// Checks that the store recovers all of these entries, batch by batch.
 fn assert_regains(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
     let mut before = store.extent();
     while regain(store) {
@@ -210,7 +210,7 @@ fn regain(store: &mut impl ArchiveStore) -> bool {
     store.regain().expect("no fault")
 }
 
-fn kept(store: &impl SnapshotStore) -> Vec<(Slot, Bytes)> {
+fn stored(store: &impl SnapshotStore) -> Vec<(Slot, Bytes)> {
     store.kept().expect("read")
 }
 

@@ -1,5 +1,4 @@
-//! An archive store in memory, for tests, the simulator and the exhaustive search. Writing never
-//! fails.
+//! An in-memory archive store for tests, the simulator and model checking. Writes never fail.
 //!
 //! Each clone is an independent store, so that a test can continue twice from the same state.
 
@@ -15,14 +14,14 @@ use crate::paxos::Slot;
 pub struct MemoryArchive {
     entries: Vec<(Slot, Bytes)>,
     extent: Extent,
-    /// The entries that were cut, until something is appended.
+    /// The truncated entries, which stay recoverable until the next append.
     above: Vec<(Slot, Bytes)>,
     /// The snapshots, oldest first, each with its slot and the extent of its archive.
     snapshots: Vec<(Slot, Extent, Bytes)>,
 }
 
-/// The number of entries taken back at a time.
-const PIECE: usize = 7;
+/// The number of entries that one call of `regain` recovers.
+const REGAIN_BATCH: usize = 7;
 
 impl ArchiveStore for MemoryArchive {
     fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
@@ -64,7 +63,7 @@ impl ArchiveStore for MemoryArchive {
     }
 
     fn regain(&mut self) -> Result<bool, ArchiveError> {
-        let piece: Vec<_> = self.above.drain(..PIECE.min(self.above.len())).collect();
+        let piece: Vec<_> = self.above.drain(..REGAIN_BATCH.min(self.above.len())).collect();
         self.extent = extent(self.extent, &piece);
         self.entries.extend_from_slice(&piece);
         Ok(!piece.is_empty())

@@ -1,0 +1,59 @@
+//! Applies each decided command to the state machine, and turns the result into client replies.
+
+use std::sync::Arc;
+
+use super::{Node, Output};
+use crate::paxos::{Command, Observed, Observer, Slot, Wal};
+use crate::rsm::{ArchiveError, Outcome, SlotEffect, StateMachine};
+use crate::wire::client;
+
+impl<W: Wal, M: StateMachine> Node<W, M> {
+    /// Applies a decided command, and takes a snapshot if one is due. Defers the command while
+    /// another node's snapshot is being installed.
+    pub(super) fn apply_decided(
+        &mut self,
+        slot: Slot,
+        command: Command,
+        outputs: &mut Vec<Output>,
+    ) -> Result<(), Arc<ArchiveError>> {
+        if self.is_witness() {
+            return self.witness_decided(&command);
+        }
+        if self.is_installing() {
+            self.schedule.deferred.push((slot, command));
+            return Ok(());
+        }
+        self.drop_transfer()?;
+        self.apply_slot(slot, &command, outputs);
+        if self.schedule.log_limit.count(slot, &command) {
+            self.take_snapshot(outputs)?;
+        }
+        Ok(())
+    }
+
+    fn apply_slot(&mut self, slot: Slot, command: &Command, outputs: &mut Vec<Output>) {
+        self.observer.hear(Observed::Applied(slot));
+        let applied = self.executor.apply(slot, command);
+        match applied.fate {
+            SlotEffect::Nothing => (),
+            SlotEffect::Request { client, number, outcome } => {
+                if let Some(ttl_ms) = self.executor.sessions().ttl_ms(client) {
+                    self.leasing.on_request(client, ttl_ms);
+                }
+                let (slot, outcome) = match outcome {
+                    Outcome::Applied(slot, reply) => (slot, client::Outcome::Applied(reply)),
+                    Outcome::Forgotten => (slot, client::Outcome::Forgotten),
+                    Outcome::Unknown => (slot, client::Outcome::UnknownSession),
+                };
+                outputs.push(Output::Reply { client, number, slot, outcome });
+            }
+            SlotEffect::Ended(client) => {
+                self.leasing.on_ended(client);
+                outputs.push(Output::Ended(client));
+            }
+        }
+        for notice in applied.notices {
+            outputs.push(Output::Notice { client: notice.session, slot, body: notice.body });
+        }
+    }
+}
