@@ -14,15 +14,15 @@ const MEMBERS: u16 = 3;
 const ME: NodeId = NodeId(0);
 
 /// Generates random messages with numbers that are either close to the replica's own or far beyond.
-struct Mouth {
+struct Fuzzer {
     rng: Rng,
     ballots: Vec<Ballot>,
     slots: Vec<u64>,
-    /// Helpful answers to the replica's messages, so that it sometimes wins a campaign and leads.
-    owed: Vec<Envelope>,
+    /// Cooperative answers to the replica's messages, so that it sometimes wins a campaign.
+    answers: Vec<Envelope>,
 }
 
-impl Mouth {
+impl Fuzzer {
     fn number(&mut self) -> u64 {
         match self.rng.u8(0..16) {
             0 if self.rng.u8(0..4) == 0 => u64::MAX,
@@ -83,7 +83,7 @@ impl Mouth {
         if self.rng.u8(0..64) > 0 {
             return Command::Request(self.request());
         }
-        let seat = |id| Seat {
+        let member = |id| Seat {
             id: NodeId(id),
             address: bytes::Bytes::new(),
             is_witness: id == 2,
@@ -93,7 +93,7 @@ impl Mouth {
         let (first, last) = (self.rng.u16(0..2), self.rng.u16(0..6));
         let (number, next_id) = (self.rng.u32(0..4), NodeId(self.rng.u16(0..6)));
         let stores = self.seal().known;
-        let seats = (first..last).map(seat).collect();
+        let seats = (first..last).map(member).collect();
         Command::Members(Members { number, next_id, seats, stores })
     }
 
@@ -160,9 +160,9 @@ impl Mouth {
     }
 
     /// Queues the answer of a cooperative peer, with random contents.
-    fn hear(&mut self, said: &Envelope) {
-        let (from, pledges, seal) = (said.to, self.number(), self.seal());
-        let answer: Option<Message> = match &said.message {
+    fn queue_answer(&mut self, sent: &Envelope) {
+        let (from, pledges, seal) = (sent.to, self.number(), self.seal());
+        let answer: Option<Message> = match &sent.message {
             Message::Canvass(m) => {
                 let (round, decided) = (m.round, self.slot());
                 Some(CanvassAnswer { round, yes: true, promised: None, decided, seal }.into())
@@ -216,7 +216,7 @@ impl Mouth {
             | Message::CatchUp(_)
             | Message::Transfer(_) => None,
         };
-        self.owed.extend(answer.map(|message| Envelope { from, to: said.from, message }));
+        self.answers.extend(answer.map(|message| Envelope { from, to: sent.from, message }));
     }
 
     fn input(&mut self) -> Input {
@@ -231,8 +231,8 @@ impl Mouth {
             4 if self.rng.u8(0..8) == 0 => Input::Skip(self.number()),
             5 if self.rng.bool() => Input::Heal,
             5 => Input::Handover(NodeId(self.rng.u16(0..=MEMBERS))),
-            6..=11 if !self.owed.is_empty() => {
-                Input::Message(self.owed.swap_remove(self.rng.usize(0..self.owed.len())))
+            6..=11 if !self.answers.is_empty() => {
+                Input::Message(self.answers.swap_remove(self.rng.usize(0..self.answers.len())))
             }
             _ => {
                 let from = NodeId(self.rng.u16(1..=MEMBERS));
@@ -243,15 +243,15 @@ impl Mouth {
 }
 
 /// Copies the replica's current ballot and slots, so that random messages can refer to them.
-fn overhear(mouth: &mut Mouth, replica: &Replica) {
-    mouth.ballots.extend(replica.state().promised());
+fn observe(fuzzer: &mut Fuzzer, replica: &Replica) {
+    fuzzer.ballots.extend(replica.state().promised());
     let decided = replica.decided().0;
-    mouth.slots = vec![decided, decided.saturating_add(1), replica.end().0, 0];
-    mouth.ballots = mouth.ballots.split_off(mouth.ballots.len().saturating_sub(4));
+    fuzzer.slots = vec![decided, decided.saturating_add(1), replica.end().0, 0];
+    fuzzer.ballots = fuzzer.ballots.split_off(fuzzer.ballots.len().saturating_sub(4));
 }
 
 /// Runs a replica against random inputs and returns whether the replica ever led.
-fn talk(seed: u64) -> bool {
+fn fuzz(seed: u64) -> bool {
     let timing = Timing::from_election(80);
     let config = Config::new(ME, Incarnation(1), MEMBERS, timing);
     // Every third store replaces a lost store; every fourth has never voted.
@@ -259,11 +259,11 @@ fn talk(seed: u64) -> bool {
     let mut replica = Replica::recover(config, AcceptorState::replay([found]));
     let mut persister = Persister::new(NullWal);
     let rng = Rng::with_seed(seed);
-    let mut mouth = Mouth { rng, ballots: Vec::new(), slots: Vec::new(), owed: Vec::new() };
+    let mut fuzzer = Fuzzer { rng, ballots: Vec::new(), slots: Vec::new(), answers: Vec::new() };
     let mut led = false;
     for _ in 0..400 {
-        overhear(&mut mouth, &replica);
-        let mut inputs = vec![mouth.input()];
+        observe(&mut fuzzer, &replica);
+        let mut inputs = vec![fuzzer.input()];
         // Delivers the replica's messages to itself at once, as a node does.
         while !inputs.is_empty() {
             let mut effects = replica.step(inputs.remove(0));
@@ -272,7 +272,7 @@ fn talk(seed: u64) -> bool {
             }
             let mut released = persister.persist(effects).expect("cannot fail");
             let own = released.take_loopback(ME);
-            released.messages().iter().for_each(|said| mouth.hear(said));
+            released.messages().iter().for_each(|sent| fuzzer.queue_answer(sent));
             inputs = own.into_iter().map(Input::Message).collect();
             let decided = replica.decided();
             replica.note_applied(decided, Some(Digest { slot: decided, hash: 0 }));
@@ -289,7 +289,7 @@ fn absurd_messages_do_no_harm() {
     let mut led = 0;
     let seeds = count(200, 2_000);
     for seed in 0..seeds {
-        let outcome = std::panic::catch_unwind(|| talk(seed));
+        let outcome = std::panic::catch_unwind(|| fuzz(seed));
         led += u32::from(outcome.unwrap_or_else(|_| panic!("seed {seed}")));
     }
     assert!(u64::from(led) > seeds / 4, "a replica that never leads is not tried: {led} did");

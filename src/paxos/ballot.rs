@@ -1,12 +1,12 @@
 //! Identifiers: members and their stores, log slots, and ballots.
 //!
 //! A ballot is a pair of a round and its owner, ordered lexicographically (PMMC 2), so no two nodes
-//! ever share a ballot. A ballot also names the *incarnation* of its owner's store. So a node that
-//! was replaced after its disk was lost never uses a ballot of its predecessor.
+//! ever share a ballot. A ballot also names the *incarnation* of its owner's store. A node whose
+//! lost disk was replaced therefore never reuses a ballot of the lost store.
 //!
-//! The higher bits of a round hold the number of the *configuration*: the members who vote. So
-//! every ballot of later members lies above every ballot of earlier ones. Without a change of
-//! members, the number is 0.
+//! The high bits of a round hold the number of the *configuration* (the set of voting members),
+//! which is 0 until the first reconfiguration. Every ballot of a later configuration is therefore
+//! higher than every ballot of an earlier one.
 
 use std::fmt;
 
@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u16);
 
-/// The number of a store of one node. A later store of the same node has a higher number; the first
-/// store's number is the time of its formatting, in milliseconds since 1970.
+/// The generation number of a node's store (data directory). A replacement store has a higher
+/// number. The first store's number is its creation time, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// The number of no store. A node asks its peers about `NONE` to learn which stores they know.
+    /// A placeholder that no store uses. A node queries it to learn which stores its peers know.
     pub const NONE: Incarnation = Incarnation(0);
 }
 
@@ -38,8 +38,8 @@ const COUNT_BITS: u32 = 40;
 /// A ballot: the right of one node to propose, from phase 1 until a higher ballot is promised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The round number, which grows with each campaign that must outbid another ballot, and with
-    /// each change of members.
+    /// The round number, which grows when a campaign must exceed another ballot, and with each
+    /// reconfiguration.
     pub round: u64,
     /// The node that may propose in this ballot.
     pub node: NodeId,

@@ -1,7 +1,7 @@
-//! Checks "persist before send" at run time: the claims of a message against the sender's disk.
+//! Checks "persist before send" at run time: the sender's disk must hold what a message claims.
 //!
-//! The types in `durable` already enforce the rule. This module checks the rule a second time, for
-//! the simulator at each send, and for the audit of a trace.
+//! The types in `durable` already enforce the rule. The simulator checks the rule again at each
+//! send, and the audit checks it in a trace.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use super::durable::{AcceptorState, Chain};
 use super::invariants::{Broken, Verdict};
 use super::message::{Envelope, Message};
 
-/// The state that a disk must hold before a message may leave.
+/// The state that the sender's disk must hold before a message may be sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The disk must hold a promise of this ballot or of a higher one.
@@ -18,7 +18,7 @@ pub struct Claim {
     pub promised: Option<Ballot>,
     /// The disk must hold this decided mark or a higher one.
     pub mark: Slot,
-    /// The disk must hold a vote or a decision for all that this ballot proposed in these slots.
+    /// The disk must hold a vote or a decision for each proposal of this ballot in these slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voted: Option<Chain>,
     /// The disk must hold at least this number of promises and votes.
@@ -28,13 +28,13 @@ pub struct Claim {
     pub met: Option<(NodeId, Incarnation)>,
 }
 
-/// The content of a disk, as far as the claims of messages depend on it.
+/// The parts of a node's durable state against which a [`Claim`] is checked.
 pub trait Ground {
     /// The highest ballot promised.
     fn promised(&self) -> Option<Ballot>;
     /// The decided mark.
     fn mark(&self) -> Slot;
-    /// The slots in which this node accepted everything proposed in the last ballot it voted in.
+    /// The contiguous range of slots that this node accepted in the last ballot it voted in.
     fn chain(&self) -> Option<Chain>;
     /// The number of promises and votes made.
     fn pledges(&self) -> u64;
@@ -43,7 +43,7 @@ pub trait Ground {
 }
 
 impl Claim {
-    /// Returns the claim of a message, or `None` if the message claims nothing.
+    /// Returns the state that a message requires on its sender's disk, or `None` if it needs none.
     #[must_use]
     pub fn of(envelope: &Envelope) -> Option<Claim> {
         let nothing = Claim::default();
@@ -94,8 +94,8 @@ impl Claim {
     pub fn rests_on(&self, ground: &impl Ground) -> bool {
         let voted = self.voted.is_none_or(|voted| {
             let held = ground.chain().is_some_and(|chain| {
-                let is_whole = chain.from <= voted.from && voted.end <= chain.end;
-                chain.ballot > voted.ballot || (chain.ballot == voted.ballot && is_whole)
+                let covers = chain.from <= voted.from && voted.end <= chain.end;
+                chain.ballot > voted.ballot || (chain.ballot == voted.ballot && covers)
             });
             held || voted.end <= ground.mark()
         });

@@ -25,7 +25,8 @@ pub struct Request {
     pub client: ClientId,
     /// The request's number within its session. Number 1 opens the session.
     pub number: RequestNumber,
-    /// The client has received every reply below this number, so these replies need not be kept.
+    /// The client has received every reply below this number, so the session may drop those
+    /// replies.
     pub low_water: RequestNumber,
     /// The session's time to live in milliseconds, set by request 1; 0 means forever.
     pub ttl_ms: u64,
@@ -47,10 +48,10 @@ pub enum Command {
     End(ClientId),
     /// Wakes the state machine for a deadline. Holds the leader's time in milliseconds since 1970.
     Wake(u64),
-    /// Forgets the sessions of these clients, which have left and expect no more replies, then
-    /// applies another client's request. So ending a session needs no slot of its own.
+    /// Ends the sessions of these departed clients, and then applies another client's request.
+    /// Ending a session thus needs no slot of its own.
     RequestAfter(Vec<ClientId>, Request),
-    /// Closes the configuration: these members decide all later slots.
+    /// A reconfiguration: these members decide all later slots.
     Members(Members),
 }
 
@@ -70,7 +71,7 @@ impl Command {
         if let Command::Members(members) = self { Some(members) } else { None }
     }
 
-    /// The space that this command needs in a message, in bytes: its body and a margin.
+    /// An upper bound on the encoded size of this command, in bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
         /// An upper bound for the fixed part of an encoded command.
@@ -82,7 +83,7 @@ impl Command {
                 FIXED_BYTES + size_of_val(left.as_slice()) + request.body.len()
             }
             Command::Members(members) => {
-                let addresses: usize = members.seats.iter().map(|seat| seat.address.len()).sum();
+                let addresses: usize = members.seats.iter().map(|member| member.address.len()).sum();
                 let stores = size_of_val(members.stores.as_slice());
                 FIXED_BYTES + size_of_val(members.seats.as_slice()) + stores + addresses
             }

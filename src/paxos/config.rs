@@ -25,23 +25,22 @@ pub struct Config {
     pub timing: Timing,
     /// The bounds on memory and message sizes.
     pub limits: Limits,
-    /// Seeds the random delays, and distinguishes this start of the node from earlier ones.
+    /// Seeds the random delays, and distinguishes this run of the process from earlier runs.
     pub seed: u64,
-    /// Whether nodes remember how many promises and votes each other's stores have made, and a
-    /// starting node asks for its own number. This is unnecessary where no disk ever loses
-    /// acknowledged data.
+    /// Whether to run the rollback check, which detects a store that has lost promises or votes.
+    /// The check is unnecessary if no disk ever loses acknowledged data.
     pub recalls: bool,
     /// The address of this node for its peers, if it differs from the cluster file.
     pub address: Option<Bytes>,
-    /// The slots that the first view's primary leaves empty among its new commands, as a fault.
+    /// The slots that the first view's leader leaves empty, for fault injection.
     pub skip_slots: BTreeSet<Slot>,
     /// Whether this node leaves [`skip_slots`](Config::skip_slots) empty in later views, too.
     pub(crate) skips_in_any_view: bool,
-    /// The members since their last change, if there was any.
+    /// The current members, if the cluster was ever reconfigured.
     pub(super) changed: Option<Arc<Changed>>,
 }
 
-/// The members of a later configuration than the first.
+/// The members after a reconfiguration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Changed {
     /// The first slot that these members decide.
@@ -53,19 +52,19 @@ pub(super) struct Changed {
 /// Timeouts in ticks, all derived from the election timeout T. A server's tick is a millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// T: the time without a sign of life from the leader after which a node starts a canvass.
+    /// T: the time without contact from the leader after which a node starts a pre-vote.
     pub election_ticks: u64,
     /// H, at most T/8: the interval between heartbeats.
     pub heartbeat_ticks: u64,
-    /// R = 2T/3: the time for which a sign of life counts.
+    /// R = 2T/3: the time after its last message for which a peer counts as reachable.
     pub reach_ticks: u64,
-    /// The extra delay for each place in the ring: more than H, the random delay and a round trip.
+    /// The delay between two nodes' turns to campaign: more than H, the jitter and a round trip.
     pub step_ticks: u64,
     /// The maximum random delay.
     pub jitter_ticks: u64,
 }
 
-/// Upper bounds on everything that could grow.
+/// Upper bounds on the proposal window, the request queue and catch-up chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum number of slots between the lowest undecided slot and the highest proposed slot.
@@ -74,11 +73,11 @@ pub struct Limits {
     pub window_bytes: usize,
     /// The maximum number of undecided runs of commands.
     pub window_runs: usize,
-    /// The maximum number of requests that wait at a leader for a place in the window.
+    /// The maximum number of requests that wait at a leader for room in the proposal window.
     pub queue_requests: usize,
     /// The maximum size of all waiting requests, in bytes.
     pub queue_bytes: usize,
-    /// The size of a chunk of learner sync, in bytes. It ends with the command that reaches it.
+    /// The target size of a catch-up chunk, in bytes. The last command may exceed the size.
     pub chunk_bytes: usize,
 }
 
@@ -135,7 +134,7 @@ impl Config {
         }
     }
 
-    /// This configuration with the newest members that a disk knows.
+    /// Returns this configuration with the newest members in `state`.
     #[must_use]
     pub fn with_members_of(mut self, state: &AcceptorState) -> Config {
         if let Some((since, members)) = state.members() {
@@ -144,36 +143,36 @@ impl Config {
         self
     }
 
-    /// Goes over to these members, unless the present ones are later.
+    /// Switches to these members, unless the current configuration is at least as new.
     pub(super) fn change(&mut self, since: Slot, members: &Members) {
         if members.number <= self.configuration() {
             return;
         }
         let voters: Vec<NodeId> = members.voters().collect();
-        // A node stays what it is after it has left.
+        // A removed witness remains a witness, although the list no longer names it.
         let is_witness = |node| match members.seat(node) {
-            Some(seat) => seat.is_witness,
+            Some(member) => member.is_witness,
             None => node == self.node && self.is_witness(),
         };
-        let nodes = members.seats.iter().map(|seat| seat.id).chain([self.node]);
+        let nodes = members.seats.iter().map(|member| member.id).chain([self.node]);
         self.witnesses = nodes.filter(|node| is_witness(*node)).collect();
         self.members = voters.len() as u16;
         self.changed = Some(Arc::new(Changed { since, members: members.clone(), voters }));
     }
 
-    /// The number of the present configuration; 0 if the members have never changed.
+    /// The number of the current configuration; 0 if the members have never changed.
     #[must_use]
     pub fn configuration(&self) -> u32 {
         self.changed.as_ref().map_or(0, |changed| changed.members.number)
     }
 
-    /// The first slot that the present members decide.
+    /// The first slot that the current members decide.
     #[must_use]
     pub fn since(&self) -> Slot {
         self.changed.as_ref().map_or(Slot(0), |changed| changed.since)
     }
 
-    /// The present members and learners.
+    /// The current members and learners.
     #[must_use]
     pub fn present(&self) -> Members {
         let changed = self.changed.as_ref().map(|changed| changed.members.clone());
@@ -189,45 +188,45 @@ impl Config {
         }
     }
 
-    /// Whether a node was a member or a learner and has left for ever.
+    /// Whether a node was a member or a learner and has been removed.
     #[must_use]
     pub fn has_removed(&self, node: NodeId) -> bool {
         self.changed.as_ref().is_some_and(|changed| changed.members.has_removed(node))
     }
 
-    /// Whether this store is the first one of a node that has joined. Such a store has no
-    /// predecessor whose votes it could lack.
+    /// Whether this node joined the cluster with its current store. Such a store has no predecessor
+    /// whose votes it must recover.
     pub(super) fn is_first_store(&self) -> bool {
-        let seat = self.changed.as_ref().and_then(|changed| changed.members.seat(self.node));
-        seat.is_some_and(|seat| seat.store == self.incarnation)
+        let member = self.changed.as_ref().and_then(|changed| changed.members.seat(self.node));
+        member.is_some_and(|member| member.store == self.incarnation)
     }
 
     /// Whether a node follows the log without a vote, until it becomes a member.
     #[must_use]
     pub fn is_learner(&self, node: NodeId) -> bool {
-        let seat = self.changed.as_ref().and_then(|changed| changed.members.seat(node));
-        seat.is_some_and(|seat| !seat.votes)
+        let member = self.changed.as_ref().and_then(|changed| changed.members.seat(node));
+        member.is_some_and(|member| !member.votes)
     }
 
     /// The learners, except this node.
     pub(super) fn learners(&self) -> Vec<NodeId> {
         let Some(changed) = &self.changed else { return Vec::new() };
         let seats = changed.members.seats.iter();
-        seats.filter(|it| !it.votes && it.id != self.node).map(|seat| seat.id).collect()
+        seats.filter(|it| !it.votes && it.id != self.node).map(|member| member.id).collect()
     }
 
-    /// The first slot at or above `from` that the owner of this ballot must leave empty. By default
-    /// only the primary of the first view leaves slots empty. New commands go above all slots that
-    /// phase 1 adopted, so the next view fills the slot, whoever leads it.
-    pub(super) fn left_out(&self, ballot: Ballot, from: Slot) -> Option<Slot> {
+    /// The first slot at or above `from` that fault injection makes this ballot leave empty. By
+    /// default only the first view's leader skips slots. The next leader fills them with no-ops in
+    /// phase 1.
+    pub(super) fn next_skipped(&self, ballot: Ballot, from: Slot) -> Option<Slot> {
         let is_first_view = ballot.configuration() == 0 && ballot.view(self.members) == 0;
         let skips = is_first_view || self.skips_in_any_view;
         self.skip_slots.range(from..).next().copied().filter(|_| skips)
     }
 
-    /// The interval at which a member repeats its messages to all others while there is no leader.
-    /// In a large cluster, it is longer than `ticks`: all members send at the same time, so the
-    /// number of messages grows with the square of the members, and would overload them.
+    /// Scales the retry interval `ticks` for messages that every member broadcasts while there is
+    /// no leader. Their number grows with the square of the cluster size, so large clusters retry
+    /// less.
     pub(super) fn interval_for_all(&self, ticks: u64) -> u64 {
         /// The interval stays at `ticks` for clusters of fewer than twice this number of members.
         const MEMBERS: u16 = 8;
@@ -240,7 +239,7 @@ impl Config {
         usize::from(self.members) / 2 + 1
     }
 
-    /// The number of peers that must testify before a replacement store may vote: a quorum.
+    /// The number of recovery responses that a replacement store needs before it votes: a quorum.
     pub(crate) fn testimonies(&self) -> usize {
         self.quorum()
     }
@@ -275,8 +274,8 @@ impl Config {
         self.witnesses.contains(&self.node)
     }
 
-    /// The number of places from `owner` to this node in the ring of succession; 1 is the next
-    /// node. Witnesses do not count. Without an owner, the count starts from the last node.
+    /// This node's place in the election order after the leader `owner`; 1 means next. Witnesses do
+    /// not count. Without an owner, the order starts at the first node.
     #[must_use]
     pub fn ring_distance(&self, owner: Option<NodeId>) -> u64 {
         let owner = owner.map_or(self.members - 1, |owner| self.place(owner));
@@ -294,7 +293,7 @@ impl Config {
         distance.max(1)
     }
 
-    /// The place of a node in the ring. A node that has left has the place of the member before it.
+    /// The index of a node among the voters. A removed node gets the index of the preceding voter.
     fn place(&self, node: NodeId) -> u16 {
         let Some(changed) = &self.changed else { return node.0 % self.members };
         let after = changed.voters.partition_point(|voter| *voter <= node) as u16;
@@ -314,12 +313,11 @@ mod tests {
 
     /// Fails if `testimonies` returns n - q + 1, which is less than a quorum for even n.
     #[test]
-    fn two_sets_of_those_who_testify_meet_outside_of_both_replaced() {
+    fn two_recovery_quorums_share_an_unreplaced_member() {
         for members in 2..=9u16 {
             let timing = Timing::from_election(80);
             let config = Config::new(NodeId(0), Incarnation(1), members, timing);
-            // Neither replaced node testifies for itself, and one of them counts the other's lost
-            // store.
+            // Neither replaced node answers its own request, and one counts the other's lost store.
             let (knowing, asked) = (config.testimonies(), config.testimonies() - 1);
             let others = usize::from(members) - 2;
             let meets = knowing - 1 + asked > others;
@@ -358,7 +356,7 @@ mod tests {
         let timing = Timing::from_election(400);
         let config = |node| {
             let mut config = Config::new(NodeId(node), Incarnation(1), 3, timing);
-            let seat = |id| Seat {
+            let member = |id| Seat {
                 id: NodeId(id),
                 address: Bytes::new(),
                 is_witness: false,
@@ -366,7 +364,7 @@ mod tests {
                 store: Incarnation::NONE,
             };
             let members = |number, ids: &[u16]| {
-                let seats = ids.iter().copied().map(seat).collect();
+                let seats = ids.iter().copied().map(member).collect();
                 Members { number, next_id: NodeId(6), seats, stores: Vec::new() }
             };
             config.change(Slot(9), &members(4, &[1, 2, 4, 5]));
@@ -392,10 +390,10 @@ mod tests {
         config.skip_slots = [Slot(2), Slot(5)].into();
         let ballot =
             |round, node| Ballot { round, node: NodeId(node), incarnation: Incarnation(1) };
-        let ahead = [0, 2, 3, 6].map(|from| config.left_out(ballot(0, 0), Slot(from)));
+        let ahead = [0, 2, 3, 6].map(|from| config.next_skipped(ballot(0, 0), Slot(from)));
         assert_eq!(ahead, [Some(Slot(2)), Some(Slot(2)), Some(Slot(5)), None]);
-        assert_eq!(config.left_out(ballot(0, 1), Slot(0)), None, "view 1");
-        assert_eq!(config.left_out(ballot(1, 0), Slot(0)), None, "view 3");
+        assert_eq!(config.next_skipped(ballot(0, 1), Slot(0)), None, "view 1");
+        assert_eq!(config.next_skipped(ballot(1, 0), Slot(0)), None, "view 3");
     }
 
     #[test]

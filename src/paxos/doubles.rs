@@ -14,7 +14,7 @@ impl Wal for NullWal {
     type Error = Infallible;
 
     fn commit(&mut self, records: &[Record]) -> Result<(), Infallible> {
-        // A bench must pay for making the records.
+        // Prevents the compiler from optimizing the records away in a benchmark.
         std::hint::black_box(records);
         Ok(())
     }
@@ -24,7 +24,7 @@ impl Wal for NullWal {
     }
 }
 
-/// A log in memory that outlives its node: clones share the content. It can lose power.
+/// An in-memory log that can simulate a power cut. Clones share the records, across restarts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedWal {
     pub(crate) records: Rc<RefCell<Vec<Record>>>,

@@ -1,15 +1,15 @@
 //! Persist before send, enforced by types.
 //!
-//! Paxos is safe only if an acceptor never forgets its promises and votes. So each promise or vote
-//! must be on disk *before* the message that reports it. Private fields enforce that order:
+//! Paxos is safe only if an acceptor never forgets its promises and votes. Each promise or vote
+//! must be on disk *before* the message that reports it is sent. Private fields enforce that order:
 //!
 //! - [`AcceptorState`] changes only through a [`Record`]. [`Effects::record`] applies the record
 //!   and queues it for writing. Replay uses the same code.
 //! - [`Effects`] has no accessor. The messages of a step can only go to a [`Persister`].
 //! - [`Effects::send`], the default, holds a message back until the step's records are durable.
-//!   [`Effects::send_early`] takes only messages that claim nothing about this node's disk.
-//! - Only the [`Persister`] makes a [`Released`], the only type that a [`Network`] takes. It does
-//!   so after the commit, which may run on another thread (`persister`). Each step must be
+//!   [`Effects::send_early`] takes only messages that do not depend on this node's disk.
+//! - Only the [`Persister`] creates a [`Released`], the only type that a [`Network`] takes. The
+//!   persister does so after the commit, which may run on another thread. Each step must be
 //!   persisted once and in order.
 //!
 //! A promise cannot be sent before the commit:
@@ -36,7 +36,7 @@
 //! # drop(fx);
 //! ```
 //!
-//! Only this module can make a `Released`, so no message overtakes its records:
+//! Only this module can create a `Released`, so no message is sent before its records are durable:
 //!
 //! ```compile_fail
 //! # use indelible::paxos::*;
@@ -114,8 +114,8 @@ mod sealed {
     pub trait Sealed {}
 }
 
-/// A message that claims nothing about its sender's disk and may therefore leave before the commit:
-/// proposals, signs of life, and values that are decided whatever this disk holds.
+/// A message that does not depend on its sender's disk, and may be sent before the commit. Examples
+/// are proposals, heartbeats, and values that a quorum has already decided.
 pub trait ClaimsNothing: sealed::Sealed + Into<Message> {}
 
 macro_rules! claims_nothing {
@@ -143,8 +143,8 @@ claims_nothing!(
     LinkProbe,
 );
 
-/// The effects of a step: records to write, messages to send, and notices for the node around the
-/// core. Effects have no accessor; the only way to use them is [`Persister::persist`].
+/// The effects of a step: records to write, messages to send, and notices for the `Node`. Effects
+/// have no accessor; the only way to use them is [`Persister::persist`].
 #[must_use = "what a step wants must reach the persister, or the node has said what it may forget"]
 #[derive(Debug)]
 pub struct Effects {
@@ -169,7 +169,8 @@ impl Effects {
         }
     }
 
-    /// Changes the durable state, which nothing else can change.
+    /// Applies a record to `state`, and queues the record for the log. The state has no other
+    /// mutator.
     pub fn record(&mut self, state: &mut AcceptorState, record: Record) {
         state.apply(record.clone());
         self.records.push(record);
@@ -180,12 +181,12 @@ impl Effects {
         self.sealed.push(Envelope { from: self.me, to, message: message.into() });
     }
 
-    /// Sends a message before the commit. The message must claim nothing about this disk.
+    /// Sends a message without waiting for the commit. The message must not depend on this disk.
     pub fn send_early(&mut self, to: NodeId, message: impl ClaimsNothing) {
         self.early.push(Envelope { from: self.me, to, message: message.into() });
     }
 
-    /// Notifies the node around the core, after the commit.
+    /// Queues a notice for the `Node`, which the [`Persister`] releases.
     pub fn notify(&mut self, notice: Notice) {
         self.notices.push(notice);
     }
@@ -239,12 +240,12 @@ impl Released {
         self.messages.extract_if(.., |envelope| envelope.to == node).collect()
     }
 
-    /// Removes and returns the messages that this network loses on purpose.
+    /// Removes and returns the messages that the network's fault injection drops.
     pub(crate) fn take_lost(&mut self, network: &mut impl Network) -> Vec<Envelope> {
         self.messages.extract_if(.., |envelope| network.loses(envelope)).collect()
     }
 
-    /// Removes and returns the notices for the node around the core.
+    /// Removes and returns the notices for the `Node`.
     #[must_use]
     pub fn take_notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices)
@@ -256,8 +257,7 @@ pub trait Network {
     /// Sends all messages in order. Any message may be lost, as on any network.
     fn send(&mut self, released: Released);
 
-    /// Whether to lose this message on purpose, as somebody has ordered. Asked once for each
-    /// message, before it is sent.
+    /// Whether fault injection drops this message. Called once per message, before it is sent.
     fn loses(&mut self, _envelope: &Envelope) -> bool {
         false
     }
@@ -272,7 +272,7 @@ pub trait Wal {
     ///
     /// # Errors
     ///
-    /// If the records may not be durable. Unacknowledged records may or may not be found later, but
+    /// If the records may not be durable. A restart may still find a prefix of the records, but
     /// never a later record without the earlier ones.
     fn commit(&mut self, records: &[Record]) -> Result<(), Self::Error>;
 
@@ -283,8 +283,8 @@ pub trait Wal {
     /// If an acknowledged record is missing or damaged.
     fn load(&mut self) -> Result<AcceptorState, Self::Error>;
 
-    /// Checks the list of members. The node calls this method at each start, before it votes. A log
-    /// with votes refuses another list of members, because two lists could give two separate
+    /// Checks the configured members against the log, at each start and before the node votes. A
+    /// log with votes refuses a different member list, because two lists could form disjoint
     /// majorities.
     ///
     /// # Errors
@@ -295,8 +295,8 @@ pub trait Wal {
         Ok(())
     }
 
-    /// Checks the name of the service that is about to apply the log. A replica calls this method
-    /// at each start; a witness applies nothing, and does not.
+    /// Checks that the log belongs to the named service. A replica calls this method at each start;
+    /// a witness has no service, and does not call it.
     ///
     /// # Errors
     ///
@@ -306,13 +306,13 @@ pub trait Wal {
         Ok(())
     }
 
-    /// The state with which the log of all members began, if they were restored from a backup.
+    /// The slot and state hash at which the log began, if the cluster was restored from a backup.
     fn restored(&self) -> Option<super::Digest> {
         None
     }
 
-    /// The members with which the cluster began, with true for each witness. `None` if the log does
-    /// not list them: then they are the configured ones.
+    /// The cluster's initial members, with true for each witness. `None` if the log does not list
+    /// them, in which case the configured members apply.
     fn first_members(&self) -> Option<BTreeMap<NodeId, bool>> {
         None
     }
@@ -322,14 +322,14 @@ pub trait Wal {
         None
     }
 
-    /// Whether the log belongs to a *founding* store, which a node has created by itself. Such a
-    /// store may stand in place of a lost one, so it votes only after all other members have
-    /// answered. A wrapper around a log must forward this method and the next.
+    /// Whether the log belongs to a *founding* store, which the node formatted automatically. Such
+    /// a store might be a wiped volume, so it votes only after all other members have confirmed it.
+    /// A wrapper around a log must forward this method and [`end_founding`](Wal::end_founding).
     fn is_founding(&self) -> bool {
         false
     }
 
-    /// Makes a founding store an ordinary one, durably. The node calls this before its first vote.
+    /// Durably clears the founding flag of the store. The node calls this before its first vote.
     ///
     /// # Errors
     ///

@@ -1,14 +1,16 @@
-//! Elections: which node may campaign, and when. Nodes take turns in a ring, and ask the others
-//! before they campaign.
+//! Leader election: the election timer, pre-vote, and the campaign that runs phase 1.
 //!
-//! Elections only serve liveness. A wrong decision here does no harm, because safety rests on
-//! ballots alone. No node campaigns without a yes from a quorum, so a live leader is not disturbed
-//! (Ongaro 9.6). Any node that reaches a quorum can become leader, even if single links fail (Ng et
-//! al., *Omni-Paxos*). A node that cannot reach a quorum never gets to outbid another.
+//! After an election timeout, the nodes take turns in the order of their ids (the *ring*). Timers
+//! affect only liveness, because safety depends on ballots alone. A node campaigns only after a
+//! quorum has granted its pre-vote, so it cannot depose a live leader (Ongaro 9.6). Any node that
+//! reaches a quorum can become leader, even if single links fail (Ng et al., *Omni-Paxos*).
 //!
-//! A campaign needs the syncs of two promises in a row, and a node is silent during its own. So a
-//! campaign has a long timeout, but keeps other candidates away only as long as a leader's
-//! heartbeat does. Both times double with each campaign that a node sees fail.
+//! A campaign always takes a new ballot, which the candidate first promises durably to itself.
+//! Neither a crash nor a late message can therefore make a node use a ballot twice.
+//!
+//! A campaign waits for two disk syncs in a row, the candidate's and the voters', so its timeout is
+//! long. A promise to a candidate delays other candidates only as long as a heartbeat does. Both
+//! durations double with each failed campaign that a node sees.
 
 pub(super) mod campaigning;
 pub(super) mod scout;
@@ -19,51 +21,51 @@ use std::ops::RangeInclusive;
 use super::ballot::{Ballot, Incarnation, NodeId};
 use super::config::Config;
 
-/// The election state of a node that does not lead: the last sign of a leader, and the node's turn.
+/// The election timer and pre-vote state of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Election {
-    heard: Option<(NodeId, u64)>,
-    /// The highest ballot ever heard, for reporting the current view.
+    last_contact: Option<(NodeId, u64)>,
+    /// The highest ballot seen from a leader or candidate, for reporting the current view.
     view: Option<Ballot>,
-    /// Until this time, a node that has just started assumes that a leader exists, because it may
-    /// have promised a live leader before its restart.
+    /// The end of the startup grace period. Until then the node refuses pre-votes, because it may
+    /// have followed a live leader before its restart.
     grace_until: u64,
-    /// The time of the next canvass, unless a leader is heard before.
+    /// The time of the next pre-vote, unless a leader makes contact first.
     deadline: u64,
-    canvass: Option<Tally>,
+    pre_vote: Option<PreVoteTally>,
     /// The number of ballots that this node has promised since it last knew an elected leader.
     campaigns: u32,
     rounds: u64,
     jitter: u64,
 }
 
-/// The answers to one canvass.
+/// The answers to one pre-vote.
 #[derive(Clone, Debug)]
-struct Tally {
-    /// The numbers of the canvass and of its retries. An answer may take longer than a retry.
+struct PreVoteTally {
+    /// The round numbers of the pre-vote and its retries. An answer may arrive after a retry.
     rounds: RangeInclusive<u64>,
     yes: BTreeMap<NodeId, Incarnation>,
     highest: Option<Ballot>,
 }
 
-/// The number of retries of a canvass during which its answers count: about an election timeout.
-const RETRIES_COUNTED: u64 = 3;
+/// The number of retries during which a pre-vote answer still counts: about an election timeout.
+const ANSWER_AGE_MAX: u64 = 3;
 
 /// The timeout of a first campaign, in election timeouts.
-const CAMPAIGN_ELECTIONS: u64 = 8;
+const CAMPAIGN_TIMEOUT_ELECTIONS: u64 = 8;
 
-/// The number of failed campaigns that each double the timeouts.
+/// The maximum number of times that failed campaigns double the timeouts.
 const BACKOFF_MAX: u32 = 4;
 
 impl Election {
-    /// The state of a node that starts at time `now` and finds this promise on its disk.
+    /// Creates the election state of a node that starts at `now` with this promise in its log.
     pub(super) fn new(config: &Config, promised: Option<Ballot>, now: u64) -> Election {
         let mut election = Election {
-            heard: None,
+            last_contact: None,
             view: None,
             grace_until: now,
             deadline: now,
-            canvass: None,
+            pre_vote: None,
             campaigns: 0,
             rounds: 0,
             jitter: config.seed,
@@ -71,46 +73,46 @@ impl Election {
         match promised {
             Some(ballot) => {
                 election.grace_until = now + config.timing.reach_ticks;
-                election.wait_in_ring(config, Some(ballot.node), now, config.timing.election_ticks);
+                election.schedule_turn(config, Some(ballot.node), now, config.timing.election_ticks);
             }
-            // Without a promise on disk, there is no earlier leader to wait for. So the first node
-            // in the ring starts at once; the others give its process time to start.
-            None if config.ring_distance(None) == 1 => election.wait_in_ring(config, None, now, 0),
-            None => election.wait_in_ring(config, None, now, config.timing.election_ticks),
+            // A node without a promise has no earlier leader to wait for. The first node in the
+            // ring starts at once, and the other nodes allow time for its process to start.
+            None if config.ring_distance(None) == 1 => election.schedule_turn(config, None, now, 0),
+            None => election.schedule_turn(config, None, now, config.timing.election_ticks),
         }
         election
     }
 
-    /// The leader heard within the last R ticks, if any (see [`Timing`](super::config::Timing)).
-    /// A candidate counts as a leader, and for longer after failed campaigns.
-    pub(super) fn heard(&self, config: &Config, now: u64) -> Option<NodeId> {
-        let (node, at) = self.heard?;
+    /// The leader that made contact within the last `reach_ticks`, if any. A candidate counts as a
+    /// leader, and the period grows after failed campaigns.
+    pub(super) fn recent_leader(&self, config: &Config, now: u64) -> Option<NodeId> {
+        let (node, at) = self.last_contact?;
         (now <= at + self.backoff(config.timing.reach_ticks)).then_some(node)
     }
 
-    /// The highest ballot heard since the start, if any.
+    /// The highest ballot seen from a leader or candidate since this node started.
     pub(super) fn view(&self) -> Option<Ballot> {
         self.view
     }
 
-    /// Whether this node would answer `asker` that another node leads.
-    pub(super) fn hears_other_than(&self, asker: NodeId, config: &Config, now: u64) -> bool {
-        now < self.grace_until || self.heard(config, now).is_some_and(|leader| leader != asker)
+    /// Whether to refuse the pre-vote of `asker`, because another node may still lead.
+    pub(super) fn follows_other_than(&self, asker: NodeId, config: &Config, now: u64) -> bool {
+        now < self.grace_until || self.recent_leader(config, now).is_some_and(|leader| leader != asker)
     }
 
-    /// A leader's sign of life, or a promise to a campaigner, delays this node's next canvass.
-    pub(super) fn hear(&mut self, config: &Config, ballot: Ballot, now: u64) {
-        self.heard = Some((ballot.node, now));
+    /// Restarts the election timer after a leader's heartbeat or a promise to a candidate.
+    pub(super) fn on_leader_contact(&mut self, config: &Config, ballot: Ballot, now: u64) {
+        self.last_contact = Some((ballot.node, now));
         self.view = self.view.max(Some(ballot));
-        self.canvass = None;
+        self.pre_vote = None;
         let timeout = self.backoff(config.timing.election_ticks);
-        self.wait_in_ring(config, Some(ballot.node), now, timeout);
+        self.schedule_turn(config, Some(ballot.node), now, timeout);
     }
 
-    /// Records a promise to a candidate, which may be this node, or a retry of its Prepare.
+    /// Restarts the election timer after a promise, and increases the backoff if the ballot is new.
     pub(super) fn on_promised(&mut self, config: &Config, ballot: Ballot, now: u64) {
         self.campaigns = self.campaigns.saturating_add(u32::from(self.view < Some(ballot)));
-        self.hear(config, ballot, now);
+        self.on_leader_contact(config, ballot, now);
     }
 
     /// Ends the backoff, because a campaign has succeeded.
@@ -118,70 +120,70 @@ impl Election {
         self.campaigns = 0;
     }
 
-    /// The time after which this node gives up a campaign that begins now.
+    /// The timeout of a campaign that begins now, in ticks.
     pub(super) fn campaign_timeout(&self, config: &Config) -> u64 {
-        self.backoff(config.timing.election_ticks * CAMPAIGN_ELECTIONS)
+        self.backoff(config.timing.election_ticks * CAMPAIGN_TIMEOUT_ELECTIONS)
     }
 
-    /// Gives all other nodes their turn first, because this node's disk may be the slow one.
+    /// Moves this node to the end of the ring, because its own disk may have slowed the campaign.
     pub(super) fn on_campaign_timeout(&mut self, config: &Config, now: u64) {
-        self.heard = None;
+        self.last_contact = None;
         let timeout = self.backoff(config.timing.election_ticks);
-        self.wait_in_ring(config, Some(config.node), now, timeout);
+        self.schedule_turn(config, Some(config.node), now, timeout);
     }
 
     fn backoff(&self, ticks: u64) -> u64 {
         ticks << self.campaigns.saturating_sub(1).min(BACKOFF_MAX)
     }
 
-    /// Records that the connection from a node broke, and returns whether that node was the leader.
-    /// After losing its leader, this node waits only for its turn in the ring.
-    pub(super) fn lose(&mut self, config: &Config, node: NodeId, now: u64) -> bool {
-        let was_leader = self.heard.is_some_and(|(leader, _)| leader == node);
+    /// Handles a broken connection, and returns whether the peer was the leader. If so, this node
+    /// skips the election timeout and waits only for its turn in the ring.
+    pub(super) fn on_disconnect(&mut self, config: &Config, node: NodeId, now: u64) -> bool {
+        let was_leader = self.last_contact.is_some_and(|(leader, _)| leader == node);
         if was_leader {
-            self.heard = None;
-            self.wait_in_ring(config, Some(node), now, 0);
+            self.last_contact = None;
+            self.schedule_turn(config, Some(node), now, 0);
         }
         was_leader
     }
 
-    /// Makes this node's turn come now.
-    pub(super) fn hurry(&mut self, now: u64) {
-        self.heard = None;
+    /// Forgets the leader and makes a pre-vote due at once.
+    pub(super) fn expire_timer(&mut self, now: u64) {
+        self.last_contact = None;
         self.deadline = now;
     }
 
-    /// Delays the next canvass by some heartbeats.
-    pub(super) fn wait(&mut self, config: &Config, now: u64) {
-        self.canvass = None;
+    /// Cancels the current pre-vote, and schedules the next one a few heartbeat intervals from now.
+    pub(super) fn schedule_retry(&mut self, config: &Config, now: u64) {
+        self.pre_vote = None;
         let interval = config.interval_for_all(config.timing.heartbeat_ticks * 2);
-        self.deadline = now + interval + self.draw(config);
+        self.deadline = now + interval + self.draw_jitter(config);
     }
 
-    /// Whether a canvass is due.
+    /// Whether the election timer has expired, so that a pre-vote should begin.
     pub(super) fn is_due(&self, config: &Config, now: u64) -> bool {
-        now >= self.deadline && self.heard(config, now).is_none()
+        now >= self.deadline && self.recent_leader(config, now).is_none()
     }
 
-    /// Begins a canvass and returns its number.
-    pub(super) fn begin_canvass(&mut self, config: &Config, now: u64) -> u64 {
+    /// Begins or retries a pre-vote, and returns its round number.
+    pub(super) fn begin_pre_vote(&mut self, config: &Config, now: u64) -> u64 {
         self.rounds += 1;
-        let first = self.canvass.as_ref().map_or(self.rounds, |tally| *tally.rounds.start());
-        self.wait(config, now);
-        let rounds = first.max(self.rounds.saturating_sub(RETRIES_COUNTED))..=self.rounds;
-        let tally = Tally { rounds, yes: BTreeMap::new(), highest: None };
-        self.canvass = Some(tally);
+        let first = self.pre_vote.as_ref().map_or(self.rounds, |tally| *tally.rounds.start());
+        self.schedule_retry(config, now);
+        let rounds = first.max(self.rounds.saturating_sub(ANSWER_AGE_MAX))..=self.rounds;
+        let tally = PreVoteTally { rounds, yes: BTreeMap::new(), highest: None };
+        self.pre_vote = Some(tally);
         self.rounds
     }
 
-    /// Whether a canvass is under way.
-    pub(super) fn is_canvassing(&self) -> bool {
-        self.canvass.is_some()
+    /// Whether a pre-vote is in progress.
+    pub(super) fn is_in_pre_vote(&self) -> bool {
+        self.pre_vote.is_some()
     }
 
-    /// Counts a yes to the canvass with this number. Once a quorum has said yes, returns the
-    /// highest ballot that any of its members has promised.
-    pub(super) fn on_yes(
+    /// Counts a granted pre-vote for this round. Once a quorum has granted it, returns the highest
+    /// ballot that any member of the quorum has promised.
+    pub(super) fn on_pre_vote_granted(
         &mut self,
         config: &Config,
         from: NodeId,
@@ -189,43 +191,43 @@ impl Election {
         promised: Option<Ballot>,
         incarnation: Incarnation,
     ) -> Option<Option<Ballot>> {
-        let tally = self.canvass.as_mut().filter(|tally| tally.rounds.contains(&round))?;
+        let tally = self.pre_vote.as_mut().filter(|tally| tally.rounds.contains(&round))?;
         tally.yes.insert(from, incarnation);
         tally.highest = tally.highest.max(promised);
         let highest = tally.highest;
         if tally.yes.len() < config.quorum() {
             return None;
         }
-        self.canvass = None;
+        self.pre_vote = None;
         Some(highest)
     }
 
-    /// Ends a canvass among earlier members, and forgets a leader that has left.
-    pub(super) fn enter(&mut self, config: &Config) {
-        self.canvass = None;
-        self.heard.take_if(|(leader, _)| !config.is_member(*leader));
+    /// Cancels the pre-vote after a reconfiguration, and forgets the leader if it was removed.
+    pub(super) fn on_reconfiguration(&mut self, config: &Config) {
+        self.pre_vote = None;
+        self.last_contact.take_if(|(leader, _)| !config.is_member(*leader));
     }
 
-    /// Takes a node for the leader, because this node has handed over to it.
-    pub(super) fn expect(&mut self, heir: NodeId, now: u64) {
-        self.heard = Some((heir, now));
+    /// Treats `successor` as the leader, because this node has just handed over to it.
+    pub(super) fn expect_leader(&mut self, successor: NodeId, now: u64) {
+        self.last_contact = Some((successor, now));
     }
 
     /// Drops the answers of a node's older stores, because a newer store is known.
-    pub(super) fn forget(&mut self, node: NodeId, older_than: Incarnation) {
-        if let Some(tally) = &mut self.canvass {
+    pub(super) fn drop_replaced(&mut self, node: NodeId, older_than: Incarnation) {
+        if let Some(tally) = &mut self.pre_vote {
             tally.yes.retain(|from, incarnation| *from != node || *incarnation >= older_than);
         }
     }
 
-    fn wait_in_ring(&mut self, config: &Config, owner: Option<NodeId>, now: u64, silence: u64) {
-        let places = config.ring_distance(owner) - u64::from(silence == 0);
-        let turn = silence + config.timing.step_ticks * places;
-        self.deadline = now + turn + self.draw(config);
+    fn schedule_turn(&mut self, config: &Config, owner: Option<NodeId>, now: u64, timeout: u64) {
+        let places = config.ring_distance(owner) - u64::from(timeout == 0);
+        let turn = timeout + config.timing.step_ticks * places;
+        self.deadline = now + turn + self.draw_jitter(config);
     }
 
-    /// Draws a small random delay, so that nodes with the same turn get out of step (splitmix64).
-    fn draw(&mut self, config: &Config) -> u64 {
+    /// Draws a small random delay, so that nodes with the same turn do not collide (splitmix64).
+    fn draw_jitter(&mut self, config: &Config) -> u64 {
         self.jitter = self.jitter.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut word = self.jitter;
         word = (word ^ (word >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

@@ -4,9 +4,9 @@
 //! R1-R5 concern replicas (2, figure 1). The simulator and the golden scripts check the invariants
 //! after every event. The protocol itself does not depend on this file.
 //!
-//! An acceptor keeps only the vote of the highest ballot for each slot. So the invariants about
-//! *all* votes are checked against the votes still held, after every event. Functions that examine
-//! many slots take the first slot as a parameter, so that no slot is compared twice.
+//! An acceptor stores only the vote of the highest ballot for each slot. The invariants about *all*
+//! votes are therefore checked against the votes still held, after every event. Functions that
+//! examine many slots take the first slot as a parameter, so that no slot is compared twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,7 +144,7 @@ pub fn l2(states: &[&AcceptorState], quorum: usize, run: &Run) -> Verdict {
     Ok(())
 }
 
-/// The claim of a leader's watermark (not in the paper): a quorum accepted everything that `ballot`
+/// Checks a leader's watermark (not in the paper): a quorum accepted everything that `ballot`
 /// proposed in `from..watermark`. A vote for the same command in a later ballot also counts, and so
 /// does a decided slot. A member may appear with several stores.
 ///
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_changes_its_mind() {
+    fn two_proposals_for_one_slot() {
         let mut proposed = Proposed::new();
         assert_eq!(l1(&mut proposed, &run(1, 0, &[1, 2])), Ok(()));
         assert_eq!(l1(&mut proposed, &run(1, 1, &[2])), Ok(()), "sent again");

@@ -1,6 +1,6 @@
 //! The state of a node that leads or tries to lead (PMMC 2.3).
 //!
-//! This module holds data only. The actions are in `election::campaigning` and `leading`.
+//! This file holds only data. The logic is in `election` and `leading`.
 
 pub(super) mod commander;
 mod flow;
@@ -37,23 +37,24 @@ pub(super) enum Leadership {
 #[derive(Clone, Debug)]
 pub(super) struct Campaign {
     pub(super) scout: Scout,
-    /// The time at which the campaign is given up.
+    /// The time at which the campaign times out.
     pub(super) until: u64,
-    /// The time at which silent members are asked again.
+    /// The time at which Prepare is sent again to the members that have not promised.
     pub(super) retry_at: u64,
-    /// The waiting requests of a leader that campaigns again in order to fill empty slots.
+    /// The request queue of a leader that campaigns again, after a reconfiguration or to fill
+    /// holes.
     pub(super) intake: Option<Box<Intake>>,
 }
 
-/// Leadership in one ballot.
+/// The state of a leader in one ballot.
 #[derive(Clone, Debug)]
 pub(super) struct Lead {
     pub(super) ballot: Ballot,
-    /// The commands adopted in phase 1, until every slot below `first` is known here.
+    /// The commands adopted in phase 1, held back until every slot below `first` is known here.
     pub(super) adopted: Option<Vec<Command>>,
     /// The first slot of this ballot: the highest decided mark of its quorum.
     pub(super) first: Slot,
-    /// The member whose promise had that mark.
+    /// The member whose promise reported `first` as its decided mark.
     pub(super) first_from: NodeId,
     /// The slot after the last adopted command. Reads wait until everything below is decided.
     pub(super) adopted_end: Slot,
@@ -61,32 +62,30 @@ pub(super) struct Lead {
     pub(super) filled: u64,
     pub(super) commander: Commander,
     pub(super) intake: Intake,
-    pub(super) pulse: Heartbeats,
+    pub(super) heartbeats: Heartbeats,
     /// The last watermark sent to the other nodes.
-    pub(super) told: Slot,
+    pub(super) sent_watermark: Slot,
     /// The time at which undecided commands are sent again.
     pub(super) retry_at: u64,
     /// The time of the last proposal.
     pub(super) proposed_at: u64,
-    /// The time at which undecided commands were last sent to each node that asked for them, or
-    /// for which they were large.
+    /// The time of the last retransmission to each peer, if it was requested or was large.
     pub(super) resent_at: BTreeMap<NodeId, u64>,
-    /// The time at which large commands are sent again to each peer that should have them by now.
+    /// The time at which large commands are sent again to each peer whose vote is overdue.
     pub(super) vote_due: BTreeMap<NodeId, u64>,
-    /// The peers that lag too far to accept new commands, and so get none.
+    /// The peers that are still catching up, and are sent no new proposals until they finish.
     pub(super) lagging: BTreeSet<NodeId>,
-    /// The hand-over to a peer, if one is under way.
+    /// The leadership transfer in progress, if any.
     pub(super) handover: Option<HandingOver>,
-    /// The check of a possible successor's links, if one is under way.
+    /// The check of a possible successor's network links, if one is in progress.
     pub(super) link_check: Option<LinkCheck>,
-    /// The learners that echo heartbeats, each with the time of its last echo and the slots that
-    /// it lacked then.
+    /// For each learner, the time of its last echo and the decided slots that it lacked then.
     pub(super) learners: BTreeMap<NodeId, (u64, std::ops::Range<Slot>)>,
-    /// The end of the configuration, if it is near. No command may follow the change of members.
+    /// The reconfiguration in progress, if any. This ballot may propose nothing after it.
     pub(super) closing: Option<Closing>,
 }
 
-/// The progress of a change of members.
+/// The progress of a reconfiguration at the leader.
 #[derive(Clone, Debug)]
 pub(super) enum Closing {
     /// The leader proposes these members next.
@@ -107,8 +106,8 @@ impl Lead {
             filled: _,      // for logs
             commander,
             intake,
-            pulse: _,
-            told,
+            heartbeats: _,
+            sent_watermark,
             retry_at: _,
             proposed_at: _,
             resent_at,
@@ -121,13 +120,12 @@ impl Lead {
         } = self;
         let resent = (resent_at.keys(), lagging);
         let commander = commander.search_key();
-        format!("{first} {adopted:?} {commander} {intake:?} {told} {resent:?} {closing:?}")
+        format!("{first} {adopted:?} {commander} {intake:?} {sent_watermark} {resent:?} {closing:?}")
     }
 }
 
 impl Leadership {
-    /// Everything that determines the future behaviour, as text: see
-    /// [`Replica::search_key`](super::Replica::search_key).
+    /// The leader's part of [`Replica::search_key`](super::Replica::search_key).
     #[cfg(feature = "sim")]
     pub(super) fn search_key(&self) -> String {
         match self {
@@ -148,7 +146,7 @@ impl Leadership {
         }
     }
 
-    /// The requests taken from clients.
+    /// The queue of client requests, if this node has one.
     pub(super) fn intake(&self) -> Option<&Intake> {
         match self {
             Leadership::None => None,
@@ -157,7 +155,6 @@ impl Leadership {
         }
     }
 
-    /// The requests from clients, to take more.
     pub(super) fn intake_mut(&mut self) -> Option<&mut Intake> {
         match self {
             Leadership::None => None,

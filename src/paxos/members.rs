@@ -1,23 +1,22 @@
 //! The members of a cluster, and how they change.
 //!
-//! Each slot has one set of members, its *configuration*, who decide it. `Members` is the last
+//! Each slot is decided by one set of members, its *configuration*. A `Members` command is the last
 //! command that the old members decide: it closes their configuration, and the next slot belongs to
-//! the new members. These rules keep changes safe:
+//! the new members. These rules keep reconfiguration safe:
 //!
-//! - A leader proposes nothing after `Members`, and phase 1 adopts nothing behind it. No slot below
-//!   may be empty.
-//! - A node enters a configuration when it knows every slot before it. Then its promise is at least
-//!   the lowest ballot of that configuration. It votes only in ballots of its own configuration.
-//! - Neighbouring configurations differ in one seat.
+//! - A leader proposes nothing after `Members`, and phase 1 adopts nothing after it. No earlier
+//!   slot may be empty.
+//! - A node enters a configuration when it knows every earlier slot. It then promises the lowest
+//!   ballot of that configuration, and votes only in ballots of that configuration.
+//! - Consecutive configurations differ in one member.
 //! - The first store of a new member votes once it has entered a configuration that lists it. A
-//!   store that replaces a lost one votes by testimonies only (`stores::replacement`).
-//! - The list names the newest store of each member, so that who joins knows which were replaced
-//!   before. Otherwise the old machine of such a member, if it still runs, could vote beside its
-//!   replacement: see `stores::replacement`.
-//! - A node that starts above a gap in its log gets the members of that slot with the snapshot.
-//! - Ids are never used again.
+//!   store that replaces a lost one votes only after recovery (`stores::replacement`).
+//! - The list names the newest store of each member, so that a joining node knows which stores were
+//!   replaced. Otherwise a replaced store that still runs could vote alongside its replacement.
+//! - A node that installs a snapshot gets the members of that slot with the snapshot.
+//! - Ids are never reused.
 //!
-//! The rules are in `replica::entering`; this module holds the lists.
+//! `replica::reconfiguration` implements the rules; this module holds the member lists.
 
 use std::fmt;
 
@@ -32,7 +31,7 @@ use super::config::Config;
 pub struct Members {
     /// The number of the configuration. The members of the cluster file have the number 0.
     pub number: u32,
-    /// The lowest id that no node ever had.
+    /// The next unused node id.
     pub next_id: NodeId,
     /// The members and learners, in ascending order of their ids.
     pub seats: Vec<Seat>,
@@ -45,8 +44,7 @@ pub struct Members {
 pub struct Seat {
     /// The id of the node.
     pub id: NodeId,
-    /// The address of the node, in the encoding of the node around the core. Empty if the cluster
-    /// file has it.
+    /// The address of the node, encoded by the `Node`. Empty if the cluster file has the address.
     pub address: Bytes,
     /// Whether the node never leads and runs no state machine.
     pub is_witness: bool,
@@ -56,21 +54,21 @@ pub struct Seat {
     pub store: Incarnation,
 }
 
-/// A change of one seat.
+/// A reconfiguration that adds, promotes or removes one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// A new node follows the log.
+    /// Adds a node as a learner, which follows the log but does not vote.
     Learn(Seat),
     /// A learner becomes a member.
     Vote(NodeId),
-    /// A member or a learner leaves for ever.
+    /// Removes a member or a learner permanently.
     Remove(NodeId),
 }
 
-/// The reason why a change is not possible, whatever the state of the nodes.
+/// The reason why a reconfiguration is invalid, regardless of the state of the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Impossible {
-    /// New ids continue the earlier ones.
+    /// A new node must take the next unused id.
     #[error("the next id is {}, not {}", next.0, given.0)]
     OtherId {
         /// The id that the next node gets.
@@ -81,16 +79,16 @@ pub enum Impossible {
     /// The node is already a member.
     #[error("node {} is a member already", .0.0)]
     Member(NodeId),
-    /// The learner has its place as the other kind of member. Its first store may still run so.
+    /// The learner was added as a witness and now asks to be a replica, or the reverse.
     #[error("node {} joins {}: {}", .0.0, kind(*.1), other_kind(*.1))]
     OtherKind(NodeId, bool),
     /// There is no such member or learner.
     #[error("node {} is no member: {}", .0.0, ids(.1))]
     NoMember(NodeId, Vec<NodeId>),
-    /// The only member cannot leave.
+    /// The last member that can lead cannot be removed.
     #[error("node {} is the only member that can lead", .0.0)]
     Last(NodeId),
-    /// A majority of witnesses would have no state.
+    /// Half or more of the members would be witnesses, which have no state machine.
     #[error("{witnesses} of {members} members would be {}: a majority needs a replica",
         noun(*witnesses))]
     Witnesses {
@@ -105,7 +103,7 @@ impl Members {
     /// The members with which a node starts, before any change.
     #[must_use]
     pub fn first(config: &Config) -> Members {
-        let seat = |id| Seat {
+        let member = |id| Seat {
             id,
             address: Bytes::new(),
             is_witness: config.witnesses.contains(&id),
@@ -113,44 +111,44 @@ impl Members {
             store: Incarnation::NONE,
         };
         let next_id = NodeId(config.members);
-        let seats = config.nodes().map(seat).collect();
+        let seats = config.nodes().map(member).collect();
         Members { number: 0, next_id, seats, stores: Vec::new() }
     }
 
-    /// The seat of a node.
+    /// The entry of a member or learner, if the list has one.
     #[must_use]
     pub fn seat(&self, node: NodeId) -> Option<&Seat> {
-        self.seats.iter().find(|seat| seat.id == node)
+        self.seats.iter().find(|member| member.id == node)
     }
 
     /// The nodes that vote, in ascending order.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> {
-        self.seats.iter().filter(|seat| seat.votes).map(|seat| seat.id)
+        self.seats.iter().filter(|member| member.votes).map(|member| member.id)
     }
 
-    /// Whether a node was a member or a learner and has left.
+    /// Whether a node was a member or a learner and has been removed.
     #[must_use]
     pub fn has_removed(&self, node: NodeId) -> bool {
         node < self.next_id && self.seat(node).is_none()
     }
 
-    /// The members after a change.
+    /// Returns the members that result from `change`.
     ///
     /// # Errors
     ///
-    /// If the change makes no sense for these members.
+    /// If the change is invalid for these members.
     pub fn after(&self, change: &Change) -> Result<Members, Impossible> {
         let mut next = Members { number: self.number + 1, ..self.clone() };
         match change {
-            Change::Learn(seat) => match self.seat(seat.id) {
-                Some(known) if known.votes => return Err(Impossible::Member(seat.id)),
-                Some(known) if known.is_witness != seat.is_witness => {
-                    return Err(Impossible::OtherKind(seat.id, known.is_witness));
+            Change::Learn(member) => match self.seat(member.id) {
+                Some(known) if known.votes => return Err(Impossible::Member(member.id)),
+                Some(known) if known.is_witness != member.is_witness => {
+                    return Err(Impossible::OtherKind(member.id, known.is_witness));
                 }
-                // The store of a learner holds no votes, so another one can take its place.
-                Some(_) => next.seats.retain(|known| known.id != seat.id),
-                None if seat.id != self.next_id => {
-                    return Err(Impossible::OtherId { next: self.next_id, given: seat.id });
+                // A learner's store holds no votes, so a new store can simply replace it.
+                Some(_) => next.seats.retain(|known| known.id != member.id),
+                None if member.id != self.next_id => {
+                    return Err(Impossible::OtherId { next: self.next_id, given: member.id });
                 }
                 None => next.next_id = NodeId(self.next_id.0 + 1),
             },
@@ -160,16 +158,16 @@ impl Members {
             Change::Vote(node) => {
                 next.seats
                     .iter_mut()
-                    .filter(|seat| seat.id == *node)
+                    .filter(|member| member.id == *node)
                     .for_each(|it| it.votes = true);
             }
-            Change::Remove(node) => next.seats.retain(|seat| seat.id != *node),
+            Change::Remove(node) => next.seats.retain(|member| member.id != *node),
         }
-        if let Change::Learn(seat) = change {
-            next.seats.push(Seat { votes: false, ..seat.clone() });
-            next.seats.sort_by_key(|seat| seat.id);
+        if let Change::Learn(member) = change {
+            next.seats.push(Seat { votes: false, ..member.clone() });
+            next.seats.sort_by_key(|member| member.id);
         }
-        let is_witness = |node| self.seat(node).is_some_and(|seat| seat.is_witness);
+        let is_witness = |node| self.seat(node).is_some_and(|member| member.is_witness);
         match change {
             Change::Vote(node) if is_witness(*node) => next.check(*node)?,
             Change::Remove(node) if !is_witness(*node) => next.check(*node)?,
@@ -178,11 +176,11 @@ impl Members {
         Ok(next)
     }
 
-    /// Checks that fewer than half of the members are witnesses. Otherwise a majority could remain
-    /// in which nobody has the state.
+    /// Checks that fewer than half of the members are witnesses. Otherwise a surviving majority
+    /// might have no copy of the state.
     fn check(&self, changed: NodeId) -> Result<(), Impossible> {
         let members = self.voters().count();
-        let witnesses = self.seats.iter().filter(|seat| seat.votes && seat.is_witness).count();
+        let witnesses = self.seats.iter().filter(|member| member.votes && member.is_witness).count();
         if witnesses == members {
             Err(Impossible::Last(changed))
         } else if witnesses * 2 >= members {
@@ -217,10 +215,10 @@ fn noun(witnesses: usize) -> &'static str {
 /// Lists the members, such as `0, 1, 2 (witness), 3 (learner)`.
 impl fmt::Display for Members {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, seat) in self.seats.iter().enumerate() {
+        for (at, member) in self.seats.iter().enumerate() {
             let comma = if at > 0 { ", " } else { "" };
-            write!(f, "{comma}{}", seat.id.0)?;
-            match (seat.votes, seat.is_witness) {
+            write!(f, "{comma}{}", member.id.0)?;
+            match (member.votes, member.is_witness) {
                 (true, false) => (),
                 (true, true) => f.write_str(" (witness)")?,
                 (false, _) => f.write_str(" (learner)")?,
@@ -251,8 +249,7 @@ mod tests {
         changes.iter().try_fold(members.clone(), |members, change| members.after(change))
     }
 
-    /// Fails if a new node votes at once, if an id is given twice, or if the order depends on the
-    /// changes.
+    /// Fails if a new node votes at once, if an id is reused, or if the list is not sorted by id.
     #[test]
     fn members_come_and_go() {
         let (three, vote, remove) = (first(3, &[]), Change::Vote, Change::Remove);

@@ -1,8 +1,8 @@
 //! The messages between nodes.
 //!
-//! Each message has its own type. So the compiler can separate messages that claim something about
-//! the sender's disk, which leave after the commit, from messages that claim nothing and may leave
-//! at once (see [`ClaimsNothing`](super::durable::ClaimsNothing)).
+//! Each message has its own type. The compiler can thus separate messages that depend on the
+//! sender's disk, and are sent after the commit, from messages that may be sent at once (see
+//! [`ClaimsNothing`](super::durable::ClaimsNothing)).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,9 @@ pub struct Envelope {
 pub struct Run {
     /// The ballot that proposes the commands.
     pub ballot: Ballot,
-    /// The end of the previous run of commands in this ballot. The first run holds everything that
-    /// phase 1 adopted and follows the highest decided mark of the quorum. `after` is lower than
-    /// `first` only if slots were left empty on purpose.
+    /// The end of the previous run in this ballot. For the first run, which holds the commands that
+    /// phase 1 adopted, it is the quorum's highest decided mark. `after` is lower than `first` only
+    /// if fault injection left slots empty.
     pub after: Slot,
     /// The slot of the first command.
     pub first: Slot,
@@ -48,8 +48,8 @@ pub struct PValue {
     pub command: Command,
 }
 
-/// The sender's store, with the newest store that the sender knows of each peer. Only messages from
-/// the newest known store of a node count towards a quorum.
+/// The incarnations of the sender's store and of the newest peer stores that the sender knows. Only
+/// messages from the newest known store of a node count towards a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {
     /// The sender's own store.
@@ -67,7 +67,7 @@ pub struct Prepare {
     pub pledges: u64,
 }
 
-/// Phase 1b: promises to accept nothing below `ballot`, and lists what was accepted before.
+/// Phase 1b: promises to accept nothing below `ballot`, and lists the sender's earlier votes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
     /// The promised ballot.
@@ -133,7 +133,7 @@ pub struct Decide {
     pub watermark: Slot,
 }
 
-/// A sign of life from the leader.
+/// The leader's periodic message, which prevents elections and confirms reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The leader's ballot.
@@ -143,7 +143,7 @@ pub struct Heartbeat {
     /// Everything that this ballot proposed below the watermark is decided. All slots before the
     /// ballot's first are decided, too.
     pub watermark: Slot,
-    /// The slot up to which the leader has decided everything. Followers ask for what they lack.
+    /// The leader's first undecided slot. A follower that has decided less starts to catch up.
     pub decided: Slot,
     /// The state hashes of all nodes except the receiver, as the leader knows them. Where possible,
     /// the hashes belong to the checkpoint that the receiver reported last.
@@ -159,14 +159,14 @@ pub struct Digest {
     pub hash: u64,
 }
 
-/// Answers a heartbeat: the sender follows that ballot.
+/// Acknowledges a heartbeat: the sender follows the leader of that ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Echo {
     /// The ballot of the heartbeat.
     pub ballot: Ballot,
     /// The number of the heartbeat.
     pub round: u64,
-    /// The slot up to which the sender has decided everything; a hint.
+    /// The sender's first undecided slot, as a hint for catch-up.
     pub decided: Slot,
     /// The stores that the sender knows.
     pub seal: Seal,
@@ -174,31 +174,31 @@ pub struct Echo {
     pub digest: Option<Digest>,
 }
 
-/// Asks whether a peer would follow the sender, which hears no leader (Ongaro 9.6, pre-vote).
+/// A pre-vote request: asks whether a peer would support the sender as leader (Ongaro 9.6).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Canvass {
-    /// The number of this canvass, counted by the sender.
+    /// The round number of this pre-vote, counted by the sender.
     pub round: u64,
-    /// The slot up to which the sender has decided everything; a hint for nodes without a leader.
+    /// The sender's first undecided slot, so that nodes can catch up without a leader.
     pub decided: Slot,
 }
 
-/// Answers a canvass, without a promise.
+/// Answers a pre-vote request. The answer is not a promise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanvassAnswer {
-    /// The number of the canvass.
+    /// The round number of the pre-vote.
     pub round: u64,
-    /// Whether the sender would follow the node that asks.
+    /// Whether the sender grants the pre-vote.
     pub yes: bool,
     /// The highest ballot that the sender has promised; a hint for choosing a higher ballot.
     pub promised: Option<Ballot>,
-    /// The slot up to which the sender has decided everything; a hint.
+    /// The sender's first undecided slot, as a hint for catch-up.
     pub decided: Slot,
     /// The stores that the sender knows.
     pub seal: Seal,
 }
 
-/// Asks a peer for the decided commands from a slot on (learner sync).
+/// A catch-up request: asks a peer for the decided commands from a slot on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatchUpAsk {
     /// The first slot that the sender lacks.
@@ -212,7 +212,7 @@ pub struct CatchUp {
     pub first: Slot,
     /// The decided commands from slot `first` on. The list is limited in bytes and may be empty.
     pub commands: Vec<Command>,
-    /// The slot up to which the sender has decided everything; a hint whether to ask for more.
+    /// The sender's first undecided slot, which shows whether to request another chunk.
     pub decided: Slot,
     /// The lowest slot in the sender's log. A snapshot covers everything below.
     pub trimmed: Slot,
@@ -221,12 +221,12 @@ pub struct CatchUp {
 /// A message about snapshots or archives between two nodes, which the core does not read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
-    /// The content, in the node's own encoding.
+    /// The content, encoded by the `Node`.
     pub body: Bytes,
 }
 
-/// Reports, with each heartbeat, how many promises and votes the leader's store has made, and those
-/// of its followers as far as the leader knows. A node that restarts with fewer has lost some.
+/// Reports how many promises and votes each store has made, as far as the leader knows. The leader
+/// sends it with each heartbeat. A node that restarts with a lower count has lost records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pledged {
     /// The sender's own store.
@@ -237,12 +237,12 @@ pub struct Pledged {
     pub others: Vec<(NodeId, Incarnation, u64)>,
 }
 
-/// Asks, at the start of a node, how many promises and votes a peer remembers of its store.
+/// Starts the rollback check: asks how many promises and votes a peer has seen from this store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recall {
-    /// The store that the question is about.
+    /// The store whose count is requested.
     pub incarnation: Incarnation,
-    /// The number of this start of the node. Answers to earlier starts do not count.
+    /// Identifies this run of the sender's process. Answers to earlier runs are ignored.
     pub life: u64,
     /// The address of the sender, if it differs from the cluster file.
     pub address: Option<Bytes>,
@@ -251,18 +251,18 @@ pub struct Recall {
 /// Answers a Recall: the number of promises and votes that the sender remembers of a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recollection {
-    /// The store that the question was about.
+    /// The store whose count was requested.
     pub of: Incarnation,
-    /// The number of the start, copied from the Recall.
+    /// The identifier of the requester's process run, copied from the Recall.
     pub life: u64,
     /// The number of promises and votes that the store has reported.
     pub pledges: u64,
-    /// The stores that the sender knows. A newer store of the node that asked may be among them.
-    /// The sender names its own store only after the others have confirmed that store.
+    /// The stores that the sender knows, which may include a newer store of the requester. The
+    /// sender names its own store only after it has passed its own rollback check.
     pub seal: Seal,
 }
 
-/// Asks for a peer's testimony, because the sender's store replaces a lost one.
+/// A recovery request: asks for a peer's acceptor state, because the sender's store was replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejoin {
     /// The replacement store.
@@ -271,8 +271,8 @@ pub struct Rejoin {
     pub address: Option<Bytes>,
 }
 
-/// Answers a Rejoin with everything that a replacement store must know. From now on, no vote of the
-/// sender counts together with a vote of the lost store.
+/// Answers a Rejoin with the acceptor state that a replacement store must recover. From now on, no
+/// vote of the sender forms a quorum with a vote of the lost store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Testimony {
     /// The replacement store that asked.
@@ -281,12 +281,12 @@ pub struct Testimony {
     pub promised: Option<Ballot>,
     /// The sender's durable decided mark.
     pub mark: Slot,
-    /// The slots in which the sender accepted everything proposed in the last ballot it voted in.
+    /// The contiguous range of slots that the sender accepted in the last ballot it voted in.
     pub chain: Option<Chain>,
     /// Everything that the sender accepted at or above its decided mark, in order of slots.
     pub accepted: Vec<PValue>,
-    /// The number of promises and votes that the sender remembers of the replacement store. If this
-    /// number is higher than the store's own, the store was rolled back since it voted.
+    /// The number of promises and votes that the sender has seen from the replacement store. A
+    /// replacement store that holds fewer was rolled back after it voted.
     pub remembered: u64,
     /// The sender's store has made at least this number of promises and votes.
     pub pledges: u64,
@@ -298,21 +298,21 @@ pub struct Testimony {
 /// archive up to there. A witness trims its log by these reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holds {
-    /// The slot up to which snapshot and archive reach.
+    /// The snapshot and the archive cover all slots below this one.
     pub below: Slot,
     /// The stores that the sender knows.
     pub seal: Seal,
 }
 
-/// Asks the receiver to take over from the sender, which leads: to campaign at once.
+/// Transfers leadership: the leader asks the receiver to campaign at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
     /// The ballot in which the sender leads.
     pub ballot: Ballot,
 }
 
-/// Like [`Holds`], from a member of a later configuration than the first. A witness that does not
-/// know that configuration must not count the report.
+/// A [`Holds`] report with the sender's configuration, used after the first reconfiguration. A
+/// witness that does not know that configuration must not count the report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldsAmong {
     /// The number of the sender's configuration.
@@ -321,15 +321,14 @@ pub struct HoldsAmong {
     pub holds: Holds,
 }
 
-/// Reports to a node that it is no member any more. The others have a leader without it, so the
-/// node can stop.
+/// Informs a removed node that it can stop, because the remaining members have a leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removed {
-    /// The first slot of the present members, who do not include the receiver.
+    /// The first slot of the current configuration, which does not include the receiver.
     pub since: Slot,
 }
 
-/// Lets the receiver check that its log is the sender's, and not a fork among earlier members.
+/// Lets the receiver detect that its log has forked from the sender's in an old configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ForkCheck {
@@ -340,12 +339,12 @@ pub struct ForkCheck {
     /// The receiver's newest known store, with the number of promises and votes that it reported.
     pub pledges: Option<(Incarnation, u64)>,
     /// The requests that the sender has decided in the receiver's last slots; `None` for a command
-    /// that is no request.
+    /// that is not a client request.
     pub requests: Vec<(Slot, Option<(ClientId, RequestNumber)>)>,
 }
 
-/// Tests the link between a leader's possible successor and a voter. It travels from the leader
-/// over the successor to the voter, and back the same way.
+/// Tests the link between a leader's possible successor and a voter. The probe travels from the
+/// leader through the successor to the voter, and back the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkProbe {

@@ -17,7 +17,7 @@
 //! Progress needs more: a *quorum*, which is any majority of the members, must run and communicate.
 //!
 //! Safety follows from one fact: any two quorums share a member. If a quorum has stored a command,
-//! anybody who later asks a quorum finds that command.
+//! a node that later asks any quorum finds that command.
 //!
 //! # Ballots and pvalues
 //!
@@ -46,13 +46,13 @@
 //! acceptor *promises* to accept nothing below the new ballot, and answers with a [`Promise`]
 //! (p1b), which lists its accepted pvalues.
 //!
-//! The scout waits for the promises of a quorum. From then on no lower ballot can get a quorum for
-//! anything new, and every command that a lower ballot has decided appears in one of the promises.
-//! The scout cannot tell which of the listed commands were decided. PMMC therefore keeps, for each
+//! The scout waits for the promises of a quorum. From then on, no lower ballot can decide a new
+//! command, and every command that a lower ballot has decided appears in one of the promises. The
+//! scout cannot know which of the listed commands were decided. PMMC therefore takes, for each
 //! slot, the command with the highest ballot (*pmax*), and the new leader proposes it again.
 //!
-//! Phase 1 covers all slots at once, so it runs once per leader, not once per command. This is the
-//! difference between Multi-Paxos and single-decree Paxos.
+//! Phase 1 covers all slots at once, so it runs once per leader, not once per command. Sharing
+//! phase 1 is what distinguishes Multi-Paxos from single-decree Paxos.
 //!
 //! # Phase 2: decide commands
 //!
@@ -114,16 +114,16 @@
 //!
 //! # Persist before send
 //!
-//! A1 and A3 must survive a crash. So an acceptor writes each promise and vote to its write-ahead
-//! log, as a [`Record`], and syncs it *before* the message that reports it is sent. A candidate
-//! also syncs its own promise before it sends `Prepare`. Otherwise it could use the same ballot
-//! again after a restart, and break L1.
+//! A1 and A3 must survive a crash. An acceptor therefore writes each promise and vote to its
+//! write-ahead log as a [`Record`], and syncs the record *before* it replies. A candidate also
+//! syncs its own promise before it sends `Prepare`. Otherwise the candidate could reuse its ballot
+//! after a restart, and break L1.
 //!
 //! Types enforce this order. [`Replica::step`] takes an [`Input`] and returns [`Effects`]: records,
-//! messages, and notices such as decisions. Only a [`Persister`] can open the effects. It commits
-//! the records, and then returns the messages as [`Released`], the only type that a [`Network`]
-//! accepts. Messages that claim nothing about the sender's disk, such as `Accept`, may be sent
-//! before the commit. `durable.rs` has the details.
+//! messages, and notices such as decisions. Only a [`Persister`] can read the effects. The
+//! persister commits the records, and then returns the messages as [`Released`], the only type that
+//! a [`Network`] accepts. Messages that do not depend on the sender's disk, such as `Accept`, may
+//! be sent before the commit. `durable.rs` has the details.
 //!
 //! # Differences from PMMC
 //!
@@ -132,34 +132,34 @@
 //!   request once, in the order of its session.
 //! - **Commands are batched.** An `Accept` carries a [`Run`]: commands for consecutive slots. Votes
 //!   are cumulative, so one commander serves all slots of a ballot, where PMMC starts one per slot.
-//! - **Acceptors take runs only in order.** Each run names the end of the previous one. An acceptor
-//!   that lacks that run answers [`Resend`]. So an acceptor that has voted in a ballot holds all
-//!   earlier proposals of that ballot, or knows that they are decided.
+//! - **Acceptors take runs only in order.** Each run names the end of the previous run. An acceptor
+//!   that lacks the previous run answers [`Resend`]. An acceptor that has voted in a ballot
+//!   therefore holds all earlier proposals of that ballot, or knows that they are decided.
 //! - **The scout adopts less than pmax.** It adopts only the pvalues of the highest ballot in which
 //!   any member of its quorum has voted, and fills holes with no-ops. By the previous rule, that
 //!   ballot holds every decided command (`election/scout.rs` has the proof). A command that appears
 //!   only in an older ballot was never decided, and its client retries it. Adopting it as well
 //!   could decide one request twice.
-//! - **Acceptors keep less.** An acceptor keeps one pvalue per slot, that of the highest ballot. It
-//!   also stores its *decided mark*, below which every slot is decided. A promise lists only the
+//! - **Acceptors store less.** An acceptor stores one pvalue per slot, that of the highest ballot.
+//!   It also stores its *decided mark*, below which every slot is decided. A promise lists only the
 //!   pvalues from that mark on, so its size is bounded. A new leader first fetches the decisions
 //!   below the highest mark of its quorum. Snapshots let a node drop old slots
 //!   (`replica/trimming.rs`).
 //! - **Elections use pre-vote** (Ongaro 9.6). After an election timeout without a heartbeat, the
-//!   nodes take turns in the order of their ids. A node starts phase 1 only if a quorum answers its
-//!   [`Canvass`] with yes. So a partitioned node cannot depose a working leader when it returns.
-//!   Timeouts affect only liveness (`election.rs`).
+//!   nodes take turns in the order of their ids. A node starts phase 1 only if a quorum grants its
+//!   pre-vote request ([`Canvass`]). A partitioned node therefore cannot depose a working leader
+//!   when it returns. Timeouts affect only liveness (`election.rs`).
 //! - **Reads bypass the log** (Ongaro 6.4). The leader answers a read once a quorum has
-//!   acknowledged ([`Echo`]) a heartbeat that was sent after the read arrived. This is linearizable
-//!   without a leader lease, so it needs no clock (`leader/heartbeat.rs`).
+//!   acknowledged ([`Echo`]) a heartbeat that was sent after the read arrived. Such a read is
+//!   linearizable without a leader lease or a clock (`leader/heartbeat.rs`).
 //! - **A reconfiguration takes effect in the next slot.** PMMC delays it by a window of slots. Here
-//!   the leader proposes nothing after the command, and the new members run phase 1. So an idle
-//!   cluster needs no filler commands to complete a change (`members.rs`).
+//!   the leader proposes nothing after the command, and the new members run phase 1. An idle
+//!   cluster therefore needs no filler commands to complete a change (`members.rs`).
 //! - **Disks may be lost or rolled back.** PMMC assumes that an acceptor never forgets. Here each
-//!   store of a node has an [`Incarnation`], which its ballots and votes carry. A replacement store
-//!   votes only after it has recovered what the lost one may have promised (`stores.rs`).
+//!   *store* (data directory) has an [`Incarnation`], which its ballots and votes carry. A new
+//!   store votes only after it has recovered what the lost store may have promised (`stores.rs`).
 
-// Makes the compiler point at every `match` that a new kind of record or message concerns.
+// A new kind of record or message must cause a compile error in every `match` that handles them.
 #![warn(clippy::wildcard_enum_match_arm)]
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Notices from the core to its node, released after the records behind them are on disk.
+//! Notices: the events that the consensus core reports to the `Node` that embeds it.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ pub struct ReadId(pub u64);
 /// An event that the core reports to its node. Notices arrive in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// The next slot is decided. These notices come in slot order, without gaps.
+    /// The next slot is decided. Decisions are reported in slot order, without gaps.
     Decided(Slot, Command),
     /// The request is in the leader's queue, or is already proposed.
     Queued(ClientId, RequestNumber),
@@ -26,40 +26,40 @@ pub enum Notice {
     ReadRejected(ReadId, Rejection),
     /// The given peer has trimmed slots that this node lacks. This node needs a snapshot.
     Stranded(NodeId),
-    /// A message from the node around a peer's replica.
+    /// A peer's `Node` sent this state transfer message, which the core does not interpret.
     Transfer(NodeId, Bytes),
     /// A peer's address differs from the cluster file.
     Moved(NodeId, Bytes),
     /// This store replaced a lost store, and may now vote.
     Rejoined,
-    /// A newer store of this node exists. The peers ignore this store, so this node must stop.
+    /// This node's store was replaced by the given newer store, so this node must stop.
     Replaced(Incarnation),
     /// This store has lost promises or votes that a peer remembers, and must not be used any more.
     Forgot {
         /// The peer that remembers more promises and votes.
         by: NodeId,
-        /// The number of promises and votes that the peer remembers. 0 if the loss shows in
-        /// another way: this store has decided other commands than the peer.
+        /// The number of promises and votes that the peer remembers. 0 if the loss was detected
+        /// because this store has decided other commands than the peer.
         told: u64,
         /// The number of promises and votes in this store.
         held: u64,
     },
-    /// This store has never voted, and a peer knows an earlier store of this node. Nobody admitted
-    /// this store as the replacement, so it must not vote.
+    /// This store is empty, but a peer knows an earlier store of this node. The empty store was not
+    /// created as a replacement, so it must not vote.
     Unadmitted {
         /// The peer that knows the earlier store.
         by: NodeId,
         /// The earlier store.
         earlier: Incarnation,
     },
-    /// A peer's state differs from this node's state, which a majority shares.
+    /// A peer's state hash differs from the hash of this node and of a majority.
     Differs(Difference),
-    /// This node's state differs from the majority's, or there is no majority. This node must stop.
+    /// This node must stop, because no majority shares its state hash.
     Stop(Difference),
     /// These members decide all slots from the given one on.
     Members(Slot, Members),
-    /// This node is no member from the given slot on, and the others have a leader. This node must
-    /// stop.
+    /// This node must stop: it was removed at the given slot, and the remaining members have a
+    /// leader.
     Removed(Slot),
 }
 
@@ -70,6 +70,6 @@ pub enum Rejection {
     NotLeader(Option<NodeId>),
     /// The leader's queue is full.
     Busy,
-    /// The earlier request with this number is missing in the same session.
+    /// The session's earlier request with this number has not arrived.
     Gap(RequestNumber),
 }

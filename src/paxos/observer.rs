@@ -15,7 +15,7 @@ pub enum Observed<'a> {
     Recorded(&'a Record),
     /// The log has confirmed that all records up to now are on disk.
     Synced,
-    /// A message leaves. The receiver may be the node itself.
+    /// A message is sent, possibly to the node itself.
     Sent(&'a Envelope),
     /// A slot is decided.
     Decided(Slot),
@@ -27,16 +27,17 @@ pub enum Observed<'a> {
 
 /// A receiver of events.
 pub trait Observer {
-    /// Receives an event: just before a record is written or a message leaves, else just after it.
-    fn hear(&mut self, heard: Observed<'_>);
+    /// Receives an event. Records and sent messages are reported beforehand, other events
+    /// afterwards.
+    fn hear(&mut self, event: Observed<'_>);
 
-    /// Receives a message that is lost on purpose, in place of its leaving.
+    /// Receives a message that fault injection drops instead of sending it.
     fn lose(&mut self, _lost: &Envelope) {}
 }
 
 /// Ignores all events.
 impl Observer for () {
-    fn hear(&mut self, _heard: Observed<'_>) {}
+    fn hear(&mut self, _event: Observed<'_>) {}
 }
 
 /// The observers of a node.
@@ -55,7 +56,7 @@ impl Listener {
         self.0.push(observer);
     }
 
-    /// Reports messages that leave.
+    /// Reports each of these outgoing messages to all observers.
     pub fn sent(&mut self, messages: &[Envelope]) {
         for observer in &mut self.0 {
             messages.iter().for_each(|envelope| observer.hear(Observed::Sent(envelope)));
@@ -64,9 +65,9 @@ impl Listener {
 }
 
 impl Observer for Listener {
-    fn hear(&mut self, heard: Observed<'_>) {
+    fn hear(&mut self, event: Observed<'_>) {
         for observer in &mut self.0 {
-            observer.hear(heard);
+            observer.hear(event);
         }
     }
 

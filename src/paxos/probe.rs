@@ -1,23 +1,23 @@
 //! Detects the loss of a request whose answer is large, without a timeout.
 //!
-//! A large answer can take seconds on a slow link, so a timeout cannot tell it from a lost one.
-//! Each repeated request would add a copy of the answer to that link. The requester therefore sends
-//! *probes*: requests for a slot that no log reaches, whose answers are empty. Links deliver in
-//! order. If the answer to a probe arrives first, the request or its answer was lost, and only then
-//! is the request repeated.
+//! A large answer can take seconds on a slow link, so a timeout cannot distinguish a slow answer
+//! from a lost one. Each retry would add a copy of the answer to that link. The requester therefore
+//! sends *probes*: requests for a slot that no log reaches, whose answers are empty. Links deliver
+//! in order. If the answer to a probe arrives first, the request or its answer was lost, and only
+//! then is the request retried.
 //!
-//! All releases answer a probe, because it is an ordinary request. A message out of order costs one
-//! more copy of the answer.
+//! All releases answer a probe, because it is an ordinary request. If the network reorders
+//! messages, the only cost is a duplicate answer.
 
 use super::ballot::Slot;
 
-/// The lowest slot of a probe. It is valid in a message, and far above the end of any log.
+/// The lowest slot that a probe requests: valid in a message, but far above the end of any log.
 const FIRST_PROBE: u64 = 1 << 61;
 
 /// A request that waits for its answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending {
-    /// The slot that all probes for this request ask for. It differs from that of earlier requests.
+    /// The slot that this request's probes ask for, which differs from that of earlier requests.
     probe: Slot,
     /// The time of the request, or of its last probe.
     sent_at: u64,
@@ -29,7 +29,7 @@ impl Pending {
         Pending { probe: Slot(FIRST_PROBE + now % FIRST_PROBE), sent_at: now }
     }
 
-    /// Returns the slot to ask for if a probe is due: once in each `interval`.
+    /// Returns the slot to request if a probe is due, at most once per `interval`.
     pub(crate) fn probe(&mut self, now: u64, interval: u64) -> Option<Slot> {
         (now - self.sent_at >= interval).then(|| {
             self.sent_at = now;

@@ -1,11 +1,11 @@
-//! The replica: one node's share of the protocol, as a value with one method.
+//! The replica: one node's consensus state machine.
 //!
-//! [`Replica::step`] never fails and never waits, and its effects depend only on the previous
-//! steps. Outdated or foreign input is ignored; a broken invariant panics. Durable state changes
-//! only through [`Effects::record`].
+//! [`Replica::step`] never fails and never blocks, and its effects depend only on the previous
+//! steps. Stale or invalid input is ignored; a broken invariant panics. Durable state changes only
+//! through [`Effects::record`].
 //!
-//! This file dispatches inputs and does what every replica does: promise, accept, learn.
-//! `election::campaigning` adds canvass and phase 1; `leader::leading` adds phase 2.
+//! This file dispatches inputs and implements the follower: promise, accept, learn. `election` adds
+//! pre-vote and phase 1; `leader::leading` adds phase 2.
 
 pub(super) mod acceptor;
 pub(super) mod learner;
@@ -51,11 +51,11 @@ pub enum Input {
         /// The number of the last applied request of the same session; 0 if there is no session.
         applied: RequestNumber,
     },
-    /// If this node leads: adds a command that is not a client's request to the end of the queue.
+    /// Queues a command that the leader itself issues. Ignored if this node does not lead.
     Own(Command),
     /// A linearizable read arrived.
     Read(ReadId),
-    /// The connection from a peer broke. If that peer led, the election can start earlier.
+    /// The connection from a peer broke. If that peer was the leader, the election starts earlier.
     Reset(NodeId),
     /// Time has passed.
     Tick {
@@ -66,31 +66,31 @@ pub enum Input {
     Flush,
     /// Leaves the next slots empty, as if their proposals had been lost (for fault injection).
     Skip(u64),
-    /// Fills the slots that were left empty.
+    /// Fills the slots that `Skip` left empty with no-ops.
     Heal,
     /// Removes everything below this slot from the log. Durable snapshots cover the removed slots.
     Trim(Slot),
-    /// A peer's snapshot of everything below this slot is durable here and has been applied. For a
-    /// witness: the other members hold the snapshot.
+    /// A peer's snapshot of all slots below this one is durable here and has been applied. On a
+    /// witness, the input means that the other members hold the snapshot.
     Install(Slot),
-    /// A snapshot of everything below this slot is durable here, with its archive and a newer
-    /// snapshot. So one of the two snapshots may be lost.
+    /// A snapshot of all slots below this one is durable here, with its archive. A newer snapshot
+    /// is durable too, so the node can afford to lose either one.
     Hold(Slot),
-    /// Sends a message from the node around this replica to the node around a peer's replica.
+    /// Sends a state transfer message, which the core does not interpret, to a peer's `Node`.
     Transfer(NodeId, Bytes),
-    /// If this node leads: ends the session of a client that has left and expects no more replies,
-    /// together with the next proposed request. Every member must support that command.
+    /// A client has disconnected for good. The leader ends the client's session together with the
+    /// next request that it proposes. Every member must support [`Command::RequestAfter`].
     Left(ClientId),
-    /// If this node leads: hands over to this peer.
+    /// Transfers leadership to this peer. Ignored if this node does not lead.
     Handover(NodeId),
-    /// If this node leads: closes the configuration with these members, who must follow the present
-    /// ones.
+    /// Proposes these members as the next configuration. Ignored if this node does not lead, or if
+    /// their number is not the next one.
     Change(Members),
-    /// These members decide all slots from the given one on, as another node or the operator knows.
+    /// A peer or the operator reports that these members decide all slots from the given one on.
     Members(Slot, Members),
 }
 
-/// One node's share of the protocol.
+/// One node's consensus state machine: acceptor, learner, and possibly candidate or leader.
 #[derive(Clone, Debug)]
 pub struct Replica {
     pub(super) config: Config,
@@ -99,26 +99,26 @@ pub struct Replica {
     pub(super) election: Election,
     pub(super) leadership: Leadership,
     pub(super) voting: VotingState,
-    /// The reported numbers of promises and votes of peers' stores that are not yet recorded.
-    pub(super) heard: BTreeMap<NodeId, (Incarnation, u64)>,
+    /// Counts of promises and votes that peers have reported, and that are not yet in the log.
+    pub(super) peer_commitments: BTreeMap<NodeId, (Incarnation, u64)>,
     /// The number of ticks since the start.
     pub(super) now: u64,
-    /// The slot up to which the node around the core has applied everything.
+    /// The `Node` has applied all slots below this one.
     pub(super) applied: Slot,
     pub(super) state_check: StateCheck,
     pub(super) snapshot_coverage: SnapshotCoverage,
-    /// Whether the present members are known to have had a leader. Then a majority of them knows
-    /// every slot before their first, and can do without the nodes that have left.
+    /// Whether the current configuration is known to have had a leader. If so, a majority of its
+    /// members knows all earlier slots, and the removed nodes are no longer needed.
     pub(super) has_leader: bool,
-    /// The time at which a node that has left, or may have left, asks the members again.
-    leaving_due: u64,
+    /// The time at which this node next polls the members, in case it was removed.
+    removal_poll_due: u64,
     /// The peers from which a part of a message has arrived since the last tick.
     receiving: BTreeSet<NodeId>,
     steps: u64,
-    /// Whether anything was recorded since the last flush. Then the decided mark is recorded, too.
+    /// Whether a record was written since the last flush. The decided mark can share that commit.
     recorded: bool,
     mark_due: u64,
-    heard_due: u64,
+    commitments_due: u64,
 }
 
 impl Replica {
@@ -131,19 +131,19 @@ impl Replica {
             election: Election::new(&config, state.promised(), 0),
             applied: state.known(),
             voting: VotingState::at_start(&config, &state),
-            heard: BTreeMap::new(),
+            peer_commitments: BTreeMap::new(),
             acceptor: Acceptor { state },
             leadership: Leadership::None,
             now: 0,
             state_check: StateCheck::default(),
             snapshot_coverage: SnapshotCoverage::default(),
             has_leader: false,
-            leaving_due: config.timing.election_ticks,
+            removal_poll_due: config.timing.election_ticks,
             receiving: BTreeSet::new(),
             steps: 0,
             recorded: false,
             mark_due: 0,
-            heard_due: 0,
+            commitments_due: 0,
             config,
         }
     }
@@ -152,7 +152,7 @@ impl Replica {
     pub fn step(&mut self, input: Input) -> Effects {
         let mut fx = Effects::of_step(self.config.node, self.steps);
         self.steps += 1;
-        if self.is_gone() {
+        if self.is_stopped() {
             return fx;
         }
         match input {
@@ -164,45 +164,45 @@ impl Replica {
             Input::Tick { elapsed } => self.on_tick(elapsed, &mut fx),
             Input::Flush => self.on_flush(&mut fx),
             Input::Skip(count) => self.on_skip(count),
-            Input::Heal => self.heal(&mut fx),
+            Input::Heal => self.fill_holes(&mut fx),
             Input::Trim(below) => self.on_trim(below, &mut fx),
             Input::Install(below) => self.on_install(below, &mut fx),
             Input::Hold(below) => self.on_hold(below, &mut fx),
             Input::Transfer(to, body) => fx.send(to, Transfer { body }),
-            Input::Handover(heir) => self.begin_handover(heir),
+            Input::Handover(successor) => self.begin_handover(successor),
             Input::Change(members) => self.begin_change(members),
             Input::Members(..) if self.is_founding() => (),
             Input::Members(at, members) => self.on_members(at, members, &mut fx),
             Input::Left(client) => {
                 if let Some(intake) = self.leadership.intake_mut() {
-                    intake.note_left(client);
+                    intake.record_left(client);
                 }
             }
         }
         self.recorded |= fx.is_recording();
-        if self.is_gone() {
+        if self.is_stopped() {
             self.step_down(&mut fx);
         }
         fx
     }
 
-    /// Notes that the node has applied all slots below `applied` and passed these checkpoints.
+    /// Records that the `Node` has applied all slots below `applied`, with these state hashes.
     pub fn note_applied(&mut self, applied: Slot, passed: impl IntoIterator<Item = Digest>) {
         self.applied = applied;
-        passed.into_iter().for_each(|digest| self.state_check.note(digest));
+        passed.into_iter().for_each(|digest| self.state_check.record_own(digest));
         if let Some(intake) = self.leadership.intake_mut() {
-            intake.note_applied(applied);
+            intake.record_applied(applied);
         }
     }
 
-    /// Notes that a peer's state has replaced the state of the node around the core.
+    /// Discards this node's state hashes, because a peer's snapshot has replaced its state.
     pub fn note_replaced(&mut self) {
         self.state_check.restart();
     }
 
-    /// Everything that determines this replica's future, as text: replicas with equal texts behave
-    /// alike. Clocks, timers and heartbeats are left out. So the text is valid only without
-    /// heartbeats, echoes, canvasses and reads, and if each tick is longer than all timers.
+    /// A fingerprint for the model checker: replicas with equal keys behave alike. The key omits
+    /// clocks, timers and heartbeats. It is therefore valid only in runs without heartbeats,
+    /// echoes, pre-votes and reads, and only if each tick is longer than all timers.
     #[cfg(feature = "sim")]
     pub(crate) fn search_key(&self) -> String {
         let Replica {
@@ -212,25 +212,25 @@ impl Replica {
             election: _, // timers
             leadership,
             voting,
-            heard,
+            peer_commitments,
             now,
             applied,
             state_check: _,       // rides on heartbeats
             snapshot_coverage: _, // of witnesses, whose logs are trimmed
             has_leader,
-            leaving_due: _,
+            removal_poll_due: _,
             receiving: _,
             steps: _,
             recorded,
             mark_due: _,
-            heard_due: _,
+            commitments_due: _,
         } = self;
-        let (node, learner, office) =
+        let (node, learner, role) =
             (config.node, learner.search_key(*now), leadership.search_key());
-        // This matters only to nodes that have left.
+        // `has_leader` affects only removed nodes, and the first configuration has none.
         let has_leader = *has_leader && config.configuration() > 0;
-        let others = format!("{voting:?} {heard:?} {has_leader}");
-        format!("{node} {applied} {recorded} {acceptor:?} {learner} {office} {others}")
+        let others = format!("{voting:?} {peer_commitments:?} {has_leader}");
+        format!("{node} {applied} {recorded} {acceptor:?} {learner} {role} {others}")
     }
 
     fn on_message(&mut self, envelope: Envelope, fx: &mut Effects) {
@@ -241,19 +241,19 @@ impl Replica {
         if self.is_founding() {
             return self.on_founding_message(from, envelope.message, fx);
         }
-        if self.is_of_later_members(from, &envelope.message, fx) {
+        if self.catch_up_if_later(from, &envelope.message, fx) {
             return;
         }
-        let is_heard =
-            self.config.is_member(from) || self.hears_outsider(from, &envelope.message, fx);
-        if !is_heard {
+        let is_admitted =
+            self.config.is_member(from) || self.admit_non_member(from, &envelope.message, fx);
+        if !is_admitted {
             return;
         }
-        self.check_sender(from, &envelope.message, fx);
-        if let Message::Canvass(canvass) = &envelope.message
+        self.send_fork_check_if_due(from, &envelope.message, fx);
+        if let Message::Canvass(request) = &envelope.message
             && !self.may_vote()
         {
-            return self.on_canvass_without_vote(from, canvass, fx);
+            return self.on_pre_vote_as_non_voter(from, request, fx);
         }
         if !self.may_vote() && voting::is_for_voters(&envelope.message) {
             return;
@@ -268,16 +268,16 @@ impl Replica {
             Message::Decide(decide) => self.on_watermark(decide.ballot, decide.watermark, fx),
             Message::Heartbeat(heartbeat) => self.on_heartbeat(from, &heartbeat, fx),
             Message::Echo(echo) => self.on_echo(from, &echo, fx),
-            Message::Canvass(canvass) => self.on_canvass(from, &canvass, fx),
-            Message::CanvassAnswer(answer) => self.on_canvass_answer(from, &answer, fx),
+            Message::Canvass(request) => self.on_pre_vote(from, &request, fx),
+            Message::CanvassAnswer(answer) => self.on_pre_vote_answer(from, &answer, fx),
             Message::CatchUpAsk(ask) => self.on_catch_up_ask(from, &ask, fx),
             Message::CatchUp(chunk) => self.on_catch_up(from, chunk, fx),
             Message::Transfer(Transfer { body }) => fx.notify(Notice::Transfer(from, body)),
-            Message::Pledged(pledged) => self.on_pledged(from, &pledged, fx),
+            Message::Pledged(report) => self.on_commitment_report(from, &report, fx),
             Message::Recall(recall) => self.on_recall(from, &recall, fx),
-            Message::Recollection(it) => self.on_recollection(from, &it, fx),
+            Message::Recollection(it) => self.on_rollback_report(from, &it, fx),
             Message::Rejoin(rejoin) => self.on_rejoin(from, &rejoin, fx),
-            Message::Testimony(testimony) => self.on_testimony(from, testimony, fx),
+            Message::Testimony(response) => self.on_recovery_response(from, response, fx),
             Message::Holds(holds) => self.on_holds(from, &holds, fx),
             Message::Handover(handover) => self.on_handover(from, &handover, fx),
             Message::HoldsAmong(among) => self.on_holds_among(from, &among, fx),
@@ -292,11 +292,11 @@ impl Replica {
         if ballot.node != from || !self.admit_owner(ballot, fx) {
             return;
         }
-        self.hear_pledges(from, ballot.incarnation, prepare.pledges);
+        self.on_commitments(from, ballot.incarnation, prepare.pledges);
         let decided = self.learner.decided();
         if self.acceptor.on_prepare(&self.config, from, ballot, decided, fx) {
             self.election.on_promised(&self.config, ballot, self.now);
-            self.yield_to_promise(fx);
+            self.step_down_if_preempted(fx);
         }
     }
 
@@ -308,7 +308,7 @@ impl Replica {
         self.on_watermark(ballot, accept.watermark, fx);
         let decided = self.learner.decided();
         self.acceptor.on_accept(&self.config, from, accept.run, decided, fx);
-        self.yield_to_promise(fx);
+        self.step_down_if_preempted(fx);
     }
 
     pub(super) fn on_watermark(&mut self, ballot: Ballot, watermark: Slot, fx: &mut Effects) {
@@ -324,19 +324,19 @@ impl Replica {
             return;
         }
         if ballot.configuration() == self.config.configuration() {
-            self.leaving_due = self.now + self.config.timing.election_ticks;
+            self.removal_poll_due = self.now + self.config.timing.election_ticks;
         }
         if !self.may_vote() {
             if self.acceptor.promised() <= Some(ballot) {
-                // Clients that ask this node learn whom to ask.
-                self.election.hear(&self.config, ballot, self.now);
-                self.state_check.hear_all(&self.config, &heartbeat.digests);
+                // Remember the leader, in order to redirect clients.
+                self.election.on_leader_contact(&self.config, ballot, self.now);
+                self.state_check.on_leader_digests(&self.config, &heartbeat.digests);
             }
             self.learner.on_hint(from, heartbeat.decided);
             if self.config.is_learner(self.config.node) {
-                self.echo(ballot, heartbeat.round, fx);
+                self.send_echo(ballot, heartbeat.round, fx);
             }
-            self.ask(Some(from), fx);
+            self.request_catch_up(Some(from), fx);
             return;
         }
         if self.acceptor.refuses(from, ballot, fx) {
@@ -347,18 +347,18 @@ impl Replica {
         }
         self.has_leader = true;
         self.election.on_elected();
-        self.election.hear(&self.config, ballot, self.now);
-        self.state_check.hear_all(&self.config, &heartbeat.digests);
+        self.election.on_leader_contact(&self.config, ballot, self.now);
+        self.state_check.on_leader_digests(&self.config, &heartbeat.digests);
         self.on_watermark(ballot, heartbeat.watermark, fx);
         if self.acceptor.promised() > Some(ballot) {
             return; // This node has just entered the next configuration.
         }
         self.learner.on_hint(from, heartbeat.decided);
-        self.echo(ballot, heartbeat.round, fx);
-        self.ask(Some(from), fx);
+        self.send_echo(ballot, heartbeat.round, fx);
+        self.request_catch_up(Some(from), fx);
     }
 
-    fn echo(&self, ballot: Ballot, round: u64, fx: &mut Effects) {
+    fn send_echo(&self, ballot: Ballot, round: u64, fx: &mut Effects) {
         let echo = Echo {
             ballot,
             round,
@@ -377,69 +377,69 @@ impl Replica {
         let known = chunk.first.plus(chunk.commands.len() as u64);
         fx.send_early(from, chunk);
         if !is_probe(ask.from) {
-            self.note_served(from, known, fx);
+            self.on_catch_up_served(from, known, fx);
         }
-        // A member that had not entered this configuration could not promise. Now it can.
+        // A member that catches up into this configuration can now promise, so repeat the Prepare.
         let enters = ask.from < self.config.since() && self.config.since() <= known;
         if enters && self.config.is_member(from) {
-            self.prepare(from, fx);
+            self.send_prepare(from, fx);
         }
     }
 
     fn on_catch_up(&mut self, from: NodeId, chunk: CatchUp, fx: &mut Effects) {
-        // A leader learns from peers only the slots below its first. For its own proposals, a
-        // leader counts votes alone, or its watermarks would rest on another leader's ballot.
+        // A leader catches up from peers only below its first slot. Its own proposals must be
+        // decided by votes, or its watermark would depend on another leader's ballot.
         let limit = match &self.leadership {
             Leadership::None | Leadership::Campaign(_) => Slot(u64::MAX),
             Leadership::Lead(lead) => lead.first,
         };
         let until = (limit, self.now);
         for members in chunk.commands.iter().filter_map(Command::members) {
-            self.meet_all(members, fx);
+            self.record_stores(members, fx);
         }
-        let is_news = self.learner.on_catch_up(&mut self.acceptor.state, from, chunk, until, fx);
-        self.enter(fx);
-        if is_news {
-            self.ask(Some(from), fx);
+        let ask_again = self.learner.on_catch_up(&mut self.acceptor.state, from, chunk, until, fx);
+        self.enter_configuration(fx);
+        if ask_again {
+            self.request_catch_up(Some(from), fx);
         }
-        // A leader that cannot learn the slots below its first must make way for others.
+        // A new leader steps down if the decided commands that it lacks were trimmed by its peers.
         if self.is_stranded() && !self.is_ready() {
             self.step_down(fx);
         }
     }
 
-    pub(super) fn ask(&mut self, preferred: Option<NodeId>, fx: &mut Effects) {
+    pub(super) fn request_catch_up(&mut self, preferred: Option<NodeId>, fx: &mut Effects) {
         let limit = match &self.leadership {
             Leadership::None | Leadership::Campaign(_) => Slot(u64::MAX),
             Leadership::Lead(lead) => lead.first,
         };
         if self.learner.decided() < limit
-            && let Some(peer) = self.learner.ask(&self.config, preferred, self.now, fx)
+            && let Some(peer) = self.learner.next_source(&self.config, preferred, self.now, fx)
         {
-            self.ask_for_values(peer, fx);
+            self.send_catch_up_ask(peer, fx);
         }
     }
 
-    /// Asks a peer for the values after those decided here. A fork stops before it can answer.
-    fn ask_for_values(&self, peer: NodeId, fx: &mut Effects) {
+    /// Requests missing decisions from a peer, after a fork check that stops the peer if it forked.
+    fn send_catch_up_ask(&self, peer: NodeId, fx: &mut Effects) {
         let from = self.learner.decided();
         self.send_fork_check(peer, from, fx);
         fx.send_early(peer, CatchUpAsk { from });
     }
 
-    /// Whether this node knows every value below its decided mark: not if its log was damaged.
-    pub(super) fn is_whole(&self) -> bool {
+    /// Whether the log has a command for every slot below the decided mark. A damaged log may not.
+    pub(super) fn has_complete_log(&self) -> bool {
         self.learner.decided() >= self.acceptor.state.mark()
     }
 
-    /// Asks all peers in turn for values that a damaged log has lost, without waiting for a leader.
-    /// If the logs of all nodes were damaged, each in another place, no node could lead.
-    fn suppose_others_whole(&mut self) {
-        if !self.is_whole() {
+    /// Marks each peer in turn as a source of the commands that this node's damaged log has lost.
+    /// Waiting for a leader could deadlock: if every log is damaged somewhere, no node can lead.
+    fn hint_repair_source(&mut self) {
+        if !self.has_complete_log() {
             let turn = self.now / self.config.timing.heartbeat_ticks;
             let mut others: Vec<NodeId> = self.config.peers().collect();
             if others.is_empty() {
-                // The only member can have a learner that follows its log.
+                // A single-member cluster may still have a learner with a copy of the log.
                 others = self.config.learners();
             }
             let peer = others.get(turn as usize % others.len().max(1)).copied();
@@ -449,11 +449,11 @@ impl Replica {
     }
 
     fn on_reset(&mut self, node: NodeId) {
-        self.learner.lose(node);
+        self.learner.abandon_request(node);
         match &mut self.leadership {
-            Leadership::None => drop(self.election.lose(&self.config, node, self.now)),
+            Leadership::None => drop(self.election.on_disconnect(&self.config, node, self.now)),
             Leadership::Campaign(_) => (),
-            Leadership::Lead(lead) => lead.lose(node),
+            Leadership::Lead(lead) => lead.on_disconnect(node),
         }
     }
 
@@ -464,38 +464,38 @@ impl Replica {
         if self.is_founding() {
             return;
         }
-        self.tick_holding(fx);
-        self.tick_leaving(fx);
+        self.tick_snapshot_report(fx);
+        self.tick_removal_poll(fx);
         match &self.leadership {
             Leadership::None => self.tick_following(fx),
             Leadership::Campaign(_) => self.tick_campaigning(fx),
             Leadership::Lead(_) => self.tick_leading(fx),
         }
-        self.suppose_others_whole();
-        self.ask(self.election.heard(&self.config, self.now), fx);
+        self.hint_repair_source();
+        self.request_catch_up(self.election.recent_leader(&self.config, self.now), fx);
         if self.now >= self.mark_due && self.acceptor.state.mark() < self.learner.decided() {
             self.acceptor.raise_mark(self.learner.decided(), fx);
             self.mark_due = self.now + self.config.timing.heartbeat_ticks * 2;
         }
-        if self.now >= self.heard_due && !self.heard.is_empty() {
-            self.write_heard(fx);
-            self.heard_due = self.now + self.config.timing.heartbeat_ticks * 2;
+        if self.now >= self.commitments_due && !self.peer_commitments.is_empty() {
+            self.record_peer_commitments(fx);
+            self.commitments_due = self.now + self.config.timing.heartbeat_ticks * 2;
         }
     }
 
     fn on_flush(&mut self, fx: &mut Effects) {
         self.flush(fx);
-        // Recording the decided mark costs nothing if there is a commit anyway.
+        // The decided mark and the peers' counts share a commit that is due anyway.
         if self.recorded || fx.is_recording() {
             self.acceptor.raise_mark(self.learner.decided(), fx);
-            self.write_heard(fx);
+            self.record_peer_commitments(fx);
         }
         self.recorded = false;
-        self.judge(fx);
+        self.check_state(fx);
     }
 
     /// Steps down if this node has promised a higher ballot than its own.
-    fn yield_to_promise(&mut self, fx: &mut Effects) {
+    fn step_down_if_preempted(&mut self, fx: &mut Effects) {
         if self.leadership.ballot().is_some_and(|mine| Some(mine) < self.acceptor.promised()) {
             self.step_down(fx);
         }
@@ -504,7 +504,7 @@ impl Replica {
     /// Stops leading or campaigning. A node never reuses a ballot: each campaign takes a new one.
     pub(super) fn step_down(&mut self, fx: &mut Effects) {
         if let Leadership::Lead(lead) = std::mem::replace(&mut self.leadership, Leadership::None) {
-            for id in lead.pulse.into_reads() {
+            for id in lead.heartbeats.into_reads() {
                 fx.notify(Notice::ReadRejected(id, Rejection::NotLeader(None)));
             }
         }

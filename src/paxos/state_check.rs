@@ -1,16 +1,16 @@
 //! Detects a node whose state differs from the others', by comparing hashes of their states.
 //!
-//! All nodes apply the same commands and should reach the same state. But a flipped bit in memory
-//! or a bug can corrupt one node, which then gives clients wrong answers without breaking the
-//! protocol. So each node hashes its state at *checkpoints* and reports the latest hash with each
-//! echo. The leader sends the hashes of all nodes with each heartbeat, where possible for the
-//! checkpoint that the receiver reported last. Then every node judges itself by the same rule. Two
-//! nodes with equal hashes at a checkpoint are assumed equal at all earlier ones.
+//! All nodes apply the same commands and should reach the same state. But a flipped bit or a bug
+//! can corrupt one node, which then gives clients wrong answers without breaking the protocol. Each
+//! node therefore hashes its state at *checkpoints* and reports the latest hash with each echo. The
+//! leader sends the hashes of all nodes with each heartbeat, where possible for the checkpoint that
+//! the receiver reported last. Two nodes with equal hashes at a checkpoint are assumed to have been
+//! equal at all earlier checkpoints.
 //!
-//! The rule: a node stops if it differs from so many others that no majority can share its hash. If
-//! a majority is still possible, because some nodes are silent or behind, the node waits, and stops
-//! after a few election timeouts. If no hash has a majority, all nodes stop. A node with a majority
-//! on its side continues and reports the nodes that differ.
+//! Every node applies the same rule: it stops if it differs from so many nodes that no majority can
+//! share its hash. If silent or lagging nodes could still form such a majority, the node waits for
+//! a few election timeouts before it stops. If no hash has a majority, all nodes stop. A node whose
+//! hash has a majority continues, and reports the nodes that differ.
 //!
 //! A fault is detected only at the next checkpoint. Until then, the node may give wrong answers,
 //! and its snapshots contain the wrong state.
@@ -53,63 +53,63 @@ pub(super) struct StateCheck {
     /// The last checkpoints of this node, in ascending order.
     own: VecDeque<Digest>,
     /// The last reported checkpoint of each other node.
-    told: BTreeMap<NodeId, Digest>,
+    reported: BTreeMap<NodeId, Digest>,
     /// The reported checkpoints that this node has not reached yet.
     ahead: BTreeMap<NodeId, Digest>,
     /// The highest checkpoint at which each other node had the same state.
     same: BTreeMap<NodeId, Slot>,
     /// The nodes that were reported as different, until their states are equal again.
-    named: BTreeSet<NodeId>,
+    flagged: BTreeSet<NodeId>,
     /// Whether there are new hashes to compare.
-    is_stirred: bool,
+    has_new_hashes: bool,
     /// The number of ticks spent waiting for a majority; `None` if this node is not waiting.
     waited: Option<u64>,
-    judged_at: u64,
-    is_over: bool,
+    compared_at: u64,
+    is_stopped: bool,
 }
 
 /// The result of comparing this node with the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum StateStatus {
     /// No node is known to differ.
-    Alike,
+    Agreed,
     /// Some nodes differ, and a majority shares this node's state.
-    Right,
+    InMajority,
     /// Some nodes differ, and a majority may still turn out to share this node's state.
-    Open,
+    Undecided,
     /// So many nodes differ that no majority can share this node's state.
-    Wrong,
+    Diverged,
 }
 
-/// The number of checkpoints remembered: more than a follower lags, unless it fetches missed slots.
-const CHECKPOINTS_KEPT: usize = 64;
+/// The number of own checkpoints remembered: enough for any follower that is not catching up.
+const CHECKPOINTS_MAX: usize = 64;
 
 /// The number of election timeouts for which a node waits for a majority that shares its state.
-const PATIENCE_ELECTIONS: u64 = 4;
+const MAJORITY_TIMEOUT_ELECTIONS: u64 = 4;
 
 impl StateCheck {
-    /// Notes a checkpoint that this node's state has passed.
-    pub(super) fn note(&mut self, own: Digest) {
+    /// Records the hash of a checkpoint that this node's state machine has passed.
+    pub(super) fn record_own(&mut self, own: Digest) {
         if self.own.back().is_none_or(|last| last.slot < own.slot) {
             self.own.push_back(own);
         }
-        if self.own.len() > CHECKPOINTS_KEPT {
+        if self.own.len() > CHECKPOINTS_MAX {
             self.own.pop_front();
         }
-        let reached = self.ahead.extract_if(.., |_, told| told.slot <= own.slot);
-        self.told.extend(reached.filter(|(_, told)| told.slot == own.slot));
-        self.is_stirred = true;
+        let reached = self.ahead.extract_if(.., |_, reported| reported.slot <= own.slot);
+        self.reported.extend(reached.filter(|(_, reported)| reported.slot == own.slot));
+        self.has_new_hashes = true;
     }
 
-    /// Forgets this node's checkpoints, because its state was replaced by another.
+    /// Forgets this node's checkpoints, because a peer's snapshot has replaced its state.
     pub(super) fn restart(&mut self) {
-        let told = std::mem::take(&mut self.told);
-        *self = StateCheck { told, ..StateCheck::default() };
+        let reported = std::mem::take(&mut self.reported);
+        *self = StateCheck { reported, ..StateCheck::default() };
     }
 
-    /// Forgets the checkpoints of nodes that are no members any more.
-    pub(super) fn enter(&mut self, config: &Config) {
-        self.told.retain(|node, _| config.is_member(*node));
+    /// Forgets the checkpoints of removed members.
+    pub(super) fn on_reconfiguration(&mut self, config: &Config) {
+        self.reported.retain(|node, _| config.is_member(*node));
         self.ahead.retain(|node, _| config.is_member(*node));
     }
 
@@ -118,38 +118,38 @@ impl StateCheck {
         self.own.back().copied()
     }
 
-    /// Notes the newest checkpoint of another node, or that it has none.
-    pub(super) fn hear(&mut self, from: NodeId, told: Option<Digest>) {
-        // An older report, from the time as a follower, must not replace this one later.
+    /// Records a peer's newest checkpoint, or that the peer has none.
+    pub(super) fn on_peer_digest(&mut self, from: NodeId, reported: Option<Digest>) {
+        // A report from this node's time as a follower must not overwrite the newer one later.
         self.ahead.remove(&from);
-        let before = match told {
-            Some(told) => self.told.insert(from, told),
-            None => self.told.remove(&from),
+        let before = match reported {
+            Some(reported) => self.reported.insert(from, reported),
+            None => self.reported.remove(&from),
         };
-        self.is_stirred |= before != told;
+        self.has_new_hashes |= before != reported;
     }
 
-    /// Notes the leader's report of all nodes' checkpoints.
-    pub(super) fn hear_all(&mut self, config: &Config, told: &[(NodeId, Digest)]) {
+    /// Replaces the peers' checkpoints with those in the leader's heartbeat.
+    pub(super) fn on_leader_digests(&mut self, config: &Config, reported: &[(NodeId, Digest)]) {
         let newest = self.own.back().map(|own| own.slot);
         let of_others = |node: NodeId| config.is_member(node) && node != config.node;
-        let others = told.iter().copied().filter(|(node, _)| of_others(*node));
-        let (ahead, told) = others.partition(|(_, told)| Some(told.slot) > newest);
-        self.is_stirred |= self.told != told;
-        (self.ahead, self.told) = (ahead, told);
+        let others = reported.iter().copied().filter(|(node, _)| of_others(*node));
+        let (ahead, reported) = others.partition(|(_, reported)| Some(reported.slot) > newest);
+        self.has_new_hashes |= self.reported != reported;
+        (self.ahead, self.reported) = (ahead, reported);
     }
 
-    /// The checkpoints that a leader reports to one receiver, for all other nodes. If possible, the
-    /// hashes belong to the receiver's own last checkpoint, so that a receiver far behind can still
-    /// compare them. The leader adds its newest checkpoint for a later comparison, because the
-    /// leader may have stopped by then.
+    /// Returns the hashes that the leader sends to `receiver` in a heartbeat. Where possible, the
+    /// hashes belong to the receiver's last checkpoint, so that a lagging receiver can compare
+    /// them. The leader adds its own newest hash, because it may stop before the receiver gets that
+    /// far.
     pub(super) fn all_for(&self, me: NodeId, receiver: NodeId) -> Vec<(NodeId, Digest)> {
-        let told = self.told.get(&receiver).and_then(|told| self.at(told.slot));
-        let Some(own) = told.or(self.newest()) else { return Vec::new() };
-        let others = self.told.iter().filter(|(node, _)| **node != receiver);
-        let others = others.map(|(node, told)| {
-            let is_same = self.is_same(*told) == Some(true) && told.slot >= own.slot;
-            (*node, if is_same { own } else { *told })
+        let reported = self.reported.get(&receiver).and_then(|reported| self.at(reported.slot));
+        let Some(own) = reported.or(self.newest()) else { return Vec::new() };
+        let others = self.reported.iter().filter(|(node, _)| **node != receiver);
+        let others = others.map(|(node, reported)| {
+            let is_same = self.is_same(*reported) == Some(true) && reported.slot >= own.slot;
+            (*node, if is_same { own } else { *reported })
         });
         let newest = self.newest().filter(|newest| newest.slot > own.slot);
         let newest = newest.map(|newest| (me, newest));
@@ -162,94 +162,95 @@ impl StateCheck {
     }
 
     /// Whether this node had the same hash at the reported checkpoint; `None` if it does not know.
-    fn is_same(&self, told: Digest) -> Option<bool> {
-        self.at(told.slot).map(|own| own.hash == told.hash)
+    fn is_same(&self, reported: Digest) -> Option<bool> {
+        self.at(reported.slot).map(|own| own.hash == reported.hash)
     }
 
     /// The nodes that differ from this node, each with the checkpoint of the difference.
     fn differing(&self) -> impl Iterator<Item = (NodeId, Digest)> {
-        let all = self.told.iter().map(|(node, told)| (*node, *told));
-        all.filter(|(_, told)| self.is_same(*told) == Some(false))
+        let all = self.reported.iter().map(|(node, reported)| (*node, *reported));
+        all.filter(|(_, reported)| self.is_same(*reported) == Some(false))
     }
 
     /// The nodes with this node's state at checkpoint `from` or later.
     fn alike(&self, from: Slot) -> impl Iterator<Item = NodeId> {
-        let all = self.told.iter().filter(move |(_, told)| told.slot >= from);
-        all.filter(|(_, told)| self.is_same(**told) == Some(true)).map(|(node, _)| *node)
+        let all = self.reported.iter().filter(move |(_, reported)| reported.slot >= from);
+        all.filter(|(_, reported)| self.is_same(**reported) == Some(true)).map(|(node, _)| *node)
     }
 
-    /// Applies the rule for stopping (see the module's description).
-    fn standing(&self, config: &Config) -> Standing {
-        let slots: Vec<Slot> = self.differing().map(|(_, told)| told.slot).collect();
-        let Some(last) = slots.iter().max() else { return Standing::Alike };
+    /// Determines whether a majority shares, or could still share, this node's state hash.
+    fn status(&self, config: &Config) -> StateStatus {
+        let slots: Vec<Slot> = self.differing().map(|(_, reported)| reported.slot).collect();
+        let Some(last) = slots.iter().max() else { return StateStatus::Agreed };
         if config.replicas().saturating_sub(slots.len()) < config.majority_of_replicas() {
-            Standing::Wrong
-        } else if self.is_right(*last, config) {
-            Standing::Right
+            StateStatus::Diverged
+        } else if self.has_majority(*last, config) {
+            StateStatus::InMajority
         } else {
-            Standing::Open
+            StateStatus::Undecided
         }
     }
 
     /// Whether a majority is known to share this node's state at a checkpoint.
-    fn is_right(&self, at: Slot, config: &Config) -> bool {
+    fn has_majority(&self, at: Slot, config: &Config) -> bool {
         1 + self.alike(at).count() >= config.majority_of_replicas()
     }
 
-    /// Pauses the wait for a majority while the others' hashes are for later checkpoints. The
-    /// leader sends hashes for an earlier checkpoint only to voters.
+    /// Pauses the majority timeout while the peers' hashes are for checkpoints not yet reached
+    /// here. The leader sends hashes for earlier checkpoints only to voters.
     fn pause_while_behind(&mut self, now: u64) {
         if !self.ahead.is_empty() {
-            self.judged_at = now;
+            self.compared_at = now;
         }
     }
 
-    /// Returns the notices that are due: nodes that differ, or that this node must stop.
-    fn judge(&mut self, config: &Config, now: u64) -> Vec<Notice> {
-        // A long pause counts as one heartbeat: this node received nothing during the pause.
-        let passed = (now - self.judged_at).min(config.timing.heartbeat_ticks);
-        self.judged_at = now;
-        let is_due = std::mem::take(&mut self.is_stirred) || self.waited.is_some();
-        if !is_due || self.is_over {
+    /// Compares the hashes, and returns `Differs` notices for diverged peers or a `Stop` notice.
+    fn compare_hashes(&mut self, config: &Config, now: u64) -> Vec<Notice> {
+        // A long pause of this process counts as one heartbeat interval, since no message could
+        // arrive.
+        let passed = (now - self.compared_at).min(config.timing.heartbeat_ticks);
+        self.compared_at = now;
+        let is_due = std::mem::take(&mut self.has_new_hashes) || self.waited.is_some();
+        if !is_due || self.is_stopped {
             return Vec::new();
         }
         for node in self.alike(Slot(0)).collect::<Vec<_>>() {
-            let slot = self.told[&node].slot;
+            let slot = self.reported[&node].slot;
             let same = self.same.entry(node).or_insert(slot);
             *same = slot.max(*same);
-            self.named.remove(&node);
+            self.flagged.remove(&node);
         }
-        let standing = self.standing(config);
+        let status = self.status(config);
         let waited = self.waited.map_or(0, |waited| waited + passed);
-        self.waited = (standing == Standing::Open).then_some(waited);
-        match standing {
-            Standing::Alike => Vec::new(),
-            Standing::Open if waited <= config.timing.election_ticks * PATIENCE_ELECTIONS => {
-                self.name(config)
+        self.waited = (status == StateStatus::Undecided).then_some(waited);
+        match status {
+            StateStatus::Agreed => Vec::new(),
+            StateStatus::Undecided if waited <= config.timing.election_ticks * MAJORITY_TIMEOUT_ELECTIONS => {
+                self.report_diverged(config)
             }
-            Standing::Right => self.name(config),
-            Standing::Open | Standing::Wrong => {
-                self.is_over = true;
-                let against = self.differing().filter(|(_, it)| !self.is_right(it.slot, config));
+            StateStatus::InMajority => self.report_diverged(config),
+            StateStatus::Undecided | StateStatus::Diverged => {
+                self.is_stopped = true;
+                let against = self.differing().filter(|(_, it)| !self.has_majority(it.slot, config));
                 vec![Notice::Stop(self.difference(config, against.collect()))]
             }
         }
     }
 
     /// Reports each node that differs from a majority at the same checkpoint, once.
-    fn name(&mut self, config: &Config) -> Vec<Notice> {
-        let is_new = |(node, told): &(NodeId, Digest)| {
-            !self.named.contains(node) && self.is_right(told.slot, config)
+    fn report_diverged(&mut self, config: &Config) -> Vec<Notice> {
+        let is_new = |(node, reported): &(NodeId, Digest)| {
+            !self.flagged.contains(node) && self.has_majority(reported.slot, config)
         };
         let new: Vec<(NodeId, Digest)> = self.differing().filter(is_new).collect();
-        self.named.extend(new.iter().map(|(node, _)| node));
+        self.flagged.extend(new.iter().map(|(node, _)| node));
         let each = new.into_iter().map(|one| Notice::Differs(self.difference(config, vec![one])));
         each.collect()
     }
 
     /// Describes the first difference from the given nodes.
     fn difference(&self, config: &Config, others: Vec<(NodeId, Digest)>) -> Difference {
-        let to = others.iter().map(|(_, told)| told.slot).min().unwrap_or_default();
+        let to = others.iter().map(|(_, reported)| reported.slot).min().unwrap_or_default();
         let same = others.iter().filter_map(|(node, _)| self.same.get(node)).copied();
         Difference {
             node: config.node,
@@ -280,12 +281,12 @@ impl fmt::Display for Difference {
 }
 
 impl Replica {
-    /// Compares the new hashes. Steps down at once if this node must stop.
-    pub(super) fn judge(&mut self, fx: &mut Effects) {
+    /// Compares the new state hashes, and steps down at once if this node has diverged.
+    pub(super) fn check_state(&mut self, fx: &mut Effects) {
         if !self.may_vote() {
             self.state_check.pause_while_behind(self.now);
         }
-        for notice in self.state_check.judge(&self.config, self.now) {
+        for notice in self.state_check.compare_hashes(&self.config, self.now) {
             if matches!(notice, Notice::Stop(_)) {
                 self.step_down(fx);
             }
@@ -307,48 +308,48 @@ mod tests {
         Digest { slot: Slot(slot), hash }
     }
 
-    /// The knowledge of node 0, which has hash 1 at each of its checkpoints. The others, starting
-    /// with node 1, have reported `SLOT:HASH` or nothing.
-    fn checked(own: &[u64], told: &str) -> StateCheck {
+    /// Returns the state check of node 0, which has hash 1 at each of its checkpoints. Nodes 1 and
+    /// up have reported `SLOT:HASH` or nothing.
+    fn checked(own: &[u64], reported: &str) -> StateCheck {
         let mut checked = StateCheck::default();
-        own.iter().for_each(|slot| checked.note(digest((*slot, 1))));
-        for (node, told) in (1..).map(NodeId).zip(told.split(' ')) {
-            let told = told.split_once(':').map(|(slot, hash)| {
+        own.iter().for_each(|slot| checked.record_own(digest((*slot, 1))));
+        for (node, reported) in (1..).map(NodeId).zip(reported.split(' ')) {
+            let reported = reported.split_once(':').map(|(slot, hash)| {
                 digest((slot.parse().expect("a slot"), hash.parse().expect("a hash")))
             });
-            checked.hear(node, told);
+            checked.on_peer_digest(node, reported);
         }
         checked
     }
 
     /// Fails if a comparison in the rule is reversed or off by one, or if a checkpoint is ignored.
     #[test]
-    fn who_is_right() {
-        use Standing::{Alike, Open, Right, Wrong};
-        let cases: [(&str, u16, &[u64], &str, Standing); 20] = [
-            ("alone", 1, &[10], "-", Alike),
-            ("nothing told", 3, &[10], "- -", Alike),
-            ("all alike", 3, &[10, 20], "10:1 20:1", Alike),
-            ("no checkpoint of its own", 3, &[], "10:2 10:2", Alike),
-            ("they are ahead", 3, &[10], "20:2 20:2", Alike),
-            ("before all that is remembered", 3, &[20], "10:2 10:2", Alike),
-            ("one differs, one is alike", 3, &[10], "10:2 10:1", Right),
-            ("one differs, one is alike later", 3, &[10, 20], "10:2 20:1", Right),
-            ("one differs, one is behind", 3, &[10, 20], "20:2 10:1", Open),
-            ("one differs, one is silent", 3, &[10], "10:2 -", Open),
-            ("both differ", 3, &[10], "10:2 10:2", Wrong),
-            ("each is by itself", 3, &[10], "10:2 10:3", Wrong),
-            ("both differ, at two slots", 3, &[10, 20], "10:2 20:3", Wrong),
-            ("two against each other", 2, &[10], "10:2", Wrong),
-            ("half of four", 4, &[10], "10:2 10:2 10:1", Wrong),
-            ("three of four", 4, &[10], "10:2 10:1 10:1", Right),
-            ("two of five differ", 5, &[10], "10:2 10:3 10:1 10:1", Right),
-            ("two of five differ, one is silent", 5, &[10], "10:2 10:3 10:1 -", Open),
-            ("two of five are known", 5, &[10], "10:2 - - -", Open),
-            ("three of five differ", 5, &[10], "10:2 10:2 10:3 -", Wrong),
+    fn the_majority_rule_gives_each_status() {
+        use StateStatus::{Agreed, Undecided, InMajority, Diverged};
+        let cases: [(&str, u16, &[u64], &str, StateStatus); 20] = [
+            ("alone", 1, &[10], "-", Agreed),
+            ("nothing told", 3, &[10], "- -", Agreed),
+            ("all alike", 3, &[10, 20], "10:1 20:1", Agreed),
+            ("no checkpoint of its own", 3, &[], "10:2 10:2", Agreed),
+            ("they are ahead", 3, &[10], "20:2 20:2", Agreed),
+            ("before all that is remembered", 3, &[20], "10:2 10:2", Agreed),
+            ("one differs, one is alike", 3, &[10], "10:2 10:1", InMajority),
+            ("one differs, one is alike later", 3, &[10, 20], "10:2 20:1", InMajority),
+            ("one differs, one is behind", 3, &[10, 20], "20:2 10:1", Undecided),
+            ("one differs, one is silent", 3, &[10], "10:2 -", Undecided),
+            ("both differ", 3, &[10], "10:2 10:2", Diverged),
+            ("each is by itself", 3, &[10], "10:2 10:3", Diverged),
+            ("both differ, at two slots", 3, &[10, 20], "10:2 20:3", Diverged),
+            ("two against each other", 2, &[10], "10:2", Diverged),
+            ("half of four", 4, &[10], "10:2 10:2 10:1", Diverged),
+            ("three of four", 4, &[10], "10:2 10:1 10:1", InMajority),
+            ("two of five differ", 5, &[10], "10:2 10:3 10:1 10:1", InMajority),
+            ("two of five differ, one is silent", 5, &[10], "10:2 10:3 10:1 -", Undecided),
+            ("two of five are known", 5, &[10], "10:2 - - -", Undecided),
+            ("three of five differ", 5, &[10], "10:2 10:2 10:3 -", Diverged),
         ];
-        for (what, members, own, told, standing) in cases {
-            assert_eq!(checked(own, told).standing(&config(members)), standing, "{what}");
+        for (what, members, own, reported, status) in cases {
+            assert_eq!(checked(own, reported).status(&config(members)), status, "{what}");
         }
     }
 
@@ -357,34 +358,34 @@ mod tests {
     #[test]
     fn a_node_that_is_behind_waits_for_the_majority() {
         let mut behind = checked(&[10], "- -");
-        behind.hear_all(&config(3), &[(NodeId(1), digest((10, 2))), (NodeId(2), digest((90, 1)))]);
+        behind.on_leader_digests(&config(3), &[(NodeId(1), digest((10, 2))), (NodeId(2), digest((90, 1)))]);
         for now in (0..10_000).step_by(10) {
             behind.pause_while_behind(now);
-            assert_eq!(behind.judge(&config(3), now), []);
+            assert_eq!(behind.compare_hashes(&config(3), now), []);
         }
     }
 
     /// Fails if witnesses count as possible supporters, or towards the size of a majority.
     #[test]
     fn witnesses_are_neither_for_nor_against_anybody() {
-        use Standing::{Open, Right, Wrong};
+        use StateStatus::{Undecided, InMajority, Diverged};
         let with = |members, witnesses: &[u16]| Config {
             witnesses: witnesses.iter().copied().map(NodeId).collect(),
             ..config(members)
         };
-        let standing = |told, config| checked(&[10], told).standing(&config);
-        assert_eq!(standing("10:2 -", with(3, &[2])), Wrong, "one against one");
-        assert_eq!(standing("10:2 10:1 - -", with(5, &[3, 4])), Right, "two of three");
-        assert_eq!(standing("10:2 - - -", with(5, &[3, 4])), Open, "one is silent");
-        assert_eq!(standing("10:2 10:3 - -", with(5, &[3, 4])), Wrong, "each is by itself");
-        assert_eq!(standing("10:2 10:1 -", with(4, &[3])), Right, "two of three");
+        let status = |reported, config| checked(&[10], reported).status(&config);
+        assert_eq!(status("10:2 -", with(3, &[2])), Diverged, "one against one");
+        assert_eq!(status("10:2 10:1 - -", with(5, &[3, 4])), InMajority, "two of three");
+        assert_eq!(status("10:2 - - -", with(5, &[3, 4])), Undecided, "one is silent");
+        assert_eq!(status("10:2 10:3 - -", with(5, &[3, 4])), Diverged, "each is by itself");
+        assert_eq!(status("10:2 10:1 -", with(4, &[3])), InMajority, "two of three");
     }
 
     /// Lets a number of ticks pass, and returns the notices of all heartbeats in that time.
     fn after(checked: &mut StateCheck, ticks: u64) -> Vec<Notice> {
-        let (config, from) = (config(3), checked.judged_at);
+        let (config, from) = (config(3), checked.compared_at);
         let times = (from..=from + ticks).step_by(10);
-        times.flat_map(|now| checked.judge(&config, now)).collect()
+        times.flat_map(|now| checked.compare_hashes(&config, now)).collect()
     }
 
     fn has_stopped(notices: &[Notice]) -> bool {
@@ -401,21 +402,21 @@ mod tests {
 
         let mut comes = checked(&[10], "10:2 -");
         after(&mut comes, 320);
-        comes.hear(NodeId(2), Some(digest((10, 1))));
+        comes.on_peer_digest(NodeId(2), Some(digest((10, 1))));
         assert!(matches!(&after(&mut comes, 10_000)[..], [Notice::Differs(_)]));
 
         let mut asleep = checked(&[10], "10:2 -");
-        assert_eq!(asleep.judge(&config(3), 100_000), [], "it heard nobody meanwhile");
+        assert_eq!(asleep.compare_hashes(&config(3), 100_000), [], "it heard nobody meanwhile");
     }
 
     /// Fails if a node is reported at each checkpoint, is not reported again after a recovery, or
     /// if the interval starts at a checkpoint that was never compared.
     #[test]
-    fn who_differs_is_named_once_with_the_interval() {
+    fn a_diverged_node_is_reported_once_with_the_interval() {
         let mut checked = checked(&[10, 20, 30, 40, 50], "20:1 30:1");
         assert_eq!(after(&mut checked, 0), []);
-        checked.hear(NodeId(1), Some(digest((40, 2))));
-        checked.hear(NodeId(2), Some(digest((40, 1))));
+        checked.on_peer_digest(NodeId(1), Some(digest((40, 2))));
+        checked.on_peer_digest(NodeId(2), Some(digest((40, 1))));
         let (node, to, own, alike) = (NodeId(0), Slot(40), 1, vec![NodeId(2)]);
         let others = vec![(NodeId(1), digest((40, 2)))];
         let difference = Difference { node, from: Slot(20), to, own, alike, others };
@@ -425,12 +426,12 @@ mod tests {
             "slots 20..40: at slot 40 the hash of node 0 is 0000000000000001, that of node 2 the \
              same, that of node 1 is 0000000000000002"
         );
-        checked.hear(NodeId(1), Some(digest((50, 2))));
-        checked.hear(NodeId(2), Some(digest((50, 1))));
+        checked.on_peer_digest(NodeId(1), Some(digest((50, 2))));
+        checked.on_peer_digest(NodeId(2), Some(digest((50, 1))));
         assert_eq!(after(&mut checked, 100), [], "it was named");
-        checked.hear(NodeId(1), Some(digest((40, 1))));
+        checked.on_peer_digest(NodeId(1), Some(digest((40, 1))));
         assert_eq!(after(&mut checked, 0), [], "it started again, and is as it should be");
-        checked.hear(NodeId(1), Some(digest((50, 2))));
+        checked.on_peer_digest(NodeId(1), Some(digest((50, 2))));
         assert!(
             matches!(&after(&mut checked, 0)[..], [Notice::Differs(it)] if it.from == Slot(40))
         );
@@ -439,43 +440,43 @@ mod tests {
     /// Fails if a follower gets no hash for its own checkpoint, forgets hashes of later
     /// checkpoints, or compares them with the wrong ones.
     #[test]
-    fn a_follower_is_told_what_holds_where_it_is() {
+    fn a_follower_gets_hashes_for_its_own_checkpoint() {
         let leader = checked(&[10, 20, 30], "10:1 30:1 20:2 -");
-        let told = |node| leader.all_for(NodeId(0), NodeId(node));
-        let all = |told: &[(u16, u64, u64)]| {
+        let reported = |node| leader.all_for(NodeId(0), NodeId(node));
+        let all = |reported: &[(u16, u64, u64)]| {
             let one =
                 |(node, slot, hash): &(u16, u64, u64)| (NodeId(*node), digest((*slot, *hash)));
-            told.iter().map(one).collect::<Vec<_>>()
+            reported.iter().map(one).collect::<Vec<_>>()
         };
-        assert_eq!(told(1), all(&[(0, 10, 1), (2, 10, 1), (3, 20, 2), (0, 30, 1)]));
-        assert_eq!(told(2), all(&[(0, 30, 1), (1, 10, 1), (3, 20, 2)]));
-        assert_eq!(told(3), all(&[(0, 20, 1), (1, 10, 1), (2, 20, 1), (0, 30, 1)]));
-        assert_eq!(told(4), all(&[(0, 30, 1), (1, 10, 1), (2, 30, 1), (3, 20, 2)]), "its newest");
+        assert_eq!(reported(1), all(&[(0, 10, 1), (2, 10, 1), (3, 20, 2), (0, 30, 1)]));
+        assert_eq!(reported(2), all(&[(0, 30, 1), (1, 10, 1), (3, 20, 2)]));
+        assert_eq!(reported(3), all(&[(0, 20, 1), (1, 10, 1), (2, 20, 1), (0, 30, 1)]));
+        assert_eq!(reported(4), all(&[(0, 30, 1), (1, 10, 1), (2, 30, 1), (3, 20, 2)]), "its newest");
 
         let config = Config { node: NodeId(1), ..config(4) };
         let mut follower = checked(&[10], "-");
         let stray = all(&[(1, 10, 2), (7, 10, 2)]);
-        follower.hear_all(&config, &[told(1), stray].concat());
+        follower.on_leader_digests(&config, &[reported(1), stray].concat());
         let known = |it: &StateCheck| {
-            let slots = it.told.iter().map(|(node, told)| (node.0, told.slot.0));
+            let slots = it.reported.iter().map(|(node, reported)| (node.0, reported.slot.0));
             slots.collect::<Vec<_>>()
         };
         assert_eq!(known(&follower), [(0, 10), (2, 10)], "members, not itself");
-        follower.note(digest((20, 1)));
+        follower.record_own(digest((20, 1)));
         assert_eq!(known(&follower), [(0, 10), (2, 10), (3, 20)]);
         assert_eq!(follower.differing().map(|(node, _)| node.0).collect::<Vec<_>>(), [3]);
-        follower.note(digest((30, 1)));
+        follower.record_own(digest((30, 1)));
         assert_eq!(known(&follower), [(0, 30), (2, 10), (3, 20)]);
     }
 
     /// Fails if a replaced state is still compared, or if the number of checkpoints has no limit.
     #[test]
-    fn only_this_state_and_only_lately() {
+    fn checkpoints_are_bounded_and_reset_by_a_snapshot() {
         let mut checked = checked(&[10], "10:2 10:2");
         checked.restart();
         assert_eq!((after(&mut checked, 10), checked.newest()), (vec![], None));
-        (0..1000).for_each(|slot| checked.note(digest((slot, 1))));
-        assert_eq!(checked.own.len(), CHECKPOINTS_KEPT);
+        (0..1000).for_each(|slot| checked.record_own(digest((slot, 1))));
+        assert_eq!(checked.own.len(), CHECKPOINTS_MAX);
         assert_eq!(checked.newest(), Some(digest((999, 1))));
     }
 }

@@ -1,9 +1,10 @@
-//! Lost, outdated and empty stores.
+//! Handles lost, rolled-back and empty stores. A *store* is a node's data directory.
 //!
-//! `incarnations` distinguishes the stores of one member, `replacement` restores a member whose
-//! disk was lost, `rollback_check` detects a store that has lost records, `fork_check` stops one
-//! that has decided slots among outdated members, `founding` tells a new cluster from an emptied
-//! volume, and `voting` holds whether this node may vote.
+//! - `incarnations` tracks the newest store of each member, and whether this node may vote.
+//! - `replacement` recovers a member whose disk was lost.
+//! - `rollback_check` detects a store that has lost records.
+//! - `fork_check` stops a store that has decided slots in an outdated configuration.
+//! - `founding` distinguishes a new cluster from a wiped volume.
 
 pub(super) mod fork_check;
 pub(super) mod founding;

@@ -10,11 +10,11 @@ use crate::paxos::{
 /// A message from a client to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToNode {
-    /// Asks for a request to be decided. Answered by `Reply` or by `Rejected`. `Queued` comes
-    /// before a `Reply` that takes long, and always for clients of protocol 3.
+    /// Submits a request. Answered by `Reply` or `Rejected`. The node sends `Queued` first if the
+    /// reply takes long, and always to clients of protocol 3.
     Request(Request),
-    /// Subscribes to the archive from a slot on, including all later entries. Each entry is as the
-    /// state machine shows it to readers.
+    /// Subscribes to the archive from a slot on, including all future entries. The state machine
+    /// may hide or edit entries for readers.
     Subscribe {
         /// The first slot that the client wants.
         from: Slot,
@@ -31,14 +31,14 @@ pub enum ToNode {
         /// An identifier that the answer repeats.
         id: u64,
     },
-    /// Sends an order of an operator or a harness. Answered by `Done`.
+    /// Injects a fault, for an operator or a test harness. Answered by `Done`.
     Order {
         /// An identifier that the answer repeats.
         id: u64,
-        /// The order to carry out.
+        /// The fault to inject.
         order: Order,
     },
-    /// A sign of life from the client.
+    /// A ping that shows the node that the client is alive.
     Pulse,
     /// Like `Request`, but the node need not lead: it relays the request to the leader. The node
     /// answers only with `Reply`, and the request may be lost on the way.
@@ -64,18 +64,18 @@ pub enum ToNode {
         id: u64,
     },
     /// The last message of a client that sent all its requests over this connection and has
-    /// received all replies. So the node may forget the session, and does not answer.
+    /// received all replies. The node may then forget the session, and does not answer.
     Leave,
-    /// Asks the leader to hand over to another member. Answered by `Done` when that has taken over,
-    /// or with the reason why nobody has.
+    /// Asks the leader to transfer leadership. Answered by `Done` once another member leads, or
+    /// with the reason why the transfer failed.
     Handover {
         /// An identifier that the answer repeats.
         id: u64,
         /// The new leader. By default, the leader chooses it.
         to: Option<NodeId>,
     },
-    /// Asks for a part of a snapshot of everything that the node has applied. The part from byte 0
-    /// on begins a new snapshot, and the others continue it. Answered by `Snapshot`.
+    /// Asks for a part of a snapshot of the node's state. A request from byte 0 takes a new
+    /// snapshot, and later requests continue to read it. Answered by `Snapshot`.
     Snapshot {
         /// An identifier that the answer repeats.
         id: u64,
@@ -92,14 +92,13 @@ pub enum ToNode {
     Change {
         /// An identifier that the answer repeats.
         id: u64,
-        /// The number of the configuration that the client knows. If another is in force, nothing
-        /// changes.
+        /// The configuration number that the client expects. The change is refused if it is stale.
         seen: u32,
         /// The change.
         change: Change,
     },
-    /// Like `Subscribe`, but with the entries as stored, for backups and comparisons. A client
-    /// without that right is answered by `Done`, with the reason.
+    /// Like `Subscribe`, but sends the entries as stored, for backups and comparisons. A client
+    /// without that permission is answered by `Done`, with the reason.
     SubscribeRaw {
         /// The first slot that the client wants.
         from: Slot,
@@ -118,7 +117,7 @@ impl ToNode {
     }
 }
 
-/// An order for fault injection. Only nodes started with `--allow-faults` obey.
+/// A fault to inject. Only nodes started with `--allow-faults` accept it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
     /// Makes a leader kill its process right after its Nth Prepare or Accept to another node,
@@ -128,7 +127,7 @@ pub enum Order {
     Skip(u64),
     /// Makes a leader fill the slots that `Skip` left empty. Without such slots, nothing happens.
     Heal,
-    /// Makes a node lose this share of its messages to another node. 100 cuts the link.
+    /// Makes a node drop a share of its messages to another node. 100 percent cuts the link.
     Lose {
         /// The node that misses the messages.
         to: NodeId,
@@ -178,19 +177,19 @@ pub enum FromNode {
     },
     /// The answer to `Status`.
     Status {
-        /// The identifier from the question.
+        /// The identifier from the request.
         id: u64,
         /// The status of this node.
         status: NodeStatus,
     },
-    /// The answer to an order.
+    /// The answer to `Order` or `Handover`, or the refusal of `SubscribeRaw`.
     Done {
-        /// The identifier from the order.
+        /// The identifier from the request.
         id: u64,
         /// Success, or the reason for the refusal.
         result: Result<(), String>,
     },
-    /// A sign of life, sent when there is nothing else to send.
+    /// A ping, sent when the connection is otherwise idle.
     Pulse,
     /// Confirms a keep-alive. The time to live counts from the sending of the keep-alive.
     Alive {
@@ -208,14 +207,14 @@ pub enum FromNode {
     },
     /// The answer to `Lease`.
     Left {
-        /// The identifier from the question.
+        /// The identifier from the request.
         id: u64,
         /// The remaining time in milliseconds, `None` without a lease, or the reason for a refusal.
         result: Result<Option<u64>, Refusal>,
     },
     /// The answer to `Guests`.
     Guests {
-        /// The identifier from the question.
+        /// The identifier from the request.
         id: u64,
         /// The connected clients, in ascending order.
         sessions: Vec<ClientId>,
@@ -227,7 +226,7 @@ pub enum FromNode {
         /// The part, or the reason for a refusal.
         result: Result<SnapshotPart, Refusal>,
     },
-    /// The answer to `Members` and to `Change`. After a change, a node also sends it unasked, with
+    /// The answer to `Members` and to `Change`. A node also pushes it after a reconfiguration, with
     /// the identifier 0.
     Members {
         /// The identifier from the request.
@@ -254,12 +253,12 @@ pub enum FromNode {
     },
 }
 
-/// The reason why the members stay as they are.
+/// The reason why a reconfiguration was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoChange {
     /// The reason in words.
     pub why: String,
-    /// Whether the reason soon passes by itself, so that the same order may succeed.
+    /// Whether the cause is temporary, so that a retry may succeed.
     pub passes: bool,
 }
 
@@ -294,7 +293,7 @@ pub enum Refusal {
     Gap(RequestNumber),
     /// The session is unknown or over, so none of its requests will be applied any more.
     UnknownSession,
-    /// The client lacks the right to send the request. Holds the reason as a sentence.
+    /// The client lacks the permission for the request. Holds the reason as a sentence.
     Denied(String),
 }
 
@@ -312,7 +311,7 @@ pub struct Entry {
 pub enum Role {
     /// The node follows a leader, or waits for one.
     Follower,
-    /// The node asks the others whether they would follow it.
+    /// The node runs a pre-vote.
     Canvassing,
     /// The node runs phase 1.
     Campaigning,
@@ -333,13 +332,14 @@ pub struct NodeStatus {
     pub members: u16,
     /// The current role of the node.
     pub role: Role,
-    /// The ballot of the current view: the highest that the node has promised or heard a leader in.
+    /// The ballot of the current view: the highest that the node has promised or seen from a
+    /// leader.
     pub ballot: Option<Ballot>,
     /// The current leader, which may be the node itself.
     pub leader: Option<NodeId>,
-    /// The slot up to which the node knows everything to be decided.
+    /// The node's first undecided slot.
     pub decided: Slot,
-    /// The slot up to which the node has applied everything.
+    /// The node's first unapplied slot.
     pub applied: Slot,
     /// The slot after the last one that is decided or proposed, as far as the node knows.
     pub end: Slot,
@@ -347,7 +347,7 @@ pub struct NodeStatus {
     pub holes: Vec<(Slot, Slot)>,
     /// Whether the node has decided less than another node and fetches the missing slots.
     pub catching_up: bool,
-    /// The number of requests that were taken here and are not yet applied.
+    /// The number of requests that the node has queued or proposed, and not yet applied.
     pub outstanding: u64,
     /// The rolling hash over everything that the node has applied.
     pub digest: Digest,

@@ -30,7 +30,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     encode_behind(0, value)
 }
 
-/// Encodes a value behind this number of zeros, which leave room for a header.
+/// Encodes a value after `header_bytes` zero bytes, which the caller fills with a header.
 pub(crate) fn encode_behind<T: Serialize>(header_bytes: usize, value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(header_bytes + length(value));
     bytes.resize(header_bytes, 0);
@@ -57,7 +57,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
     decode_borrowed(bytes)
 }
 
-/// Like [`decode`], for a value that refers to the bytes.
+/// Like [`decode`], for a value that borrows from the bytes.
 pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Malformed> {
     options().deserialize(bytes).map_err(|error| Malformed(error.to_string()))
 }

@@ -1,8 +1,8 @@
 //! Message loss for tests: a process can drop a share of the messages that it sends.
 //!
-//! TCP loses no messages, so without artificial loss nothing would test how the core and the
-//! clients repeat messages. Messages are dropped above TCP, so the connection stays open and
-//! neither side notices. Only whole frames are dropped, and never the hello.
+//! TCP loses no messages, so without artificial loss nothing would test the retries of the core and
+//! the clients. Messages are dropped above TCP, so the connection stays open and neither side
+//! notices. Only whole frames are dropped, and never the hello.
 //!
 //! The losses follow from a seed. Each process and each connection has its own random sequence.
 
@@ -16,21 +16,22 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// A loss of `share` of all messages. Returns `None` if `share` is not between 0 and 1.
+    /// Drops the fraction `share` of all messages. Returns `None` if `share` is not between 0 and
+    /// 1.
     #[must_use]
     pub fn new(share: f64, seed: u64) -> Option<Loss> {
         (0.0..=1.0).contains(&share).then_some(Loss { share, seed })
     }
 
-    /// The dropper for one link of one process, both given by their numbers.
+    /// Creates the dropper for one link of one process, with a random sequence of its own.
     #[must_use]
     pub fn dropper(self, process: u64, link: u64) -> Dropper {
         // Similar seeds give similar first random numbers, so each number is mixed separately.
-        let stir = |seed: u64, number: u64| {
+        let mix = |seed: u64, number: u64| {
             let mut rng = Rng::with_seed(seed ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15));
             rng.u64(..) ^ rng.u64(..).rotate_left(32)
         };
-        let seed = stir(stir(stir(0, self.seed), process), link);
+        let seed = mix(mix(mix(0, self.seed), process), link);
         Dropper { rng: Rng::with_seed(seed), share: self.share }
     }
 }
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_loses_in_step() {
+    fn links_lose_independently() {
         let one = lost(0.3, 0, 1, 2);
         assert_eq!(one, lost(0.3, 0, 1, 2), "the same seed, the same losses");
         let others =

@@ -87,8 +87,8 @@ pub fn open<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
     Ok(codec::decode(body)?)
 }
 
-/// Decodes the message in a frame. Returns `None` if the frame is intact, but only a later release
-/// knows the message. The message counts as lost, and the connection stays open.
+/// Decodes the message in a frame. Returns `None` if the frame is intact but the message is from a
+/// later release. The caller treats such a message as lost, and keeps the connection open.
 ///
 /// # Errors
 ///

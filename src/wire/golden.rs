@@ -26,9 +26,9 @@ const GOLDEN: &str = include_str!("golden.txt");
 
 /// Examples by name, as frames in hexadecimal, and the number of examples that each protocol adds.
 #[derive(Default)]
-struct Album(BTreeMap<String, String>, BTreeMap<u16, usize>);
+struct Examples(BTreeMap<String, String>, BTreeMap<u16, usize>);
 
-impl Album {
+impl Examples {
     /// Adds an example that only some protocols may know.
     fn add_versioned<T>(&mut self, name: &str, value: &T)
     where
@@ -54,13 +54,13 @@ impl Album {
 
 #[test]
 fn no_format_has_changed() {
-    let mut album = Album::default();
-    messages(&mut album);
-    records(&mut album);
-    hellos(&mut album);
-    to_node(&mut album);
-    from_node(&mut album);
-    let found: String = album.0.iter().map(|(name, hex)| format!("{name} {hex}\n")).collect();
+    let mut examples = Examples::default();
+    messages(&mut examples);
+    records(&mut examples);
+    hellos(&mut examples);
+    to_node(&mut examples);
+    from_node(&mut examples);
+    let found: String = examples.0.iter().map(|(name, hex)| format!("{name} {hex}\n")).collect();
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/wire/golden.txt");
         std::fs::write(path, &found).expect("writable");
@@ -75,9 +75,9 @@ fn no_format_has_changed() {
 /// Fails if a new message or command claims a released protocol, whose programs cannot read it.
 #[test]
 fn the_released_protocols_are_closed() {
-    let mut album = Album::default();
-    [messages, records, to_node, from_node].iter().for_each(|add| add(&mut album));
-    let released: Vec<(u16, usize)> = album.1.into_iter().filter(|it| it.0 <= 5).collect();
+    let mut examples = Examples::default();
+    [messages, records, to_node, from_node].iter().for_each(|add| add(&mut examples));
+    let released: Vec<(u16, usize)> = examples.1.into_iter().filter(|it| it.0 <= 5).collect();
     assert_eq!(released, [(3, 56), (4, 14), (5, 5)], "a new variant needs a later protocol");
 }
 
@@ -106,7 +106,7 @@ fn seal() -> Seal {
     Seal { incarnation: STORE, known: vec![(NodeId(0), Incarnation(1))] }
 }
 
-fn messages(album: &mut Album) {
+fn messages(examples: &mut Examples) {
     let (ballot, round) = (BALLOT, 11);
     let accepted = vec![PValue { ballot, slot: Slot(9), command: Command::Noop }];
     let (mark, watermark, decided) = (Slot(8), Slot(10), Slot(12));
@@ -160,7 +160,7 @@ fn messages(album: &mut Album) {
     ];
     for message in all {
         let name = format!("message {}", name_of_message(&message));
-        album.add_versioned(&name, &Envelope { from: NodeId(1), to: NODE, message });
+        examples.add_versioned(&name, &Envelope { from: NodeId(1), to: NODE, message });
     }
 }
 
@@ -195,7 +195,7 @@ fn name_of_message(message: &Message) -> &'static str {
     }
 }
 
-fn records(album: &mut Album) {
+fn records(examples: &mut Examples) {
     let trimmed = Record::Trimmed {
         below: Slot(4),
         mark: Slot(5),
@@ -242,11 +242,11 @@ fn records(album: &mut Album) {
             Record::Lost { .. } => "lost",
             Record::Members { .. } => "members",
         };
-        album.add(&format!("record {name}"), &record);
+        examples.add(&format!("record {name}"), &record);
     }
     let after = Command::RequestAfter(vec![request().client], request());
-    album.add_versioned("command request after", &after);
-    album.add_versioned("command members", &Command::Members(members()));
+    examples.add_versioned("command request after", &after);
+    examples.add_versioned("command members", &Command::Members(members()));
 }
 
 fn members() -> crate::paxos::Members {
@@ -261,7 +261,7 @@ fn members() -> crate::paxos::Members {
     crate::paxos::Members { number: 3, next_id: NodeId(4), seats: vec![seat], stores }
 }
 
-fn hellos(album: &mut Album) {
+fn hellos(examples: &mut Examples) {
     for caller in [
         Caller::Peer {
             from: NodeId(1),
@@ -275,7 +275,7 @@ fn hellos(album: &mut Album) {
             Caller::Peer { .. } => "hello peer",
             Caller::Client { .. } => "hello client",
         };
-        album.add(name, &Hello::new("room", caller));
+        examples.add(name, &Hello::new("room", caller));
     }
     for greeting in [
         Greeting::Welcome {
@@ -291,7 +291,7 @@ fn hellos(album: &mut Album) {
             Greeting::Refused(_) => "greeting refused",
             Greeting::Replaced(_) => "greeting replaced",
         };
-        album.add(name, &greeting);
+        examples.add(name, &greeting);
     }
     let members = Members([(NodeId(0), false), (NODE, true)].into());
     let mut introduction = Introduction::own(Some(members));
@@ -299,14 +299,14 @@ fn hellos(album: &mut Album) {
     introduction.protocol = 4;
     introduction.service = "chat".to_owned();
     introduction.stores.0.insert(NODE, STORE);
-    album.add("introduction", &introduction);
+    examples.add("introduction", &introduction);
     let place = Place { address: "a:1".to_owned(), is_witness: false, votes: true };
     let (next_id, seats) = (NodeId(4), [(NODE, place)].into());
     introduction.configuration = Some(Configuration { number: 3, next_id, seats });
-    album.add("introduction after changes", &introduction);
+    examples.add("introduction after changes", &introduction);
 }
 
-fn to_node(album: &mut Album) {
+fn to_node(examples: &mut Examples) {
     let orders =
         [Order::Bomb(3), Order::Skip(2), Order::Heal, Order::Lose { to: NODE, percent: 10 }];
     let orders = orders.into_iter().map(|order| ToNode::Order { id: 6, order });
@@ -351,11 +351,11 @@ fn to_node(album: &mut Album) {
             ToNode::Change { .. } => "change",
             ToNode::SubscribeRaw { .. } => "subscribe raw",
         };
-        album.add_versioned(&format!("to node {name}"), &message);
+        examples.add_versioned(&format!("to node {name}"), &message);
     }
 }
 
-fn from_node(album: &mut Album) {
+fn from_node(examples: &mut Examples) {
     let number = RequestNumber(5);
     let reply = |outcome| FromNode::Reply { number, slot: Slot(9), outcome };
     let rejected = |why| FromNode::Rejected { number, why };
@@ -393,7 +393,7 @@ fn from_node(album: &mut Album) {
         FromNode::EntryTooLong { slot: Slot(9) },
     ];
     for message in all {
-        album.add_versioned(&format!("from node {}", name_from_node(&message)), &message);
+        examples.add_versioned(&format!("from node {}", name_from_node(&message)), &message);
     }
 }
 

@@ -1,5 +1,5 @@
-//! The first frame of every connection and its answer. The caller names itself and the cluster, and
-//! the node accepts or refuses the call.
+//! The handshake: the first frame of every connection, and its answer. The caller names itself and
+//! the cluster, and the node accepts or refuses the connection.
 //!
 //! The layout of both frames never changes, so that every release can read them. New fields belong
 //! in the [`introduction`](super::introduction) that follows.
@@ -10,7 +10,7 @@ use super::protocol::{INTRODUCED, OLDEST};
 use super::reason::{Kind, Reason};
 use crate::paxos::{ClientId, Incarnation, NodeId};
 
-/// The first bytes of every hello, which reveal a stray connection at once.
+/// The first bytes of every hello, which distinguish this protocol from stray traffic.
 pub const MAGIC: [u8; 8] = *b"INDELIBL";
 
 /// The protocol that [`Hello::new`] names, and that every release supports.
@@ -82,8 +82,8 @@ impl Hello {
     }
 }
 
-/// The protocol that a node supports if it refused a newer one; `None` if it refused for another
-/// reason. Release 0.1.0 gives its reasons only as text, and this text never changes.
+/// Parses the supported protocol from a node's refusal of a newer one; `None` for any other
+/// refusal. Release 0.1.0 gives its reasons only as text, and this text never changes.
 #[must_use]
 pub fn speaks_only(refused: &str) -> Option<u16> {
     let spoken = *Reason::OtherProtocol.fields(refused)?.first()?;
@@ -111,7 +111,7 @@ pub fn names_plain_node(cause: &str) -> bool {
     is_of_kind(cause, Kind::Plaintext)
 }
 
-/// Whether the reason for a refusal is that the caller lacks a right.
+/// Whether the reason for a refusal is that the caller lacks a permission.
 #[must_use]
 pub fn names_missing_right(cause: &str) -> bool {
     is_of_kind(cause, Kind::Permission)
@@ -131,8 +131,8 @@ fn is_of_kind(cause: &str, kind: Kind) -> bool {
 mod tests {
     use super::*;
 
-    /// Fails if a refusal for another reason is taken for this one, or if a caller is sent from one
-    /// protocol to the next forever.
+    /// Fails if another refusal is parsed as a protocol mismatch, or if a caller could be
+    /// redirected from one protocol to the next forever.
     #[test]
     fn a_refusal_of_release_0_1_0_names_its_protocol() {
         assert_eq!(speaks_only("this node speaks protocol 3, not 4"), Some(3));

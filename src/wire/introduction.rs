@@ -1,7 +1,7 @@
-//! The introduction: facts that each side of a connection reports after hello and greeting.
+//! The introduction: metadata that each side of a connection sends after hello and greeting.
 //!
-//! An introduction is a list of numbered parts. Receivers ignore unknown parts and accept that
-//! parts are missing. So later releases can add facts here, while hello and greeting never change.
+//! An introduction is a list of numbered parts. Receivers ignore unknown parts and tolerate missing
+//! ones. Later releases can thus add metadata here, while hello and greeting never change.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,13 +26,13 @@ pub struct Introduction {
     pub members: Option<Members>,
     /// The name of the sender's service; empty if the service has none.
     pub service: String,
-    /// The stores of the members that the sender has on record.
+    /// The newest store of each member that the sender has recorded.
     pub stores: Stores,
     /// The connections of the sender, if it is a node.
     pub connections: Option<Connections>,
     /// The state with which the sender's cluster began, if it was restored from a backup.
     pub restored: Option<Digest>,
-    /// The present members, if the sender is a node and the members have ever changed.
+    /// The current members, if the sender is a node and the cluster was ever reconfigured.
     pub configuration: Option<Configuration>,
 }
 
@@ -41,7 +41,7 @@ pub struct Introduction {
 pub struct Configuration {
     /// The number of changes since the cluster began.
     pub number: u32,
-    /// The lowest id that no node ever had.
+    /// The next unused node id.
     pub next_id: NodeId,
     /// The members and learners.
     pub seats: BTreeMap<NodeId, Place>,
@@ -58,23 +58,23 @@ pub struct Place {
     pub votes: bool,
 }
 
-/// The connections to a node, with the number of all and of the encrypted ones.
+/// A node's incoming connections, each kind as a pair of the total and the encrypted count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connections {
     /// The connections from other nodes.
     pub links: (u32, u32),
     /// The connections from clients.
     pub clients: (u32, u32),
-    /// The end of the node's certificate in seconds since 1970, if it has one.
+    /// The expiry time of the node's certificate in seconds since 1970, if it has one.
     pub certificate_ends: Option<u64>,
 }
 
-/// The newest known store of each member. Distinguishes clusters with the same name: single stores
-/// are replaced from time to time, but never those of a majority at once.
+/// The newest known store of each member. The list distinguishes clusters with the same name,
+/// because a majority of the stores is never replaced at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stores(pub BTreeMap<NodeId, Incarnation>);
 
-/// The members of a cluster as one node counts them, with true for each witness.
+/// The members of a cluster according to one node, with true for each witness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members(pub BTreeMap<NodeId, bool>);
 
@@ -91,7 +91,7 @@ const RESTORED: u16 = 6;
 const CONFIGURATION: u16 = 7;
 
 impl Introduction {
-    /// The introduction of this program, with the members that it counts if it is a node.
+    /// Creates this program's introduction. A node passes the cluster's initial members.
     #[must_use]
     pub fn own(members: Option<Members>) -> Introduction {
         let program = env!("CARGO_PKG_VERSION").to_owned();
@@ -124,9 +124,9 @@ impl Introduction {
         }
     }
 
-    /// The reason why two nodes must not count each other's votes: their logs began with different
-    /// states or different members. Returns `None` if the first members were the same, or if one of
-    /// the nodes reports none. The present members may differ, since one of the nodes may lag.
+    /// Returns the reason why two nodes must not count each other's votes: their logs began with
+    /// different states or different members. Returns `None` if the initial members are equal or
+    /// unreported. The current members may differ, because one of the nodes may lag.
     #[must_use]
     pub fn conflict(&self, mine: &Introduction) -> Option<String> {
         if self.restored != mine.restored {
@@ -149,8 +149,8 @@ impl Introduction {
         })
     }
 
-    /// Whether the sender belongs to the cluster although this node does not list it: it has left,
-    /// or this node lags and does not know that the sender has joined.
+    /// Whether a sender that this node does not list still belongs to the cluster. Either the
+    /// sender was removed, or it joined in a reconfiguration that this node has not learnt yet.
     #[must_use]
     pub fn explains(&self, sender: NodeId, mine: &Introduction) -> bool {
         let had = |it: &Introduction| it.configuration.as_ref().map(|it| (it.number, it.next_id));
@@ -237,7 +237,7 @@ impl Stores {
         same.is_empty() && other.len() > usize::from(members) / 2
     }
 
-    /// Adds the stores that are newer or new.
+    /// Merges `others` into this list, and keeps the newer store of each node.
     pub fn learn(&mut self, others: &Stores) {
         for (node, store) in &others.0 {
             let known = self.0.entry(*node).or_insert(*store);
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(frame::open::<Introduction>(&empty).expect("read"), Introduction::missing());
     }
 
-    /// Fails if two releases cannot be told apart.
+    /// Fails if two releases have indistinguishable introductions.
     #[test]
     fn each_release_is_known_by_its_introduction() {
         let own = Introduction::own(None);
@@ -291,7 +291,7 @@ mod tests {
     /// Fails if a cluster with one replaced store is taken for another cluster, or a cluster whose
     /// members do not know each other yet.
     #[test]
-    fn stores_tell_a_cluster_from_another_of_its_name() {
+    fn stores_distinguish_clusters_with_one_name() {
         let stores = |all: &[(u16, u64)]| {
             Stores(all.iter().map(|(node, store)| (NodeId(*node), Incarnation(*store))).collect())
         };
@@ -341,8 +341,8 @@ mod tests {
         assert_eq!(Introduction::missing().conflict(&three), None);
     }
 
-    /// Fails if a node that lags refuses later members, if a node that has left is never informed,
-    /// or if any stranger may call.
+    /// Fails if a lagging node refuses later members, if a removed node is never informed, or if an
+    /// unknown node is accepted.
     #[test]
     fn nodes_of_different_times_belong_together() {
         let at = |number, next_id| {

@@ -2,7 +2,7 @@
 //!
 //! **Architecture invariant:** no input makes this module panic or exceed its memory limits.
 
-// Makes the compiler point at every `match` that a new kind of record or message concerns.
+// A new kind of record or message must cause a compile error in every `match` that handles them.
 #![warn(clippy::wildcard_enum_match_arm)]
 
 pub mod client;

@@ -3,16 +3,16 @@
 //! Nodes and clients of different releases work together, so that a cluster can be upgraded node by
 //! node. A caller names the highest protocol that it supports ([`hello`](super::hello)), and both
 //! sides then use the lower of their two. A node of release 0.1.0 supports only protocol 3 and
-//! refuses any other. The caller of such a node then calls again with protocol 3.
+//! refuses any other. The caller then reconnects with protocol 3.
 //!
 //! # How to add something
 //!
-//! Existing fields, orders and meanings never change. New things are new variants.
+//! Existing fields, their order and their meaning never change. Every addition is a new variant.
 //!
 //! - **A message** ([`Message`], [`ToNode`], [`FromNode`], [`Refusal`]): add a variant at the end,
 //!   and return the protocol that introduces it in `since`. Raise [`NEWEST`] if this release has
-//!   not raised it yet. Peers with an earlier protocol do not receive the message. For the sender,
-//!   such a message is lost, as on any network, so whoever waits for an answer needs a time limit.
+//!   not raised it yet. The message is silently dropped for peers with an earlier protocol, so a
+//!   sender that waits for an answer needs a timeout.
 //! - **A command** ([`Command`]): add a variant in the same way. Its `since` also applies to each
 //!   message that contains the command. Every replica must be able to apply it, so propose it only
 //!   while [`Node::all_speak`](crate::node::Node::all_speak) returns true. After its first use, no
@@ -38,17 +38,17 @@ pub const LEAVING: u16 = 4;
 /// The first protocol in which a leader hands over to another member.
 pub const HANDOVER: u16 = 4;
 
-/// The first protocol in which a node denies a request for lack of a right. Clients of earlier
-/// protocols have no certificates, and so no names that rights could depend on.
+/// The first protocol in which a node denies a request for lack of permission. Clients of earlier
+/// protocols have no certificates, and so no names that permissions could depend on.
 pub const DENYING: u16 = 4;
 
-/// The first protocol in which members come and go.
+/// The first protocol with reconfiguration.
 pub const CHANGING: u16 = 4;
 
-/// The first protocol in which a node can be ordered to lose messages.
+/// The first protocol in which fault injection can make a node drop messages.
 pub const LOSING: u16 = 4;
 
-/// The first protocol in which a node gives a snapshot for a backup.
+/// The first protocol in which a node serves a snapshot for a backup.
 pub const BACKUP: u16 = 4;
 
 /// The first protocol in which nodes check that their logs have not forked.
@@ -70,17 +70,17 @@ const LINK_PROBES: u16 = 6;
 /// The first protocol in which a follower forwards reads and lease messages to the leader.
 pub(crate) const FORWARDING: u16 = 6;
 
-/// The newest protocol that this release supports. Protocols 3 to 5 are released, and closed.
+/// The newest protocol that this release supports. Protocols 3 to 5 are released and frozen.
 pub const NEWEST: u16 = 6;
 
-/// Something sent between processes that not every release understands.
+/// A message or value that only some protocol versions can decode.
 pub trait Since {
     /// The first protocol that understands the whole value.
     fn since(&self) -> u16;
 
     /// Whether a peer with this protocol understands the value.
     fn is_known_to(&self, protocol: u16) -> bool {
-        // Everything is known to the newest protocol, so most messages need no closer look.
+        // The newest protocol knows every value, so most messages need not be inspected.
         protocol >= NEWEST || self.since() <= protocol
     }
 }
@@ -125,8 +125,8 @@ impl Since for Message {
     }
 }
 
-/// A node that knows no changes of members must not see a ballot of later members: it would take
-/// part in it. Without such ballots it is a member that has missed the change, until its upgrade.
+/// A node without reconfiguration support must not see a ballot of a later configuration, because
+/// it would vote in that ballot. Until its upgrade, the node acts as if it had missed the change.
 impl Since for Ballot {
     fn since(&self) -> u16 {
         if self.configuration() > 0 { CHANGING } else { OLDEST }

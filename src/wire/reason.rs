@@ -1,19 +1,18 @@
-//! The reasons for refusals that programs act on: each has one text, which is formatted and parsed
-//! here.
+//! Formats and parses the refusal texts that programs act on.
 //!
-//! A refusal travels as a sentence, because releases 0.1.0 and 0.2.0 send and expect one. The
-//! receiver chooses retries, exit statuses and advice by it. These texts are therefore part of the
-//! protocol, and never change.
+//! A refusal is sent as a sentence, because releases 0.1.0 and 0.2.0 send and expect one. The
+//! receiver parses the sentence to choose retries, exit statuses and advice. These texts are
+//! therefore part of the protocol, and never change.
 //!
-//! A sentence must match a text as a whole. Names, addresses and paths appear only in its fields,
-//! so they cannot choose the reason.
+//! A sentence must match a whole template. Names, addresses and paths appear only in the template's
+//! fields, so user input cannot change which reason is recognized.
 //!
 //! Three released types format their own texts: `rsm::Caller`, `paxos::members::Impossible` and
 //! `node::Unchanged`. Tests check that these parse as the right reason.
 
 use std::fmt::Display;
 
-/// The kinds of reasons. If members refuse for different reasons, the first kind counts.
+/// The categories of refusals. If members refuse for different reasons, the first category wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// The client lacks a permission.
@@ -45,7 +44,7 @@ macro_rules! reasons {
 // A field `{name}` is one word, and a field `{name..}` is any text.
 reasons! {
     Certificate {
-        // This text must be the first, because it begins with a path, which may be any text.
+        // This template must come first, because it begins with a path, which may be any text.
         UnknownAuthority =
             "{file..} does not have the authority of the node's certificate: get the new ca.crt",
         TlsRequired = "this node requires TLS: give --certs",
@@ -53,7 +52,7 @@ reasons! {
         ClientOnly = "the certificate for {name} is only that of a client",
         NoHostName = "the certificate has no host name",
         OtherSession = "{name} did not begin this session: the certificate of its client is needed",
-        // The faults that we find in the certificate of the other end.
+        // Faults that this side finds in the certificate of the other side.
         PeerAbsent = "it has no certificate",
         PeerUnsigned = "no authority in ca.crt has signed the certificate",
         PeerExpired = "the certificate has ended",
@@ -61,7 +60,7 @@ reasons! {
         PeerUsage = "the certificate is for another use: members need one for servers and clients, \
                      and clients one for clients",
         PeerInvalid = "the certificate is wrong: {fault..}",
-        // The TLS alerts that the other end sends about our certificate.
+        // TLS alerts that the other side sends about this side's certificate.
         OwnAbsent = "it requires a certificate",
         OwnUnsigned = "none of the authorities that it trusts has signed this certificate",
         OwnExpired = "this certificate has ended, or is not valid yet",
@@ -109,8 +108,8 @@ pub(crate) const BY_PEER: &str = "refused: ";
 pub(crate) const NOT_CONNECTED: &str = "not connected: ";
 
 impl Reason {
-    /// Returns the reason that a sentence gives, with or without a prefix of this module or the
-    /// address of [`with_address`]. Returns `None` for any other sentence.
+    /// Returns the reason that a sentence states, or `None` for an unknown sentence. The sentence
+    /// may begin with one of this module's prefixes, or with the address from [`with_address`].
     pub(crate) fn parse(sentence: &str) -> Option<Reason> {
         let sentence = without_prefix(sentence);
         REASONS.iter().map(|(reason, ..)| *reason).find(|reason| reason.fields(sentence).is_some())
@@ -146,7 +145,7 @@ impl Reason {
         REASONS[self as usize].1
     }
 
-    /// Whether only a change of settings removes this reason, so that a retry is useless.
+    /// Whether a retry is useless, because the refusal persists until the settings change.
     pub(crate) fn is_permanent(self) -> bool {
         match self.kind() {
             Kind::Permission | Kind::Plaintext | Kind::Certificate | Kind::Cluster => true,
@@ -160,7 +159,7 @@ impl Reason {
     }
 }
 
-/// Returns a refusal as clients report it: after the address of the node.
+/// Prefixes a refusal with the node's address, as clients report it.
 pub(crate) fn with_address(address: &str, sentence: &str) -> String {
     let refuses = if sentence.starts_with(BY_CLIENT) { "" } else { " refuses" };
     format!("{address}{refuses}: {sentence}")

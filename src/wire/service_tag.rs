@@ -1,4 +1,5 @@
-//! The first byte of commands, queries and archive entries in a cluster of all services.
+//! The tag byte that begins commands, queries and archive entries when one cluster runs all
+//! services.
 //!
 //! | bytes | layout |
 //! |---|---|
@@ -7,7 +8,8 @@
 //! | a line of the chat | [`CHAT`], its log time, the claim of its sender's name, the message |
 //! | anything else of the room | [`ROOM`], and a message of the room |
 //!
-//! Time and claim have 8 bytes each, little endian, and 0 means none.
+//! The time and the claim (the id of a name's registration) are 8 bytes each, little endian; 0 is
+//! none.
 //!
 //! Replies and notices have no tag, because a session uses one service.
 
@@ -25,7 +27,7 @@ pub(crate) const POLL: u8 = b'p';
 /// The tag of the room: its names, its moderation and its polls.
 pub(crate) const ROOM: u8 = b'r';
 
-/// The length of a line's claim.
+/// The size of the field that identifies the registration of a chat sender's name.
 const CLAIM_BYTES: usize = 8;
 
 /// Puts a tag in front of a body.
@@ -33,19 +35,18 @@ pub(crate) fn tagged(tag: u8, body: &[u8]) -> Bytes {
     [&[tag], body].concat().into()
 }
 
-/// Returns the archive entry of a line without a claim.
+/// Encodes a chat message as an archive entry whose sender has no registered name.
 pub(crate) fn line(time_ms: u64, message: &[u8]) -> Bytes {
     [&[CHAT][..], &time_ms.to_le_bytes(), &[0; CLAIM_BYTES], message].concat().into()
 }
 
-/// Splits the archive entry of a line into its log time and its message; `None` for other entries.
+/// Splits a chat archive entry into its log time and its message; `None` for other entries.
 pub(crate) fn split_line(entry: &[u8]) -> Option<(u64, &[u8])> {
     let (time, rest) = entry.strip_prefix(&[CHAT])?.split_first_chunk()?;
     Some((u64::from_le_bytes(*time), rest.get(CLAIM_BYTES..)?))
 }
 
-/// Returns an entry as a cluster of this service alone has it, without a copy; `None` for the entry
-/// of another service.
+/// Converts an entry to its single-service format, without copying; `None` if the tag differs.
 pub(crate) fn untagged(tag: u8, entry: &Bytes) -> Option<Bytes> {
     let own = if tag == CHAT { split_line(entry)?.1 } else { entry.strip_prefix(&[tag])? };
     Some(entry.slice_ref(own))

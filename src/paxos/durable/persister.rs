@@ -1,14 +1,15 @@
-//! The persister: queues the records of steps, and releases messages when those are on disk.
+//! The persister: queues the records of steps, and releases their messages once they are durable.
 //!
-//! A [`Commit`] owns the log while it runs, on any thread. So at most one commit is in flight, and
-//! commits complete in order. Only running it gives the [`Committed`] that releases its messages.
+//! A [`Commit`] owns the log while it runs, on any thread. At most one commit is therefore in
+//! flight, and commits complete in order. Only running a commit yields the [`Committed`] that
+//! releases its messages.
 //!
-//! A held message waits for all earlier commits, even if its own step wrote nothing. That includes
-//! a node's vote for its own proposal, which therefore counts only once it is durable.
+//! A held message waits for all earlier commits, even if its own step wrote nothing. A leader's
+//! vote for its own proposal is such a message, so the vote counts only once it is durable.
 //!
-//! Notices claim nothing about this disk: a slot is decided by the durable votes of a quorum. They
-//! may pass the commits of ordinary operation. Any other commit is a *barrier* ([`is_barrier`]):
-//! nothing is released before it is durable, and the node takes no input meanwhile.
+//! Notices need not wait for ordinary commits, because a slot is decided by the durable votes of a
+//! quorum. Any other commit is a *barrier* ([`is_barrier`]): until it is durable, nothing is
+//! released and the node takes no input.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -20,13 +21,13 @@ use crate::paxos::message::Envelope;
 use crate::paxos::notice::Notice;
 use crate::paxos::observer::{Observed, Observer};
 
-/// The size of commands up to which queued steps share a commit, in bytes.
-const BATCH_BYTES: usize = 1 << 20;
+/// Maximum command bytes per group commit.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The size of queued commands from which on the node takes no input, in bytes.
+/// Maximum command bytes that wait for a commit. At this limit, the node stops taking input.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 
-/// The gate between a node and the network: releases messages once their records are on disk.
+/// Writes records to the log, and holds each message back until its records are durable.
 #[derive(Clone, Debug)]
 pub struct Persister<W> {
     /// `None` while the first batch of the queue is in flight.
@@ -45,7 +46,7 @@ pub struct Persister<W> {
 /// The records of one commit, and the messages that wait for them.
 #[derive(Clone, Debug, Default)]
 struct Batch {
-    /// Without records, the commit settles the log.
+    /// The records to write. A batch without records calls [`Wal::settle`] instead.
     records: Vec<Record>,
     messages: Vec<Envelope>,
     bytes: usize,
@@ -72,7 +73,7 @@ pub(crate) struct Committed<W: Wal> {
 }
 
 impl<W: Wal> Commit<W> {
-    /// Whether the commit writes records. Otherwise it settles the log.
+    /// Whether the commit writes records. A commit without records calls [`Wal::settle`].
     pub(crate) fn has_records(&self) -> bool {
         !self.records.is_empty()
     }
@@ -90,7 +91,7 @@ impl<W: Wal> Commit<W> {
 }
 
 impl<W: Wal> Persister<W> {
-    /// A gate in front of this log.
+    /// Creates a persister that writes to this log.
     #[must_use]
     pub fn new(wal: W) -> Persister<W> {
         Persister {
@@ -143,7 +144,7 @@ impl<W: Wal> Persister<W> {
         Ok(self.release().expect("no commit is left"))
     }
 
-    /// Queues the records of the steps, and holds their messages.
+    /// Queues the records of the steps for a commit, and holds their messages back until then.
     pub(crate) fn stage(&mut self, effects: Effects) -> Result<(), W::Error> {
         assert!(!self.failed, "a failed commit is final: nothing may be said after it");
         assert_eq!(self.next_step, effects.steps.start, "each step is persisted once, in order");
@@ -161,8 +162,8 @@ impl<W: Wal> Persister<W> {
 
     fn queue_records(&mut self, records: Vec<Record>) {
         let bytes: usize = records.iter().flat_map(commands).map(Command::weight).sum();
-        // The batch in flight has given its records away.
-        let joins = |last: &Batch| !last.records.is_empty() && last.bytes + bytes <= BATCH_BYTES;
+        // A batch in flight has no records left, so new records never join it.
+        let joins = |last: &Batch| !last.records.is_empty() && last.bytes + bytes <= BATCH_BYTES_MAX;
         if !self.queue.back().is_some_and(joins) {
             self.queue.push_back(Batch::default());
         }
@@ -183,7 +184,7 @@ impl<W: Wal> Persister<W> {
         }
     }
 
-    /// Begins the next commit, if one is due.
+    /// Returns the next commit to run, unless the queue is empty or a commit is in flight.
     pub(crate) fn take_commit(&mut self, observer: &mut impl Observer) -> Option<Commit<W>> {
         let batch = self.queue.front_mut()?;
         let (wal, records) = (self.wal.take()?, mem::take(&mut batch.records));
@@ -191,7 +192,7 @@ impl<W: Wal> Persister<W> {
         Some(Commit { wal, records })
     }
 
-    /// Ends the commit in flight. An error is final.
+    /// Completes the commit in flight. After an error, the persister must not be used again.
     pub(crate) fn finish(
         &mut self,
         committed: Committed<W>,
@@ -208,7 +209,7 @@ impl<W: Wal> Persister<W> {
         Ok(())
     }
 
-    /// Releases the messages whose records are durable, and all notices; `None` before a barrier.
+    /// Releases the durable messages and all notices. Returns `None` while a barrier is pending.
     pub(crate) fn release(&mut self) -> Option<Released> {
         assert!(!self.failed, "a failed commit is final: nothing may be said after it");
         (!self.has_barrier()).then(|| Released {
@@ -232,7 +233,7 @@ impl<W: Wal> Persister<W> {
         self.wal.is_none()
     }
 
-    /// Whether [`take_commit`](Persister::take_commit) has a commit.
+    /// Whether a commit is ready for [`take_commit`](Persister::take_commit).
     pub(crate) fn is_due(&self) -> bool {
         !self.is_committing() && !self.queue.is_empty()
     }
@@ -247,7 +248,7 @@ impl<W: Wal> Persister<W> {
         self.committed
     }
 
-    /// The number of commits, durable or not.
+    /// The number of commits so far, including those that are queued or in flight.
     pub(crate) fn staged(&self) -> u64 {
         self.committed + self.queue.len() as u64
     }
@@ -283,8 +284,8 @@ impl<W: Wal> Persister<W> {
     }
 }
 
-/// Whether these records do more than vote, learn, count pledges or trim. They then change the
-/// members, the stores that count, or the promise, and the node must not act on that too early.
+/// Whether the node must pause until these records are durable. A barrier changes the members, the
+/// known stores or the promise. Votes, decisions, peers' counts and trims are not barriers.
 fn is_barrier(records: &[Record]) -> bool {
     // The records of a trim repeat what the log already holds, and end with `Standing`.
     let mut is_in_trim = false;
@@ -369,8 +370,8 @@ mod tests {
         Record::Accepted(Run { ballot: ballot(1, 0), after: first, first, commands })
     }
 
-    /// Fails if the message of a step without records passes a commit, or if a commit releases the
-    /// messages of records that came after it began.
+    /// Fails if the message of a step without records overtakes a commit, or if a commit releases
+    /// the messages of records that were staged after it began.
     #[test]
     fn a_message_waits_for_all_earlier_commits() {
         let mut case = Case::new();
@@ -390,7 +391,7 @@ mod tests {
         assert_eq!(case.release(), Some((vec![2, 3, 4], 0)));
     }
 
-    /// Fails if a notice passes a promise, or if a trim stops the node.
+    /// Fails if a notice is released before a promise is durable, or if a trim blocks the node.
     #[test]
     fn only_a_barrier_holds_notices() {
         let mut case = Case::new();
@@ -407,13 +408,13 @@ mod tests {
         assert!(case.persister.is_blocked());
     }
 
-    /// Fails if the queue has no limit, or if it becomes one commit that fits no area of the tail.
+    /// Fails if the queue is unbounded, or if it merges into a commit too large for the tail file.
     #[test]
     fn the_queue_and_each_commit_are_bounded() {
         let mut case = Case::new();
         for slot in 0..16 {
             assert!(!case.persister.is_blocked(), "{slot}");
-            case.stage([vote(slot, BATCH_BYTES / 2 - Command::Noop.weight())]);
+            case.stage([vote(slot, BATCH_BYTES_MAX / 2 - Command::Noop.weight())]);
         }
         assert!(case.persister.is_blocked());
         let commit = case.take();

@@ -18,7 +18,7 @@ pub enum Record {
     /// Decided values received from a peer, contiguous from the decided mark. Decided values
     /// replace accepted ones and raise the decided mark.
     Learned {
-        /// The slot of the first command, which never lies above the decided mark.
+        /// The slot of the first command, which is at or below the decided mark.
         first: Slot,
         /// The decided commands.
         commands: Vec<Command>,
@@ -32,8 +32,8 @@ pub enum Record {
         /// The number of the peer's store.
         incarnation: Incarnation,
     },
-    /// The slots below `below` are removed from the log, because a snapshot covers them. This
-    /// record repeats everything else in the removed records that is still needed.
+    /// Drops the slots below `below` from the log, because a snapshot covers them. The record also
+    /// repeats the acceptor state that the dropped records held.
     Trimmed {
         /// The lowest slot that the log still holds.
         below: Slot,
@@ -41,23 +41,22 @@ pub enum Record {
         mark: Slot,
         /// The highest ballot promised.
         promised: Option<Ballot>,
-        /// The slots in which this node accepted everything proposed in the last ballot it voted
-        /// in.
+        /// The contiguous range of slots that this node accepted in the last ballot it voted in.
         chain: Option<Chain>,
         /// The newest known store of each peer.
         incarnations: Vec<(NodeId, Incarnation)>,
         /// The number of the first record that remains in the log, set by the log itself.
         first_record: u64,
     },
-    /// Facts about the whole log that its first records do not show. Written after a trim, and at
-    /// the start of a replacement store.
+    /// The store's count of promises and votes, and its right to vote. Written after a trim, and as
+    /// the first record of a replacement store.
     Standing {
         /// The number of promises and votes made.
         pledges: u64,
         /// Whether this store may vote.
         votes: bool,
     },
-    /// The reported number of promises and votes of a peer's store. A store with fewer lost some.
+    /// The number of promises and votes that a peer's store has reported, for the rollback check.
     Heard {
         /// The peer.
         node: NodeId,
@@ -72,30 +71,32 @@ pub enum Record {
         node: NodeId,
         /// The peer's store.
         incarnation: Incarnation,
-        /// The address, in the encoding of the node around the core.
+        /// The address, encoded by the `Node`.
         address: Bytes,
     },
-    /// This node testified to a peer's replacement store. From now on, no vote of this node counts
-    /// together with a vote of the peer's lost store.
+    /// This node sent a recovery response to a peer's replacement store. From now on, no vote of
+    /// this node forms a quorum with a vote of the peer's lost store.
     Testified {
         /// The peer.
         node: NodeId,
         /// The peer's replacement store.
         incarnation: Incarnation,
     },
-    /// The state that a replacement store takes over from its peers' testimonies, in order to vote.
+    /// The acceptor state that a replacement store has recovered from its peers. The store may now
+    /// vote.
     Imported {
         /// The highest ballot that any of the peers has promised.
         promised: Option<Ballot>,
-        /// The longest unbroken proposals that any of the peers accepted in the highest ballot.
+        /// The contiguous range of accepted slots that reaches furthest in the peers' highest
+        /// ballot.
         chain: Option<Chain>,
-        /// The values that the peers accepted in that ballot, at or above the decided mark.
+        /// The values that the peers accepted in the chain's ballot, at or above the decided mark.
         accepted: Vec<PValue>,
     },
-    /// Stands for the damaged part in the middle of a repaired log; never written to a log. The
-    /// slots from the decided mark up to `below` are decided, but their values are lost.
+    /// A placeholder for the damaged middle of a repaired log; never written to a log. The slots
+    /// from the decided mark up to `below` are decided, but their values are lost.
     Lost {
-        /// The slot above all slots that the lost records can have mentioned.
+        /// An exclusive upper bound on the slots in the lost records.
         below: Slot,
         /// The highest ballot that the lost records can have promised.
         promised: Option<Ballot>,
@@ -104,8 +105,8 @@ pub enum Record {
         /// The number of promises and votes made before the end of the damage.
         pledges: u64,
     },
-    /// These members decide all slots from `at` on. The record may come before the slots below are
-    /// known here. It also promises the lowest ballot of their configuration.
+    /// These members decide all slots from `at` on. The record may be written before the earlier
+    /// slots are known here. The record also promises the lowest ballot of the new configuration.
     Members {
         /// The first slot that the members decide.
         at: Slot,
@@ -153,7 +154,7 @@ impl Record {
         }
     }
 
-    /// The slot below which a trim empties the log; `None` for other records.
+    /// The slot below which a `Trimmed` record drops the log; `None` for other records.
     #[must_use]
     pub fn trimmed_below(&self) -> Option<Slot> {
         if let Record::Trimmed { below, .. } = self { Some(*below) } else { None }
@@ -196,7 +197,7 @@ impl Record {
     }
 }
 
-/// The slots in which an acceptor accepted everything proposed in the last ballot it voted in.
+/// The range of slots in which an acceptor holds every proposal of the last ballot it voted in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     /// The ballot of the proposals.

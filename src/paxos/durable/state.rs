@@ -30,8 +30,8 @@ struct Peer {
     pledges: u64,
     /// The address of the peer, if it differs from the cluster file.
     address: Option<Bytes>,
-    /// Whether this node has testified to the peer's store.
-    is_testified: bool,
+    /// Whether this node has sent a recovery response to the peer's store.
+    has_responded: bool,
 }
 
 /// Everything that an acceptor must never forget. Only [`Effects::record`](super::Effects::record)
@@ -46,10 +46,10 @@ pub struct AcceptorState {
     peers: BTreeMap<NodeId, Peer>,
     /// The number of promises and votes ever recorded, trimmed records included.
     pledges: u64,
-    /// Whether this store replaced a lost one and does not know enough to vote yet.
-    is_unfit: bool,
-    /// The known members by the first slot that they decide: those at the start of the log, and all
-    /// later ones. Empty if the members have never changed.
+    /// Whether this store replaces a lost one, and may not vote until it has recovered.
+    is_recovering: bool,
+    /// The configurations that decide the slots in this log, keyed by their first slot. Empty if
+    /// the members have never changed.
     members: BTreeMap<Slot, Members>,
 }
 
@@ -75,14 +75,14 @@ impl AcceptorState {
         self.promised
     }
 
-    /// The slots in which this node accepted everything proposed in the last ballot it voted in.
+    /// The contiguous range of slots that this node accepted in the last ballot it voted in.
     #[must_use]
     pub fn chain(&self) -> Option<Chain> {
         self.chain
     }
 
-    /// The last chain, unless it belongs to earlier members. What those accepted above their last
-    /// slot can never be decided.
+    /// The chain, unless its ballot belongs to an earlier configuration. Votes of an earlier
+    /// configuration above its last slot can never be decided.
     #[must_use]
     pub(crate) fn present_chain(&self) -> Option<Chain> {
         self.chain.filter(|chain| self.is_present(chain.ballot))
@@ -99,14 +99,13 @@ impl AcceptorState {
         self.members.last_key_value().map(|(at, members)| (*at, members))
     }
 
-    /// The members that decide a slot in this log, with the first slot that they decide; `None` for
-    /// the members of the cluster file.
+    /// The configuration that decides `slot`, with its first slot; `None` for the initial members.
     #[must_use]
     pub fn members_at(&self, slot: Slot) -> Option<(Slot, &Members)> {
         self.members.range(..=slot).next_back().map(|(at, members)| (*at, members))
     }
 
-    /// Whether this disk lacks the fact that these members decide the slots from `at` on.
+    /// Whether this configuration, starting at `at`, is new to the log and fits its order.
     pub(crate) fn lacks_members(&self, at: Slot, members: &Members) -> bool {
         // Only a faulty peer could send a list without voters.
         if members.voters().next().is_none() {
@@ -124,8 +123,8 @@ impl AcceptorState {
         self.mark
     }
 
-    /// The slot up to which this disk holds all decided values. This slot is lower than the decided
-    /// mark only if the log was damaged. Then the missing values must be learnt again.
+    /// The first slot whose decided value is not on this disk. The slot is below the decided mark
+    /// only if the log was damaged, in which case the missing values must be fetched again.
     #[must_use]
     pub fn known(&self) -> Slot {
         let mut next = self.trimmed;
@@ -138,8 +137,8 @@ impl AcceptorState {
         next.min(self.mark)
     }
 
-    /// Whether this state can result from repairing a damaged log of the state `whole`. Such a
-    /// repair loses only decided values and reports from peers.
+    /// Whether repairing a damaged log of the state `whole` can produce this state. A repair loses
+    /// only decided values and reports from peers.
     #[cfg(feature = "sim")]
     #[must_use]
     pub(crate) fn is_mended(&self, whole: &AcceptorState) -> bool {
@@ -188,8 +187,7 @@ impl AcceptorState {
         held.max(self.mark)
     }
 
-    /// The list for a Promise: everything that the present members accepted at or above the decided
-    /// mark.
+    /// The pvalues for a Promise: all votes of the current configuration from the decided mark on.
     ///
     /// # Panics
     ///
@@ -203,9 +201,8 @@ impl AcceptorState {
         self.votes(self.mark).filter_map(pvalue).collect()
     }
 
-    /// The number of *pledges* that this store has made: promises, accepted runs of commands,
-    /// testimonies, and the import of a replacement store. The number of pledges only grows, so a
-    /// lower one reveals a loss.
+    /// The number of *commitments* that this store has made: promises, accepted runs, recovery
+    /// responses, and its own recovery. The number only grows, so a lower one reveals lost records.
     #[must_use]
     pub fn pledges(&self) -> u64 {
         self.pledges
@@ -214,7 +211,7 @@ impl AcceptorState {
     /// Whether this store may vote. A store that replaces a lost one may not vote at first.
     #[must_use]
     pub fn is_fit(&self) -> bool {
-        !self.is_unfit
+        !self.is_recovering
     }
 
     /// The newest recorded store of a peer.
@@ -236,11 +233,11 @@ impl AcceptorState {
         newest.map_or(0, |peer| peer.pledges)
     }
 
-    /// Whether this node has recorded its testimony to the given store of a peer.
+    /// Whether this node has recorded a recovery response to the given store of a peer.
     #[must_use]
     pub fn has_testified(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let newest = self.peers.get(&node).filter(|peer| peer.incarnation == incarnation);
-        newest.is_some_and(|peer| peer.is_testified)
+        newest.is_some_and(|peer| peer.has_responded)
     }
 
     /// The peers whose addresses differ from the cluster file, with their addresses.
@@ -248,9 +245,9 @@ impl AcceptorState {
         self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.address.as_ref()?)))
     }
 
-    /// The records that remove all slots below `below` and keep everything else; they must be
-    /// written in one commit. A snapshot at or above `below` must be durable first. The decided
-    /// mark rises to `below` if it was lower.
+    /// Returns the records that drop all slots below `below` and preserve the rest of the state.
+    /// The caller must write them in one commit, after a snapshot that covers those slots is
+    /// durable. The decided mark rises to `below` if it was lower.
     #[must_use]
     pub fn trim(&self, below: Slot) -> Vec<Record> {
         let trimmed = Record::Trimmed {
@@ -270,7 +267,7 @@ impl AcceptorState {
             if let Some(address) = peer.address.clone() {
                 records.push(Record::Moved { node, incarnation, address });
             }
-            if peer.is_testified {
+            if peer.has_responded {
                 records.push(Record::Testified { node, incarnation });
             }
         }
@@ -281,7 +278,7 @@ impl AcceptorState {
         records
     }
 
-    /// The first slot of the members that decide slot `below`.
+    /// The first slot of the configuration that decides slot `below`.
     fn first_members(&self, below: Slot) -> Slot {
         self.members_at(below).map_or(Slot(0), |(at, _)| at)
     }
@@ -303,27 +300,27 @@ impl AcceptorState {
             Record::Accepted(run) => self.accept(run),
             Record::Learned { first, commands } => self.learn(first, commands),
             Record::Decided(mark) => self.mark = self.mark.max(mark),
-            Record::Incarnation { node, incarnation } => self.meet(node, incarnation),
+            Record::Incarnation { node, incarnation } => self.add_store(node, incarnation),
             Record::Trimmed { below, mark, promised, chain, incarnations, first_record: _ } => {
                 self.votes = self.votes.split_off(&below);
                 self.trimmed = self.trimmed.max(below);
                 self.mark = self.mark.max(mark);
                 self.promised = self.promised.max(promised);
                 self.chain = chain;
-                incarnations.into_iter().for_each(|(node, store)| self.meet(node, store));
+                incarnations.into_iter().for_each(|(node, store)| self.add_store(node, store));
                 self.members = self.members.split_off(&self.first_members(self.trimmed));
             }
             Record::Standing { pledges, votes } => {
                 self.pledges = pledges;
-                self.is_unfit = !votes;
+                self.is_recovering = !votes;
             }
             Record::Heard { node, incarnation, pledges } => {
-                self.meet(node, incarnation);
-                self.peer(node, incarnation, |peer| peer.pledges = peer.pledges.max(pledges));
+                self.add_store(node, incarnation);
+                self.update_peer(node, incarnation, |peer| peer.pledges = peer.pledges.max(pledges));
             }
             Record::Moved { node, incarnation, address } => {
-                self.meet(node, incarnation);
-                self.peer(node, incarnation, |peer| peer.address = Some(address));
+                self.add_store(node, incarnation);
+                self.update_peer(node, incarnation, |peer| peer.address = Some(address));
             }
             Record::Lost { below, promised, accepted_in, pledges } => {
                 let mark = self.mark;
@@ -337,8 +334,8 @@ impl AcceptorState {
             }
             Record::Testified { node, incarnation } => {
                 self.pledges += 1;
-                self.meet(node, incarnation);
-                self.peer(node, incarnation, |peer| peer.is_testified = true);
+                self.add_store(node, incarnation);
+                self.update_peer(node, incarnation, |peer| peer.has_responded = true);
             }
             Record::Imported { promised, chain, accepted } => {
                 self.pledges += 1;
@@ -349,7 +346,7 @@ impl AcceptorState {
                         self.votes.insert(slot, Vote { ballot: Some(ballot), command });
                     }
                 }
-                self.is_unfit = false;
+                self.is_recovering = false;
             }
             Record::Members { at, members } => {
                 self.promised = self.promised.max(Some(Ballot::lowest(members.number)));
@@ -360,18 +357,18 @@ impl AcceptorState {
     }
 
     /// Records a peer's store if it is new, and drops all knowledge of the peer's older store.
-    fn meet(&mut self, node: NodeId, incarnation: Incarnation) {
+    fn add_store(&mut self, node: NodeId, incarnation: Incarnation) {
         if self.incarnation(node) < Some(incarnation) {
             self.peers
-                .insert(node, Peer { incarnation, pledges: 0, address: None, is_testified: false });
+                .insert(node, Peer { incarnation, pledges: 0, address: None, has_responded: false });
         }
     }
 
-    fn peer(&mut self, node: NodeId, incarnation: Incarnation, note: impl FnOnce(&mut Peer)) {
+    fn update_peer(&mut self, node: NodeId, incarnation: Incarnation, update: impl FnOnce(&mut Peer)) {
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.incarnation == incarnation
         {
-            note(peer);
+            update(peer);
         }
     }
 
@@ -385,7 +382,7 @@ impl AcceptorState {
             Some(_) | None => Chain { ballot: run.ballot, from: run.after, end: run.end() },
         });
         for (slot, command) in (run.first.0..).map(Slot).zip(run.commands) {
-            // A decided value stays: a later ballot can only repeat it (A3, P2c).
+            // Never overwrite a decided value: a later ballot can only repeat it (A3, P2c).
             if slot >= self.mark {
                 self.votes.insert(slot, Vote { ballot: Some(run.ballot), command });
             }

@@ -15,18 +15,19 @@ use crate::paxos::stores::incarnations::Admission;
 impl Replica {
     pub(crate) fn tick_following(&mut self, fx: &mut Effects) {
         if self.may_lead() && self.election.is_due(&self.config, self.now) {
-            self.canvass(fx);
+            self.send_pre_vote(fx);
         }
     }
 
-    /// Whether this node could lead: it votes, applies commands, and can get those that it lacks.
+    /// Whether this node may lead: it is a voter, is no witness, and needs no snapshot or log
+    /// repair.
     pub(crate) fn may_lead(&self) -> bool {
-        let is_sound = !self.is_stranded() && self.is_whole();
-        self.may_vote() && !self.config.is_witness() && is_sound
+        let is_intact = !self.is_stranded() && self.has_complete_log();
+        self.may_vote() && !self.config.is_witness() && is_intact
     }
 
-    /// Campaigns at once, because the leader itself asks for it. A canvass would fail: all others
-    /// still hear that leader. A late Handover from an earlier leader is ignored.
+    /// Campaigns at once at the leader's request. A pre-vote would fail, because the other nodes
+    /// still receive the leader's heartbeats. A late Handover from an earlier leader is ignored.
     pub(crate) fn on_handover(&mut self, from: NodeId, handover: &Handover, fx: &mut Effects) {
         let ballot = handover.ballot;
         let is_last = self.view() <= Some(ballot) || self.is_last_before_change(ballot);
@@ -37,31 +38,32 @@ impl Replica {
         }
     }
 
-    /// Asks all nodes whether they would follow this node, and counts this node's own yes.
-    fn canvass(&mut self, fx: &mut Effects) {
-        let round = self.election.begin_canvass(&self.config, self.now);
+    /// Sends a pre-vote request to all peers, and counts this node's own vote.
+    fn send_pre_vote(&mut self, fx: &mut Effects) {
+        let round = self.election.begin_pre_vote(&self.config, self.now);
         let decided = self.learner.decided();
         for peer in self.config.peers() {
             fx.send_early(peer, Canvass { round, decided });
         }
-        self.count_yes(self.config.node, round, self.acceptor.promised(), fx);
+        self.count_pre_vote(self.config.node, round, self.acceptor.promised(), fx);
     }
 
-    pub(crate) fn on_canvass(&mut self, from: NodeId, canvass: &Canvass, fx: &mut Effects) {
-        self.learner.on_hint(from, canvass.decided);
+    pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: &Canvass, fx: &mut Effects) {
+        self.learner.on_hint(from, request.decided);
         let leads = match &self.leadership {
-            // A candidate has promised to itself, and is bound by that like any other node.
+            // A candidate's promise to itself has restarted its election timer, which is checked
+            // below.
             Leadership::None | Leadership::Campaign(_) => false,
             Leadership::Lead(lead) => {
-                lead.pulse.is_in_touch(self.now, self.config.timing.reach_ticks)
+                lead.heartbeats.has_recent_quorum(self.now, self.config.timing.reach_ticks)
             }
         };
-        let is_free = !leads && !self.election.hears_other_than(from, &self.config, self.now);
-        // A canvass has no ballot. The decided slots show whether its sender knows these members.
-        let is_equal = self.config.is_member(from) && self.config.since() <= canvass.decided;
-        let yes = is_free && is_equal && self.may_vote();
+        let is_free = !leads && !self.election.follows_other_than(from, &self.config, self.now);
+        // A pre-vote has no ballot. The sender's decided slot shows if it knows this configuration.
+        let is_current_member = self.config.is_member(from) && self.config.since() <= request.decided;
+        let yes = is_free && is_current_member && self.may_vote();
         let answer = CanvassAnswer {
-            round: canvass.round,
+            round: request.round,
             yes,
             promised: self.acceptor.promised(),
             decided: self.learner.decided(),
@@ -70,7 +72,7 @@ impl Replica {
         fx.send_early(from, answer);
     }
 
-    pub(crate) fn on_canvass_answer(
+    pub(crate) fn on_pre_vote_answer(
         &mut self,
         from: NodeId,
         answer: &CanvassAnswer,
@@ -80,15 +82,15 @@ impl Replica {
         let replaced = self.admit(from, &answer.seal, fx) == Admission::Replaced;
         let counts = !replaced && self.config.is_member(from);
         if answer.yes && counts && matches!(self.leadership, Leadership::None) {
-            // The messages of a new campaign leave after the commit. So a yes counts even if this
-            // step has just recorded the sender's store.
-            self.count_yes(from, answer.round, answer.promised, fx);
+            // The pre-vote counts even if this step has just recorded the sender's store, because
+            // the Prepare messages are sent only after the commit.
+            self.count_pre_vote(from, answer.round, answer.promised, fx);
         }
     }
 
-    fn count_yes(&mut self, from: NodeId, round: u64, promised: Option<Ballot>, fx: &mut Effects) {
+    fn count_pre_vote(&mut self, from: NodeId, round: u64, promised: Option<Ballot>, fx: &mut Effects) {
         let incarnation = self.acceptor.state.incarnation(from).unwrap_or(self.config.incarnation);
-        let won = self.election.on_yes(&self.config, from, round, promised, incarnation);
+        let won = self.election.on_pre_vote_granted(&self.config, from, round, promised, incarnation);
         if let Some(highest) = won {
             self.campaign(highest, Slot(0), None, fx);
         }
@@ -114,17 +116,17 @@ impl Replica {
         let (me, decided) = (self.config.node, self.learner.decided());
         let promised = self.acceptor.on_prepare(&self.config, me, ballot, decided, fx);
         assert!(promised, "A1: a fresh ballot lies above every own promise");
-        self.prepare_all(fx);
+        self.send_prepares(fx);
     }
 
-    fn prepare_all(&self, fx: &mut Effects) {
+    fn send_prepares(&self, fx: &mut Effects) {
         for peer in self.config.peers() {
-            self.prepare(peer, fx);
+            self.send_prepare(peer, fx);
         }
     }
 
-    /// If this node campaigns, asks a member for its promise, unless the member has promised.
-    pub(crate) fn prepare(&self, peer: NodeId, fx: &mut Effects) {
+    /// Sends a Prepare to `peer`, if this node campaigns and the peer has not promised yet.
+    pub(crate) fn send_prepare(&self, peer: NodeId, fx: &mut Effects) {
         if let Leadership::Campaign(Campaign { scout, .. }) = &self.leadership
             && !scout.has_promise_of(peer)
         {
@@ -140,17 +142,17 @@ impl Replica {
             self.election.on_campaign_timeout(&self.config, self.now);
         } else if self.now >= campaign.retry_at {
             campaign.retry_at = self.now + self.config.timing.heartbeat_ticks;
-            self.prepare_all(fx);
+            self.send_prepares(fx);
         }
     }
 
     pub(crate) fn on_promise(&mut self, from: NodeId, promise: Promise, fx: &mut Effects) {
         if from != self.config.node {
-            self.hear_pledges(from, promise.seal.incarnation, promise.pledges);
+            self.on_commitments(from, promise.seal.incarnation, promise.pledges);
             match self.admit(from, &promise.seal, fx) {
                 Admission::Known => (),
-                // The vote of a new store counts only once the store is on record. The campaign
-                // soon asks for the vote again.
+                // A new store's promise counts only once its incarnation is durable here. The
+                // campaign soon repeats the Prepare.
                 Admission::New | Admission::Replaced => return,
             }
         }
@@ -158,15 +160,15 @@ impl Replica {
         if let Leadership::Campaign(campaign) = &mut self.leadership
             && campaign.scout.on_promise(from, promise)
         {
-            self.take_office(fx);
+            self.become_leader(fx);
         }
     }
 
     pub(crate) fn on_preempted(&mut self, from: NodeId, preempted: &Preempted, fx: &mut Effects) {
         if self.leadership.ballot() == Some(preempted.refused) {
             self.step_down(fx);
-            self.election.hurry(self.now);
+            self.election.expire_timer(self.now);
         }
-        self.meets_later_members(from, preempted.promised, fx);
+        self.catch_up_if_later_ballot(from, preempted.promised, fx);
     }
 }

@@ -1,15 +1,14 @@
 //! The scout: collects the promises of phase 1 and determines what to propose (PMMC 2.2).
 //!
-//! A scout uses no clock. A scout adopts only what was accepted in the *highest* ballot in which
-//! any member of its quorum accepted anything.
+//! A scout uses no clock. A scout adopts only the pvalues of the *highest* ballot in which any
+//! member of its quorum has voted.
 //!
-//! Adopting this ballot alone is enough. Let a command be decided in slot s, at or above the
-//! highest decided mark of the quorum. A member of the quorum accepted the command (A5). Every
-//! higher ballot adopted the command in its first run (P2c, by induction). Whoever accepted
-//! anything in such a ballot holds its first run or has a higher decided mark (an invariant of the
-//! acceptor). So a command that appears only in an older ballot was never decided. The scout does
-//! not adopt such a command, because its client has sent the request again, and no request may be
-//! decided twice.
+//! Proof that this ballot is enough: let a command be decided in slot s, at or above the highest
+//! decided mark of the quorum. A member of the quorum accepted the command (A5). Every higher
+//! ballot adopted the command in its first run (P2c, by induction). An acceptor that voted in such
+//! a ballot holds the first run or has a higher decided mark (see `acceptor`). A command that
+//! appears only in an older ballot was therefore never decided. The scout drops such a command,
+//! because its client has sent the request again, and no request may be decided twice.
 
 use std::collections::BTreeMap;
 
@@ -32,20 +31,19 @@ pub(crate) struct Scout {
 pub(crate) struct Adopted {
     /// The highest decided mark of the quorum: every slot below is decided.
     pub(crate) mark: Slot,
-    /// The commands to propose from the decided mark on, with no-ops in empty slots. The list may
-    /// be empty.
+    /// The commands to propose from `mark` on, with no-ops in empty slots. May be empty.
     pub(crate) commands: Vec<Command>,
 }
 
 impl Adopted {
-    /// Leaves out what lies behind a change of members: later slots belong to others.
+    /// Drops the commands after a reconfiguration, because the new members decide those slots.
     pub(crate) fn up_to_change(mut self) -> Adopted {
         let closing = self.commands.iter().position(|command| command.members().is_some());
         self.commands.truncate(closing.map_or(self.commands.len(), |closing| closing + 1));
         self
     }
 
-    /// Whether the last command changes the members, so that nothing may follow it.
+    /// Whether the last command is a reconfiguration, after which this ballot may propose nothing.
     pub(crate) fn closes(&self) -> bool {
         self.commands.last().is_some_and(|command| command.members().is_some())
     }
@@ -56,8 +54,8 @@ impl Scout {
         Scout { ballot, quorum, fill_to, promises: BTreeMap::new() }
     }
 
-    /// Counts a promise for this ballot. Returns whether a quorum has promised, including the
-    /// campaigner: a leader that campaigns again must find its own earlier proposals.
+    /// Counts a promise for this ballot, and returns whether a quorum has promised. The quorum must
+    /// include the candidate, so that a re-elected leader finds its own earlier proposals.
     pub(crate) fn on_promise(&mut self, from: NodeId, promise: Promise) -> bool {
         if promise.ballot != self.ballot {
             return false;
@@ -76,7 +74,7 @@ impl Scout {
     }
 
     /// Drops the promises of a node's older stores, because a newer store is known.
-    pub(crate) fn forget(&mut self, node: NodeId, older_than: Incarnation) {
+    pub(crate) fn drop_replaced(&mut self, node: NodeId, older_than: Incarnation) {
         self.promises
             .retain(|from, promise| *from != node || promise.seal.incarnation >= older_than);
     }
@@ -87,9 +85,9 @@ impl Scout {
         marks.max_by_key(|(_, mark)| *mark).expect("asked once a quorum has promised")
     }
 
-    /// Whether no other node can have decided anything since the campaigner last led. The decision
-    /// of a later leader would appear as a vote in that leader's ballot.
-    pub(crate) fn is_alone(&self) -> bool {
+    /// Whether no other node can have decided anything since the candidate last led. Another
+    /// leader's decision would appear as a vote in that leader's ballot.
+    pub(crate) fn saw_no_other_leader(&self) -> bool {
         self.highest_accepted_in().is_none_or(|ballot| ballot.node == self.ballot.node)
     }
 
@@ -97,14 +95,14 @@ impl Scout {
         self.promises.values().filter_map(|promise| promise.accepted_in).max()
     }
 
-    /// The commands that the promises of the quorum oblige this ballot to propose.
+    /// Returns the commands that the new leader must propose again, given the quorum's promises.
     pub(crate) fn adopt(self) -> Adopted {
         let (_, mark) = self.highest_mark();
         let highest = self.highest_accepted_in();
-        let shown = self.promises.into_values().flat_map(|promise| promise.accepted);
+        let listed = self.promises.into_values().flat_map(|promise| promise.accepted);
         let wanted = |pvalue: &PValue| Some(pvalue.ballot) == highest && pvalue.slot >= mark;
         let mut adopted: BTreeMap<Slot, Command> =
-            shown.filter(wanted).map(|pvalue| (pvalue.slot, pvalue.command)).collect();
+            listed.filter(wanted).map(|pvalue| (pvalue.slot, pvalue.command)).collect();
         let top = adopted.last_key_value().map_or(mark, |(slot, _)| slot.next());
         let end = top.max(self.fill_to);
         // An empty slot gets a no-op: a client's command there would overtake an earlier one.
@@ -137,12 +135,12 @@ mod tests {
         })
     }
 
-    type Shown = &'static [(u64, u64, &'static str)];
+    type Listed = &'static [(u64, u64, &'static str)];
 
     /// Returns the result of a scout for promises given as (mark, [(ballot, slot, command)]).
-    fn adopt(fill_to: u64, promises: &[(u64, Shown)]) -> (u64, Vec<Command>) {
+    fn adopt(fill_to: u64, promises: &[(u64, Listed)]) -> (u64, Vec<Command>) {
         let mut scout = Scout::new(ballot(9), promises.len(), Slot(fill_to));
-        for (node, (mark, shown)) in promises.iter().enumerate() {
+        for (node, (mark, listed)) in promises.iter().enumerate() {
             let pvalue = |(round, slot, name): &(u64, u64, &'static str)| PValue {
                 ballot: ballot(*round),
                 slot: Slot(*slot),
@@ -151,8 +149,8 @@ mod tests {
             let promise = Promise {
                 ballot: ballot(9),
                 mark: Slot(*mark),
-                accepted_in: shown.iter().map(|(round, _, _)| ballot(*round)).max(),
-                accepted: shown.iter().map(pvalue).collect(),
+                accepted_in: listed.iter().map(|(round, _, _)| ballot(*round)).max(),
+                accepted: listed.iter().map(pvalue).collect(),
                 pledges: 1,
                 seal: Seal { incarnation: Incarnation(1), known: vec![] },
             };
@@ -194,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_highest_ballot_decided_already_outbids_what_an_older_one_left() {
+    fn a_decided_command_is_not_adopted_again_from_an_older_ballot() {
         let found = adopt(0, &[(0, &[(1, 0, "a"), (1, 1, "b")]), (1, &[(2, 0, "b")])]);
         assert_eq!(found, (1, vec![]), "b stands in slot 0, and not again in slot 1");
     }

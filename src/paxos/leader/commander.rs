@@ -3,8 +3,8 @@
 //! One commander serves all slots of its ballot, because votes are cumulative: `Accepted(from,
 //! up_to)` covers everything that the ballot proposed in between. The commander uses no clock.
 //!
-//! Invariant: the watermark rests only on votes for this ballot, and on the slots before its first
-//! proposal, which were known to be decided. **A watermark makes no other claim.**
+//! Invariant: the watermark depends only on votes for this ballot, and on the slots before the
+//! ballot's first proposal, which were already decided. **A watermark claims nothing else.**
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,10 +25,9 @@ pub(crate) struct Commander {
     watermark: Slot,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
-    /// Decided runs of commands above a slot that was left empty on purpose. Learner sync stops at
-    /// the empty slot, so only the leader can send such a run again. Without such a run, a node
-    /// cannot vote for later ones.
-    kept: Vec<InFlight>,
+    /// Decided runs above a hole that fault injection left. Catch-up stops at the hole, so only the
+    /// leader can retransmit these runs. A follower needs them before it can vote for later runs.
+    above_holes: Vec<InFlight>,
     /// Slots left empty on purpose: separate ranges `from..to` in ascending order.
     holes: Vec<(Slot, Slot)>,
     /// The voters that decided the latest run.
@@ -43,7 +42,7 @@ struct InFlight {
 }
 
 impl Commander {
-    /// Phase 2 from slot `first` on. Every slot below `first` is decided and known.
+    /// Starts phase 2 at slot `first`. Every slot below `first` is already decided.
     pub(crate) fn new(ballot: Ballot, quorum: usize, first: Slot) -> Commander {
         Commander {
             ballot,
@@ -53,7 +52,7 @@ impl Commander {
             watermark: first,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
-            kept: Vec::new(),
+            above_holes: Vec::new(),
             holes: Vec::new(),
             deciders: BTreeMap::new(),
         }
@@ -78,7 +77,7 @@ impl Commander {
         &self.holes
     }
 
-    /// The bytes of commands that may be proposed now, if `decided` is the lowest undecided slot.
+    /// The command bytes that still fit in the proposal window. `decided` is the first open slot.
     pub(crate) fn room(&self, limits: &Limits, decided: Slot) -> usize {
         let slots = self.next.since(decided);
         if slots >= limits.window_slots || self.in_flight.len() >= limits.window_runs {
@@ -113,7 +112,7 @@ impl Commander {
         if accepted.ballot != self.ballot {
             return false;
         }
-        for InFlight { run, voters } in self.kept.iter_mut().chain(&mut self.in_flight) {
+        for InFlight { run, voters } in self.above_holes.iter_mut().chain(&mut self.in_flight) {
             if accepted.from <= run.first && run.end() <= accepted.up_to {
                 voters.insert(from, accepted.seal.incarnation);
             }
@@ -122,34 +121,34 @@ impl Commander {
         while let Some(sent) = self.in_flight.pop_front_if(|sent| sent.voters.len() >= self.quorum)
         {
             self.watermark = sent.run.end();
-            // Above an empty slot, decided commands still take space: a Promise lists them all.
+            // Decided commands above a hole still count against the window: a Promise lists them.
             if self.holes.is_empty() {
                 self.in_flight_bytes -= weight(&sent.run);
                 self.deciders = sent.voters;
             } else {
-                self.kept.push(sent);
+                self.above_holes.push(sent);
             }
         }
         self.watermark > before
     }
 
     /// Drops the votes of a node's older stores, because a newer store is known.
-    pub(crate) fn forget(&mut self, node: NodeId, older_than: Incarnation) {
-        for InFlight { voters, .. } in self.kept.iter_mut().chain(&mut self.in_flight) {
+    pub(crate) fn drop_replaced(&mut self, node: NodeId, older_than: Incarnation) {
+        for InFlight { voters, .. } in self.above_holes.iter_mut().chain(&mut self.in_flight) {
             voters.retain(|from, incarnation| *from != node || *incarnation >= older_than);
         }
     }
 
-    /// The runs of commands that a node has not voted for and cannot get by learner sync.
+    /// The runs that a node has not voted for and cannot get by catch-up.
     pub(crate) fn missing(&self, node: NodeId) -> impl Iterator<Item = Accept> {
-        let sent = self.kept.iter().chain(&self.in_flight);
+        let sent = self.above_holes.iter().chain(&self.in_flight);
         let missing = sent.filter(move |sent| !sent.voters.contains_key(&node));
         missing.map(|sent| Accept { run: sent.run.clone(), watermark: self.watermark })
     }
 
     /// The size of the commands in [`Commander::missing`], in bytes.
     pub(crate) fn missing_bytes(&self, node: NodeId) -> usize {
-        let sent = self.kept.iter().chain(&self.in_flight);
+        let sent = self.above_holes.iter().chain(&self.in_flight);
         sent.filter(|sent| !sent.voters.contains_key(&node)).map(|sent| weight(&sent.run)).sum()
     }
 
@@ -158,7 +157,7 @@ impl Commander {
         self.deciders.contains_key(&node)
     }
 
-    /// The state that determines future proposals and decisions, as text.
+    /// The commander's part of the model checker's fingerprint.
     #[cfg(feature = "sim")]
     pub(crate) fn search_key(&self) -> String {
         format!("{:?}", Commander { deciders: BTreeMap::new(), ..self.clone() })
@@ -249,7 +248,7 @@ mod tests {
 
     /// Fails if the commander drops commands above an empty slot as soon as a quorum has them.
     #[test]
-    fn what_is_decided_above_a_hole_is_sent_to_whom_it_misses() {
+    fn runs_decided_above_a_hole_are_retransmitted() {
         let mut commander = commander();
         commander.propose(vec![Command::Noop]);
         for node in [0, 1] {
@@ -273,7 +272,7 @@ mod tests {
         let mut commander = commander();
         commander.propose(vec![Command::Noop]);
         commander.on_accepted(NodeId(1), &accepted(3, 5, 6));
-        commander.forget(NodeId(1), Incarnation(2));
+        commander.drop_replaced(NodeId(1), Incarnation(2));
         assert!(!commander.on_accepted(NodeId(0), &accepted(3, 5, 6)));
     }
 }

@@ -1,8 +1,8 @@
 //! Flow control: which peers get a leader's proposals, and when a proposal is sent again.
 //!
-//! A peer that lags cannot accept new commands. It gets none until it has caught up, because they
-//! would take the bandwidth that it needs for that. Large commands are sent again only after an
-//! echo has shown that the earlier copy is no longer on its way.
+//! A lagging peer cannot accept new commands, and sending them would take bandwidth from its
+//! catch-up. The leader therefore sends it no proposals until it has caught up. Large commands are
+//! retransmitted only after an echo has shown that the earlier copy is no longer in transit.
 
 use super::{Lead, Leadership};
 use crate::paxos::ballot::{NodeId, Slot};
@@ -10,14 +10,14 @@ use crate::paxos::durable::Effects;
 use crate::paxos::message::Resend;
 use crate::paxos::replica::Replica;
 
-/// The size up to which commands are sent again on a timeout alone, in bytes. With the default
-/// timeouts, these copies take at most a sixth of 1 Mbit/s.
-const SMALL_BYTES: usize = 2 << 10;
+/// Maximum command bytes that are retransmitted on a timeout alone. With the default timeouts,
+/// these retransmissions use at most a sixth of a 1 Mbit/s link.
+const SMALL_BYTES_MAX: usize = 2 << 10;
 
 impl Replica {
-    /// Notes that a peer was sent the decided commands below `known`. A leader pauses its proposals
-    /// to that peer if more is decided, and otherwise continues with those that the peer lacks.
-    pub(crate) fn note_served(&mut self, peer: NodeId, known: Slot, fx: &mut Effects) {
+    /// Updates flow control after a peer was sent the decisions below `known`. Pauses proposals to
+    /// the peer if it still lags, and otherwise sends it the undecided commands.
+    pub(crate) fn on_catch_up_served(&mut self, peer: NodeId, known: Slot, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         if !self.config.is_member(peer) {
             return;
@@ -30,11 +30,10 @@ impl Replica {
         }
     }
 
-    /// Answers a peer that lacks earlier commands.
+    /// Retransmits the undecided commands to a peer that reported a gap.
     pub(crate) fn on_resend(&mut self, from: NodeId, resend: &Resend, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
-        // A node asks for earlier commands with each run that it cannot accept. One answer is
-        // enough.
+        // A peer sends Resend for every run that it cannot accept, so limit the rate of answers.
         let is_due = lead.resent_at.get(&from).is_none_or(|at| {
             let may_repeat = lead.is_small(from) || lead.has_arrived(from, *at);
             self.now >= at + self.config.timing.heartbeat_ticks && may_repeat
@@ -54,8 +53,8 @@ impl Lead {
         }
     }
 
-    /// Handles an echo. If it shows that large commands should have arrived, their vote is due at
-    /// the given time. The echo comes first, because a vote waits for the disk.
+    /// Schedules a retransmission at `due`, if the peer's echo shows that large commands should
+    /// have arrived. The delay allows for the peer's disk sync, which precedes its vote.
     pub(super) fn expect_vote(&mut self, peer: NodeId, due: u64) {
         if self.is_overdue(peer) {
             self.vote_due.entry(peer).or_insert(due);
@@ -72,21 +71,20 @@ impl Lead {
         }
     }
 
-    /// Whether a peer has not voted for large commands of which no copy is on its way.
+    /// Whether a peer has not voted for large commands, and no copy of them is still in transit.
     fn is_overdue(&self, peer: NodeId) -> bool {
         let resent_at = self.resent_at.get(&peer).copied().unwrap_or(0);
         self.has_arrived(peer, self.proposed_at.max(resent_at)) && !self.is_small(peer)
     }
 
-    /// Whether a peer that can accept commands has received those sent until this time, unless they
-    /// were lost.
+    /// Whether the commands sent to a non-lagging peer up to `sent_at` have arrived or been lost.
     fn has_arrived(&self, peer: NodeId, sent_at: u64) -> bool {
-        self.pulse.has_echo_after(peer, sent_at) && !self.lagging.contains(&peer)
+        self.heartbeats.has_echo_after(peer, sent_at) && !self.lagging.contains(&peer)
     }
 
     /// Whether the commands for which a peer has not voted are small.
     fn is_small(&self, peer: NodeId) -> bool {
-        self.commander.missing_bytes(peer) <= SMALL_BYTES
+        self.commander.missing_bytes(peer) <= SMALL_BYTES_MAX
     }
 
     fn send_missing(&mut self, peer: NodeId, now: u64, fx: &mut Effects) {

@@ -1,12 +1,17 @@
-//! Hand-over: a leader makes a chosen peer its successor, without an election timeout.
+//! Handover (leadership transfer): a leader makes a peer its successor, without an election
+//! timeout.
 //!
-//! The leader proposes nothing new, waits until all its proposals are decided, and then sends a
-//! Handover. The receiver campaigns at once, without a canvass. The rest is an ordinary change of
-//! leaders: the old leader steps down when it promises the new ballot. So this file holds no rule
-//! for safety.
+//! The leader stops proposing, waits until all its proposals are decided, and then sends a
+//! Handover. The successor campaigns at once, without a pre-vote, and the old leader steps down
+//! when it promises the new ballot. Safety does not depend on this file.
 //!
-//! Requests that arrive meanwhile wait in the leader's queue. If nobody takes over in time, the
-//! leader proposes them. Otherwise their clients send them to the new leader, as after any change.
+//! Requests that arrive meanwhile wait in the leader's queue. If the handover times out, the leader
+//! proposes them. Otherwise their clients retry at the new leader.
+//!
+//! A leader that hands over on its own initiative first runs a *link check*, because even a failed
+//! campaign deposes the leader. Also, a successor whose quorum needs the old leader would wait for
+//! that leader's disk in every decision. The leader sends one probe per voter, through the
+//! successor to the voter and back. Only the leader holds state, and it keeps proposing meanwhile.
 
 use super::{Lead, Leadership};
 use crate::paxos::ballot::NodeId;
@@ -14,28 +19,27 @@ use crate::paxos::durable::Effects;
 use crate::paxos::message::Handover;
 use crate::paxos::replica::Replica;
 
-/// The number of heartbeat intervals after which a leader goes on if nobody has taken over: half an
-/// election timeout.
-const PATIENCE: u64 = 4;
+/// The timeout of a handover, in heartbeat intervals: half an election timeout.
+const HANDOVER_TIMEOUT_HEARTBEATS: u64 = 4;
 
 /// The number of heartbeat intervals within which a live peer echoes a heartbeat.
-const ECHO_PATIENCE: u64 = 2;
+const ECHO_TIMEOUT_HEARTBEATS: u64 = 2;
 
-/// A hand-over that is under way.
+/// A leadership transfer in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct HandingOver {
-    heir: NodeId,
-    /// The time at which the leader gives up the hand-over.
+    successor: NodeId,
+    /// The time at which the leader abandons the handover.
     pub(crate) until: u64,
-    /// The time of the next Handover. The last one may be lost.
+    /// The time at which the Handover message is sent again, in case it was lost.
     due: u64,
 }
 
 impl Lead {
-    /// Notes that the connection from a peer broke. A hand-over to that peer ends.
-    pub(crate) fn lose(&mut self, node: NodeId) {
-        self.pulse.lose(node);
-        self.handover.take_if(|handover| handover.heir == node);
+    /// Handles a broken connection from a peer, and cancels any handover to that peer.
+    pub(crate) fn on_disconnect(&mut self, node: NodeId) {
+        self.heartbeats.on_disconnect(node);
+        self.handover.take_if(|handover| handover.successor == node);
     }
 }
 
@@ -51,25 +55,25 @@ impl Replica {
     #[must_use]
     pub fn lag_of(&self, peer: NodeId) -> Option<u64> {
         let Leadership::Lead(lead) = &self.leadership else { return None };
-        let patience = self.config.timing.heartbeat_ticks * ECHO_PATIENCE;
+        let timeout = self.config.timing.heartbeat_ticks * ECHO_TIMEOUT_HEARTBEATS;
         if self.config.is_learner(peer) {
-            let echoed = lead.learners.get(&peer).filter(|(at, _)| self.now <= at + patience);
+            let echoed = lead.learners.get(&peer).filter(|(at, _)| self.now <= at + timeout);
             return echoed.map(|(_, lacked)| lacked.end.since(lacked.start));
         }
-        lead.pulse.lag(peer, self.now, patience)
+        lead.heartbeats.lag(peer, self.now, timeout)
     }
 
-    /// Whether a learner has reported to this leader that it has every slot before the present
-    /// members, and so everything that was decided before it joined.
+    /// Whether a learner has reported to this leader that it has all slots before the current
+    /// configuration. Those slots include everything decided before the learner joined.
     pub(crate) fn has_learner_entered(&self, learner: NodeId) -> bool {
         let Leadership::Lead(lead) = &self.leadership else { return false };
         lead.learners.get(&learner).is_some_and(|(_, lacked)| lacked.start >= self.config.since())
     }
 
-    pub(crate) fn begin_handover(&mut self, heir: NodeId) {
+    pub(crate) fn begin_handover(&mut self, successor: NodeId) {
         if let Leadership::Lead(lead) = &mut self.leadership {
-            let until = self.now + self.config.timing.heartbeat_ticks * PATIENCE;
-            lead.handover = Some(HandingOver { heir, until, due: self.now });
+            let until = self.now + self.config.timing.heartbeat_ticks * HANDOVER_TIMEOUT_HEARTBEATS;
+            lead.handover = Some(HandingOver { successor, until, due: self.now });
         }
     }
 
@@ -79,7 +83,7 @@ impl Replica {
         let is_done = lead.adopted.is_none() && lead.commander.is_idle();
         if let Some(handover) = lead.handover.as_mut().filter(|it| is_done && self.now >= it.due) {
             handover.due = self.now + self.config.timing.heartbeat_ticks;
-            fx.send_early(handover.heir, Handover { ballot: lead.ballot });
+            fx.send_early(handover.successor, Handover { ballot: lead.ballot });
         }
     }
 }

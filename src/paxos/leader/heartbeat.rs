@@ -1,17 +1,17 @@
-//! The pulse of a leader: its heartbeats, their echoes, and the reads that wait for an echo.
+//! A leader's heartbeats, their acknowledgements (*echoes*), and the reads that wait for them.
 //!
-//! A leader is *in touch* while it has recently heard from a quorum that follows it, however long
-//! the round trips are. That serves liveness only, because another node may have led since an echo
-//! was sent. A read is answered after a quorum has echoed a heartbeat that was *sent after the read
-//! arrived* (Ongaro 6.4). Before that echo, another leader may have decided something newer. All
-//! waiting reads share one round of heartbeats. No clock is trusted.
+//! A leader stays in its role while it has had recent contact with a quorum of followers, however
+//! long the round trips are. That check serves only liveness, because another node may have been
+//! elected since an echo was sent. A read is answered after a quorum has echoed a heartbeat *sent
+//! after the read arrived* (Ongaro 6.4), which proves that no other leader had decided anything
+//! newer. All waiting reads share one round of heartbeats. Reads do not depend on clocks.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::paxos::ballot::{Incarnation, NodeId, Slot};
 use crate::paxos::notice::ReadId;
 
-/// The heartbeat rounds of one ballot, kept by its leader.
+/// A leader's heartbeat rounds in one ballot.
 #[derive(Clone, Debug)]
 pub(crate) struct Heartbeats {
     me: NodeId,
@@ -35,16 +35,18 @@ pub(crate) struct Heartbeats {
 struct Echoed {
     round: u64,
     sent_at: u64,
-    /// The time of the peer's last sign of life.
-    heard_at: u64,
+    /// The time of the last contact with the peer.
+    contact_at: u64,
     incarnation: Incarnation,
 }
 
-/// The number of rounds kept. An echo of an older round is too late to prove anything.
-const ROUNDS_KEPT: usize = 32;
+/// The number of recent heartbeat rounds that are remembered. Echoes of older rounds confirm no
+/// read.
+const ROUNDS_MAX: usize = 32;
 
 impl Heartbeats {
-    /// The pulse of a leader that has just finished phase 1. Each promise counts as an echo.
+    /// Creates the state for a leader that has just finished phase 1. Each promise counts as an
+    /// echo.
     pub(crate) fn new(
         me: NodeId,
         quorum: usize,
@@ -52,7 +54,7 @@ impl Heartbeats {
         now: u64,
     ) -> Heartbeats {
         let echoed = |(node, incarnation)| {
-            (node, Echoed { round: 0, sent_at: now, heard_at: now, incarnation })
+            (node, Echoed { round: 0, sent_at: now, contact_at: now, incarnation })
         };
         Heartbeats {
             me,
@@ -73,11 +75,11 @@ impl Heartbeats {
         now >= self.next_at || (self.in_round.is_none() && !self.waiting.is_empty())
     }
 
-    /// Begins a round and returns its number.
+    /// Begins a heartbeat round and returns its number.
     pub(crate) fn begin(&mut self, now: u64, interval: u64) -> u64 {
         self.round += 1;
         self.began.push_back((self.round, now));
-        if self.began.len() > ROUNDS_KEPT {
+        if self.began.len() > ROUNDS_MAX {
             self.began.pop_front();
         }
         self.next_at = now + interval;
@@ -92,54 +94,54 @@ impl Heartbeats {
         let began = self.began.iter().find(|(number, _)| *number == round);
         let (round, sent_at) = began.copied().unwrap_or_default();
         if self.echoes.get(&from).is_none_or(|echoed| echoed.round < round) {
-            self.echoes.insert(from, Echoed { round, sent_at, heard_at: sent_at, incarnation });
+            self.echoes.insert(from, Echoed { round, sent_at, contact_at: sent_at, incarnation });
         }
     }
 
-    /// Notes a sign of life of a peer. It counts only if the peer has followed this ballot.
-    pub(crate) fn hear(&mut self, from: NodeId, now: u64) {
-        self.echoes.entry(from).and_modify(|echoed| echoed.heard_at = now);
+    /// Records contact with a peer. Ignored unless the peer has promised or echoed this ballot.
+    pub(crate) fn on_contact(&mut self, from: NodeId, now: u64) {
+        self.echoes.entry(from).and_modify(|echoed| echoed.contact_at = now);
     }
 
-    /// Whether a peer has echoed a heartbeat that was sent after this time. Then everything sent to
-    /// the peer until that time has arrived, or is lost.
+    /// Whether a peer has echoed a heartbeat that was sent after `time`. If so, all messages sent
+    /// to the peer up to `time` have arrived or are lost.
     pub(crate) fn has_echo_after(&self, node: NodeId, time: u64) -> bool {
         self.echoes.get(&node).is_some_and(|echoed| echoed.sent_at > time)
     }
 
-    /// Whether the newest known store of a peer has followed this ballot.
+    /// Whether the newest known store of a peer has promised or echoed this ballot.
     pub(crate) fn has_echo_of(&self, node: NodeId) -> bool {
         self.echoes.contains_key(&node)
     }
 
-    /// Notes how many decided slots a peer lacked when it echoed a heartbeat.
-    pub(crate) fn note_lag(&mut self, from: NodeId, slots: u64) {
+    /// Records how many decided slots a peer lacked when it echoed a heartbeat.
+    pub(crate) fn record_lag(&mut self, from: NodeId, slots: u64) {
         self.lags.insert(from, slots);
     }
 
-    /// Notes that the connection from a peer broke. The earlier echoes of the peer still count.
-    pub(crate) fn lose(&mut self, node: NodeId) {
+    /// Forgets the lag of a peer whose connection broke. The peer's earlier echoes still count.
+    pub(crate) fn on_disconnect(&mut self, node: NodeId) {
         self.lags.remove(&node);
     }
 
-    /// The number of decided slots that a peer lacks. `None` if the peer is silent since the last
-    /// heartbeat that had `patience` ticks to come back.
-    pub(crate) fn lag(&self, node: NodeId, now: u64, patience: u64) -> Option<u64> {
-        let latest = now.saturating_sub(patience);
+    /// The number of decided slots that a peer lacks. `None` if the peer has been silent since the
+    /// latest heartbeat that is at least `timeout` ticks old.
+    pub(crate) fn lag(&self, node: NodeId, now: u64, timeout: u64) -> Option<u64> {
+        let latest = now.saturating_sub(timeout);
         let due = self.began.iter().rev().find(|(_, sent_at)| *sent_at <= latest);
         let due_at = due.map_or(latest, |(_, sent_at)| *sent_at);
-        let echoed = self.echoes.get(&node).filter(|echoed| echoed.heard_at >= due_at);
+        let echoed = self.echoes.get(&node).filter(|echoed| echoed.contact_at >= due_at);
         echoed.and(self.lags.get(&node)).copied()
     }
 
-    /// Whether a peer that has followed this ballot was not heard in the last `ticks` ticks.
+    /// Whether a follower of this ballot has been silent for more than `ticks` ticks.
     pub(crate) fn is_silent(&self, node: NodeId, now: u64, ticks: u64) -> bool {
-        node != self.me && self.echoes.get(&node).is_some_and(|it| it.heard_at + ticks < now)
+        node != self.me && self.echoes.get(&node).is_some_and(|it| it.contact_at + ticks < now)
     }
 
-    /// Whether a quorum, including this node, was heard in the last `reach` ticks.
-    pub(crate) fn is_in_touch(&self, now: u64, reach: u64) -> bool {
-        self.count(|echoed| echoed.heard_at + reach >= now) >= self.quorum
+    /// Whether a quorum, including this node, has made contact in the last `reach` ticks.
+    pub(crate) fn has_recent_quorum(&self, now: u64, reach: u64) -> bool {
+        self.count(|echoed| echoed.contact_at + reach >= now) >= self.quorum
     }
 
     /// Adds a read that may be answered once every slot below `index` is applied here.
@@ -147,7 +149,7 @@ impl Heartbeats {
         self.waiting.push((id, index));
     }
 
-    /// Removes and returns the reads that may be answered once `decided` slots are decided.
+    /// Removes and returns the reads that a quorum has confirmed and whose index is decided.
     pub(crate) fn ready(&mut self, decided: Slot) -> Vec<(ReadId, Slot)> {
         if let Some((round, reads)) = self.in_round.take() {
             if self.count(|echoed| echoed.round >= round) >= self.quorum {
@@ -166,7 +168,7 @@ impl Heartbeats {
     }
 
     /// Drops the echoes of a node's older stores, because a newer store is known.
-    pub(crate) fn forget(&mut self, node: NodeId, older_than: Incarnation) {
+    pub(crate) fn drop_replaced(&mut self, node: NodeId, older_than: Incarnation) {
         self.echoes.retain(|from, echoed| *from != node || echoed.incarnation >= older_than);
     }
 
@@ -183,78 +185,78 @@ mod tests {
 
     const STORE: Incarnation = Incarnation(1);
 
-    fn pulse() -> Heartbeats {
+    fn new_heartbeats() -> Heartbeats {
         Heartbeats::new(NodeId(0), 2, [(NodeId(1), STORE)], 100)
     }
 
     #[test]
-    fn in_touch_counts_from_the_last_sign_of_life_of_a_follower() {
-        let mut pulse = pulse();
-        assert!(pulse.is_in_touch(150, 50), "a finished phase 1 counts");
-        assert!(!pulse.is_in_touch(151, 50));
-        assert_eq!(pulse.begin(110, 10), 1);
-        pulse.hear(NodeId(2), 140);
-        assert!(!pulse.is_in_touch(151, 50), "node 2 has not followed this ballot");
-        pulse.on_echo(NodeId(2), 1, STORE);
-        pulse.hear(NodeId(2), 150);
-        assert!(pulse.is_in_touch(200, 50), "however long the round trip was");
-        assert!(!pulse.is_in_touch(201, 50));
+    fn a_recent_quorum_counts_from_the_last_contact() {
+        let mut heartbeats = new_heartbeats();
+        assert!(heartbeats.has_recent_quorum(150, 50), "a finished phase 1 counts");
+        assert!(!heartbeats.has_recent_quorum(151, 50));
+        assert_eq!(heartbeats.begin(110, 10), 1);
+        heartbeats.on_contact(NodeId(2), 140);
+        assert!(!heartbeats.has_recent_quorum(151, 50), "node 2 has not followed this ballot");
+        heartbeats.on_echo(NodeId(2), 1, STORE);
+        heartbeats.on_contact(NodeId(2), 150);
+        assert!(heartbeats.has_recent_quorum(200, 50), "however long the round trip was");
+        assert!(!heartbeats.has_recent_quorum(201, 50));
     }
 
     #[test]
     fn a_read_waits_for_a_round_that_began_after_it() {
-        let mut pulse = pulse();
-        pulse.begin(100, 10);
-        pulse.read(ReadId(7), Slot(3));
-        pulse.on_echo(NodeId(1), 1, STORE);
-        assert_eq!(pulse.ready(Slot(9)), [], "round 1 began before the read");
-        assert!(pulse.is_due(101), "so another is due at once");
-        pulse.begin(101, 10);
-        pulse.on_echo(NodeId(1), 1, STORE);
-        assert_eq!(pulse.ready(Slot(9)), [], "an echo of the earlier round");
-        pulse.on_echo(NodeId(1), 2, STORE);
-        assert_eq!(pulse.ready(Slot(2)), [], "the index is not decided yet");
-        assert_eq!(pulse.ready(Slot(3)), [(ReadId(7), Slot(3))]);
-        assert_eq!(pulse.ready(Slot(3)), [], "once");
+        let mut heartbeats = new_heartbeats();
+        heartbeats.begin(100, 10);
+        heartbeats.read(ReadId(7), Slot(3));
+        heartbeats.on_echo(NodeId(1), 1, STORE);
+        assert_eq!(heartbeats.ready(Slot(9)), [], "round 1 began before the read");
+        assert!(heartbeats.is_due(101), "so another is due at once");
+        heartbeats.begin(101, 10);
+        heartbeats.on_echo(NodeId(1), 1, STORE);
+        assert_eq!(heartbeats.ready(Slot(9)), [], "an echo of the earlier round");
+        heartbeats.on_echo(NodeId(1), 2, STORE);
+        assert_eq!(heartbeats.ready(Slot(2)), [], "the index is not decided yet");
+        assert_eq!(heartbeats.ready(Slot(3)), [(ReadId(7), Slot(3))]);
+        assert_eq!(heartbeats.ready(Slot(3)), [], "once");
     }
 
-    /// Fails if a peer counts as silent because the leader itself stood still or sends many
+    /// Fails if a peer counts as silent because the leader itself was paused or sends many
     /// heartbeats, or if a dead peer counts as alive.
     #[test]
     fn a_peer_that_echoed_the_last_heartbeat_answers() {
-        let mut pulse = pulse();
-        assert_eq!(pulse.lag(NodeId(1), 100, 20), None, "no echo yet");
-        pulse.begin(100, 10);
-        pulse.on_echo(NodeId(1), 1, STORE);
-        pulse.note_lag(NodeId(1), 7);
-        assert_eq!(pulse.lag(NodeId(1), 119, 20), Some(7));
-        assert_eq!(pulse.lag(NodeId(1), 900, 20), Some(7), "no heartbeat was sent since");
-        pulse.begin(900, 10);
-        assert_eq!(pulse.lag(NodeId(1), 919, 20), Some(7), "the echo may be under way");
-        assert_eq!(pulse.lag(NodeId(1), 920, 20), None);
-        for _ in 0..ROUNDS_KEPT {
-            pulse.begin(921, 10);
+        let mut heartbeats = new_heartbeats();
+        assert_eq!(heartbeats.lag(NodeId(1), 100, 20), None, "no echo yet");
+        heartbeats.begin(100, 10);
+        heartbeats.on_echo(NodeId(1), 1, STORE);
+        heartbeats.record_lag(NodeId(1), 7);
+        assert_eq!(heartbeats.lag(NodeId(1), 119, 20), Some(7));
+        assert_eq!(heartbeats.lag(NodeId(1), 900, 20), Some(7), "no heartbeat was sent since");
+        heartbeats.begin(900, 10);
+        assert_eq!(heartbeats.lag(NodeId(1), 919, 20), Some(7), "the echo may be under way");
+        assert_eq!(heartbeats.lag(NodeId(1), 920, 20), None);
+        for _ in 0..ROUNDS_MAX {
+            heartbeats.begin(921, 10);
         }
-        assert_eq!(pulse.lag(NodeId(1), 922, 20), None, "many reads, and a dead peer");
-        let last = pulse.begin(922, 10);
-        pulse.on_echo(NodeId(1), last, STORE);
-        assert_eq!(pulse.lag(NodeId(1), 930, 20), Some(7));
-        pulse.lose(NodeId(1));
-        assert_eq!(pulse.lag(NodeId(1), 930, 20), None, "its connection broke");
+        assert_eq!(heartbeats.lag(NodeId(1), 922, 20), None, "many reads, and a dead peer");
+        let last = heartbeats.begin(922, 10);
+        heartbeats.on_echo(NodeId(1), last, STORE);
+        assert_eq!(heartbeats.lag(NodeId(1), 930, 20), Some(7));
+        heartbeats.on_disconnect(NodeId(1));
+        assert_eq!(heartbeats.lag(NodeId(1), 930, 20), None, "its connection broke");
     }
 
     #[test]
     fn reads_that_arrive_meanwhile_share_the_next_round() {
-        let mut pulse = pulse();
-        pulse.read(ReadId(1), Slot(0));
-        pulse.begin(100, 10);
-        pulse.read(ReadId(2), Slot(0));
-        pulse.read(ReadId(3), Slot(0));
-        assert!(!pulse.is_due(101), "one round at a time");
-        pulse.on_echo(NodeId(1), 1, STORE);
-        assert_eq!(pulse.ready(Slot(0)), [(ReadId(1), Slot(0))]);
-        pulse.begin(102, 10);
-        pulse.on_echo(NodeId(2), 2, STORE);
-        assert_eq!(pulse.ready(Slot(0)).len(), 2);
+        let mut heartbeats = new_heartbeats();
+        heartbeats.read(ReadId(1), Slot(0));
+        heartbeats.begin(100, 10);
+        heartbeats.read(ReadId(2), Slot(0));
+        heartbeats.read(ReadId(3), Slot(0));
+        assert!(!heartbeats.is_due(101), "one round at a time");
+        heartbeats.on_echo(NodeId(1), 1, STORE);
+        assert_eq!(heartbeats.ready(Slot(0)), [(ReadId(1), Slot(0))]);
+        heartbeats.begin(102, 10);
+        heartbeats.on_echo(NodeId(2), 2, STORE);
+        assert_eq!(heartbeats.ready(Slot(0)).len(), 2);
     }
 }

@@ -1,12 +1,11 @@
 //! The intake: the leader's queue of client requests, from arrival until they are applied.
 //!
-//! Invariants: the requests of a session are taken in the order of their numbers, and each request
-//! is taken only once. So one leader never decides a request twice, nor leaves a slot empty by
-//! mistake.
+//! Invariants: the requests of a session are queued in the order of their numbers, and each request
+//! is queued only once. One leader therefore never decides a request twice, nor skips one.
 //!
-//! Requests that arrive through different nodes may overtake each other. A request that arrives too
-//! early is refused, because the missing one may never arrive. The intake still keeps the early
-//! request for a while, so that the client need not send it again.
+//! Requests relayed by different nodes may arrive out of order. A request that arrives before its
+//! predecessor is refused, because the predecessor may never arrive. The intake still buffers the
+//! early request for a while, so that the client need not send it again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,27 +14,27 @@ use crate::paxos::command::{ClientId, Command, Request, RequestNumber};
 use crate::paxos::config::Limits;
 use crate::paxos::notice::Rejection;
 
-/// The requests that a leader has taken and that are not yet applied.
+/// The requests that a leader has queued or proposed, and that are not yet applied.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Intake {
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     waiting_requests: usize,
-    /// The highest request number taken from each client that has a request in progress.
+    /// The highest request number queued for each client that has a request in progress.
     last: BTreeMap<ClientId, RequestNumber>,
     /// The proposed requests with their slots, until they are applied.
     proposed: VecDeque<(Slot, ClientId, RequestNumber)>,
     /// Requests that arrived before a request with a lower number.
     early: BTreeMap<(ClientId, RequestNumber), Request>,
     early_bytes: usize,
-    /// Clients that have left. The next proposed requests also end these clients' sessions.
+    /// Clients that have disconnected for good. The next proposed requests also end their sessions.
     left: VecDeque<ClientId>,
 }
 
 /// The maximum number of ended sessions in one request, so that the request still fits the window.
 const LEFT_MAX: usize = 1024;
 
-/// The maximum number of early requests that are kept.
+/// The maximum number of buffered out-of-order requests.
 const EARLY_MAX: usize = 4096;
 
 #[derive(Clone, Debug)]
@@ -56,7 +55,7 @@ pub(crate) enum Next {
 }
 
 impl Intake {
-    /// Takes a request, unless it is in progress. `applied` is the session's last applied request.
+    /// Queues a request unless it is a duplicate. `applied` is the session's last applied request.
     pub(crate) fn take(
         &mut self,
         request: Request,
@@ -69,14 +68,14 @@ impl Intake {
         }
         let next = RequestNumber(last.0.saturating_add(1));
         if request.number != next {
-            self.keep_early(request, limits);
+            self.buffer_early(request, limits);
             return Err(Rejection::Gap(next));
         }
         self.enqueue(request, limits)
     }
 
-    /// Takes the early requests of a client whose turn has now come, and returns their numbers.
-    pub(crate) fn follow(&mut self, client: ClientId, limits: &Limits) -> Vec<RequestNumber> {
+    /// Queues the client's buffered requests that are now in order, and returns their numbers.
+    pub(crate) fn enqueue_early(&mut self, client: ClientId, limits: &Limits) -> Vec<RequestNumber> {
         let mut taken = Vec::new();
         while let Some(last) = self.last.get(&client) {
             let next = RequestNumber(last.0.saturating_add(1));
@@ -102,8 +101,8 @@ impl Intake {
         Ok(())
     }
 
-    /// Keeps an early request. If there is no room, drops another one, which does no harm.
-    fn keep_early(&mut self, request: Request, limits: &Limits) {
+    /// Buffers an out-of-order request. A full buffer evicts requests, which their clients retry.
+    fn buffer_early(&mut self, request: Request, limits: &Limits) {
         self.early_bytes += request.body.len();
         let key = (request.client, request.number);
         if let Some(before) = self.early.insert(key, request) {
@@ -115,26 +114,26 @@ impl Intake {
         }
     }
 
-    /// Takes a command that is not a client's request, and puts it at the end of the queue.
+    /// Queues a command that the leader itself issues.
     pub(crate) fn take_own(&mut self, command: Command) {
         self.waiting.push_back(Waiting::Own(command));
     }
 
-    /// Drops the waiting commands that are not requests. A leader proposes them because of what it
-    /// knows in its ballot, such as an expired lease. In the next ballot it may know better.
+    /// Drops the queued commands that the leader itself issued. Their cause, such as an expired
+    /// lease, may no longer hold in the next ballot.
     pub(crate) fn drop_own(&mut self) {
         self.waiting.retain(|waiting| !matches!(waiting, Waiting::Own(_)));
     }
 
-    /// Notes that a client has left and expects no more replies. If this leader steps down before
-    /// the next request, the client's session remains, which does no harm.
-    pub(crate) fn note_left(&mut self, client: ClientId) {
+    /// Schedules the end of a departed client's session. If this leader steps down before it
+    /// proposes another request, the session remains, which is harmless.
+    pub(crate) fn record_left(&mut self, client: ClientId) {
         if !self.has(client) && !self.left.contains(&client) {
             self.left.push_back(client);
         }
     }
 
-    /// Makes a command of a request, and adds the sessions of clients that have left.
+    /// Wraps a request in a command that also ends the sessions of departed clients, if any.
     fn command(&mut self, request: Request) -> Command {
         if self.left.is_empty() {
             return Command::Request(request);
@@ -148,17 +147,17 @@ impl Intake {
         self.last.contains_key(&client)
     }
 
-    /// Notes the commands adopted in phase 1 as proposed, from slot `first` on.
+    /// Tracks the commands adopted in phase 1 as proposed, from slot `first` on.
     pub(crate) fn adopt(&mut self, first: Slot, commands: &[Command]) {
         self.proposed.retain(|(slot, _, _)| *slot < first);
-        self.note_proposed(first, commands);
+        self.record_proposed(first, commands);
         for (_, client, number) in &self.proposed {
             let last = self.last.entry(*client).or_insert(*number);
             *last = (*last).max(*number);
         }
     }
 
-    /// Leaves `count` slots empty, after everything that waits now.
+    /// Queues a gap of `count` empty slots (for fault injection).
     pub(crate) fn skip(&mut self, count: u64) {
         self.waiting.push_back(Waiting::Skip(count));
     }
@@ -168,8 +167,8 @@ impl Intake {
         matches!(self.waiting.front(), Some(Waiting::Request(_) | Waiting::Own(_)))
     }
 
-    /// Returns the next entry of the queue, or `None` if nothing waits. Joins waiting commands, up
-    /// to `room` bytes, but returns at least one.
+    /// Removes the next batch of commands or the next gap from the queue. A batch ends when it
+    /// reaches `room` bytes or `slots` commands, but has at least one command.
     pub(crate) fn next(&mut self, room: usize, slots: u64) -> Option<Next> {
         let mut commands = Vec::new();
         let mut bytes = 0;
@@ -199,8 +198,8 @@ impl Intake {
         (!commands.is_empty()).then_some(Next::Commands(commands))
     }
 
-    /// Notes the slots in which commands were proposed.
-    pub(crate) fn note_proposed(&mut self, first: Slot, commands: &[Command]) {
+    /// Records the slots in which requests were proposed.
+    pub(crate) fn record_proposed(&mut self, first: Slot, commands: &[Command]) {
         for (slot, command) in (first.0..).map(Slot).zip(commands) {
             if let Some(request) = command.request() {
                 self.proposed.push_back((slot, request.client, request.number));
@@ -208,8 +207,8 @@ impl Intake {
         }
     }
 
-    /// Forgets the requests in slots below `applied`. If they are repeated, the sessions notice it.
-    pub(crate) fn note_applied(&mut self, applied: Slot) {
+    /// Forgets the requests in slots below `applied`. The session table now detects their retries.
+    pub(crate) fn record_applied(&mut self, applied: Slot) {
         while let Some((slot, client, number)) = self.proposed.front().copied() {
             if slot >= applied {
                 break;
@@ -221,7 +220,7 @@ impl Intake {
         }
     }
 
-    /// The number of requests that wait for a place in the window, and their size in bytes.
+    /// The number and total bytes of requests that wait for room in the proposal window.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         (self.waiting_requests, self.waiting_bytes)
     }
@@ -260,23 +259,23 @@ mod tests {
         assert_eq!(take(&mut intake, 1, 2), Ok(()));
         assert_eq!(intake.outstanding(), 2, "and is not queued again");
         let Some(Next::Commands(commands)) = intake.next(1 << 20, 10) else { panic!("commands") };
-        intake.note_proposed(Slot(7), &commands);
+        intake.record_proposed(Slot(7), &commands);
         assert_eq!(take(&mut intake, 1, 2), Ok(()));
         assert_eq!(intake.outstanding(), 2, "nor proposed again");
-        intake.note_applied(Slot(9));
+        intake.record_applied(Slot(9));
         assert_eq!((intake.outstanding(), intake.has(ClientId(1))), (0, false));
     }
 
     /// Fails if an early request is taken too soon, is not kept, or is counted after it was taken.
     #[test]
-    fn what_came_too_early_follows_at_its_turn() {
+    fn early_requests_are_queued_once_in_order() {
         let (mut intake, limits) = (Intake::default(), Limits::default());
         for number in [3, 2, 5] {
             assert_eq!(take(&mut intake, 1, number), Err(Rejection::Gap(RequestNumber(1))));
         }
-        assert_eq!(intake.follow(ClientId(1), &limits), [], "nothing was taken yet");
+        assert_eq!(intake.enqueue_early(ClientId(1), &limits), [], "nothing was taken yet");
         assert_eq!(take(&mut intake, 1, 1), Ok(()));
-        let followed = intake.follow(ClientId(1), &limits);
+        let followed = intake.enqueue_early(ClientId(1), &limits);
         assert_eq!(followed, [RequestNumber(2), RequestNumber(3)]);
         assert_eq!((intake.outstanding(), intake.early_bytes), (3, 1));
         let Some(Next::Commands(commands)) = intake.next(1 << 20, 10) else { panic!("commands") };
@@ -293,8 +292,8 @@ mod tests {
         assert_eq!(second, Err(Rejection::Busy));
     }
 
-    /// Fails if the end of a session outlasts the ballot in which its lease expired: the client may
-    /// have renewed the lease since.
+    /// Fails if a queued session expiry survives into the next ballot: the client may have renewed
+    /// its lease since.
     #[test]
     fn only_requests_wait_for_the_next_ballot() {
         let mut intake = Intake::default();
@@ -306,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skip_keeps_its_place_in_the_queue() {
+    fn a_skip_stays_in_queue_order() {
         let mut intake = Intake::default();
         take(&mut intake, 1, 1).expect("room");
         intake.skip(3);
@@ -318,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_adopted_is_under_way() {
+    fn adopted_requests_count_as_proposed() {
         let mut intake = Intake::default();
         intake.adopt(Slot(4), &[Command::Noop, Command::Request(request(1, 1))]);
         assert_eq!(take(&mut intake, 1, 1), Ok(()));

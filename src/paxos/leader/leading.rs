@@ -1,4 +1,4 @@
-//! The actions of a leader: phase 2, heartbeats, reads, and stepping down.
+//! The leader's logic: queuing requests, phase 2, heartbeats, reads, and stepping down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::paxos::stores::incarnations::Admission;
 
 impl Replica {
     /// Ends phase 1 and begins to lead, from the highest decided mark of the quorum on.
-    pub(crate) fn take_office(&mut self, fx: &mut Effects) {
+    pub(crate) fn become_leader(&mut self, fx: &mut Effects) {
         let Leadership::Campaign(campaign) =
             std::mem::replace(&mut self.leadership, Leadership::None)
         else {
@@ -25,13 +25,13 @@ impl Replica {
         };
         let scout = campaign.scout;
         let ballot = scout.ballot;
-        let pulse =
+        let heartbeats =
             Heartbeats::new(self.config.node, self.config.quorum(), scout.voters(), self.now);
         let (ahead, _) = scout.highest_mark();
-        // Waiting requests are dropped if another node has led meanwhile: it may have decided them.
-        let kept = campaign.intake.filter(|_| scout.is_alone());
+        // Drop the queued requests if another node has led meanwhile: it may have decided them.
+        let queued = campaign.intake.filter(|_| scout.saw_no_other_leader());
         let adopted = scout.adopt().up_to_change();
-        let mut intake = kept.map(|kept| *kept).unwrap_or_default();
+        let mut intake = queued.map(|queued| *queued).unwrap_or_default();
         intake.drop_own();
         intake.adopt(adopted.mark, &adopted.commands);
         self.has_leader = true;
@@ -47,8 +47,8 @@ impl Replica {
             closing: adopted.closes().then_some(Closing::Proposed),
             adopted: Some(adopted.commands),
             intake,
-            pulse,
-            told: adopted.mark,
+            heartbeats,
+            sent_watermark: adopted.mark,
             retry_at: self.now,
             proposed_at: self.now,
             resent_at: BTreeMap::new(),
@@ -58,12 +58,12 @@ impl Replica {
             link_check: None,
         }));
         self.learner.on_hint(ahead, adopted.mark);
-        self.ask(Some(ahead), fx);
-        // The next input may be a request, which a leader refuses until this is done.
+        self.request_catch_up(Some(ahead), fx);
+        // Propose at once, because the leader refuses requests until the adopted commands are out.
         self.propose_adopted(fx);
     }
 
-    /// Proposes everything that phase 1 adopted at once, when all slots before it are known.
+    /// Proposes all commands adopted in phase 1 as one run, once all earlier slots are known.
     fn propose_adopted(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         if self.learner.decided() < lead.first {
@@ -87,8 +87,8 @@ impl Replica {
         self.send_heartbeat_if_due(fx);
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let watermark = lead.commander.watermark();
-        if lead.told < watermark {
-            lead.told = watermark;
+        if lead.sent_watermark < watermark {
+            lead.sent_watermark = watermark;
             let ballot = lead.ballot;
             for peer in self.config.peers().filter(|peer| !lead.lagging.contains(peer)) {
                 fx.send_early(peer, Decide { ballot, watermark });
@@ -122,34 +122,34 @@ impl Replica {
                 return None;
             }
             let next = lead.commander.next();
-            let left_out = self.config.left_out(lead.ballot, next);
-            if left_out == Some(next) && lead.intake.is_command_next() {
+            let skipped = self.config.next_skipped(lead.ballot, next);
+            if skipped == Some(next) && lead.intake.is_command_next() {
                 lead.commander.skip(1);
                 continue;
             }
-            let slots = left_out.map_or(slots, |end| slots.min(end.since(next)));
+            let slots = skipped.map_or(slots, |end| slots.min(end.since(next)));
             match lead.intake.next(room, slots)? {
                 Next::Skip(count) => lead.commander.skip(count),
                 Next::Commands(commands) => {
-                    lead.intake.note_proposed(lead.commander.next(), &commands);
+                    lead.intake.record_proposed(lead.commander.next(), &commands);
                     return Some(lead.commander.propose(commands));
                 }
             }
         }
     }
 
-    /// Whether a slot must stay empty during this view. Filling any slot would end the view.
-    fn leaves_out_slots(&self) -> bool {
+    /// Whether fault injection requires a hole to stay open. Filling holes would start a new view.
+    fn must_leave_hole(&self) -> bool {
         let Leadership::Lead(lead) = &self.leadership else { return false };
         lead.commander.holes().iter().any(|(from, to)| {
-            self.config.left_out(lead.ballot, *from).is_some_and(|slot| slot < *to)
+            self.config.next_skipped(lead.ballot, *from).is_some_and(|slot| slot < *to)
         })
     }
 
     /// Sends a run of commands to all nodes. The leader's own vote counts once it is on its disk.
     fn send_accept(&mut self, accept: Accept, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
-        lead.told = lead.told.max(accept.watermark);
+        lead.sent_watermark = lead.sent_watermark.max(accept.watermark);
         lead.retry_at = self.now + self.config.timing.heartbeat_ticks * 2;
         lead.proposed_at = self.now;
         for peer in self.config.peers().filter(|peer| !lead.lagging.contains(peer)) {
@@ -162,7 +162,7 @@ impl Replica {
 
     pub(crate) fn on_accepted(&mut self, from: NodeId, accepted: &Accepted, fx: &mut Effects) {
         if from != self.config.node {
-            self.hear_pledges(from, accepted.seal.incarnation, accepted.pledges);
+            self.on_commitments(from, accepted.seal.incarnation, accepted.pledges);
             if self.admit(from, &accepted.seal, fx) != Admission::Known {
                 return;
             }
@@ -171,10 +171,10 @@ impl Replica {
         lead.lagging.remove(&from);
         if lead.commander.on_accepted(from, accepted) {
             let (ballot, watermark) = (lead.ballot, lead.commander.watermark());
-            let heal = lead.commander.has_decided_above_a_hole() && !self.leaves_out_slots();
+            let must_fill = lead.commander.has_decided_above_a_hole() && !self.must_leave_hole();
             self.on_watermark(ballot, watermark, fx);
-            if heal {
-                self.heal(fx);
+            if must_fill {
+                self.fill_holes(fx);
             }
         }
     }
@@ -190,28 +190,28 @@ impl Replica {
         }
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         if admission == Admission::Known && echo.ballot == lead.ballot {
-            lead.pulse.on_echo(from, echo.round, echo.seal.incarnation);
-            lead.pulse.hear(from, self.now);
+            lead.heartbeats.on_echo(from, echo.round, echo.seal.incarnation);
+            lead.heartbeats.on_contact(from, self.now);
             if echo.decided >= self.learner.decided() {
                 lead.lagging.remove(&from);
             }
             lead.expect_vote(from, self.now + self.config.timing.heartbeat_ticks / 2);
-            lead.pulse.note_lag(from, self.learner.decided().since(echo.decided));
-            self.state_check.hear(from, echo.digest);
+            lead.heartbeats.record_lag(from, self.learner.decided().since(echo.decided));
+            self.state_check.on_peer_digest(from, echo.digest);
         }
     }
 
     pub(crate) fn tick_leading(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let timing = self.config.timing;
-        // Perhaps only that member knows that the missing slots are decided. Phase 1 without it
-        // adopts them from the votes of the others.
+        // The member that reported the highest decided mark may have died before this leader caught
+        // up. A new phase 1 without that member adopts the missing slots from the others' votes.
         let is_stuck = self.learner.decided() < lead.first
-            && lead.pulse.is_silent(lead.first_from, self.now, timing.reach_ticks * 6);
-        if !lead.pulse.is_in_touch(self.now, timing.reach_ticks) || is_stuck {
+            && lead.heartbeats.is_silent(lead.first_from, self.now, timing.reach_ticks * 6);
+        if !lead.heartbeats.has_recent_quorum(self.now, timing.reach_ticks) || is_stuck {
             self.step_down(fx);
-            self.election.hurry(self.now);
-            self.election.wait(&self.config, self.now);
+            self.election.expire_timer(self.now);
+            self.election.schedule_retry(&self.config, self.now);
             return;
         }
         lead.handover.take_if(|handover| self.now >= handover.until);
@@ -227,12 +227,12 @@ impl Replica {
 
     fn send_heartbeat_if_due(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
-        if !lead.pulse.is_due(self.now) {
+        if !lead.heartbeats.is_due(self.now) {
             return;
         }
         let heartbeat = Heartbeat {
             ballot: lead.ballot,
-            round: lead.pulse.begin(self.now, self.config.timing.heartbeat_ticks),
+            round: lead.heartbeats.begin(self.now, self.config.timing.heartbeat_ticks),
             watermark: lead.commander.watermark(),
             decided: self.learner.decided(),
             digests: Vec::new(),
@@ -241,17 +241,17 @@ impl Replica {
             let digests = self.state_check.all_for(self.config.node, peer);
             fx.send_early(peer, Heartbeat { digests, ..heartbeat.clone() });
         }
-        self.tell_pledges(fx);
+        self.send_commitments(fx);
     }
 
     fn answer_reads(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
-        for (id, index) in lead.pulse.ready(self.learner.decided()) {
+        for (id, index) in lead.heartbeats.ready(self.learner.decided()) {
             fx.notify(Notice::ReadReady(id, index));
         }
     }
 
-    /// Leaves slots empty after everything that waits now (for fault injection).
+    /// Leaves `count` slots empty after the commands that are queued now (for fault injection).
     pub(crate) fn on_skip(&mut self, count: u64) {
         if let Some(intake) = self.leadership.intake_mut() {
             intake.skip(count.min(SKIP_MAX));
@@ -259,7 +259,7 @@ impl Replica {
     }
 
     /// Fills the slots that were left empty on purpose, by running phase 1 in a new ballot.
-    pub(crate) fn heal(&mut self, fx: &mut Effects) {
+    pub(crate) fn fill_holes(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         if lead.commander.holes().is_empty() {
             return;
@@ -278,15 +278,15 @@ mod tests {
     use crate::paxos::message::{CanvassAnswer, Envelope, Message, PValue, Promise, Seal};
     use crate::paxos::{Ballot, Config, Incarnation, Input, Timing};
 
-    /// Fails if a new leader refuses the requests that arrive together with the last promise. Their
-    /// clients would not notice that it leads by then.
+    /// Fails if a new leader refuses requests that arrive in the same batch as the last promise.
+    /// Their clients would not notice that the node has become the leader.
     #[test]
     fn a_new_leader_takes_requests_at_once() {
         let mut config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(400));
         config.recalls = false;
         let known = Record::Incarnation { node: NodeId(1), incarnation: Incarnation(1) };
         let mut replica = Replica::recover(config, AcceptorState::replay([known]));
-        let hear = |replica: &mut Replica, from, message: Message| {
+        let deliver = |replica: &mut Replica, from, message: Message| {
             let envelope = Envelope { from: NodeId(from), to: NodeId(0), message };
             drop(replica.step(Input::Message(envelope)));
         };
@@ -294,19 +294,19 @@ mod tests {
         drop(replica.step(Input::Tick { elapsed: 1000 }));
         let (yes, promised, decided) = (true, None, Slot(0));
         let answer = CanvassAnswer { round: 1, yes, promised, decided, seal: seal() };
-        hear(&mut replica, 1, answer.into());
+        deliver(&mut replica, 1, answer.into());
         let ballot = replica.view().expect("it campaigns");
         for from in [0, 1] {
             assert!(!replica.is_ready());
             let (mark, accepted_in, accepted) = (Slot(0), None, Vec::new());
             let promise = Promise { ballot, mark, accepted_in, accepted, pledges: 1, seal: seal() };
-            hear(&mut replica, from, promise.into());
+            deliver(&mut replica, from, promise.into());
         }
         assert!(replica.is_ready());
     }
 
-    /// Returns the holes of node 1, which is to leave slot 1 empty, after it has won a later view,
-    /// adopted a value in each of these slots, and proposed three commands.
+    /// Elects node 1 in a later view with slot 1 in `skip_slots`, lets it adopt a value in each
+    /// `adopted` slot and propose three commands, and returns the holes in its log.
     fn holes_in_a_later_view(skips_in_any_view: bool, adopted: &[u64]) -> Vec<(Slot, Slot)> {
         let mut config = Config::new(NodeId(1), Incarnation(1), 3, Timing::from_election(400));
         config.recalls = false;
@@ -314,7 +314,7 @@ mod tests {
         config.skips_in_any_view = skips_in_any_view;
         let known = Record::Incarnation { node: NodeId(2), incarnation: Incarnation(1) };
         let mut replica = Replica::recover(config, AcceptorState::replay([known]));
-        let hear = |replica: &mut Replica, from, message: Message| {
+        let deliver = |replica: &mut Replica, from, message: Message| {
             let envelope = Envelope { from: NodeId(from), to: NodeId(1), message };
             drop(replica.step(Input::Message(envelope)));
         };
@@ -322,7 +322,7 @@ mod tests {
         drop(replica.step(Input::Tick { elapsed: 1000 }));
         let (yes, promised, decided) = (true, None, Slot(0));
         let answer = CanvassAnswer { round: 1, yes, promised, decided, seal: seal() };
-        hear(&mut replica, 2, answer.into());
+        deliver(&mut replica, 2, answer.into());
         let ballot = replica.view().expect("it campaigns");
         let first = Ballot { round: 0, node: NodeId(0), incarnation: Incarnation(1) };
         let value =
@@ -331,7 +331,7 @@ mod tests {
             let accepted: Vec<PValue> = slots.iter().map(value).collect();
             let (mark, accepted_in) = (Slot(0), accepted.first().map(|it| it.ballot));
             let promise = Promise { ballot, mark, accepted_in, accepted, pledges: 1, seal: seal() };
-            hear(&mut replica, from, promise.into());
+            deliver(&mut replica, from, promise.into());
         }
         assert!(replica.is_ready());
         for time in 1..=3 {

@@ -13,26 +13,25 @@ use crate::paxos::durable::Effects;
 use crate::paxos::message::LinkProbe;
 use crate::paxos::replica::Replica;
 
-/// A check that is under way.
+/// A check that a possible successor can reach the voters that it would need.
 #[derive(Clone, Debug)]
 pub(crate) struct LinkCheck {
     successor: NodeId,
     /// The voters whose probes have not returned.
     missing: BTreeSet<NodeId>,
     is_sent: bool,
-    /// The time after which the answers are too old.
+    /// The time at which the check expires.
     until: u64,
 }
 
 impl Replica {
-    /// The peers whose votes came first for the latest decision of this leader.
+    /// The peers whose votes formed the quorum for this leader's latest decision.
     pub(crate) fn fastest_voters(&self) -> Vec<NodeId> {
         let Leadership::Lead(lead) = &self.leadership else { return Vec::new() };
         self.config.peers().filter(|peer| lead.commander.has_decided_last(*peer)).collect()
     }
 
-    /// Begins to check the links between a successor and these voters, in place of any earlier
-    /// check.
+    /// Starts to check the links between `successor` and `voters`, replacing any earlier check.
     pub(crate) fn check_links(&mut self, successor: NodeId, voters: &[NodeId]) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let missing = voters.iter().copied().filter(|voter| *voter != successor).collect();

@@ -1,12 +1,12 @@
-//! The acceptor: promises and accepts, and never takes either back (PMMC 2.1).
+//! The acceptor: makes promises and votes, and never retracts either (PMMC 2.1).
 //!
-//! An acceptor uses no clock and knows only what is on its disk. An acceptor's answers rest on
-//! records, so they leave after the commit. Only `Resend` may leave earlier: it claims nothing.
+//! An acceptor has no clock, and all its state is durable. Its replies are sent after the commit,
+//! except `Resend`, which does not depend on the disk.
 //!
 //! Invariants: the promise only grows (A1). The acceptor accepts only ballots at or above its
-//! promise (A2). Phase 1 also needs a third invariant: *whoever accepted anything in a ballot holds
-//! everything that the ballot proposed below it, or knows it to be decided.* The chain of accepted
-//! commands ensures this.
+//! promise (A2). Phase 1 also needs a third invariant: *an acceptor that accepted a slot in a
+//! ballot holds all earlier proposals of that ballot, or knows that they are decided.* The
+//! [`Chain`] tracks this contiguous range of accepted slots.
 
 use super::validation::SPAN_MAX;
 use crate::paxos::ballot::{Ballot, NodeId, Slot};
@@ -40,8 +40,7 @@ impl Acceptor {
         if self.promised() < Some(ballot) {
             fx.record(&mut self.state, Record::Promised(ballot));
         }
-        // A promise lists everything from the decided mark on, so a higher one keeps the list
-        // short.
+        // A promise lists all votes from the decided mark on, so raising the mark shortens it.
         self.raise_mark(decided, fx);
         let promise = Promise {
             ballot,
@@ -55,8 +54,7 @@ impl Acceptor {
         true
     }
 
-    /// Phase 2b: votes for a run of commands, unless a higher ballot is promised or a run is
-    /// missing.
+    /// Phase 2b: votes for a run, unless a higher ballot is promised or an earlier run is missing.
     pub(crate) fn on_accept(
         &mut self,
         config: &Config,
@@ -76,8 +74,8 @@ impl Acceptor {
         } else if run.end() <= decided {
             self.vote_for_decided(config, from, &run, decided, fx);
         } else if follows(chain, &run, decided) {
-            // Everything below the start of a chain must be decided *on disk*, because a promise
-            // after a crash lists only what lies at or above the durable decided mark.
+            // The slots below a new chain must be marked as decided *on disk*, because a promise
+            // after a crash lists only the votes at or above the durable decided mark.
             self.raise_mark(decided, fx);
             fx.record(&mut self.state, Record::Accepted(run));
             self.vote(config, from, ballot, self.state.chain(), fx);
@@ -100,9 +98,9 @@ impl Acceptor {
         }
     }
 
-    /// Votes for commands whose slots are all decided here, perhaps by a ballot unknown to its
-    /// leader. Such commands need not be stored, since every later promise reports a decided mark
-    /// above them. But the leader needs the vote, or it would wait forever.
+    /// Votes for a run whose slots this node already knows to be decided. The commands need not be
+    /// stored, because every later promise reports a decided mark above them. The leader may not
+    /// know of the decision, and would wait forever without the vote.
     fn vote_for_decided(
         &mut self,
         config: &Config,
@@ -121,14 +119,14 @@ impl Acceptor {
         fx.send(to, Accepted { ballot, from, up_to, pledges, seal });
     }
 
-    /// Records the slot up to which this node has decided everything, if the disk has a lower one.
+    /// Writes `decided` to the log as the new decided mark, if the current mark is lower.
     pub(crate) fn raise_mark(&mut self, decided: Slot, fx: &mut Effects) {
         if self.state.mark() < decided {
             fx.record(&mut self.state, Record::Decided(decided));
         }
     }
 
-    /// Refuses a ballot below the promise (A2), and returns whether it did.
+    /// Replies `Preempted` and returns true if the ballot is below the promise (A2).
     pub(crate) fn refuses(&self, from: NodeId, ballot: Ballot, fx: &mut Effects) -> bool {
         match self.promised() {
             Some(promised) if promised > ballot => {
@@ -144,8 +142,8 @@ impl Acceptor {
     }
 }
 
-/// Whether this node may accept a run of commands. Everything that the ballot proposed before must
-/// be held or decided here, and a Promise must be able to list the run.
+/// Whether a run continues the log. All earlier proposals of its ballot must be accepted or decided
+/// here, and the run must be close enough to the decided slots for a Promise to list it.
 fn follows(chain: Option<Chain>, run: &Run, decided: Slot) -> bool {
     let near = run.end().since(decided) <= SPAN_MAX;
     near && (chain.is_some_and(|chain| chain.end == run.after) || run.after <= decided)

@@ -1,8 +1,8 @@
 //! The learner: determines which slots are decided, in order, and fetches missing values.
 //!
 //! A slot counts as decided in only two cases. Either the slot lies below a leader's watermark and
-//! was accepted here in the leader's ballot, or a peer reports the slot's decided value (learner
-//! sync, in chunks, always from the first slot missing here). A learner counts no votes.
+//! was accepted here in the leader's ballot, or a peer sends the slot's decided value (*catch-up*,
+//! in chunks, always from the first slot missing here). A learner counts no votes.
 //!
 //! Invariant: there is no gap below `decided`. Once the records of a step are on disk, this node's
 //! log holds the decided value of every slot below `decided`.
@@ -24,45 +24,45 @@ pub(crate) struct Learner {
     decided: Slot,
     /// The peers that have decided more than this node, each with its last reported slot.
     ahead: BTreeMap<NodeId, Slot>,
-    asked: Option<Asked>,
-    /// The slot below which a peer has trimmed values missing here, and the time of its report.
+    asked: Option<CatchUpRequest>,
+    /// The trim point of a peer that has dropped values missing here, and when the peer reported
+    /// it.
     stranded: Option<(Slot, u64)>,
-    /// The last peer that had trimmed the missing values. Others as far ahead get their turn first.
+    /// The last peer that had trimmed the missing values. Equally advanced peers are asked first.
     trimmed_by: Option<NodeId>,
 }
 
-/// A request for missing values that waits for its answer.
+/// A catch-up request that is in flight.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct CatchUpRequest {
     peer: NodeId,
     first: Slot,
     pending: Pending,
-    /// The time of the request, or of the peer's last sign of life since then.
-    heard_at: u64,
+    /// The time of the request, or of the last contact with the peer since then.
+    contact_at: u64,
 }
 
 impl Learner {
-    /// A learner that knows the decided slots on its disk.
+    /// Creates a learner for which all slots below `mark` are decided.
     pub(crate) fn new(mark: Slot) -> Learner {
         let (ahead, asked, stranded) = (BTreeMap::new(), None, None);
         Learner { decided: mark, ahead, asked, stranded, trimmed_by: None }
     }
 
-    /// Everything that determines the learner's future, as text: see
-    /// [`Replica::search_key`](crate::paxos::Replica::search_key).
+    /// The learner's part of [`Replica::search_key`](crate::paxos::Replica::search_key).
     #[cfg(feature = "sim")]
     pub(crate) fn search_key(&self, now: u64) -> String {
         let Learner { decided, ahead, asked, stranded, trimmed_by } = self;
-        let lately = asked.map(|asked| (asked.peer, asked.first, asked.heard_at == now));
+        let lately = asked.map(|asked| (asked.peer, asked.first, asked.contact_at == now));
         format!("{decided} {ahead:?} {lately:?} {stranded:?} {trimmed_by:?}")
     }
 
-    /// The slot up to which everything is decided.
+    /// The first undecided slot: all slots below it are decided.
     pub(crate) fn decided(&self) -> Slot {
         self.decided
     }
 
-    /// Whether a request for values waits for its answer.
+    /// Whether a catch-up request is in flight.
     pub(crate) fn is_asking(&self) -> bool {
         self.asked.is_some()
     }
@@ -72,25 +72,25 @@ impl Learner {
         self.ahead.values().any(|decided| *decided > self.decided)
     }
 
-    /// The number of slots that a peer has decided, as far as known, and this node has not.
+    /// The number of decided slots by which this node trails the most advanced known peer.
     pub(crate) fn lag(&self) -> u64 {
         self.ahead.values().map(|decided| decided.since(self.decided)).max().unwrap_or(0)
     }
 
-    /// Whether a peer has reported, within the last `patience` ticks, that the values missing here
-    /// are gone from its log. Then a snapshot must come before this node can lead.
-    pub(crate) fn is_stranded(&self, now: u64, patience: u64) -> bool {
-        self.stranded.is_some_and(|(trimmed, at)| self.decided < trimmed && now < at + patience)
+    /// Whether a peer has reported, within the last `timeout` ticks, that it has trimmed the values
+    /// missing here. This node then needs a snapshot before it can lead.
+    pub(crate) fn is_stranded(&self, now: u64, timeout: u64) -> bool {
+        self.stranded.is_some_and(|(trimmed, at)| self.decided < trimmed && now < at + timeout)
     }
 
-    /// Notes that a snapshot of everything below `below` is on this disk.
+    /// Skips ahead to `below`, because a snapshot of all earlier slots was installed.
     pub(crate) fn on_installed(&mut self, below: Slot) {
         self.decided = self.decided.max(below);
         self.asked = None;
     }
 
-    /// Learns that everything a leader proposed in `ballot` below `watermark` is decided. Stops at
-    /// a change of members, and returns them.
+    /// Decides the slots below `watermark` that this node accepted in `ballot`. Stops after a
+    /// reconfiguration command, and returns its members.
     pub(crate) fn on_watermark(
         &mut self,
         state: &AcceptorState,
@@ -113,7 +113,7 @@ impl Learner {
         None
     }
 
-    /// Notes the slot up to which a peer has decided everything.
+    /// Records how far a peer has decided, in order to choose a source for catch-up.
     pub(crate) fn on_hint(&mut self, from: NodeId, decided: Slot) {
         if decided > self.decided {
             self.ahead.insert(from, decided);
@@ -122,25 +122,24 @@ impl Learner {
         }
     }
 
-    /// Notes a sign of life of a peer whose answer may be on its way.
-    pub(crate) fn hear(&mut self, from: NodeId, now: u64) {
+    /// Restarts the timeout of the catch-up request in flight, if it went to this peer.
+    pub(crate) fn on_contact(&mut self, from: NodeId, now: u64) {
         if let Some(asked) = self.asked.as_mut().filter(|asked| asked.peer == from) {
-            asked.heard_at = now;
+            asked.contact_at = now;
         }
     }
 
-    /// Stops waiting for a peer that is silent or whose connection broke, so that another one gets
-    /// its turn.
-    pub(crate) fn lose(&mut self, peer: NodeId) {
+    /// Abandons the catch-up request to a silent or disconnected peer, so that another is asked.
+    pub(crate) fn abandon_request(&mut self, peer: NodeId) {
         if self.asked.take_if(|asked| asked.peer == peer).is_some() {
             self.ahead.remove(&peer);
         }
     }
 
-    /// Returns the peer to ask for missing values now: `preferred` if it is ahead, otherwise the
-    /// one furthest ahead. While an answer is due, sends probes instead. If the peer is silent for
-    /// an election timeout, another peer gets its turn.
-    pub(crate) fn ask(
+    /// Returns the peer to send a catch-up request to now: `preferred` if it is ahead, otherwise
+    /// the peer furthest ahead. Sends only probes while a request is in flight. A request is
+    /// abandoned if its peer is silent for an election timeout.
+    pub(crate) fn next_source(
         &mut self,
         config: &Config,
         preferred: Option<NodeId>,
@@ -148,15 +147,15 @@ impl Learner {
         fx: &mut Effects,
     ) -> Option<NodeId> {
         self.ahead.retain(|_, decided| *decided > self.decided);
-        if let Some(Asked { peer, pending, heard_at, .. }) = &mut self.asked {
+        if let Some(CatchUpRequest { peer, pending, contact_at, .. }) = &mut self.asked {
             let peer = *peer;
-            if now < *heard_at + config.timing.election_ticks {
+            if now < *contact_at + config.timing.election_ticks {
                 if let Some(from) = pending.probe(now, config.timing.heartbeat_ticks) {
                     fx.send_early(peer, CatchUpAsk { from });
                 }
                 return None;
             }
-            self.lose(peer);
+            self.abandon_request(peer);
         }
         let preferred = preferred.filter(|node| self.ahead.contains_key(node));
         let turn =
@@ -164,12 +163,12 @@ impl Learner {
         let furthest = || self.ahead.iter().max_by_key(turn).map(|(node, _)| *node);
         let peer = preferred.or_else(furthest)?;
         let (first, pending) = (self.decided, Pending::new(now));
-        self.asked = Some(Asked { peer, first, pending, heard_at: now });
+        self.asked = Some(CatchUpRequest { peer, first, pending, contact_at: now });
         Some(peer)
     }
 
-    /// Takes the decided values below `limit` from a chunk. Returns whether to ask again at once:
-    /// if any value was new, or if the last request was lost.
+    /// Learns the decided values below `limit` from a chunk. Returns true if the next request
+    /// should follow at once, because a value was new or the last request was lost.
     pub(crate) fn on_catch_up(
         &mut self,
         state: &mut AcceptorState,
@@ -178,8 +177,8 @@ impl Learner {
         (limit, now): (Slot, u64),
         fx: &mut Effects,
     ) -> bool {
-        self.hear(from, now);
-        let ends = |asked: &Asked| asked.first == chunk.first || asked.pending.is_lost(chunk.first);
+        self.on_contact(from, now);
+        let ends = |asked: &CatchUpRequest| asked.first == chunk.first || asked.pending.is_lost(chunk.first);
         let ended = self.asked.take_if(|asked| asked.peer == from && ends(asked));
         if is_probe(chunk.first) {
             return ended.is_some();
@@ -198,7 +197,7 @@ impl Learner {
         let mut commands = chunk.commands;
         commands.truncate(wanted);
         commands.drain(..known);
-        // The node enters the next configuration before it learns any of its slots.
+        // Stop after a reconfiguration: the node must switch members before it learns later slots.
         let closing = commands.iter().position(|command| command.members().is_some());
         commands.truncate(closing.map_or(commands.len(), |closing| closing + 1));
         let first = self.decided;
@@ -222,25 +221,25 @@ impl Learner {
             }
             fx.record(state, Record::Learned { first, commands });
         }
-        self.pass_held(state, Slot(0), fx);
+        self.advance_over_held(state, Slot(0), fx);
         self.on_hint(from, chunk.decided);
         true
     }
 
-    /// Counts as decided the values that a damaged log still holds above the damage. Reports the
-    /// slots from `untold` on to the node around the core.
-    pub(crate) fn pass_held(&mut self, state: &AcceptorState, untold: Slot, fx: &mut Effects) {
+    /// Advances over the decided values that a repaired log still holds above its gap. Emits a
+    /// `Decided` notice for each slot from `report_from` on.
+    pub(crate) fn advance_over_held(&mut self, state: &AcceptorState, report_from: Slot, fx: &mut Effects) {
         while self.decided < state.mark()
             && let Some(vote) = state.vote(self.decided)
         {
-            if self.decided >= untold {
+            if self.decided >= report_from {
                 fx.notify(Notice::Decided(self.decided, vote.command.clone()));
             }
             self.decided = self.decided.next();
         }
     }
 
-    /// Answers a peer that lacks all slots from `from` on, with decided values only, never votes.
+    /// Builds a catch-up chunk that starts at `from`. The chunk holds only decided values.
     pub(crate) fn serve(&self, state: &AcceptorState, from: Slot, limits: &Limits) -> CatchUp {
         let decided = self.decided;
         let trimmed = state.trimmed();

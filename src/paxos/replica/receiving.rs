@@ -10,45 +10,49 @@ use crate::paxos::durable::Effects;
 use crate::paxos::leader::Leadership;
 use crate::paxos::stores::voting::VotingState;
 
-/// The round of an echo that answers no heartbeat. Rounds begin at 1, so it confirms no read.
+/// The round of an echo that answers no heartbeat. Real rounds begin at 1, so no read is confirmed.
 const NO_ROUND: u64 = 0;
 
 impl Replica {
-    /// Notes that a part of a message from this peer has arrived. The next tick acts on it.
+    /// Records that part of a message from this peer has arrived. The next tick resets its
+    /// timeouts.
     pub(crate) fn note_receiving(&mut self, from: NodeId) {
         self.receiving.insert(from);
     }
 
     /// Restarts the timeouts that wait for the peers from which bytes have arrived.
+    ///
+    /// On a slow link, a large message can delay heartbeats and replies beyond any timeout. Partial
+    /// messages therefore count as contact. Only liveness depends on this rule.
     pub(super) fn tick_receiving(&mut self, fx: &mut Effects) {
         let (now, timing) = (self.now, self.config.timing);
         while let Some(from) = self.receiving.pop_first() {
-            self.learner.hear(from, now);
-            self.leaving_due = self.leaving_due.max(now + timing.reach_ticks);
+            self.learner.on_contact(from, now);
+            self.removal_poll_due = self.removal_poll_due.max(now + timing.reach_ticks);
             if let VotingState::Rejoining(rejoining) = &mut self.voting
-                && !rejoining.testimonies.contains_key(&from)
+                && !rejoining.responses.contains_key(&from)
             {
                 rejoining.due = now + timing.reach_ticks;
             }
             match &mut self.leadership {
-                Leadership::None => self.keep_following(from, fx),
+                Leadership::None => self.on_leader_bytes(from, fx),
                 Leadership::Campaign(campaign) if !campaign.scout.has_promise_of(from) => {
                     campaign.retry_at = now + timing.heartbeat_ticks * 2;
                     campaign.until = campaign.until.max(now + timing.reach_ticks);
                 }
                 Leadership::Campaign(_) => (),
-                Leadership::Lead(lead) => lead.pulse.hear(from, now),
+                Leadership::Lead(lead) => lead.heartbeats.on_contact(from, now),
             }
         }
     }
 
-    /// Acts as on a heartbeat if this peer leads, so that neither side gives up on the other.
-    fn keep_following(&mut self, from: NodeId, fx: &mut Effects) {
-        let leads = self.election.heard(&self.config, self.now) == Some(from);
+    /// Treats bytes from the leader like a heartbeat, so that neither side times out.
+    fn on_leader_bytes(&mut self, from: NodeId, fx: &mut Effects) {
+        let leads = self.election.recent_leader(&self.config, self.now) == Some(from);
         let Some(ballot) = self.view().filter(|view| leads && view.node == from) else { return };
-        self.election.hear(&self.config, ballot, self.now);
+        self.election.on_leader_contact(&self.config, ballot, self.now);
         if self.may_vote() || self.config.is_learner(self.config.node) {
-            self.echo(ballot, NO_ROUND, fx);
+            self.send_echo(ballot, NO_ROUND, fx);
         }
     }
 }

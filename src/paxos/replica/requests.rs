@@ -18,7 +18,7 @@ impl Replica {
         let limits = &self.config.limits;
         let (taken, following) = match (self.is_ready(), self.leadership.intake_mut()) {
             (true, Some(intake)) => {
-                (intake.take(request, applied, limits), intake.follow(client, limits))
+                (intake.take(request, applied, limits), intake.enqueue_early(client, limits))
             }
             (false, _) | (true, None) => (Err(Rejection::NotLeader(hint)), Vec::new()),
         };
@@ -42,7 +42,7 @@ impl Replica {
         match &mut self.leadership {
             Leadership::Lead(lead) => {
                 let index = self.learner.decided().max(lead.adopted_end);
-                lead.pulse.read(id, index);
+                lead.heartbeats.read(id, index);
             }
             Leadership::None | Leadership::Campaign(_) => {
                 fx.notify(Notice::ReadRejected(id, Rejection::NotLeader(hint)));

@@ -1,19 +1,25 @@
-//! Tracks how far the members' snapshots reach, so that a witness knows which slots it may trim.
+//! Trimming (log compaction): which slots a replica or a witness may drop from its log.
 //!
-//! A member that runs a state machine trims its log below its own snapshots. A witness takes no
-//! snapshots. A witness trims its log below a slot only once a *quorum* of members has a durable
-//! snapshot at or above that slot, and the archive up to there. So every quorum that survives still
-//! has a member that knows the decided values, and each acknowledged command stays on a majority of
-//! disks. A witness may instead keep a copy of a peer's snapshot. Then trimming loses nothing.
+//! A log may drop a slot once the slot is decided here and a durable snapshot covers it. The `Node`
+//! owns the snapshots, and requests a trim with [`Input::Trim`](super::Input::Trim). The trim
+//! record repeats the promise, the decided mark, the chain and the incarnations, and is durable
+//! before any old record is removed.
 //!
-//! The report of a member leaves after the commit and names the member's store and all newer stores
-//! that it knows. Whoever learns of a newer store drops the reports of the older one, as it drops
-//! the older one's votes. A replacement store that votes holds everything that the lost store
-//! reported, by the argument in `stores::replacement`: some members that counted beside the lost
-//! store have testified to the new one, and their decided marks were higher.
+//! A replica is *stranded* if its peers have trimmed its next slot. Until a snapshot arrives, a
+//! stranded replica votes for nothing new and does not try to lead.
 //!
-//! A witness forgets the reports at a restart, and then keeps its log until new reports arrive.
-//! Reports come once per election timeout, and whenever a snapshot reaches further.
+//! A witness takes no snapshots. It trims a slot only once a *quorum* of members has a durable
+//! snapshot and archive that cover the slot. Every surviving quorum then has a member that knows
+//! the decided values, and each acknowledged command stays on a majority of disks. A witness may
+//! instead store a copy of a peer's snapshot, in which case trimming loses nothing.
+//!
+//! A member reports its snapshot after the commit, and names all stores that it knows. A witness
+//! that learns of a newer store drops the older store's reports, as it drops that store's votes. A
+//! replacement store that votes holds everything that the lost store reported, by the argument in
+//! `stores::replacement`: it recovered from members whose decided marks were at least as high.
+//!
+//! A witness forgets the reports at a restart, and trims nothing until new reports arrive. Members
+//! report once per election timeout, and after each new snapshot.
 
 use std::collections::BTreeMap;
 
@@ -24,14 +30,13 @@ use crate::paxos::durable::Effects;
 use crate::paxos::message::{Holds, HoldsAmong};
 use crate::paxos::stores::incarnations::Admission;
 
-/// The reach of the members' snapshots and archives.
+/// The slots that the members' durable snapshots and archives cover.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotCoverage {
-    /// The slot that this node's own snapshot and archive reach.
+    /// This node's own snapshot and archive cover all slots below this one.
     own: Slot,
-    /// The slots that the other members' snapshots and archives reach, each with the reporting
-    /// store. Only witnesses receive these reports.
-    told: BTreeMap<NodeId, (Incarnation, Slot)>,
+    /// The slot that each peer has reported, with the reporting store. Empty except on a witness.
+    reports: BTreeMap<NodeId, (Incarnation, Slot)>,
     /// The time of the next report to the witnesses.
     due: u64,
 }
@@ -39,47 +44,47 @@ pub(crate) struct SnapshotCoverage {
 impl SnapshotCoverage {
     /// The highest slot that the snapshots of a quorum, or this node's own copy, cover.
     fn held(&self, config: &Config) -> Slot {
-        let told = self.told.values().map(|(_, below)| *below);
-        let mut all: Vec<Slot> = told.chain([self.own]).collect();
+        let reports = self.reports.values().map(|(_, below)| *below);
+        let mut all: Vec<Slot> = reports.chain([self.own]).collect();
         all.sort_unstable_by(|one, other| other.cmp(one));
         all.get(config.quorum() - 1).copied().unwrap_or_default().max(self.own)
     }
 
     fn take(&mut self, from: NodeId, store: Incarnation, below: Slot) {
-        let known = self.told.entry(from).or_insert((store, below));
+        let known = self.reports.entry(from).or_insert((store, below));
         *known = (store, below).max(*known);
     }
 
-    /// Drops the reports of nodes that are no members any more.
-    pub(crate) fn enter(&mut self, config: &Config) {
-        self.told.retain(|node, _| config.is_member(*node));
+    /// Drops the reports of removed members.
+    pub(crate) fn on_reconfiguration(&mut self, config: &Config) {
+        self.reports.retain(|node, _| config.is_member(*node));
     }
 
     /// Drops the reports of a node's older stores, because a newer store is known.
-    pub(crate) fn forget(&mut self, node: NodeId, older_than: Incarnation) {
-        self.told.retain(|from, (store, _)| *from != node || *store >= older_than);
+    pub(crate) fn drop_replaced(&mut self, node: NodeId, older_than: Incarnation) {
+        self.reports.retain(|from, (store, _)| *from != node || *store >= older_than);
     }
 }
 
 impl Replica {
-    /// The slot up to which this witness may trim its log, because a snapshot covers all below.
+    /// The slot below which this witness may trim its log, because snapshots cover those slots.
     #[must_use]
     pub fn held(&self) -> Slot {
         self.snapshot_coverage.held(&self.config)
     }
 
-    /// The slots that the other members' snapshots and archives reach, as reported to this witness.
+    /// The slot below which each peer has a snapshot and archive, as reported to this witness.
     pub fn holders(&self) -> impl Iterator<Item = (NodeId, Slot)> {
-        self.snapshot_coverage.told.iter().map(|(node, (_, below))| (*node, *below))
+        self.snapshot_coverage.reports.iter().map(|(node, (_, below))| (*node, *below))
     }
 
-    /// Notes how far this node's snapshot and archive reach, and reports it to the witnesses. The
-    /// report never exceeds what this disk knows to be decided.
+    /// Records that this node's snapshot and archive cover the slots below `below`, and informs the
+    /// witnesses. The report never exceeds the durable decided mark.
     pub(crate) fn on_hold(&mut self, below: Slot, fx: &mut Effects) {
         self.snapshot_coverage.own =
             self.snapshot_coverage.own.max(below.min(self.learner.decided()));
         self.acceptor.raise_mark(self.learner.decided(), fx);
-        self.tell_holding(fx);
+        self.send_snapshot_report(fx);
     }
 
     pub(crate) fn on_holds(&mut self, from: NodeId, holds: &Holds, fx: &mut Effects) {
@@ -89,8 +94,8 @@ impl Replica {
         }
     }
 
-    /// Counts the report of a member of a later configuration, unless this witness does not know
-    /// that configuration. Then the witness needs the slots before it, or a copy of a snapshot.
+    /// Handles a snapshot report that names its configuration. A witness that does not know the
+    /// configuration yet ignores the report, and catches up from the sender instead.
     pub(crate) fn on_holds_among(&mut self, from: NodeId, among: &HoldsAmong, fx: &mut Effects) {
         if among.configuration > self.config.configuration() {
             self.learner.on_hint(from, among.holds.below);
@@ -100,13 +105,13 @@ impl Replica {
     }
 
     /// Repeats the report to the witnesses, because an earlier one may have been lost.
-    pub(crate) fn tick_holding(&mut self, fx: &mut Effects) {
+    pub(crate) fn tick_snapshot_report(&mut self, fx: &mut Effects) {
         if self.now >= self.snapshot_coverage.due && self.snapshot_coverage.own > Slot(0) {
-            self.tell_holding(fx);
+            self.send_snapshot_report(fx);
         }
     }
 
-    fn tell_holding(&mut self, fx: &mut Effects) {
+    fn send_snapshot_report(&mut self, fx: &mut Effects) {
         self.snapshot_coverage.due = self.now + self.config.timing.election_ticks;
         let below = self.snapshot_coverage.own;
         let configuration = self.config.configuration();
@@ -125,11 +130,11 @@ mod tests {
     use super::*;
     use crate::paxos::Timing;
 
-    fn held(members: u16, own: u64, told: &[(u16, u64)]) -> u64 {
+    fn held(members: u16, own: u64, reports: &[(u16, u64)]) -> u64 {
         let timing = Timing::from_election(80);
         let config = Config::new(NodeId(members - 1), Incarnation(1), members, timing);
         let mut coverage = SnapshotCoverage { own: Slot(own), ..SnapshotCoverage::default() };
-        for (node, below) in told {
+        for (node, below) in reports {
             coverage.take(NodeId(*node), Incarnation(1), Slot(*below));
         }
         coverage.held(&config).0
@@ -137,7 +142,7 @@ mod tests {
 
     /// Fails if less than a quorum is enough, or if the lowest or highest slot of all counts.
     #[test]
-    fn it_is_held_what_every_quorum_has_somebody_for() {
+    fn a_witness_trims_what_a_quorum_of_snapshots_covers() {
         assert_eq!(held(3, 0, &[]), 0);
         assert_eq!(held(3, 0, &[(0, 50)]), 0, "one may be lost");
         assert_eq!(held(3, 0, &[(0, 50), (1, 30)]), 30);
@@ -152,17 +157,17 @@ mod tests {
     /// Fails if a later report with a lower slot replaces a higher one, if the report of a lost
     /// store still counts, or if dropping it also drops the new store's report.
     #[test]
-    fn the_word_of_a_store_lasts_until_a_newer_one_is_known() {
+    fn a_report_counts_until_its_store_is_replaced() {
         let mut coverage = SnapshotCoverage::default();
         coverage.take(NodeId(0), Incarnation(1), Slot(50));
         coverage.take(NodeId(0), Incarnation(1), Slot(40));
-        assert_eq!(coverage.told[&NodeId(0)], (Incarnation(1), Slot(50)));
-        coverage.forget(NodeId(1), Incarnation(2));
-        coverage.forget(NodeId(0), Incarnation(1));
-        assert_eq!(coverage.told.len(), 1);
-        coverage.forget(NodeId(0), Incarnation(2));
-        assert!(coverage.told.is_empty());
+        assert_eq!(coverage.reports[&NodeId(0)], (Incarnation(1), Slot(50)));
+        coverage.drop_replaced(NodeId(1), Incarnation(2));
+        coverage.drop_replaced(NodeId(0), Incarnation(1));
+        assert_eq!(coverage.reports.len(), 1);
+        coverage.drop_replaced(NodeId(0), Incarnation(2));
+        assert!(coverage.reports.is_empty());
         coverage.take(NodeId(0), Incarnation(2), Slot(7));
-        assert_eq!(coverage.told[&NodeId(0)], (Incarnation(2), Slot(7)));
+        assert_eq!(coverage.reports[&NodeId(0)], (Incarnation(2), Slot(7)));
     }
 }

@@ -1,4 +1,4 @@
-//! The read-only status of a replica, for the node around it and for observers.
+//! The read-only status of a replica, for the `Node` and for observers.
 
 use super::Replica;
 use crate::paxos::ballot::{Ballot, NodeId, Slot};
@@ -7,7 +7,7 @@ use crate::paxos::config::Config;
 use crate::paxos::durable::AcceptorState;
 use crate::paxos::leader::Leadership;
 
-/// The facts about a leadership, for logs.
+/// A summary of the current leadership, for log messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tenure {
     /// The ballot of the leader.
@@ -27,32 +27,32 @@ impl Replica {
         &self.config
     }
 
-    /// The state on this node's disk, once all steps up to now are persisted.
+    /// The acceptor's state, including records that are not yet durable.
     #[must_use]
     pub fn state(&self) -> &AcceptorState {
         &self.acceptor.state
     }
 
-    /// The slot up to which everything is decided.
+    /// The first undecided slot: all slots below it are decided.
     #[must_use]
     pub fn decided(&self) -> Slot {
         self.learner.decided()
     }
 
-    /// The ballot of the current view: the highest ballot that this node has promised or heard a
-    /// leader in. A node can follow heartbeats without a promise of their ballot.
+    /// The ballot of the current view: the highest ballot that this node has promised or seen in a
+    /// leader's heartbeat. A node can follow a leader without having promised its ballot.
     #[must_use]
     pub fn view(&self) -> Option<Ballot> {
         self.acceptor.promised().max(self.election.view())
     }
 
-    /// The current leader: this node itself, or the node that it has recently heard leading.
+    /// The current leader: this node itself, or the leader from which it has a recent message.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match &self.leadership {
             Leadership::Lead(_) => Some(self.config.node),
             Leadership::Campaign(_) => None,
-            Leadership::None => self.election.heard(&self.config, self.now),
+            Leadership::None => self.election.recent_leader(&self.config, self.now),
         }
     }
 
@@ -62,7 +62,7 @@ impl Replica {
         matches!(self.leadership, Leadership::Lead(_))
     }
 
-    /// The facts about this node's leadership, if it leads.
+    /// A summary of this node's leadership, or `None` if it does not lead.
     #[must_use]
     pub fn tenure(&self) -> Option<Tenure> {
         match &self.leadership {
@@ -88,10 +88,10 @@ impl Replica {
         matches!(self.leadership, Leadership::Campaign(_))
     }
 
-    /// Whether this node is asking the others if they would follow it.
+    /// Whether this node is running a pre-vote.
     #[must_use]
     pub fn is_canvassing(&self) -> bool {
-        matches!(self.leadership, Leadership::None) && self.election.is_canvassing()
+        matches!(self.leadership, Leadership::None) && self.election.is_in_pre_vote()
     }
 
     /// Whether any peer is known to have decided more.
@@ -106,8 +106,8 @@ impl Replica {
         self.learner.lag()
     }
 
-    /// Whether this node leads and has applied every slot below its own proposals. Only such a
-    /// leader can distinguish new requests from repeated ones.
+    /// Whether this node leads and accepts requests. A new leader must first apply all slots below
+    /// its own proposals, or it could not distinguish new requests from retries.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         match &self.leadership {
@@ -117,19 +117,19 @@ impl Replica {
         }
     }
 
-    /// Whether a client has a request that is taken here and not yet applied.
+    /// Whether this leader has a queued or proposed request of the client that is not yet applied.
     #[must_use]
     pub fn has_request_of(&self, client: ClientId) -> bool {
         self.leadership.intake().is_some_and(|intake| intake.has(client))
     }
 
-    /// The number of requests that are taken here and not yet applied.
+    /// The number of queued or proposed requests that are not yet applied.
     #[must_use]
     pub fn outstanding(&self) -> usize {
         self.leadership.intake().map_or(0, crate::paxos::leader::intake::Intake::outstanding)
     }
 
-    /// The number of requests that wait here for a place in the window, and their size in bytes.
+    /// The number and total bytes of queued requests that wait for room in the proposal window.
     #[must_use]
     pub fn waiting(&self) -> (usize, usize) {
         self.leadership.intake().map_or((0, 0), crate::paxos::leader::intake::Intake::waiting)
@@ -148,7 +148,7 @@ impl Replica {
         }
     }
 
-    /// The empty slots below the end, as ranges `from..to`.
+    /// The empty slots below [`end`](Replica::end), as ranges `from..to`.
     #[must_use]
     pub fn holes(&self) -> Vec<(Slot, Slot)> {
         let mut next = self.learner.decided();

@@ -18,17 +18,17 @@ use crate::paxos::ballot::Slot;
 use crate::paxos::durable::Effects;
 
 /// The number of election timeouts for which a node that needs a snapshot does not try to lead.
-/// After that time, the node's knowledge of its peers' logs may be outdated.
-const STRANDED_ELECTIONS: u64 = 4;
+/// After that time, the peer's report of its trim point may be outdated.
+const STRANDED_TIMEOUT_ELECTIONS: u64 = 4;
 
 impl Replica {
-    /// Whether the values missing here can only come as a snapshot.
+    /// Whether this node needs a snapshot, because a peer has trimmed the slots that it lacks.
     #[must_use]
     pub fn is_stranded(&self) -> bool {
-        self.learner.is_stranded(self.now, self.config.timing.election_ticks * STRANDED_ELECTIONS)
+        self.learner.is_stranded(self.now, self.config.timing.election_ticks * STRANDED_TIMEOUT_ELECTIONS)
     }
 
-    /// Removes everything below `below` from the log, as far as it is decided on this disk.
+    /// Drops the slots below `below` from the log, but never above the durable decided mark.
     pub(crate) fn on_trim(&mut self, below: Slot, fx: &mut Effects) {
         let state = &mut self.acceptor.state;
         let below = below.min(state.mark()).min(self.learner.decided());
@@ -42,11 +42,11 @@ impl Replica {
         if self.learner.decided() >= below {
             return;
         }
-        // A leader learns from peers only the slots below its first.
+        // A leader must decide its own proposals by votes, so it cannot skip ahead to a snapshot.
         self.step_down(fx);
         let state = &mut self.acceptor.state;
         state.trim(below).into_iter().for_each(|record| fx.record(state, record));
         self.learner.on_installed(below);
-        self.learner.pass_held(state, self.applied, fx);
+        self.learner.advance_over_held(state, self.applied, fx);
     }
 }

@@ -1,10 +1,9 @@
-//! Validates messages from peers, and ignores those that no node would send by the protocol.
+//! Validates messages from peers. The replica ignores messages that no correct node would send.
 //!
-//! A well-formed message can still be absurd: a ballot with no ballot above it, commands beyond the
-//! last slot number, or a promise with such a distant slot that filling the empty slots would take
-//! all memory. The limits here are far above the needs of any cluster, and low enough to prevent
-//! overflows and unlimited growth. The *truth* of a message is not checked: peers may have bugs,
-//! but are trusted not to lie.
+//! A well-formed message can still be dangerous: it may hold the highest possible ballot, overflow
+//! the slot number, or name a slot so distant that filling the gap would exhaust memory. The limits
+//! here are far above the needs of any cluster, and low enough to prevent overflows and unlimited
+//! growth. Byzantine faults are out of scope: peers may have bugs, but are trusted not to lie.
 
 use crate::paxos::ballot::{Ballot, Slot};
 use crate::paxos::message::{Message, PValue, Promise, Run, Testimony};
@@ -25,19 +24,19 @@ impl Message {
     /// Whether a node that follows the protocol could send this message.
     pub(crate) fn is_valid(&self) -> bool {
         match self {
-            Message::Prepare(m) => of_ballot(m.ballot),
-            Message::Promise(m) => of_promise(m),
-            Message::Preempted(m) => of_ballot(m.refused) && of_ballot(m.promised),
-            Message::Accept(m) => of_run(&m.run) && m.watermark <= SLOT_MAX,
-            Message::Accepted(m) => of_ballot(m.ballot) && m.from <= m.up_to && m.up_to <= SLOT_MAX,
-            Message::Resend(m) => of_ballot(m.ballot),
-            Message::Decide(m) => of_ballot(m.ballot) && m.watermark <= SLOT_MAX,
+            Message::Prepare(m) => is_valid_ballot(m.ballot),
+            Message::Promise(m) => is_valid_promise(m),
+            Message::Preempted(m) => is_valid_ballot(m.refused) && is_valid_ballot(m.promised),
+            Message::Accept(m) => is_valid_run(&m.run) && m.watermark <= SLOT_MAX,
+            Message::Accepted(m) => is_valid_ballot(m.ballot) && m.from <= m.up_to && m.up_to <= SLOT_MAX,
+            Message::Resend(m) => is_valid_ballot(m.ballot),
+            Message::Decide(m) => is_valid_ballot(m.ballot) && m.watermark <= SLOT_MAX,
             Message::Heartbeat(m) => {
-                of_ballot(m.ballot) && m.watermark <= SLOT_MAX && m.decided <= SLOT_MAX
+                is_valid_ballot(m.ballot) && m.watermark <= SLOT_MAX && m.decided <= SLOT_MAX
             }
-            Message::Echo(m) => of_ballot(m.ballot) && m.decided <= SLOT_MAX,
+            Message::Echo(m) => is_valid_ballot(m.ballot) && m.decided <= SLOT_MAX,
             Message::Canvass(m) => m.decided <= SLOT_MAX,
-            Message::CanvassAnswer(m) => m.promised.is_none_or(of_ballot) && m.decided <= SLOT_MAX,
+            Message::CanvassAnswer(m) => m.promised.is_none_or(is_valid_ballot) && m.decided <= SLOT_MAX,
             Message::CatchUpAsk(m) => m.from <= SLOT_MAX,
             Message::CatchUp(m) => {
                 m.first <= SLOT_MAX && m.decided <= SLOT_MAX && m.trimmed <= m.decided
@@ -48,12 +47,12 @@ impl Message {
             | Message::Recall(_)
             | Message::Recollection(_)
             | Message::Rejoin(_) => true,
-            Message::Testimony(m) => of_testimony(m),
+            Message::Testimony(m) => is_valid_recovery_response(m),
             Message::Holds(m) => m.below <= SLOT_MAX,
-            Message::Handover(m) => of_ballot(m.ballot),
+            Message::Handover(m) => is_valid_ballot(m.ballot),
             Message::HoldsAmong(m) => m.holds.below <= SLOT_MAX,
             Message::Removed(m) => m.since <= SLOT_MAX,
-            // A node that stands twice in the route would forward the probe for ever.
+            // A node that appears twice in the route would forward the probe forever.
             Message::LinkProbe(m) => {
                 m.leader != m.successor && m.successor != m.voter && m.voter != m.leader
             }
@@ -61,37 +60,37 @@ impl Message {
     }
 }
 
-fn of_ballot(ballot: Ballot) -> bool {
+fn is_valid_ballot(ballot: Ballot) -> bool {
     ballot.round <= ROUND_MAX
 }
 
 /// Whether a run of commands is not empty, follows an earlier slot, and leaves no oversized gap.
-fn of_run(run: &Run) -> bool {
+fn is_valid_run(run: &Run) -> bool {
     let ordered = run.after <= run.first && run.first <= SLOT_MAX;
     let near = run.end().since(run.after) <= SPAN_MAX;
-    of_ballot(run.ballot) && ordered && near && !run.commands.is_empty()
+    is_valid_ballot(run.ballot) && ordered && near && !run.commands.is_empty()
 }
 
-fn of_promise(promise: &Promise) -> bool {
-    let highest = promise.accepted_in.is_none_or(of_ballot);
-    of_ballot(promise.ballot) && highest && are_listed(&promise.accepted, promise.mark)
+fn is_valid_promise(promise: &Promise) -> bool {
+    let highest = promise.accepted_in.is_none_or(is_valid_ballot);
+    is_valid_ballot(promise.ballot) && highest && is_valid_listing(&promise.accepted, promise.mark)
 }
 
 /// Whether no vote lies above the promise, and the chain of accepted commands has a valid range.
-fn of_testimony(testimony: &Testimony) -> bool {
+fn is_valid_recovery_response(response: &Testimony) -> bool {
     let chain =
-        testimony.chain.is_none_or(|chain| chain.from <= chain.end && chain.end <= SLOT_MAX);
-    let accepted_in = testimony.chain.map(|chain| chain.ballot);
-    let promised = testimony.promised.is_none_or(of_ballot) && accepted_in <= testimony.promised;
-    let below = testimony.accepted.iter().all(|p| Some(p.ballot) <= accepted_in);
-    chain && promised && below && are_listed(&testimony.accepted, testimony.mark)
+        response.chain.is_none_or(|chain| chain.from <= chain.end && chain.end <= SLOT_MAX);
+    let accepted_in = response.chain.map(|chain| chain.ballot);
+    let promised = response.promised.is_none_or(is_valid_ballot) && accepted_in <= response.promised;
+    let below = response.accepted.iter().all(|p| Some(p.ballot) <= accepted_in);
+    chain && promised && below && is_valid_listing(&response.accepted, response.mark)
 }
 
 /// Whether the listed slots ascend from the decided mark and stay close to it.
-fn are_listed(listed: &[PValue], mark: Slot) -> bool {
+fn is_valid_listing(listed: &[PValue], mark: Slot) -> bool {
     let ascends = listed.windows(2).all(|pair| pair[0].slot < pair[1].slot);
     let near = listed.iter().all(|p| mark <= p.slot && p.slot.since(mark) < SPAN_MAX);
-    let ballots = listed.iter().all(|p| of_ballot(p.ballot));
+    let ballots = listed.iter().all(|p| is_valid_ballot(p.ballot));
     mark <= SLOT_MAX && ascends && near && ballots
 }
 

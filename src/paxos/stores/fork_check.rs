@@ -1,19 +1,19 @@
-//! Stops an old copy of a store that has escaped the rollback check among outdated members.
+//! Stops an old copy of a store that has passed the rollback check in an outdated configuration.
 //!
-//! An old disk image and the store of a removed member can be a majority of an earlier
-//! configuration. While they are cut off from the rest, they confirm each other and decide slots of
-//! their own: the log *forks*. No protocol can prevent that. But at the first contact with a member
-//! of a later configuration, the fork must end, and no node may learn from it.
+//! An old disk image and the store of a removed member can form a majority of an earlier
+//! configuration. While they are partitioned from the rest, they confirm each other and decide
+//! slots of their own: the log *forks*. No protocol can prevent that. But the fork must stop at its
+//! first contact with a member of a later configuration, and no node may learn from it.
 //!
-//! So once the members have changed, a node sends a [`ForkCheck`] to a peer before the two exchange
-//! any decided values. The receiver stops for good if
+//! After the first reconfiguration, a node therefore sends a [`ForkCheck`] to a peer before the two
+//! exchange decided values. The receiver stops for good if
 //!
-//! - the sender remembers more pledges of its store than the store holds, or
-//! - it has decided a slot of later members without knowing them, or
-//! - it has decided other requests than the sender in its last slots.
+//! - the sender has seen more promises and votes from the receiver's store than the store holds, or
+//! - the receiver has decided a slot of a configuration that it does not know, or
+//! - the receiver has decided other requests than the sender in its last slots.
 //!
-//! Each of these proves that the receiver's log is not the cluster's. The check is not part of the
-//! safety argument: nodes before protocol 5 do not take part in it.
+//! Each condition proves that the receiver's log is not the cluster's. The check is not part of the
+//! safety argument, because nodes before protocol 5 do not run it.
 
 use super::voting::VotingState;
 use crate::paxos::ballot::{NodeId, Slot};
@@ -28,9 +28,9 @@ use crate::paxos::replica::Replica;
 const COMPARED_SLOTS: u64 = 64;
 
 impl Replica {
-    /// Sends a check to a peer that asks for values. The answer to a canvass gets one, too: a fork
-    /// of exactly this node's length never asks, and is never asked.
-    pub(crate) fn check_sender(&self, from: NodeId, message: &Message, fx: &mut Effects) {
+    /// Sends a fork check in reply to a catch-up request or a pre-vote answer. Pre-vote answers are
+    /// included because a fork of exactly this node's length never takes part in catch-up.
+    pub(crate) fn send_fork_check_if_due(&self, from: NodeId, message: &Message, fx: &mut Effects) {
         if let Message::CanvassAnswer(CanvassAnswer { decided, .. })
         | Message::CatchUpAsk(CatchUpAsk { from: decided }) = message
             && !is_probe(*decided)
@@ -39,16 +39,16 @@ impl Replica {
         }
     }
 
-    /// Sends a check to a peer, with the requests in the last slots below `reported`.
+    /// Sends a fork check to a peer, with the requests decided in the last slots below `reported`.
     pub(crate) fn send_fork_check(&self, to: NodeId, reported: Slot, fx: &mut Effects) {
         let (configuration, since) = (self.config.configuration(), self.config.since());
         if configuration == 0 || !self.config.recalls {
             return;
         }
-        // Beyond `since`, the number of the configuration is proof enough. A node that has only
-        // heard of its members may itself be the fork.
-        let is_judge = reported < since && since <= self.learner.decided();
-        let end = if is_judge { reported } else { Slot(0) };
+        // From `since` on, the configuration number alone reveals a fork. A node that has not
+        // caught up to `since` sends no requests, because its own log may be the fork.
+        let can_compare = reported < since && since <= self.learner.decided();
+        let end = if can_compare { reported } else { Slot(0) };
         let state = &self.acceptor.state;
         let last = state.votes(Slot(end.0.saturating_sub(COMPARED_SLOTS)));
         let last = last.take_while(|(slot, _)| *slot < end);
@@ -65,12 +65,12 @@ impl Replica {
             own.is_some_and(|own| request_of(&own.command) != *request)
         };
         if is_outdated && (check.since <= decided || check.requests.iter().any(differs)) {
-            self.voting = VotingState::Gone;
+            self.voting = VotingState::Stopped;
             fx.notify(Notice::Forgot { by: from, told: 0, held: state.pledges() });
         } else if let Some((store, pledges)) = check.pledges
             && store == self.config.incarnation
         {
-            self.compare(from, pledges, fx);
+            self.check_commitments(from, pledges, fx);
         }
     }
 }
@@ -103,14 +103,14 @@ mod tests {
         Record::Learned { first: Slot(first), commands: numbers.into_iter().map(command).collect() }
     }
 
-    /// Node 3, which has joined in slots 10 and 11, has decided 20 slots, and remembers seven
-    /// pledges of node 1.
+    /// Returns node 3, which joined in slots 10 and 11, has decided 20 slots, and has seen seven
+    /// commitments of node 1.
     fn current() -> Replica {
         let address = bytes::Bytes::new();
-        let seat = Seat { id: NEW, address, is_witness: false, votes: false, store: STORE };
+        let member = Seat { id: NEW, address, is_witness: false, votes: false, store: STORE };
         let mut members = Members::first(&config(NEW));
         let mut records = vec![learned(0, 0..10)];
-        for (slot, change) in [(10, Change::Learn(seat)), (11, Change::Vote(NEW))] {
+        for (slot, change) in [(10, Change::Learn(member)), (11, Change::Vote(NEW))] {
             members = members.after(&change).expect("node 3 joins");
             let commands = vec![Command::Members(members.clone())];
             records.push(Record::Members { at: Slot(slot + 1), members: members.clone() });
@@ -122,10 +122,10 @@ mod tests {
     }
 
     /// Connects node 3 to a node 1 that has the first five slots, then these requests, and this
-    /// number of pledges. Returns how far node 1 has decided in the end, unless it has stopped.
+    /// number of commitments. Returns node 1's final decided slot, or `None` if it has stopped.
     fn after_contact(requests: std::ops::Range<u64>, pledges: u64) -> Option<u64> {
-        let standing = Record::Standing { pledges, votes: true };
-        let state = AcceptorState::replay([learned(0, 0..5), learned(5, requests), standing]);
+        let count = Record::Standing { pledges, votes: true };
+        let state = AcceptorState::replay([learned(0, 0..5), learned(5, requests), count]);
         let old = Replica::recover(config(OLD), state);
         let decided = old.decided();
         let mut nodes = [old, current()].map(|replica| (replica, Persister::new(NullWal)));
@@ -147,12 +147,12 @@ mod tests {
                 .for_each(|it| sent.extend(step(it, Input::Tick { elapsed: 500 })));
         }
         let [(old, _), (current, _)] = nodes;
-        assert!(!current.is_gone());
+        assert!(!current.is_stopped());
         assert_eq!(current.decided(), Slot(20), "nothing is learnt from a fork");
-        (!old.is_gone()).then_some(old.decided().0)
+        (!old.is_stopped()).then_some(old.decided().0)
     }
 
-    /// Each row fails without its own part of the check.
+    /// Each assertion fails if one condition of the fork check is removed.
     #[test]
     fn a_fork_stops_at_the_first_contact_and_a_lagging_store_does_not() {
         assert_eq!(after_contact(5..8, 7), Some(20), "it only lags");

@@ -1,31 +1,29 @@
-//! Decides whether a store that a node has created by itself (`node --init`, or the library's
-//! `open_or_format`) may vote.
+//! Decides whether an automatically formatted store (`node --init`, `open_or_format`) may vote.
 //!
 //! Such a *founding* store is either the first store of a member of a new cluster, or an empty
-//! volume in place of a store that has voted. Only the other founding members can tell which. So
-//! the store needs two answers from **each** of them, and no timeout ends the wait:
+//! volume in place of a store that has voted. Only the other founding members know which. The store
+//! therefore needs two answers from **each** of them, and the wait has no timeout:
 //!
-//! 1. It asks about [`Incarnation::NONE`], which no receiver records. If an answer names another
-//!    store of this node, the node stops for good.
-//! 2. It asks about its own incarnation, until each answer names it, and until it has recorded the
-//!    store of each other member.
+//! 1. The store asks about [`Incarnation::NONE`], which no receiver records. If an answer names
+//!    another store of this node, the node stops for good.
+//! 2. The store asks about its own incarnation, until each answer names that incarnation, and until
+//!    it has recorded the store of each other member.
 //!
-//! Then the node removes the mark from its store, which is an ordinary one from then on. A node
-//! that restarts with the mark begins again with the first round.
+//! The node then clears the founding flag, which makes the store an ordinary one. A node that
+//! restarts with the flag still set begins again with the first round.
 //!
-//! **Why this is safe.** Before a founding store votes, each other founding member has it on disk:
-//! a founding store answers only after its commit, and has all others on disk when it loses its
-//! mark. A replacement store takes these records over with its testimonies. So as long as one
-//! founding member keeps its store or replaces it properly, that member stops each emptied one in
-//! the first round, or does not answer. Nobody records a node that was removed, so it never ends
-//! the second round.
+//! **Why this is safe.** Before a founding store votes, each other founding member has recorded it
+//! durably: a founding store answers only after its commit, and has recorded all other stores when
+//! it clears its flag. A replacement store recovers these records. As long as one founding member
+//! keeps its store or replaces it properly, that member stops each wiped store in the first round,
+//! or does not answer. No member records a removed node, which thus never ends the second round.
 //!
-//! Stores that `format` has made, and those of earlier releases, answer before their commit and may
-//! not know each member. So a store in the first round answers no question of the second: if one of
-//! several emptied members is known, none of them votes.
+//! Stores made by `format` or by earlier releases answer before their commit, and may not know each
+//! member. A store in the first round therefore ignores requests of the second round: if one of
+//! several wiped members is recognized, none of them votes.
 //!
-//! Not detected: the loss of the stores of all founding members, unless a member that has joined
-//! later calls first.
+//! Not detected: the loss of the stores of all founding members, unless a member that joined later
+//! connects first.
 
 use std::collections::BTreeSet;
 
@@ -40,11 +38,11 @@ use crate::paxos::replica::Replica;
 /// The progress of a founding store.
 #[derive(Clone, Debug)]
 pub(crate) struct Founding {
-    /// The store in question: [`Incarnation::NONE`] in the first round, and then this node's own.
+    /// The store asked about: [`Incarnation::NONE`] in the first round, then this node's own.
     of: Incarnation,
     /// The members whose answer in this round is missing.
     awaited: BTreeSet<NodeId>,
-    /// The time at which they are asked again.
+    /// The time at which the awaited members are asked again.
     due: u64,
 }
 
@@ -54,14 +52,14 @@ impl Replica {
         self.begin_round(Incarnation::NONE);
     }
 
-    /// The members for which a founding store waits; `None` for any other store. If the set is
-    /// empty, the node removes the store's mark and calls [`end_founding`](Replica::end_founding).
+    /// The members for which a founding store waits; `None` for any other store. Once the set is
+    /// empty, the node clears the founding flag and calls [`end_founding`](Replica::end_founding).
     pub(crate) fn awaited_founders(&self) -> Option<&BTreeSet<NodeId>> {
         let VotingState::Founding(founding) = &self.voting else { return None };
         Some(&founding.awaited)
     }
 
-    /// Begins to vote. All records so far and the removal of the mark must be durable.
+    /// Starts to vote. All records so far, and the cleared founding flag, must be durable.
     pub(crate) fn end_founding(&mut self) {
         self.voting = VotingState::Full;
         self.election = Election::new(&self.config, self.acceptor.promised(), self.now);
@@ -89,14 +87,14 @@ impl Replica {
         }
     }
 
-    /// Handles all messages to a founding store, which learns no slot and so stays empty.
+    /// Handles every message to a founding store. The store learns no slots, so it stays empty.
     pub(crate) fn on_founding_message(&mut self, from: NodeId, message: Message, fx: &mut Effects) {
         let VotingState::Founding(founding) = &self.voting else { return };
         if let Message::Removed(removed) = &message {
             self.on_removed(removed, fx);
         } else if !self.config.is_member(from) {
-            // The sender has joined, so the cluster has a history.
-            self.voting = VotingState::Gone;
+            // The sender joined in a reconfiguration, so the cluster is not new.
+            self.voting = VotingState::Stopped;
             fx.notify(Notice::Unadmitted { by: from, earlier: Incarnation::NONE });
         } else if let Message::Recollection(answer) = &message {
             self.on_founders_answer(from, answer, fx);
@@ -110,7 +108,7 @@ impl Replica {
     fn on_founders_answer(&mut self, from: NodeId, answer: &Recollection, fx: &mut Effects) {
         let VotingState::Founding(Founding { of, .. }) = self.voting else { return };
         if let Some(earlier) = self.other_store(&answer.seal) {
-            self.voting = VotingState::Gone;
+            self.voting = VotingState::Stopped;
             fx.notify(Notice::Unadmitted { by: from, earlier });
             return;
         }
@@ -119,7 +117,7 @@ impl Replica {
         }
         if of != Incarnation::NONE {
             self.admit(from, &answer.seal, fx);
-            self.compare(from, answer.pledges, fx);
+            self.check_commitments(from, answer.pledges, fx);
             let is_recorded_there = answer.seal.known.contains(&(self.config.node, of));
             let is_recorded_here = self.acceptor.state.incarnation(from) > Some(Incarnation::NONE);
             if !(is_recorded_there && is_recorded_here) {
@@ -169,8 +167,8 @@ mod tests {
         Record::Incarnation { node: NodeId(node), incarnation }
     }
 
-    /// Runs three nodes for an hour, and delivers the messages that `passes`. Returns the state of
-    /// each: `votes`, `waits` or `stops`.
+    /// Runs three nodes for an hour, and delivers only the messages for which `passes` is true.
+    /// Returns the state of each node: `votes`, `waits` or `stops`.
     fn run(replicas: [Replica; 3], passes: impl Fn(&Envelope) -> bool) -> [&'static str; 3] {
         let mut nodes = replicas.map(|replica| (replica, Persister::new(NullWal)));
         let mut step = |node: NodeId, input| {
@@ -190,7 +188,7 @@ mod tests {
                 }
             }
         }
-        nodes.map(|(replica, _)| match (replica.may_vote(), replica.is_gone()) {
+        nodes.map(|(replica, _)| match (replica.may_vote(), replica.is_stopped()) {
             (true, _) => "votes",
             (false, false) => "waits",
             (false, true) => "stops",
@@ -212,8 +210,8 @@ mod tests {
         assert_eq!(run(mixed, |_| true), ["votes"; 3], "`format` made one store");
     }
 
-    /// Each case fails without one condition: that all answer, that an earlier store is fatal, that
-    /// the first round confirms nobody, and that the others have recorded this store.
+    /// Each case needs one rule: all members must answer, an earlier store stops the node, the
+    /// first round confirms no store, and the peers must have recorded this store.
     #[test]
     fn two_emptied_stores_never_vote() {
         let emptied = |records: Vec<Record>, passes: fn(&Envelope) -> bool| {
@@ -233,7 +231,7 @@ mod tests {
         assert_eq!(emptied(removed, |_| true), ["waits"; 2], "both were removed and forgotten");
     }
 
-    /// Fails if an answer leaves before the record that it reports.
+    /// Fails if an answer is sent before the record that it reports is durable.
     #[test]
     fn the_second_answer_waits_for_the_commit() {
         let mut replica = founding(0, OLD);
@@ -246,12 +244,12 @@ mod tests {
         assert_eq!(persister.persist(effects).expect("cannot fail").into_messages().len(), 1);
     }
 
-    /// Fails if an emptied member waits for founders that have left, although a successor calls.
+    /// Fails if a wiped member keeps waiting for removed founders after a later member contacts it.
     #[test]
-    fn a_call_of_a_later_member_proves_a_history() {
+    fn a_message_from_a_later_member_stops_a_founding_store() {
         let mut replica = founding(0, NEW);
         let message = Canvass { round: 1, decided: Slot(9) }.into();
         drop(replica.step(Input::Message(Envelope { from: NodeId(3), to: NodeId(0), message })));
-        assert!(replica.is_gone());
+        assert!(replica.is_stopped());
     }
 }

@@ -1,61 +1,60 @@
 //! Replaces the lost store of a member without breaking any promise that the lost store gave.
 //!
-//! The replacement store has a newer incarnation and may not vote at first. The replacement asks
-//! all other members for their testimony. Each member that may vote records the replacement store,
-//! and then reports what it has promised, accepted and knows to be decided. The replacement needs
-//! testimonies from a quorum of other members, and all values below their highest decided mark.
-//! Then the replacement takes over the following in one commit:
+//! The replacement store has a newer incarnation and may not vote at first. It sends a recovery
+//! request ([`Rejoin`]) to all other members. Each voting member records the new store, and then
+//! responds with its promise, its votes and its decided mark. The replacement needs responses from
+//! a quorum of other members, and all values below their highest decided mark. The replacement then
+//! imports the following in one commit:
 //!
-//! - the highest promise in the testimonies;
-//! - the longest unbroken proposals that any of the members accepted in the highest ballot, and all
-//!   values accepted in that ballot at or above the decided mark;
+//! - the highest promise in the responses;
+//! - the chain that reaches furthest in the highest ballot, and all values accepted in that ballot
+//!   at or above the decided mark;
 //! - the right to vote.
 //!
-//! **Why this is safe.** Let A be the members that testified, and Q a quorum whose votes or
+//! **Why this is safe.** Let A be the members that responded, and Q a quorum whose votes or
 //! promises decided something, including those of the lost store. Both are quorums, and the
-//! replaced member is not in A. So another member m belongs to both A and Q. If m voted for Q after
-//! its testimony, the vote named the new store. Whoever counts that vote drops the vote of the lost
-//! store, so Q is not a quorum. (For this reason, m records the new store before its testimony.
-//! Echoes and canvass answers name the known stores, too, and votes already collected are dropped.)
-//! So m voted for Q before its testimony, and the testimony contains the vote:
+//! replaced member is not in A, so another member m belongs to both A and Q. If m voted for Q after
+//! its response, the vote named the new store. A node that counts that vote drops the vote of the
+//! lost store, so Q is not a quorum. (For this reason, m records the new store before it responds.
+//! Echoes and pre-vote answers also name the known stores, and votes already collected are
+//! dropped.) Hence m voted for Q before its response, and the response contains the vote:
 //!
-//! - If Q *promised* a ballot, m had promised it, and the new store takes over the promise.
-//! - If Q *accepted* a command in ballot b, m had accepted the command or testified to a decided
-//!   mark above its slot. In the second case, the new store has learnt the command as decided.
-//!   Otherwise, let b' be the highest ballot in which any member of A accepted; b' is at or above
-//!   b. Whoever accepted anything in b' holds everything that b' proposed below, or has a decided
-//!   mark above it (an invariant of the acceptor). And b' had adopted the command (P2c, as for the
-//!   scout). So the new store takes over the command.
+//! - If Q *promised* a ballot, m had promised it, and the new store imports the promise.
+//! - If Q *accepted* a command in ballot b, m had accepted the command or reported a decided mark
+//!   above its slot. In the second case, the new store has learnt the command as decided.
+//!   Otherwise, let b' be the highest ballot in which any member of A voted; b' is at or above b.
+//!   An acceptor that voted in b' holds all earlier proposals of b', or has a decided mark above
+//!   them (see `acceptor`). Ballot b' had adopted the command (P2c, as for the scout), so the new
+//!   store imports the command.
 //!
-//! The new store may take over votes that the lost store never cast. This is harmless: another
-//! acceptor cast the same votes, for proposals of that ballot.
+//! The new store may import votes that the lost store never cast. Those votes are harmless, because
+//! another acceptor cast the same votes for proposals of that ballot.
 //!
-//! **Why n - q + 1 testimonies are not enough**, although A and Q would still meet. For even n,
+//! **Why n - q + 1 responses are not enough**, although A and Q would still intersect. For even n,
 //! that number is one less than a quorum. Suppose that a store declared lost still runs, unnoticed,
-//! and testifies for another member's new store. Such a store has a successor, known only to the
-//! members that testified to it. If none of these members is in A, the old store and the new store
-//! form a quorum beside the successor's (seed 13265 of the simulator, with two members). Two
-//! quorums of testimonies always share a member that was not replaced, and its testimony names the
-//! successor. So a cluster of two cannot replace a member, and in a cluster of four all others must
-//! testify.
+//! and responds to another member's new store. The stale store has a successor, known only to the
+//! members that responded to the successor. If none of these members is in A, the stale store and
+//! the new store form a quorum that excludes the successor. Two quorums of responses always share a
+//! member that was not replaced, whose response names the successor. A cluster of two therefore
+//! cannot replace a member, and in a cluster of four all other members must respond.
 //!
-//! A replaced member testifies only once it may vote. By the same argument, it then testifies for
-//! its lost store, too. If a member is replaced *after* its testimony, the testimony is dropped, as
-//! a vote would be. The new store never uses ballots of the lost store, because a ballot contains
-//! the incarnation. A lost store that reappears stops as soon as it learns of the new one.
+//! A replaced member responds only once it may vote. By the same argument, its response then covers
+//! its lost store too. If a member is replaced *after* it responded, its response is dropped, as a
+//! vote would be. The new store never uses ballots of the lost store, because a ballot contains the
+//! incarnation. A lost store that reappears stops as soon as it learns of the new one.
 //!
-//! If the members change meanwhile, the store begins again, and counts only testimonies that
-//! members of the new configuration gave in that configuration. Otherwise Q and A need not meet.
+//! A reconfiguration restarts the recovery, and only responses given in the new configuration
+//! count. Otherwise Q and A need not intersect.
 //!
-//! A change of members also names the newest store of each member. Otherwise this could happen: the
-//! store of node 1 is replaced in a cluster of 0, 1 and 2, and its old machine runs on, unnoticed.
-//! Node 3 joins, and node 0 leaves. Now 3 may know nothing of the replacement, and would decide a
-//! slot with the old machine, while 2 and the new store decide the same slot. The leader who
-//! proposes the list knows each store that votes since an earlier configuration: majorities of
-//! neighbouring configurations meet, and every promise names the stores that its sender knows.
+//! A reconfiguration also names the newest store of each member, to prevent the following case. The
+//! store of node 1 is replaced in a cluster of 0, 1 and 2, and its old machine keeps running. Node
+//! 3 joins, and node 0 leaves. Node 3 might not know of the replacement, and would decide a slot
+//! with the old machine, while node 2 and the new store decide the same slot. The leader that
+//! proposes the list knows every store that has voted since an earlier configuration: majorities of
+//! consecutive configurations intersect, and every promise names the stores that its sender knows.
 //!
-//! After a crash before the commit, the store asks again. Older testimonies remain valid, because
-//! their senders' later votes do not count together with those of the lost store.
+//! After a crash before the commit, the store asks again. Older responses remain valid, because
+//! their senders' later votes never form a quorum with votes of the lost store.
 
 use std::collections::BTreeMap;
 
@@ -69,9 +68,9 @@ use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
 
 impl Replica {
-    pub(crate) fn ask_testimonies(&mut self, fx: &mut Effects) {
+    pub(crate) fn request_recovery(&mut self, fx: &mut Effects) {
         let VotingState::Rejoining(rejoining) = &mut self.voting else { return };
-        // A learner needs no testimony: its first store replaces no other.
+        // A joining node needs no recovery, because its first store replaces no other.
         if !self.config.is_member(self.config.node) || self.config.is_first_store() {
             return;
         }
@@ -86,23 +85,23 @@ impl Replica {
         self.import(fx);
     }
 
-    /// Testifies to a replacement store, or reports an even newer store if one is known.
+    /// Answers a replacement store's recovery request, or reports that a newer store exists.
     pub(crate) fn on_rejoin(&mut self, from: NodeId, rejoin: &Rejoin, fx: &mut Effects) {
         let to = rejoin.incarnation;
-        if self.meet(from, to, fx) == Admission::Replaced {
+        if self.record_store(from, to, fx) == Admission::Replaced {
             let mut seal = self.acceptor.seal(&self.config);
             seal.known.retain(|(node, _)| *node == from);
             fx.send_early(from, Recollection { of: to, life: 0, pledges: 0, seal });
             return;
         }
-        self.note_address(from, to, rejoin.address.as_ref(), fx);
+        self.record_address(from, to, rejoin.address.as_ref(), fx);
         if !self.acceptor.state.has_testified(from, to) {
-            let testified = Record::Testified { node: from, incarnation: to };
-            fx.record(&mut self.acceptor.state, testified);
+            let record = Record::Testified { node: from, incarnation: to };
+            fx.record(&mut self.acceptor.state, record);
         }
         self.acceptor.raise_mark(self.learner.decided(), fx);
         let state = &self.acceptor.state;
-        let testimony = Testimony {
+        let response = Testimony {
             to,
             promised: state.promised(),
             mark: state.mark(),
@@ -112,42 +111,42 @@ impl Replica {
             pledges: state.pledges(),
             seal: self.acceptor.seal(&self.config),
         };
-        fx.send(from, testimony);
+        fx.send(from, response);
     }
 
-    pub(crate) fn on_testimony(&mut self, from: NodeId, testimony: Testimony, fx: &mut Effects) {
-        if testimony.to != self.config.incarnation
-            || self.admit(from, &testimony.seal, fx) == Admission::Replaced
+    pub(crate) fn on_recovery_response(&mut self, from: NodeId, response: Testimony, fx: &mut Effects) {
+        if response.to != self.config.incarnation
+            || self.admit(from, &response.seal, fx) == Admission::Replaced
         {
             return;
         }
-        self.hear_pledges(from, testimony.seal.incarnation, testimony.pledges);
-        self.learner.on_hint(from, testimony.mark);
-        self.compare(from, testimony.remembered, fx);
-        let given_in = testimony.promised.unwrap_or(Ballot::lowest(0));
-        let is_later = self.meets_later_members(from, given_in, fx);
+        self.on_commitments(from, response.seal.incarnation, response.pledges);
+        self.learner.on_hint(from, response.mark);
+        self.check_commitments(from, response.remembered, fx);
+        let given_in = response.promised.unwrap_or(Ballot::lowest(0));
+        let is_later = self.catch_up_if_later_ballot(from, given_in, fx);
         if is_later || given_in.configuration() < self.config.configuration() {
             return;
         }
         if let VotingState::Rejoining(rejoining) = &mut self.voting {
-            rejoining.testimonies.insert(from, testimony);
+            rejoining.responses.insert(from, response);
             self.import(fx);
         }
     }
 
-    /// Starts to vote, once there are enough testimonies and this node knows all values that they
-    /// report as decided.
+    /// Completes the recovery and starts to vote, once a quorum has responded and this node has
+    /// caught up to the highest decided mark in the responses.
     fn import(&mut self, fx: &mut Effects) {
         let VotingState::Rejoining(rejoining) = &self.voting else { return };
         let needed = self.config.testimonies();
-        if rejoining.testimonies.len() < needed || self.learner.decided() < rejoining.mark() {
+        if rejoining.responses.len() < needed || self.learner.decided() < rejoining.mark() {
             return;
         }
         let imported = rejoining.imported();
         self.acceptor.raise_mark(self.learner.decided(), fx);
         fx.record(&mut self.acceptor.state, imported);
         self.voting = VotingState::Full;
-        // Like a node that has just started, this node may have promised a live leader.
+        // Wait as after a restart, because the imported promise may belong to a live leader.
         self.election = Election::new(&self.config, self.acceptor.promised(), self.now);
         fx.notify(Notice::Rejoined);
     }
@@ -155,22 +154,22 @@ impl Replica {
 
 impl Rejoining {
     fn has(&self, node: NodeId) -> bool {
-        self.testimonies.contains_key(&node)
+        self.responses.contains_key(&node)
     }
 
-    /// The highest decided mark in the testimonies.
+    /// The highest decided mark in the recovery responses.
     fn mark(&self) -> Slot {
-        self.testimonies.values().map(|testimony| testimony.mark).max().unwrap_or_default()
+        self.responses.values().map(|response| response.mark).max().unwrap_or_default()
     }
 
-    /// Combines the testimonies into one record.
+    /// Merges the recovery responses into one `Imported` record.
     fn imported(&self) -> Record {
-        let all = || self.testimonies.values();
-        let promised = all().filter_map(|testimony| testimony.promised).max();
-        let chains = all().filter_map(|testimony| testimony.chain);
+        let all = || self.responses.values();
+        let promised = all().filter_map(|response| response.promised).max();
+        let chains = all().filter_map(|response| response.chain);
         let chain = chains.max_by_key(|chain| (chain.ballot, chain.end));
-        let shown = all().flat_map(|testimony| &testimony.accepted);
-        let highest = shown.filter(|p| chain.is_some_and(|chain| chain.ballot == p.ballot));
+        let listed = all().flat_map(|response| &response.accepted);
+        let highest = listed.filter(|p| chain.is_some_and(|chain| chain.ballot == p.ballot));
         let accepted: BTreeMap<Slot, &PValue> = highest.map(|p| (p.slot, p)).collect();
         Record::Imported { promised, chain, accepted: accepted.into_values().cloned().collect() }
     }

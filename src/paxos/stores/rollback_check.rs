@@ -1,43 +1,39 @@
-//! Detects a store that has lost records, by comparing it with the memory of other nodes.
+//! The rollback check: detects a store that has lost records, by asking the other nodes.
 //!
-//! A log can lose its end or be rolled back as a whole, for instance by a restored backup, without
-//! any trace on its own disk. So every message that depends on promises or votes reports the number
-//! of these *pledges* in the sender's store. The receivers remember the highest number, and write
-//! it to disk with their next commit. With each heartbeat, the leader sends all the numbers that it
-//! remembers, including its own.
+//! A log can lose its tail or be rolled back, for instance by a restored disk image, without any
+//! trace on its own disk. Every promise and vote therefore carries the number of *commitments*
+//! (promises and votes) in the sender's store. Receivers remember the highest count, and write it
+//! with their next commit. The leader sends all counts that it knows with each heartbeat.
 //!
-//! A starting node does not vote until a quorum, including itself, remembers no more pledges than
-//! its store holds. Answers to an earlier start of the node do not count. Later answers and the
-//! leader's numbers are still checked. A node that holds fewer pledges than others remember stops
-//! for good, because its lost votes may have decided something. Learning is not a pledge, so
-//! restarts cannot make up the number.
+//! A starting node does not vote until a quorum, including itself, has confirmed that it remembers
+//! no more commitments than the store holds. Answers to an earlier run of the process do not count.
+//! Later answers and the leader's counts are still checked. A node that holds fewer commitments
+//! than a peer remembers stops for good, because its lost votes may have decided a slot. Learning a
+//! value is not a commitment, so restarts cannot raise the count and hide the loss.
 //!
-//! At the edge of a star network, a node reaches only the hub, and the hub needs its vote. So after
-//! the time for which a sign of life counts, one answer is enough if its sender has passed this
-//! check itself. Any answer would not do: two old copies that start together would confirm each
-//! other. A node that has not passed yet seals its answers with [`Incarnation::NONE`].
+//! In a star-shaped partition, an outer node reaches only the hub, and the hub needs its vote.
+//! After `reach_ticks`, one answer is therefore enough if its sender has passed the check itself.
+//! Without that condition, two old copies that start together would confirm each other. A node that
+//! has not passed yet names its own store as [`Incarnation::NONE`].
 //!
-//! A store that has never voted first asks which stores of its node the others know. If they know
-//! an earlier store, somebody ran `format` where `replace` was needed. The empty store lacks the
-//! promises of the earlier one, so it must never vote. An empty store asks about
-//! [`Incarnation::NONE`], because nodes of release 0.1.0 forget the earlier store as soon as the
-//! new store gives its number. The store waits for the answers of all others, or for the time for
-//! which a sign of life counts. Otherwise, if several members start empty, the answer of an empty
-//! member could arrive first and suffice. A store that a node has created by itself waits without
-//! a timeout: see `founding`.
+//! A store that has never voted first asks which stores of its node the peers know. If they know an
+//! earlier store, the operator ran `format` where `replace` was needed. The empty store lacks the
+//! earlier store's promises, so it must never vote. The empty store asks about
+//! [`Incarnation::NONE`], because release 0.1.0 forgets the earlier store as soon as it sees a new
+//! incarnation. The store waits for all peers, or for `reach_ticks`. Otherwise the answer of
+//! another empty member could arrive first and suffice. A store that the node formatted
+//! automatically waits without a timeout: see `founding`.
 //!
-//! A node that joins asks before its first vote, too: its store may be an old copy from the time
-//! when the node was a learner.
+//! A joining node also runs the check before its first vote, because its store may be an old copy
+//! from its time as a learner.
 //!
-//! Not detected: lost pledges that were reported only to members that are unreachable now. Such
-//! pledges were made just before a leader died, or before a power cut of all nodes.
-//!
-//! Also not detected: an old copy of a node that has been the only member since. When it learns of
-//! that time, it has nobody to ask.
+//! Not detected: lost commitments that were reported only to members that are unreachable now. Such
+//! commitments were made just before a leader died, or before a power cut of all nodes. Also not
+//! detected: an old copy of a node that later became the only member, and so has no peer to ask.
 
 use bytes::Bytes;
 
-use super::voting::{Recalling, VotingState};
+use super::voting::{RollbackCheck, VotingState};
 use crate::paxos::ballot::{Incarnation, NodeId};
 use crate::paxos::durable::{Effects, Record};
 use crate::paxos::leader::Leadership;
@@ -46,37 +42,37 @@ use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
 
 impl Replica {
-    /// Notes the number of promises and votes that a peer's store has reported.
-    pub(crate) fn hear_pledges(&mut self, node: NodeId, store: Incarnation, pledges: u64) {
+    /// Remembers the number of promises and votes that a peer's store has reported.
+    pub(crate) fn on_commitments(&mut self, node: NodeId, store: Incarnation, pledges: u64) {
         let is_peer = node != self.config.node && self.config.is_member(node);
         if self.config.recalls && is_peer && self.acceptor.state.heard(node, store) < pledges {
-            let known = self.heard.entry(node).or_insert((store, pledges));
+            let known = self.peer_commitments.entry(node).or_insert((store, pledges));
             *known = (store, pledges).max(*known);
         }
     }
 
     /// The number of promises and votes that this node remembers of a peer's store.
     pub(crate) fn remembered(&self, node: NodeId, store: Incarnation) -> u64 {
-        let pending = self.heard.get(&node).filter(|(of, _)| *of == store);
+        let pending = self.peer_commitments.get(&node).filter(|(of, _)| *of == store);
         let written = self.acceptor.state.heard(node, store);
         pending.map_or(0, |(_, pledges)| *pledges).max(written)
     }
 
-    /// Whether a member's store replaces a lost one and may not vote yet, as far as this node
-    /// knows. A store that has voted or follows this leader may vote.
+    /// Whether a member's store is a replacement that is still recovering, as far as this node
+    /// knows. A store that has voted, or that follows this leader, has finished its recovery.
     #[must_use]
     pub fn rejoins(&self, node: NodeId) -> bool {
         let follows =
-            matches!(&self.leadership, Leadership::Lead(lead) if lead.pulse.has_echo_of(node));
+            matches!(&self.leadership, Leadership::Lead(lead) if lead.heartbeats.has_echo_of(node));
         let store = self.acceptor.state.incarnation(node).filter(|_| !follows);
         store.is_some_and(|store| {
             self.acceptor.state.has_testified(node, store) && self.remembered(node, store) == 0
         })
     }
 
-    /// Records the newly reported numbers, which costs nothing if there is a commit anyway.
-    pub(crate) fn write_heard(&mut self, fx: &mut Effects) {
-        for (node, (incarnation, pledges)) in std::mem::take(&mut self.heard) {
+    /// Writes the peers' newly reported counts of promises and votes to the log.
+    pub(crate) fn record_peer_commitments(&mut self, fx: &mut Effects) {
+        for (node, (incarnation, pledges)) in std::mem::take(&mut self.peer_commitments) {
             let state = &mut self.acceptor.state;
             let is_newest = state.incarnation(node) == Some(incarnation);
             if is_newest && state.heard(node, incarnation) < pledges {
@@ -85,8 +81,8 @@ impl Replica {
         }
     }
 
-    /// Sends all known numbers of promises and votes from the leader to its peers, once durable.
-    pub(crate) fn tell_pledges(&mut self, fx: &mut Effects) {
+    /// Sends all known counts of promises and votes to the followers, after the next commit.
+    pub(crate) fn send_commitments(&mut self, fx: &mut Effects) {
         if !self.config.recalls {
             return;
         }
@@ -96,140 +92,140 @@ impl Replica {
             let pledges = self.remembered(node, store);
             (pledges > 0).then_some((node, store, pledges))
         };
-        let pledged = Pledged {
+        let report = Pledged {
             incarnation: self.config.incarnation,
             pledges: state.pledges(),
             others: self.config.peers().filter_map(known).collect(),
         };
-        // A learner must know the numbers before its answers can confirm a store.
+        // Learners need the counts too, because they answer rollback checks once they are promoted.
         for peer in self.config.peers().chain(self.config.learners()) {
-            fx.send(peer, pledged.clone());
+            fx.send(peer, report.clone());
         }
     }
 
-    pub(crate) fn on_pledged(&mut self, from: NodeId, pledged: &Pledged, fx: &mut Effects) {
-        self.meet(from, pledged.incarnation, fx);
-        self.hear_pledges(from, pledged.incarnation, pledged.pledges);
-        for (node, store, pledges) in &pledged.others {
-            self.meet(*node, *store, fx);
-            self.hear_pledges(*node, *store, *pledges);
+    pub(crate) fn on_commitment_report(&mut self, from: NodeId, report: &Pledged, fx: &mut Effects) {
+        self.record_store(from, report.incarnation, fx);
+        self.on_commitments(from, report.incarnation, report.pledges);
+        for (node, store, pledges) in &report.others {
+            self.record_store(*node, *store, fx);
+            self.on_commitments(*node, *store, *pledges);
             if (*node, *store) == (self.config.node, self.config.incarnation) {
-                self.compare(from, *pledges, fx);
+                self.check_commitments(from, *pledges, fx);
             }
         }
     }
 
-    pub(crate) fn ask_recollections(&mut self, fx: &mut Effects) {
-        // A change of members can lower the number of needed answers.
+    pub(crate) fn request_rollback_reports(&mut self, fx: &mut Effects) {
+        // A reconfiguration can lower the number of answers needed.
         let has_enough = self.has_enough_answers();
-        let VotingState::Recalling(recalling) = &mut self.voting else { return };
-        let has_one = recalling.answers.keys().any(|peer| recalling.has_final_answer_of(*peer));
+        let VotingState::RollbackCheck(check) = &mut self.voting else { return };
+        let has_one = check.answers.keys().any(|peer| check.has_final_answer_of(*peer));
         if has_enough || (has_one && self.now >= self.config.timing.reach_ticks) {
-            self.pass_recalling(fx);
+            self.finish_rollback_round(fx);
             return;
         }
-        if self.now < recalling.due {
+        if self.now < check.due {
             return;
         }
-        recalling.due = self.now + self.config.interval_for_all(self.config.timing.heartbeat_ticks);
-        let incarnation = recalling.of;
+        check.due = self.now + self.config.interval_for_all(self.config.timing.heartbeat_ticks);
+        let incarnation = check.of;
         let address = self.config.address.clone().filter(|_| incarnation != Incarnation::NONE);
         let life = self.config.seed;
-        for peer in self.config.peers().filter(|peer| !recalling.has_final_answer_of(*peer)) {
+        for peer in self.config.peers().filter(|peer| !check.has_final_answer_of(*peer)) {
             fx.send_early(peer, Recall { incarnation, life, address: address.clone() });
         }
     }
 
-    /// Whether this node waits for answers about a store, and enough members have answered.
+    /// Whether a rollback check is running and enough members have answered it.
     fn has_enough_answers(&self) -> bool {
-        let VotingState::Recalling(recalling) = &self.voting else { return false };
-        let is_own = recalling.of == self.config.incarnation;
+        let VotingState::RollbackCheck(check) = &self.voting else { return false };
+        let is_own = check.of == self.config.incarnation;
         let needed = if is_own { self.config.quorum() } else { usize::from(self.config.members) };
-        // The last other member may have left before it answered.
+        // The last peer may have been removed before it answered.
         let is_alone = self.config.peers().next().is_none();
-        is_alone || (!recalling.answers.is_empty() && recalling.answers.len() + 1 >= needed)
+        is_alone || (!check.answers.is_empty() && check.answers.len() + 1 >= needed)
     }
 
-    /// Ends the wait for answers: this node may now vote, or asks about its own store next.
-    fn pass_recalling(&mut self, fx: &mut Effects) {
-        let VotingState::Recalling(recalling) = &self.voting else { return };
-        if recalling.of == self.config.incarnation {
+    /// Ends a round of the rollback check. The node may now vote, or next asks about its own store.
+    fn finish_rollback_round(&mut self, fx: &mut Effects) {
+        let VotingState::RollbackCheck(check) = &self.voting else { return };
+        if check.of == self.config.incarnation {
             self.voting = VotingState::Full;
         } else {
-            self.voting = VotingState::Recalling(Recalling::about(self.config.incarnation));
-            self.ask_recollections(fx);
+            self.voting = VotingState::RollbackCheck(RollbackCheck::about(self.config.incarnation));
+            self.request_rollback_reports(fx);
         }
     }
 
-    /// Reports how many promises and votes this node remembers of a peer's store. A replacement
-    /// store that may not vote yet does not answer, because it remembers nothing.
+    /// Answers a peer's rollback check with the number of promises and votes seen from its store. A
+    /// replacement store that is still recovering does not answer, because it has no counts.
     ///
-    /// A store that is newer than the recorded one is not recorded here, because its question does
-    /// not prove that anybody admitted it. The answer names the recorded store. Nodes of release
-    /// 0.1.0 do not read that name, so the answer carries a wrong start number, which makes them
-    /// drop the answer.
+    /// A store newer than the recorded one is not recorded, because the request does not prove that
+    /// the store is a proper replacement. The answer names the recorded store. Release 0.1.0
+    /// ignores that name, so the answer also carries a wrong `life`, which makes that release drop
+    /// it.
     pub(crate) fn on_recall(&mut self, from: NodeId, recall: &Recall, fx: &mut Effects) {
         let (of, known) = (recall.incarnation, self.acceptor.state.incarnation(from));
         let earlier = known.filter(|known| *known != Incarnation::NONE && *known < of);
         if of != Incarnation::NONE && earlier.is_none() {
-            self.meet(from, of, fx);
-            self.note_address(from, of, recall.address.as_ref(), fx);
+            self.record_store(from, of, fx);
+            self.record_address(from, of, recall.address.as_ref(), fx);
         }
         if self.acceptor.state.is_fit() {
             let life = if earlier.is_some() { !recall.life } else { recall.life };
             let pledges = self.remembered(from, of);
             let mut seal = self.confirmed_seal();
             if self.is_founding() {
-                // This store may lack earlier ones, so it must not spread the stores that it knows.
+                // A founding store may not know earlier stores, so it must not spread its list.
                 seal.known.retain(|(node, _)| *node == from);
                 return fx.send(from, Recollection { of, life, pledges, seal });
             }
             fx.send_early(from, Recollection { of, life, pledges, seal });
-            // Perhaps the node could not promise before this answer.
-            self.prepare(from, fx);
+            // The peer may have ignored an earlier Prepare, because it could not vote yet.
+            self.send_prepare(from, fx);
         }
     }
 
-    /// The seal for an answer, which names this node's store only once it has passed the check.
-    /// Until then the store may be an old copy, which confirms nothing alone. Or it may be
-    /// unadmitted, and peers that read its number would forget the earlier store.
+    /// Returns a seal that names this node's store only if the store has passed the rollback check.
+    /// An unchecked store may be an old copy, whose answer alone must confirm nothing. It may also
+    /// be wrongly formatted, and its incarnation would make peers forget the earlier store.
     pub(crate) fn confirmed_seal(&self) -> Seal {
         let mut seal = self.acceptor.seal(&self.config);
-        if matches!(self.voting, VotingState::Recalling(_) | VotingState::Founding(_)) {
+        if matches!(self.voting, VotingState::RollbackCheck(_) | VotingState::Founding(_)) {
             seal.incarnation = Incarnation::NONE;
         }
         seal
     }
 
-    pub(crate) fn on_recollection(
+    pub(crate) fn on_rollback_report(
         &mut self,
         from: NodeId,
-        recollection: &Recollection,
+        report: &Recollection,
         fx: &mut Effects,
     ) {
-        let (mine, of) = (self.config.incarnation, recollection.of);
+        let (mine, of) = (self.config.incarnation, report.of);
         if of != mine && of != Incarnation::NONE {
             return;
         }
-        if let Some(earlier) = self.other_store(&recollection.seal) {
-            self.voting = VotingState::Gone;
+        if let Some(earlier) = self.other_store(&report.seal) {
+            self.voting = VotingState::Stopped;
             fx.notify(Notice::Unadmitted { by: from, earlier });
             return;
         }
-        self.admit(from, &recollection.seal, fx);
-        self.compare(from, recollection.pledges, fx);
-        if let VotingState::Recalling(recalling) = &mut self.voting
-            && recalling.of == of
-            && recollection.life == self.config.seed
+        self.admit(from, &report.seal, fx);
+        self.check_commitments(from, report.pledges, fx);
+        if let VotingState::RollbackCheck(check) = &mut self.voting
+            && check.of == of
+            && report.life == self.config.seed
         {
-            recalling.answers.insert(from, recollection.seal.incarnation);
+            check.answers.insert(from, report.seal.incarnation);
             if self.has_enough_answers() {
-                self.pass_recalling(fx);
+                self.finish_rollback_round(fx);
             }
         }
     }
 
-    /// The other store of this node that a peer knows, if this node's own store has never voted.
+    /// Returns a different store of this node that `seal` names, if this store has never voted.
     pub(super) fn other_store(&self, seal: &Seal) -> Option<Incarnation> {
         let is_new = self.acceptor.state.pledges() == 0 && self.acceptor.state.is_fit();
         let mut own = seal.known.iter().filter(|(node, _)| *node == self.config.node);
@@ -239,16 +235,16 @@ impl Replica {
     }
 
     /// Stops this node for good if a peer remembers more promises and votes than this store holds.
-    pub(crate) fn compare(&mut self, by: NodeId, told: u64, fx: &mut Effects) {
+    pub(crate) fn check_commitments(&mut self, by: NodeId, told: u64, fx: &mut Effects) {
         let held = self.acceptor.state.pledges();
         if told > held {
-            self.voting = VotingState::Gone;
+            self.voting = VotingState::Stopped;
             fx.notify(Notice::Forgot { by, told, held });
         }
     }
 
     /// Records a peer's address if it differs from the known one.
-    pub(crate) fn note_address(
+    pub(crate) fn record_address(
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
@@ -296,7 +292,7 @@ mod tests {
             persister.persist(replica.step(input)).expect("cannot fail").into_messages()
         }
 
-        /// Lets a node ask for a long time. Only these peers answer. Returns whether it votes.
+        /// Runs a node's rollback check, in which only `peers` answer. Returns whether it may vote.
         fn asks(&mut self, node: u16, peers: &[u16]) -> bool {
             for _ in 0..2 {
                 let mut questions = self.step(NodeId(node), Input::Tick { elapsed: 1000 });
@@ -330,7 +326,7 @@ mod tests {
         assert!(five.asks(0, &[]));
     }
 
-    /// Fails if a node votes on because the leader's answer to its question was lost.
+    /// Fails if a rolled-back node keeps voting because the leader's answer to its check was lost.
     #[test]
     fn a_node_stops_if_the_leader_remembers_more_of_its_store() {
         let (me, leader) = (NodeId(0), NodeId(3));

@@ -17,42 +17,42 @@ use crate::paxos::replica::Replica;
 pub(crate) enum VotingState {
     /// The node may vote.
     Full,
-    /// The node has just started and asks the others what they remember of its store.
-    Recalling(Recalling),
-    /// The node's store replaces a lost one and still collects testimonies.
+    /// The node has just started, and runs the rollback check.
+    RollbackCheck(RollbackCheck),
+    /// The node's store replaces a lost one, and collects recovery responses.
     Rejoining(Rejoining),
-    /// The node has created its own store, and waits for all other founding members.
+    /// The node has formatted its store automatically, and waits for all other founding members.
     Founding(Founding),
-    /// The node's store has lost records or was replaced. The node sends nothing any more.
-    Gone,
+    /// The node has stopped for good: its store lost records or was replaced, or it was removed.
+    Stopped,
 }
 
-/// The answers about the number of promises and votes of this store.
+/// A rollback check in progress.
 #[derive(Clone, Debug)]
-pub(crate) struct Recalling {
-    /// The store in question: this node's own, or [`Incarnation::NONE`] if that has never voted.
+pub(crate) struct RollbackCheck {
+    /// The store being checked: this node's own, or [`Incarnation::NONE`] if it has never voted.
     pub(crate) of: Incarnation,
     pub(crate) answers: BTreeMap<NodeId, Incarnation>,
     /// The time at which silent nodes are asked again.
     pub(crate) due: u64,
 }
 
-/// The testimonies for a replacement store.
+/// The recovery responses that a replacement store has collected.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rejoining {
-    pub(crate) testimonies: BTreeMap<NodeId, Testimony>,
+    pub(crate) responses: BTreeMap<NodeId, Testimony>,
     /// The time at which silent nodes are asked again.
     pub(crate) due: u64,
 }
 
-impl Recalling {
-    /// A question about the given store, without any answers yet.
-    pub(crate) fn about(of: Incarnation) -> Recalling {
-        Recalling { of, answers: BTreeMap::new(), due: 0 }
+impl RollbackCheck {
+    /// Starts a rollback check of the given store.
+    pub(crate) fn about(of: Incarnation) -> RollbackCheck {
+        RollbackCheck { of, answers: BTreeMap::new(), due: 0 }
     }
 
-    /// Whether a peer need not be asked again. Its number of pledges is final only once the peer
-    /// knows that its own store is no old copy.
+    /// Whether a peer need not be asked again. A peer's count is final only once the peer has
+    /// passed its own rollback check.
     pub(crate) fn has_final_answer_of(&self, peer: NodeId) -> bool {
         let is_final = |by: &Incarnation| self.of == Incarnation::NONE || *by != Incarnation::NONE;
         self.answers.get(&peer).is_some_and(is_final)
@@ -71,39 +71,38 @@ impl VotingState {
         }
     }
 
-    /// The voting right of a node that first asks the others about this store, if there are any.
+    /// Starts the rollback check of store `of`. Without peers or the check, the node votes at once.
     pub(crate) fn asking(config: &Config, of: Incarnation) -> VotingState {
         match config.recalls && config.members > 1 {
-            true => VotingState::Recalling(Recalling::about(of)),
+            true => VotingState::RollbackCheck(RollbackCheck::about(of)),
             false => VotingState::Full,
         }
     }
 
-    /// Drops the answers that do not count among the new members. A testimony counts only in the
-    /// configuration in which it was given: two sets of witnesses from different times need not
-    /// have a member in common.
-    pub(crate) fn enter(&mut self, config: &Config) {
+    /// Drops the answers that do not count after a reconfiguration. A recovery response counts only
+    /// in its own configuration, because quorums of different configurations need not intersect.
+    pub(crate) fn on_reconfiguration(&mut self, config: &Config) {
         match self {
-            VotingState::Full | VotingState::Founding(_) | VotingState::Gone => (),
-            VotingState::Recalling(recalling) => {
-                recalling.answers.retain(|node, _| config.is_member(*node));
+            VotingState::Full | VotingState::Founding(_) | VotingState::Stopped => (),
+            VotingState::RollbackCheck(check) => {
+                check.answers.retain(|node, _| config.is_member(*node));
             }
-            VotingState::Rejoining(rejoining) => rejoining.testimonies.clear(),
+            VotingState::Rejoining(rejoining) => rejoining.responses.clear(),
         }
     }
 
     /// Drops the answers of a node's older stores, because a newer store is known.
-    pub(crate) fn forget(&mut self, node: NodeId, older_than: Incarnation) {
+    pub(crate) fn drop_replaced(&mut self, node: NodeId, older_than: Incarnation) {
         match self {
-            VotingState::Full | VotingState::Founding(_) | VotingState::Gone => (),
-            VotingState::Recalling(recalling) => {
-                recalling.answers.retain(|from, store| *from != node || *store >= older_than);
+            VotingState::Full | VotingState::Founding(_) | VotingState::Stopped => (),
+            VotingState::RollbackCheck(check) => {
+                check.answers.retain(|from, store| *from != node || *store >= older_than);
             }
             VotingState::Rejoining(rejoining) => {
-                let holds = |from: &NodeId, testimony: &mut Testimony| {
-                    *from != node || testimony.seal.incarnation >= older_than
+                let holds = |from: &NodeId, response: &mut Testimony| {
+                    *from != node || response.seal.incarnation >= older_than
                 };
-                rejoining.testimonies.retain(holds);
+                rejoining.responses.retain(holds);
             }
         }
     }
@@ -123,18 +122,18 @@ impl Replica {
     }
 
     /// Whether this node has stopped for good and sends nothing any more.
-    pub(crate) fn is_gone(&self) -> bool {
-        matches!(self.voting, VotingState::Gone)
+    pub(crate) fn is_stopped(&self) -> bool {
+        matches!(self.voting, VotingState::Stopped)
     }
 
     pub(crate) fn tick_voting(&mut self, fx: &mut Effects) {
         match &mut self.voting {
-            VotingState::Full | VotingState::Gone => (),
-            VotingState::Recalling(_) => self.ask_recollections(fx),
+            VotingState::Full | VotingState::Stopped => (),
+            VotingState::RollbackCheck(_) => self.request_rollback_reports(fx),
             VotingState::Founding(_) => self.ask_founders(fx),
             VotingState::Rejoining(_) => {
-                self.take_first_seat(fx);
-                self.ask_testimonies(fx);
+                self.finish_joining(fx);
+                self.request_recovery(fx);
             }
         }
     }
