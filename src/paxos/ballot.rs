@@ -38,8 +38,7 @@ const COUNT_BITS: u32 = 40;
 /// A ballot: the right of one node to propose, from phase 1 until a higher ballot is promised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The round number, which grows when a campaign must exceed another ballot, and with each
-    /// reconfiguration.
+    /// The round number, which grows to exceed another ballot, and with each reconfiguration.
     pub round: u64,
     /// The node that may propose in this ballot.
     pub node: NodeId,

@@ -25,8 +25,7 @@ pub struct Request {
     pub client: ClientId,
     /// The request's number within its session. Number 1 opens the session.
     pub number: RequestNumber,
-    /// The client has received every reply below this number, so the session may drop those
-    /// replies.
+    /// The client has received every reply below this number, so the session may drop them.
     pub low_water: RequestNumber,
     /// The session's time to live in milliseconds, set by request 1; 0 means forever.
     pub ttl_ms: u64,
@@ -83,7 +82,8 @@ impl Command {
                 FIXED_BYTES + size_of_val(left.as_slice()) + request.body.len()
             }
             Command::Members(members) => {
-                let addresses: usize = members.seats.iter().map(|member| member.address.len()).sum();
+                let addresses: usize =
+                    members.seats.iter().map(|member| member.address.len()).sum();
                 let stores = size_of_val(members.stores.as_slice());
                 FIXED_BYTES + size_of_val(members.seats.as_slice()) + stores + addresses
             }

@@ -16,8 +16,7 @@ pub struct Config {
     pub node: NodeId,
     /// The store that this node uses.
     pub incarnation: Incarnation,
-    /// The number of members of the cluster: nodes `0..members`, as long as the members have never
-    /// changed.
+    /// The number of voting members. Their ids are `0..members` until a reconfiguration.
     pub members: u16,
     /// The nodes that vote but never lead and run no state machine.
     pub witnesses: BTreeSet<NodeId>,

@@ -169,8 +169,7 @@ impl Effects {
         }
     }
 
-    /// Applies a record to `state`, and queues the record for the log. The state has no other
-    /// mutator.
+    /// Applies a record to `state`, and queues the record for the log.
     pub fn record(&mut self, state: &mut AcceptorState, record: Record) {
         state.apply(record.clone());
         self.records.push(record);

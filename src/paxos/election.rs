@@ -12,14 +12,20 @@
 //! long. A promise to a candidate delays other candidates only as long as a heartbeat does. Both
 //! durations double with each failed campaign that a node sees.
 
-pub(super) mod campaigning;
 pub(super) mod scout;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use super::ballot::{Ballot, Incarnation, NodeId};
+use super::ballot::{Ballot, Incarnation, NodeId, Slot};
 use super::config::Config;
+use super::durable::Effects;
+use super::leader::intake::Intake;
+use super::leader::{Campaign, Leadership};
+use super::message::{Canvass, CanvassAnswer, Handover, Preempted, Prepare, Promise};
+use super::replica::Replica;
+use super::stores::voting::{Admission, VotingState};
+use scout::Scout;
 
 /// The election timer and pre-vote state of a node.
 #[derive(Clone, Debug)]
@@ -39,7 +45,6 @@ pub(super) struct Election {
     jitter: u64,
 }
 
-/// The answers to one pre-vote.
 #[derive(Clone, Debug)]
 struct PreVoteTally {
     /// The round numbers of the pre-vote and its retries. An answer may arrive after a retry.
@@ -57,6 +62,9 @@ const CAMPAIGN_TIMEOUT_ELECTIONS: u64 = 8;
 /// The maximum number of times that failed campaigns double the timeouts.
 const BACKOFF_MAX: u32 = 4;
 
+/// The round of an echo that answers no heartbeat. Real rounds begin at 1, so no read is confirmed.
+const NO_ROUND: u64 = 0;
+
 impl Election {
     /// Creates the election state of a node that starts at `now` with this promise in its log.
     pub(super) fn new(config: &Config, promised: Option<Ballot>, now: u64) -> Election {
@@ -73,7 +81,12 @@ impl Election {
         match promised {
             Some(ballot) => {
                 election.grace_until = now + config.timing.reach_ticks;
-                election.schedule_turn(config, Some(ballot.node), now, config.timing.election_ticks);
+                election.schedule_turn(
+                    config,
+                    Some(ballot.node),
+                    now,
+                    config.timing.election_ticks,
+                );
             }
             // A node without a promise has no earlier leader to wait for. The first node in the
             // ring starts at once, and the other nodes allow time for its process to start.
@@ -96,8 +109,9 @@ impl Election {
     }
 
     /// Whether to refuse the pre-vote of `asker`, because another node may still lead.
-    pub(super) fn follows_other_than(&self, asker: NodeId, config: &Config, now: u64) -> bool {
-        now < self.grace_until || self.recent_leader(config, now).is_some_and(|leader| leader != asker)
+    fn follows_other_than(&self, asker: NodeId, config: &Config, now: u64) -> bool {
+        now < self.grace_until
+            || self.recent_leader(config, now).is_some_and(|leader| leader != asker)
     }
 
     /// Restarts the election timer after a leader's heartbeat or a promise to a candidate.
@@ -121,12 +135,12 @@ impl Election {
     }
 
     /// The timeout of a campaign that begins now, in ticks.
-    pub(super) fn campaign_timeout(&self, config: &Config) -> u64 {
+    fn campaign_timeout(&self, config: &Config) -> u64 {
         self.backoff(config.timing.election_ticks * CAMPAIGN_TIMEOUT_ELECTIONS)
     }
 
     /// Moves this node to the end of the ring, because its own disk may have slowed the campaign.
-    pub(super) fn on_campaign_timeout(&mut self, config: &Config, now: u64) {
+    fn on_campaign_timeout(&mut self, config: &Config, now: u64) {
         self.last_contact = None;
         let timeout = self.backoff(config.timing.election_ticks);
         self.schedule_turn(config, Some(config.node), now, timeout);
@@ -161,12 +175,12 @@ impl Election {
     }
 
     /// Whether the election timer has expired, so that a pre-vote should begin.
-    pub(super) fn is_due(&self, config: &Config, now: u64) -> bool {
+    fn is_due(&self, config: &Config, now: u64) -> bool {
         now >= self.deadline && self.recent_leader(config, now).is_none()
     }
 
     /// Begins or retries a pre-vote, and returns its round number.
-    pub(super) fn begin_pre_vote(&mut self, config: &Config, now: u64) -> u64 {
+    fn begin_pre_vote(&mut self, config: &Config, now: u64) -> u64 {
         self.rounds += 1;
         let first = self.pre_vote.as_ref().map_or(self.rounds, |tally| *tally.rounds.start());
         self.schedule_retry(config, now);
@@ -176,14 +190,13 @@ impl Election {
         self.rounds
     }
 
-    /// Whether a pre-vote is in progress.
     pub(super) fn is_in_pre_vote(&self) -> bool {
         self.pre_vote.is_some()
     }
 
     /// Counts a granted pre-vote for this round. Once a quorum has granted it, returns the highest
     /// ballot that any member of the quorum has promised.
-    pub(super) fn on_pre_vote_granted(
+    fn on_pre_vote_granted(
         &mut self,
         config: &Config,
         from: NodeId,
@@ -233,5 +246,230 @@ impl Election {
         word = (word ^ (word >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         word = (word ^ (word >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         (word ^ (word >> 31)) % (config.timing.jitter_ticks + 1)
+    }
+}
+
+impl Replica {
+    pub(crate) fn tick_following(&mut self, fx: &mut Effects) {
+        if self.may_lead() && self.election.is_due(&self.config, self.now) {
+            self.send_pre_vote(fx);
+        }
+    }
+
+    /// Whether this node may lead: it votes, is no witness, and needs no snapshot or log repair.
+    pub(crate) fn may_lead(&self) -> bool {
+        let is_intact = !self.is_stranded() && self.has_complete_log();
+        self.may_vote() && !self.config.is_witness() && is_intact
+    }
+
+    /// Campaigns at once at the leader's request. A pre-vote would fail, because the other nodes
+    /// still receive the leader's heartbeats. A late Handover from an earlier leader is ignored.
+    pub(crate) fn on_handover(&mut self, from: NodeId, handover: &Handover, fx: &mut Effects) {
+        let ballot = handover.ballot;
+        let is_last = self.view() <= Some(ballot) || self.is_last_before_change(ballot);
+        let is_current = ballot.node == from && is_last;
+        let is_free = matches!(self.leadership, Leadership::None) && self.may_lead();
+        if is_current && is_free && self.admit_owner(ballot, fx) {
+            self.campaign(Some(ballot), Slot(0), None, fx);
+        }
+    }
+
+    /// Sends a pre-vote request to all peers, and counts this node's own vote.
+    fn send_pre_vote(&mut self, fx: &mut Effects) {
+        let round = self.election.begin_pre_vote(&self.config, self.now);
+        let decided = self.learner.decided();
+        for peer in self.config.peers() {
+            fx.send_early(peer, Canvass { round, decided });
+        }
+        self.count_pre_vote(self.config.node, round, self.acceptor.promised(), fx);
+    }
+
+    pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: &Canvass, fx: &mut Effects) {
+        self.learner.on_hint(from, request.decided);
+        let leads = match &self.leadership {
+            // A candidate's own promise counts as leader contact, which is checked below.
+            Leadership::None | Leadership::Campaign(_) => false,
+            Leadership::Lead(lead) => {
+                lead.heartbeats.has_recent_quorum(self.now, self.config.timing.reach_ticks)
+            }
+        };
+        let is_free = !leads && !self.election.follows_other_than(from, &self.config, self.now);
+        // A pre-vote has no ballot. The sender's decided slot shows if it knows this configuration.
+        let is_current_member =
+            self.config.is_member(from) && self.config.since() <= request.decided;
+        let yes = is_free && is_current_member && self.may_vote();
+        let answer = CanvassAnswer {
+            round: request.round,
+            yes,
+            promised: self.acceptor.promised(),
+            decided: self.learner.decided(),
+            seal: self.confirmed_seal(),
+        };
+        fx.send_early(from, answer);
+    }
+
+    pub(crate) fn on_pre_vote_answer(
+        &mut self,
+        from: NodeId,
+        answer: &CanvassAnswer,
+        fx: &mut Effects,
+    ) {
+        self.learner.on_hint(from, answer.decided);
+        let replaced = self.admit(from, &answer.seal, fx) == Admission::Replaced;
+        let counts = !replaced && self.config.is_member(from);
+        if answer.yes && counts && matches!(self.leadership, Leadership::None) {
+            // The pre-vote counts even if this step has just recorded the sender's store, because
+            // the Prepare messages are sent only after the commit.
+            self.count_pre_vote(from, answer.round, answer.promised, fx);
+        }
+    }
+
+    fn count_pre_vote(
+        &mut self,
+        from: NodeId,
+        round: u64,
+        promised: Option<Ballot>,
+        fx: &mut Effects,
+    ) {
+        let incarnation = self.acceptor.state.incarnation(from).unwrap_or(self.config.incarnation);
+        let won =
+            self.election.on_pre_vote_granted(&self.config, from, round, promised, incarnation);
+        if let Some(highest) = won {
+            self.campaign(highest, Slot(0), None, fx);
+        }
+    }
+
+    /// Runs phase 1 in a new ballot above all known promises. Fills empty slots below `fill_to`.
+    pub(crate) fn campaign(
+        &mut self,
+        highest: Option<Ballot>,
+        fill_to: Slot,
+        intake: Option<Intake>,
+        fx: &mut Effects,
+    ) {
+        assert!(self.leadership.ballot().is_none(), "only a follower starts a campaign");
+        assert!(!self.config.is_witness(), "a witness never campaigns");
+        let is_ours = |it: &Ballot| it.configuration() == self.config.configuration();
+        let floor = highest.filter(is_ours).max(self.acceptor.promised());
+        let ballot = Ballot::above(floor, self.config.node, self.config.incarnation);
+        let scout = Scout::new(ballot, self.config.quorum(), fill_to);
+        self.election.on_promised(&self.config, ballot, self.now);
+        let until = self.now + self.election.campaign_timeout(&self.config);
+        let retry_at = self.now + self.config.timing.heartbeat_ticks;
+        self.leadership =
+            Leadership::Campaign(Campaign { scout, until, retry_at, intake: intake.map(Box::new) });
+        let (me, decided) = (self.config.node, self.learner.decided());
+        let promised = self.acceptor.on_prepare(&self.config, me, ballot, decided, fx);
+        assert!(promised, "A1: a fresh ballot lies above every own promise");
+        self.send_prepares(fx);
+    }
+
+    fn send_prepares(&self, fx: &mut Effects) {
+        for peer in self.config.peers() {
+            self.send_prepare(peer, fx);
+        }
+    }
+
+    /// Sends a Prepare to `peer`, if this node campaigns and the peer has not promised yet.
+    pub(crate) fn send_prepare(&self, peer: NodeId, fx: &mut Effects) {
+        if let Leadership::Campaign(Campaign { scout, .. }) = &self.leadership
+            && !scout.has_promise_of(peer)
+        {
+            let pledges = self.acceptor.state.pledges();
+            fx.send(peer, Prepare { ballot: scout.ballot, pledges });
+        }
+    }
+
+    pub(crate) fn tick_campaigning(&mut self, fx: &mut Effects) {
+        let Leadership::Campaign(campaign) = &mut self.leadership else { return };
+        if self.now >= campaign.until {
+            self.step_down(fx);
+            self.election.on_campaign_timeout(&self.config, self.now);
+        } else if self.now >= campaign.retry_at {
+            campaign.retry_at = self.now + self.config.timing.heartbeat_ticks;
+            self.send_prepares(fx);
+        }
+    }
+
+    pub(crate) fn on_promise(&mut self, from: NodeId, promise: Promise, fx: &mut Effects) {
+        if from != self.config.node {
+            self.on_commitments(from, promise.seal.incarnation, promise.pledges);
+            match self.admit(from, &promise.seal, fx) {
+                Admission::Known => (),
+                // A new store's promise counts only once its incarnation is durable here. The
+                // campaign soon repeats the Prepare.
+                Admission::New | Admission::Replaced => return,
+            }
+        }
+        self.learner.on_hint(from, promise.mark);
+        if let Leadership::Campaign(campaign) = &mut self.leadership
+            && campaign.scout.on_promise(from, promise)
+        {
+            self.become_leader(fx);
+        }
+    }
+
+    pub(crate) fn on_preempted(&mut self, from: NodeId, preempted: &Preempted, fx: &mut Effects) {
+        if self.leadership.ballot() == Some(preempted.refused) {
+            self.step_down(fx);
+            self.election.expire_timer(self.now);
+        }
+        self.catch_up_if_later_ballot(from, preempted.promised, fx);
+    }
+
+    /// Steps down if this leader has lost contact with its quorum, or cannot catch up.
+    pub(crate) fn check_quorum(&mut self, fx: &mut Effects) {
+        let Leadership::Lead(lead) = &self.leadership else { return };
+        let timing = self.config.timing;
+        // The member that reported the highest decided mark may have died before this leader caught
+        // up. A new phase 1 without that member adopts the missing slots from the others' votes.
+        let is_stuck = self.learner.decided() < lead.first
+            && lead.heartbeats.is_silent(lead.first_from, self.now, timing.reach_ticks * 6);
+        if !lead.heartbeats.has_recent_quorum(self.now, timing.reach_ticks) || is_stuck {
+            self.step_down(fx);
+            self.election.expire_timer(self.now);
+            self.election.schedule_retry(&self.config, self.now);
+        }
+    }
+
+    /// Records that part of a peer's message has arrived. The next tick resets its timeouts.
+    pub(crate) fn note_receiving(&mut self, from: NodeId) {
+        self.receiving.insert(from);
+    }
+
+    /// Restarts the timeouts that wait for the peers from which bytes have arrived.
+    ///
+    /// On a slow link, a large message can delay heartbeats and replies beyond any timeout. Partial
+    /// messages therefore count as contact. Only liveness depends on this rule.
+    pub(super) fn tick_receiving(&mut self, fx: &mut Effects) {
+        let (now, timing) = (self.now, self.config.timing);
+        while let Some(from) = self.receiving.pop_first() {
+            self.learner.on_contact(from, now);
+            self.removal_poll_due = self.removal_poll_due.max(now + timing.reach_ticks);
+            if let VotingState::Rejoining(rejoining) = &mut self.voting
+                && !rejoining.responses.contains_key(&from)
+            {
+                rejoining.due = now + timing.reach_ticks;
+            }
+            match &mut self.leadership {
+                Leadership::None => self.on_leader_bytes(from, fx),
+                Leadership::Campaign(campaign) if !campaign.scout.has_promise_of(from) => {
+                    campaign.retry_at = now + timing.heartbeat_ticks * 2;
+                    campaign.until = campaign.until.max(now + timing.reach_ticks);
+                }
+                Leadership::Campaign(_) => (),
+                Leadership::Lead(lead) => lead.heartbeats.on_contact(from, now),
+            }
+        }
+    }
+
+    /// Treats bytes from the leader like a heartbeat, so that neither side times out.
+    fn on_leader_bytes(&mut self, from: NodeId, fx: &mut Effects) {
+        let leads = self.election.recent_leader(&self.config, self.now) == Some(from);
+        let Some(ballot) = self.view().filter(|view| leads && view.node == from) else { return };
+        self.election.on_leader_contact(&self.config, ballot, self.now);
+        if self.may_vote() || self.config.is_learner(self.config.node) {
+            self.send_echo(ballot, NO_ROUND, fx);
+        }
     }
 }

@@ -106,8 +106,7 @@ pub fn a4(states: &[&AcceptorState], from: Slot) -> Verdict {
 ///
 /// # Errors
 ///
-/// If a quorum accepted a command, and an acceptor holds another command in a later ballot, for any
-/// slot from `from` on.
+/// If a later ballot contradicts a command that a quorum accepted, in any slot from `from` on.
 pub fn a5(states: &[&AcceptorState], quorum: usize, from: Slot) -> Verdict {
     for (slot, vote) in states.iter().flat_map(|state| state.votes(from)) {
         let Some(ballot) = vote.ballot else { continue };

@@ -8,7 +8,6 @@ pub(super) mod handover;
 pub(super) mod heartbeat;
 pub(super) mod intake;
 pub(super) mod leading;
-mod link_check;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +16,9 @@ use super::command::Command;
 use super::election::scout::Scout;
 use super::members::Members;
 use commander::Commander;
-use handover::HandingOver;
+use handover::{HandingOver, LinkCheck};
 use heartbeat::Heartbeats;
 use intake::Intake;
-use link_check::LinkCheck;
 
 /// The role of a replica, in addition to accepting and learning.
 #[derive(Clone, Debug)]
@@ -41,8 +39,7 @@ pub(super) struct Campaign {
     pub(super) until: u64,
     /// The time at which Prepare is sent again to the members that have not promised.
     pub(super) retry_at: u64,
-    /// The request queue of a leader that campaigns again, after a reconfiguration or to fill
-    /// holes.
+    /// The request queue of a leader that campaigns again, to reconfigure or to fill holes.
     pub(super) intake: Option<Box<Intake>>,
 }
 
@@ -120,7 +117,9 @@ impl Lead {
         } = self;
         let resent = (resent_at.keys(), lagging);
         let commander = commander.search_key();
-        format!("{first} {adopted:?} {commander} {intake:?} {sent_watermark} {resent:?} {closing:?}")
+        format!(
+            "{first} {adopted:?} {commander} {intake:?} {sent_watermark} {resent:?} {closing:?}"
+        )
     }
 }
 

@@ -180,7 +180,8 @@ impl Members {
     /// might have no copy of the state.
     fn check(&self, changed: NodeId) -> Result<(), Impossible> {
         let members = self.voters().count();
-        let witnesses = self.seats.iter().filter(|member| member.votes && member.is_witness).count();
+        let witnesses =
+            self.seats.iter().filter(|member| member.votes && member.is_witness).count();
         if witnesses == members {
             Err(Impossible::Last(changed))
         } else if witnesses * 2 >= members {

@@ -357,11 +357,11 @@ pub struct LinkProbe {
 }
 
 macro_rules! messages {
-    ($($name:ident),* $(,)?) => {
+    ($($name:ident($type:ident)),* $(,)?) => {
         /// Any message from one node to another. New variants are only added at the end.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Message {
-            $(#[doc = concat!("See [`", stringify!($name), "`].")] $name($name),)*
+            $(#[doc = concat!("See [`", stringify!($type), "`].")] $name($type),)*
         }
 
         impl Message {
@@ -369,23 +369,26 @@ macro_rules! messages {
             #[cfg(feature = "cli")]
             pub(crate) const KINDS: &[&str] = &[$(stringify!($name),)*];
 
-            /// The name of the message's type, for traces.
+            /// The name of the message's variant, for traces.
             #[must_use]
             pub fn kind(&self) -> &'static str {
                 match self { $(Message::$name(_) => stringify!($name),)* }
             }
         }
 
-        $(impl From<$name> for Message {
-            fn from(message: $name) -> Message { Message::$name(message) }
+        $(impl From<$type> for Message {
+            fn from(message: $type) -> Message { Message::$name(message) }
         })*
     };
 }
 
 messages! {
-    Prepare, Promise, Preempted, Accept, Accepted, Resend, Decide, Heartbeat, Echo, Canvass,
-    CanvassAnswer, CatchUpAsk, CatchUp, Transfer, Pledged, Recall, Recollection, Rejoin,
-    Testimony, Holds, Handover, HoldsAmong, Removed, ForkCheck, LinkProbe,
+    Prepare(Prepare), Promise(Promise), Preempted(Preempted), Accept(Accept), Accepted(Accepted),
+    Resend(Resend), Decide(Decide), Heartbeat(Heartbeat), Echo(Echo), Canvass(Canvass),
+    CanvassAnswer(CanvassAnswer), CatchUpAsk(CatchUpAsk), CatchUp(CatchUp), Transfer(Transfer),
+    Pledged(Pledged), Recall(Recall), Recollection(Recollection), Rejoin(Rejoin),
+    Testimony(Testimony), Holds(Holds), Handover(Handover), HoldsAmong(HoldsAmong),
+    Removed(Removed), ForkCheck(ForkCheck), LinkProbe(LinkProbe),
 }
 
 impl Run {

@@ -58,8 +58,7 @@ pub enum Notice {
     Stop(Difference),
     /// These members decide all slots from the given one on.
     Members(Slot, Members),
-    /// This node must stop: it was removed at the given slot, and the remaining members have a
-    /// leader.
+    /// This node must stop: it was removed at this slot, and the other members have a leader.
     Removed(Slot),
 }
 

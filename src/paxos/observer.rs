@@ -27,8 +27,7 @@ pub enum Observed<'a> {
 
 /// A receiver of events.
 pub trait Observer {
-    /// Receives an event. Records and sent messages are reported beforehand, other events
-    /// afterwards.
+    /// Receives an event: just before a record is written or a message sent, else just after.
     fn hear(&mut self, event: Observed<'_>);
 
     /// Receives a message that fault injection drops instead of sending it.

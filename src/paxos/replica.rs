@@ -9,10 +9,7 @@
 
 pub(super) mod acceptor;
 pub(super) mod learner;
-mod receiving;
 mod reconfiguration;
-pub(super) mod requests;
-pub(super) mod snapshot_coverage;
 pub(super) mod status;
 pub(super) mod trimming;
 pub(super) mod validation;
@@ -37,7 +34,7 @@ use super::state_check::StateCheck;
 use super::stores::voting::{self, VotingState};
 use acceptor::Acceptor;
 use learner::Learner;
-use snapshot_coverage::SnapshotCoverage;
+use trimming::SnapshotCoverage;
 
 /// An input of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,9 +108,9 @@ pub struct Replica {
     /// members knows all earlier slots, and the removed nodes are no longer needed.
     pub(super) has_leader: bool,
     /// The time at which this node next polls the members, in case it was removed.
-    removal_poll_due: u64,
+    pub(super) removal_poll_due: u64,
     /// The peers from which a part of a message has arrived since the last tick.
-    receiving: BTreeSet<NodeId>,
+    pub(super) receiving: BTreeSet<NodeId>,
     steps: u64,
     /// Whether a record was written since the last flush. The decided mark can share that commit.
     recorded: bool,
@@ -149,12 +146,17 @@ impl Replica {
     }
 
     /// Handles one input. Returns the records to write, the messages to send and the notices.
+    ///
+    /// # Panics
+    ///
+    /// If a bug breaks an invariant of this replica. Invalid messages are ignored.
     pub fn step(&mut self, input: Input) -> Effects {
         let mut fx = Effects::of_step(self.config.node, self.steps);
         self.steps += 1;
         if self.is_stopped() {
             return fx;
         }
+        let decided = self.learner.decided();
         match input {
             Input::Message(envelope) => self.on_message(envelope, &mut fx),
             Input::Propose { request, applied } => self.on_propose(request, applied, &mut fx),
@@ -183,6 +185,8 @@ impl Replica {
         if self.is_stopped() {
             self.step_down(&mut fx);
         }
+        assert!(self.learner.decided() >= decided, "R4: decided slots only grow");
+        assert!(self.leadership.ballot() <= self.acceptor.promised(), "own ballot is promised");
         fx
     }
 
@@ -358,7 +362,7 @@ impl Replica {
         self.request_catch_up(Some(from), fx);
     }
 
-    fn send_echo(&self, ballot: Ballot, round: u64, fx: &mut Effects) {
+    pub(super) fn send_echo(&self, ballot: Ballot, round: u64, fx: &mut Effects) {
         let echo = Echo {
             ballot,
             round,
@@ -507,6 +511,19 @@ impl Replica {
             for id in lead.heartbeats.into_reads() {
                 fx.notify(Notice::ReadRejected(id, Rejection::NotLeader(None)));
             }
+        }
+    }
+
+    /// Compares the new state hashes, and steps down at once if this node has diverged.
+    fn check_state(&mut self, fx: &mut Effects) {
+        if !self.may_vote() {
+            self.state_check.pause_while_behind(self.now);
+        }
+        for notice in self.state_check.compare_hashes(&self.config, self.now) {
+            if matches!(notice, Notice::Stop(_)) {
+                self.step_down(fx);
+            }
+            fx.notify(notice);
         }
     }
 }

@@ -25,10 +25,8 @@ use std::fmt;
 
 use super::ballot::{NodeId, Slot};
 use super::config::Config;
-use super::durable::Effects;
 use super::message::Digest;
 use super::notice::Notice;
-use super::replica::Replica;
 
 /// A difference between the states of nodes at a checkpoint, as reported by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,16 +196,15 @@ impl StateCheck {
 
     /// Pauses the majority timeout while the peers' hashes are for checkpoints not yet reached
     /// here. The leader sends hashes for earlier checkpoints only to voters.
-    fn pause_while_behind(&mut self, now: u64) {
+    pub(super) fn pause_while_behind(&mut self, now: u64) {
         if !self.ahead.is_empty() {
             self.compared_at = now;
         }
     }
 
     /// Compares the hashes, and returns `Differs` notices for diverged peers or a `Stop` notice.
-    fn compare_hashes(&mut self, config: &Config, now: u64) -> Vec<Notice> {
-        // A long pause of this process counts as one heartbeat interval, since no message could
-        // arrive.
+    pub(super) fn compare_hashes(&mut self, config: &Config, now: u64) -> Vec<Notice> {
+        // A long process pause counts as one heartbeat interval: no message could arrive.
         let passed = (now - self.compared_at).min(config.timing.heartbeat_ticks);
         self.compared_at = now;
         let is_due = std::mem::take(&mut self.has_new_hashes) || self.waited.is_some();
@@ -225,13 +222,16 @@ impl StateCheck {
         self.waited = (status == StateStatus::Undecided).then_some(waited);
         match status {
             StateStatus::Agreed => Vec::new(),
-            StateStatus::Undecided if waited <= config.timing.election_ticks * MAJORITY_TIMEOUT_ELECTIONS => {
+            StateStatus::Undecided
+                if waited <= config.timing.election_ticks * MAJORITY_TIMEOUT_ELECTIONS =>
+            {
                 self.report_diverged(config)
             }
             StateStatus::InMajority => self.report_diverged(config),
             StateStatus::Undecided | StateStatus::Diverged => {
                 self.is_stopped = true;
-                let against = self.differing().filter(|(_, it)| !self.has_majority(it.slot, config));
+                let against =
+                    self.differing().filter(|(_, it)| !self.has_majority(it.slot, config));
                 vec![Notice::Stop(self.difference(config, against.collect()))]
             }
         }
@@ -280,21 +280,6 @@ impl fmt::Display for Difference {
     }
 }
 
-impl Replica {
-    /// Compares the new state hashes, and steps down at once if this node has diverged.
-    pub(super) fn check_state(&mut self, fx: &mut Effects) {
-        if !self.may_vote() {
-            self.state_check.pause_while_behind(self.now);
-        }
-        for notice in self.state_check.compare_hashes(&self.config, self.now) {
-            if matches!(notice, Notice::Stop(_)) {
-                self.step_down(fx);
-            }
-            fx.notify(notice);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -325,7 +310,7 @@ mod tests {
     /// Fails if a comparison in the rule is reversed or off by one, or if a checkpoint is ignored.
     #[test]
     fn the_majority_rule_gives_each_status() {
-        use StateStatus::{Agreed, Undecided, InMajority, Diverged};
+        use StateStatus::{Agreed, Diverged, InMajority, Undecided};
         let cases: [(&str, u16, &[u64], &str, StateStatus); 20] = [
             ("alone", 1, &[10], "-", Agreed),
             ("nothing told", 3, &[10], "- -", Agreed),
@@ -358,7 +343,10 @@ mod tests {
     #[test]
     fn a_node_that_is_behind_waits_for_the_majority() {
         let mut behind = checked(&[10], "- -");
-        behind.on_leader_digests(&config(3), &[(NodeId(1), digest((10, 2))), (NodeId(2), digest((90, 1)))]);
+        behind.on_leader_digests(
+            &config(3),
+            &[(NodeId(1), digest((10, 2))), (NodeId(2), digest((90, 1)))],
+        );
         for now in (0..10_000).step_by(10) {
             behind.pause_while_behind(now);
             assert_eq!(behind.compare_hashes(&config(3), now), []);
@@ -368,7 +356,7 @@ mod tests {
     /// Fails if witnesses count as possible supporters, or towards the size of a majority.
     #[test]
     fn witnesses_are_neither_for_nor_against_anybody() {
-        use StateStatus::{Undecided, InMajority, Diverged};
+        use StateStatus::{Diverged, InMajority, Undecided};
         let with = |members, witnesses: &[u16]| Config {
             witnesses: witnesses.iter().copied().map(NodeId).collect(),
             ..config(members)
@@ -451,7 +439,11 @@ mod tests {
         assert_eq!(reported(1), all(&[(0, 10, 1), (2, 10, 1), (3, 20, 2), (0, 30, 1)]));
         assert_eq!(reported(2), all(&[(0, 30, 1), (1, 10, 1), (3, 20, 2)]));
         assert_eq!(reported(3), all(&[(0, 20, 1), (1, 10, 1), (2, 20, 1), (0, 30, 1)]));
-        assert_eq!(reported(4), all(&[(0, 30, 1), (1, 10, 1), (2, 30, 1), (3, 20, 2)]), "its newest");
+        assert_eq!(
+            reported(4),
+            all(&[(0, 30, 1), (1, 10, 1), (2, 30, 1), (3, 20, 2)]),
+            "its newest"
+        );
 
         let config = Config { node: NodeId(1), ..config(4) };
         let mut follower = checked(&[10], "-");

@@ -1,6 +1,6 @@
 //! Handles lost, rolled-back and empty stores. A *store* is a node's data directory.
 //!
-//! - `incarnations` tracks the newest store of each member, and whether this node may vote.
+//! - `voting` tracks the newest store of each member, and whether this node may vote.
 //! - `replacement` recovers a member whose disk was lost.
 //! - `rollback_check` detects a store that has lost records.
 //! - `fork_check` stops a store that has decided slots in an outdated configuration.
@@ -8,7 +8,6 @@
 
 pub(super) mod fork_check;
 pub(super) mod founding;
-pub(super) mod incarnations;
 pub(super) mod replacement;
 pub(super) mod rollback_check;
 pub(super) mod voting;

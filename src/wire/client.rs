@@ -226,8 +226,7 @@ pub enum FromNode {
         /// The part, or the reason for a refusal.
         result: Result<SnapshotPart, Refusal>,
     },
-    /// The answer to `Members` and to `Change`. A node also pushes it after a reconfiguration, with
-    /// the identifier 0.
+    /// The answer to `Members` and `Change`. Also pushed after a reconfiguration, with id 0.
     Members {
         /// The identifier from the request.
         id: u64,
@@ -332,8 +331,7 @@ pub struct NodeStatus {
     pub members: u16,
     /// The current role of the node.
     pub role: Role,
-    /// The ballot of the current view: the highest that the node has promised or seen from a
-    /// leader.
+    /// The highest ballot that the node has promised or seen from a leader.
     pub ballot: Option<Ballot>,
     /// The current leader, which may be the node itself.
     pub leader: Option<NodeId>,

@@ -16,8 +16,7 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// Drops the fraction `share` of all messages. Returns `None` if `share` is not between 0 and
-    /// 1.
+    /// Drops the fraction `share` of all messages. `None` unless `share` is between 0 and 1.
     #[must_use]
     pub fn new(share: f64, seed: u64) -> Option<Loss> {
         (0.0..=1.0).contains(&share).then_some(Loss { share, seed })

@@ -113,7 +113,7 @@ fn messages(examples: &mut Examples) {
     let commands = vec![Command::Noop, Command::Request(request())];
     let pledges = 33;
     let chain = Some(Chain { ballot, from: Slot(2), end: Slot(10) });
-    let testimony = Testimony {
+    let response = Testimony {
         to: STORE,
         promised: Some(ballot),
         mark,
@@ -144,7 +144,7 @@ fn messages(examples: &mut Examples) {
         Recall { incarnation: STORE, life: 13, address: None }.into(),
         Recollection { of: STORE, life: 13, pledges, seal: seal() }.into(),
         Rejoin { incarnation: STORE, address: Some(Bytes::from_static(b"there:1")) }.into(),
-        testimony.into(),
+        response.into(),
         Holds { below: Slot(9), seal: seal() }.into(),
         Handover { ballot }.into(),
         HoldsAmong { configuration: 3, holds: Holds { below: Slot(9), seal: seal() } }.into(),
@@ -250,7 +250,7 @@ fn records(examples: &mut Examples) {
 }
 
 fn members() -> crate::paxos::Members {
-    let seat = Seat {
+    let member = Seat {
         id: NODE,
         address: Bytes::from_static(b"there:1"),
         is_witness: true,
@@ -258,7 +258,7 @@ fn members() -> crate::paxos::Members {
         store: STORE,
     };
     let stores = vec![(NODE, STORE)];
-    crate::paxos::Members { number: 3, next_id: NodeId(4), seats: vec![seat], stores }
+    crate::paxos::Members { number: 3, next_id: NodeId(4), seats: vec![member], stores }
 }
 
 fn hellos(examples: &mut Examples) {

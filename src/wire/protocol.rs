@@ -97,9 +97,9 @@ impl Since for Message {
             Message::Accept(accept) => newest(&accept.run.commands).max(accept.run.ballot.since()),
             Message::CatchUp(chunk) => newest(&chunk.commands),
             Message::Promise(promise) => newest(commands(&promise.accepted)),
-            Message::Testimony(testimony) => {
-                let promised = testimony.promised.map_or(OLDEST, |it| it.since());
-                newest(commands(&testimony.accepted)).max(promised)
+            Message::Testimony(response) => {
+                let promised = response.promised.map_or(OLDEST, |it| it.since());
+                newest(commands(&response.accepted)).max(promised)
             }
             Message::Prepare(prepare) => prepare.ballot.since(),
             Message::Preempted(preempted) => preempted.promised.since(),

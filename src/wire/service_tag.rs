@@ -1,5 +1,4 @@
-//! The tag byte that begins commands, queries and archive entries when one cluster runs all
-//! services.
+//! The tag byte that begins commands, queries and archive entries in a cluster of all services.
 //!
 //! | bytes | layout |
 //! |---|---|
@@ -8,8 +7,7 @@
 //! | a line of the chat | [`CHAT`], its log time, the claim of its sender's name, the message |
 //! | anything else of the room | [`ROOM`], and a message of the room |
 //!
-//! The time and the claim (the id of a name's registration) are 8 bytes each, little endian; 0 is
-//! none.
+//! The time and the claim (a name's registration) are 8 bytes each, little endian; 0 means none.
 //!
 //! Replies and notices have no tag, because a session uses one service.
 

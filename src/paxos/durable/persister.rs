@@ -154,6 +154,7 @@ impl<W: Wal> Persister<W> {
         } else if let Some(wal) = &mut self.wal {
             wal.check().inspect_err(|_| self.failed = true)?;
         }
+        assert!(!self.is_committing() || !self.queue.is_empty(), "messages wait for the commit");
         let held = self.queue.back_mut().map_or(&mut self.durable, |last| &mut last.messages);
         held.extend(effects.early.into_iter().chain(effects.sealed));
         self.notices.extend(effects.notices);
@@ -163,7 +164,8 @@ impl<W: Wal> Persister<W> {
     fn queue_records(&mut self, records: Vec<Record>) {
         let bytes: usize = records.iter().flat_map(commands).map(Command::weight).sum();
         // A batch in flight has no records left, so new records never join it.
-        let joins = |last: &Batch| !last.records.is_empty() && last.bytes + bytes <= BATCH_BYTES_MAX;
+        let joins =
+            |last: &Batch| !last.records.is_empty() && last.bytes + bytes <= BATCH_BYTES_MAX;
         if !self.queue.back().is_some_and(joins) {
             self.queue.push_back(Batch::default());
         }
@@ -201,6 +203,7 @@ impl<W: Wal> Persister<W> {
         assert!(self.wal.replace(committed.wal).is_none(), "a commit was in flight");
         committed.outcome.inspect_err(|_| self.failed = true)?;
         let batch = self.queue.pop_front().expect("the batch in flight");
+        assert!(batch.records.is_empty(), "no record joins a commit in flight");
         self.durable.extend(batch.messages);
         self.committed += 1;
         if committed.had_records {
@@ -228,7 +231,6 @@ impl<W: Wal> Persister<W> {
         self.has_barrier() || bytes >= QUEUE_BYTES_MAX
     }
 
-    /// Whether a commit is in flight.
     pub(crate) fn is_committing(&self) -> bool {
         self.wal.is_none()
     }
@@ -267,7 +269,6 @@ impl<W: Wal> Persister<W> {
         self.wal_mut().settle()
     }
 
-    /// Calls [`Wal::end_founding`].
     pub(crate) fn end_founding(&mut self) -> Result<(), W::Error> {
         self.wal_mut().end_founding().inspect_err(|_| self.failed = true)
     }

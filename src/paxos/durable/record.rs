@@ -82,13 +82,11 @@ pub enum Record {
         /// The peer's replacement store.
         incarnation: Incarnation,
     },
-    /// The acceptor state that a replacement store has recovered from its peers. The store may now
-    /// vote.
+    /// The acceptor state that a replacement store recovered from its peers, in order to vote.
     Imported {
         /// The highest ballot that any of the peers has promised.
         promised: Option<Ballot>,
-        /// The contiguous range of accepted slots that reaches furthest in the peers' highest
-        /// ballot.
+        /// The range of accepted slots that reaches furthest in the peers' highest ballot.
         chain: Option<Chain>,
         /// The values that the peers accepted in the chain's ballot, at or above the decided mark.
         accepted: Vec<PValue>,

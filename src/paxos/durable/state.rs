@@ -27,7 +27,7 @@ pub struct Vote {
 struct Peer {
     incarnation: Incarnation,
     /// The highest number of promises and votes that the peer's store has reported.
-    pledges: u64,
+    commitments: u64,
     /// The address of the peer, if it differs from the cluster file.
     address: Option<Bytes>,
     /// Whether this node has sent a recovery response to the peer's store.
@@ -45,7 +45,7 @@ pub struct AcceptorState {
     trimmed: Slot,
     peers: BTreeMap<NodeId, Peer>,
     /// The number of promises and votes ever recorded, trimmed records included.
-    pledges: u64,
+    commitments: u64,
     /// Whether this store replaces a lost one, and may not vote until it has recovered.
     is_recovering: bool,
     /// The configurations that decide the slots in this log, keyed by their first slot. Empty if
@@ -92,8 +92,7 @@ impl AcceptorState {
         ballot.configuration() == self.members().map_or(0, |(_, members)| members.number)
     }
 
-    /// The newest known members, with the first slot that they decide; `None` if the members have
-    /// never changed.
+    /// The newest known configuration, with its first slot; `None` before any reconfiguration.
     #[must_use]
     pub fn members(&self) -> Option<(Slot, &Members)> {
         self.members.last_key_value().map(|(at, members)| (*at, members))
@@ -147,13 +146,12 @@ impl AcceptorState {
             peers: state
                 .peers
                 .iter()
-                .map(|(node, peer)| (*node, Peer { pledges: 0, address: None, ..peer.clone() }))
+                .map(|(node, peer)| (*node, Peer { commitments: 0, address: None, ..peer.clone() }))
                 .collect(),
             chain: state.chain.map(|chain| Chain { from: Slot(0), end: Slot(0), ..chain }),
             ..state.clone()
         };
-        // A learnt value may replace a lost vote, and an equal vote may replace a lost learnt
-        // value.
+        // A repair may swap a vote and a learnt value, if their commands are equal.
         let same = |(slot, vote): (Slot, &Vote)| {
             let held = whole.vote(slot).filter(|held| held.command == vote.command);
             held.is_some_and(|held| {
@@ -205,7 +203,7 @@ impl AcceptorState {
     /// responses, and its own recovery. The number only grows, so a lower one reveals lost records.
     #[must_use]
     pub fn pledges(&self) -> u64 {
-        self.pledges
+        self.commitments
     }
 
     /// Whether this store may vote. A store that replaces a lost one may not vote at first.
@@ -230,7 +228,7 @@ impl AcceptorState {
     #[must_use]
     pub fn heard(&self, node: NodeId, incarnation: Incarnation) -> u64 {
         let newest = self.peers.get(&node).filter(|peer| peer.incarnation == incarnation);
-        newest.map_or(0, |peer| peer.pledges)
+        newest.map_or(0, |peer| peer.commitments)
     }
 
     /// Whether this node has recorded a recovery response to the given store of a peer.
@@ -261,8 +259,8 @@ impl AcceptorState {
         let mut records = vec![trimmed];
         for (node, peer) in &self.peers {
             let (node, incarnation) = (*node, peer.incarnation);
-            if peer.pledges > 0 {
-                records.push(Record::Heard { node, incarnation, pledges: peer.pledges });
+            if peer.commitments > 0 {
+                records.push(Record::Heard { node, incarnation, pledges: peer.commitments });
             }
             if let Some(address) = peer.address.clone() {
                 records.push(Record::Moved { node, incarnation, address });
@@ -274,7 +272,7 @@ impl AcceptorState {
         for (at, members) in self.members.range(self.first_members(below)..) {
             records.push(Record::Members { at: *at, members: members.clone() });
         }
-        records.push(Record::Standing { pledges: self.pledges, votes: self.is_fit() });
+        records.push(Record::Standing { pledges: self.commitments, votes: self.is_fit() });
         records
     }
 
@@ -292,9 +290,10 @@ impl AcceptorState {
     }
 
     pub(super) fn apply(&mut self, record: Record) {
+        let (promised, mark, trimmed) = (self.promised, self.mark, self.trimmed);
         match record {
             Record::Promised(ballot) => {
-                self.pledges += 1;
+                self.commitments += 1;
                 self.promised = self.promised.max(Some(ballot));
             }
             Record::Accepted(run) => self.accept(run),
@@ -311,12 +310,14 @@ impl AcceptorState {
                 self.members = self.members.split_off(&self.first_members(self.trimmed));
             }
             Record::Standing { pledges, votes } => {
-                self.pledges = pledges;
+                self.commitments = pledges;
                 self.is_recovering = !votes;
             }
             Record::Heard { node, incarnation, pledges } => {
                 self.add_store(node, incarnation);
-                self.update_peer(node, incarnation, |peer| peer.pledges = peer.pledges.max(pledges));
+                self.update_peer(node, incarnation, |peer| {
+                    peer.commitments = peer.commitments.max(pledges)
+                });
             }
             Record::Moved { node, incarnation, address } => {
                 self.add_store(node, incarnation);
@@ -330,15 +331,15 @@ impl AcceptorState {
                     // The lost records leave a gap, so the chain of accepted commands starts again.
                     self.chain = Some(Chain { ballot, from: below, end: below });
                 }
-                self.pledges = pledges;
+                self.commitments = pledges;
             }
             Record::Testified { node, incarnation } => {
-                self.pledges += 1;
+                self.commitments += 1;
                 self.add_store(node, incarnation);
                 self.update_peer(node, incarnation, |peer| peer.has_responded = true);
             }
             Record::Imported { promised, chain, accepted } => {
-                self.pledges += 1;
+                self.commitments += 1;
                 self.promised = self.promised.max(promised);
                 self.chain = chain;
                 for PValue { ballot, slot, command } in accepted {
@@ -354,17 +355,27 @@ impl AcceptorState {
                 self.members = self.members.split_off(&self.first_members(self.trimmed));
             }
         }
+        assert!(self.promised >= promised, "A1: the promise only grows");
+        assert!(self.mark >= mark, "the decided mark only grows");
+        assert!(self.trimmed >= trimmed, "the trim point only grows");
     }
 
     /// Records a peer's store if it is new, and drops all knowledge of the peer's older store.
     fn add_store(&mut self, node: NodeId, incarnation: Incarnation) {
         if self.incarnation(node) < Some(incarnation) {
-            self.peers
-                .insert(node, Peer { incarnation, pledges: 0, address: None, has_responded: false });
+            self.peers.insert(
+                node,
+                Peer { incarnation, commitments: 0, address: None, has_responded: false },
+            );
         }
     }
 
-    fn update_peer(&mut self, node: NodeId, incarnation: Incarnation, update: impl FnOnce(&mut Peer)) {
+    fn update_peer(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        update: impl FnOnce(&mut Peer),
+    ) {
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.incarnation == incarnation
         {
@@ -373,7 +384,7 @@ impl AcceptorState {
     }
 
     fn accept(&mut self, run: Run) {
-        self.pledges += 1;
+        self.commitments += 1;
         self.promised = self.promised.max(Some(run.ballot));
         self.chain = Some(match self.chain {
             Some(chain) if chain.ballot == run.ballot && run.after == chain.end => {

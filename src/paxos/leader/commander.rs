@@ -63,7 +63,6 @@ impl Commander {
         self.watermark
     }
 
-    /// The next slot to propose.
     pub(crate) fn next(&self) -> Slot {
         self.next
     }
@@ -88,6 +87,8 @@ impl Commander {
 
     /// Proposes the given commands, at least one, as the next run.
     pub(crate) fn propose(&mut self, commands: Vec<Command>) -> Accept {
+        assert!(!commands.is_empty(), "a run has a command");
+        assert!(self.after <= self.next, "L1: a slot is proposed once");
         let run = Run { ballot: self.ballot, after: self.after, first: self.next, commands };
         self.next = run.end();
         self.after = run.end();
@@ -129,6 +130,9 @@ impl Commander {
                 self.above_holes.push(sent);
             }
         }
+        assert!((before..=self.after).contains(&self.watermark), "the watermark follows proposals");
+        let is_drained = self.is_idle() && self.holes.is_empty();
+        assert!(!is_drained || self.in_flight_bytes == 0, "decided runs free the window");
         self.watermark > before
     }
 

@@ -40,13 +40,11 @@ struct Echoed {
     incarnation: Incarnation,
 }
 
-/// The number of recent heartbeat rounds that are remembered. Echoes of older rounds confirm no
-/// read.
+/// The number of heartbeat rounds remembered. Echoes of older rounds confirm no read.
 const ROUNDS_MAX: usize = 32;
 
 impl Heartbeats {
-    /// Creates the state for a leader that has just finished phase 1. Each promise counts as an
-    /// echo.
+    /// Starts the heartbeats of a newly elected leader. Each promise counts as an echo.
     pub(crate) fn new(
         me: NodeId,
         quorum: usize,
@@ -93,6 +91,7 @@ impl Heartbeats {
     pub(crate) fn on_echo(&mut self, from: NodeId, round: u64, incarnation: Incarnation) {
         let began = self.began.iter().find(|(number, _)| *number == round);
         let (round, sent_at) = began.copied().unwrap_or_default();
+        assert!(round <= self.round, "an echo confirms only a round that was sent");
         if self.echoes.get(&from).is_none_or(|echoed| echoed.round < round) {
             self.echoes.insert(from, Echoed { round, sent_at, contact_at: sent_at, incarnation });
         }

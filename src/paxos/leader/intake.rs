@@ -45,7 +45,6 @@ enum Waiting {
     Skip(u64),
 }
 
-/// The next entry of the queue.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Commands to propose.
@@ -75,7 +74,11 @@ impl Intake {
     }
 
     /// Queues the client's buffered requests that are now in order, and returns their numbers.
-    pub(crate) fn enqueue_early(&mut self, client: ClientId, limits: &Limits) -> Vec<RequestNumber> {
+    pub(crate) fn enqueue_early(
+        &mut self,
+        client: ClientId,
+        limits: &Limits,
+    ) -> Vec<RequestNumber> {
         let mut taken = Vec::new();
         while let Some(last) = self.last.get(&client) {
             let next = RequestNumber(last.0.saturating_add(1));
@@ -94,7 +97,8 @@ impl Intake {
         if self.waiting_requests >= limits.queue_requests || bytes > limits.queue_bytes {
             return Err(Rejection::Busy);
         }
-        self.last.insert(request.client, request.number);
+        let last = self.last.insert(request.client, request.number);
+        assert!(last <= Some(request.number), "a session's requests are queued in order");
         self.waiting_bytes = bytes;
         self.waiting_requests += 1;
         self.waiting.push_back(Waiting::Request(request));
@@ -195,11 +199,13 @@ impl Intake {
                 break;
             }
         }
+        assert!(self.waiting_requests > 0 || self.waiting_bytes == 0, "no requests, no bytes");
         (!commands.is_empty()).then_some(Next::Commands(commands))
     }
 
     /// Records the slots in which requests were proposed.
     pub(crate) fn record_proposed(&mut self, first: Slot, commands: &[Command]) {
+        assert!(self.proposed.back().is_none_or(|it| it.0 < first), "proposals are in slot order");
         for (slot, command) in (first.0..).map(Slot).zip(commands) {
             if let Some(request) = command.request() {
                 self.proposed.push_back((slot, request.client, request.number));
@@ -266,7 +272,7 @@ mod tests {
         assert_eq!((intake.outstanding(), intake.has(ClientId(1))), (0, false));
     }
 
-    /// Fails if an early request is taken too soon, is not kept, or is counted after it was taken.
+    /// Fails if an early request is queued too soon, is dropped, or stays in the buffer.
     #[test]
     fn early_requests_are_queued_once_in_order() {
         let (mut intake, limits) = (Intake::default(), Limits::default());
@@ -292,8 +298,7 @@ mod tests {
         assert_eq!(second, Err(Rejection::Busy));
     }
 
-    /// Fails if a queued session expiry survives into the next ballot: the client may have renewed
-    /// its lease since.
+    /// Fails if a queued lease expiry survives into the next ballot, despite a possible renewal.
     #[test]
     fn only_requests_wait_for_the_next_ballot() {
         let mut intake = Intake::default();

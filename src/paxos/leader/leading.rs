@@ -7,13 +7,13 @@ use super::heartbeat::Heartbeats;
 use super::intake::Next;
 use super::{Closing, Lead, Leadership};
 use crate::paxos::ballot::{NodeId, Slot};
-use crate::paxos::command::Command;
+use crate::paxos::command::{Command, Request, RequestNumber};
 use crate::paxos::durable::Effects;
 use crate::paxos::message::{Accept, Accepted, Decide, Echo, Heartbeat};
-use crate::paxos::notice::Notice;
+use crate::paxos::notice::{Notice, ReadId, Rejection};
 use crate::paxos::replica::Replica;
 use crate::paxos::replica::validation::SKIP_MAX;
-use crate::paxos::stores::incarnations::Admission;
+use crate::paxos::stores::voting::Admission;
 
 impl Replica {
     /// Ends phase 1 and begins to lead, from the highest decided mark of the quorum on.
@@ -21,10 +21,12 @@ impl Replica {
         let Leadership::Campaign(campaign) =
             std::mem::replace(&mut self.leadership, Leadership::None)
         else {
-            unreachable!("only a campaign ends in office");
+            unreachable!("only a candidate becomes leader");
         };
         let scout = campaign.scout;
         let ballot = scout.ballot;
+        assert!(scout.voters().len() >= self.config.quorum(), "a quorum has promised");
+        assert!(scout.has_promise_of(self.config.node), "the quorum includes the leader");
         let heartbeats =
             Heartbeats::new(self.config.node, self.config.quorum(), scout.voters(), self.now);
         let (ahead, _) = scout.highest_mark();
@@ -71,6 +73,7 @@ impl Replica {
         }
         match lead.adopted.take() {
             Some(commands) if !commands.is_empty() => {
+                assert_eq!(lead.commander.next(), lead.first, "L2: adopted commands come first");
                 let accept = lead.commander.propose(commands);
                 self.send_accept(accept, fx);
             }
@@ -110,6 +113,7 @@ impl Replica {
             let due =
                 if let Closing::Due(members) = closing { Some(members.clone()) } else { None };
             return due.filter(|_| has_room).map(|members| {
+                assert!(lead.commander.holes().is_empty(), "no hole precedes a reconfiguration");
                 *closing = Closing::Proposed;
                 lead.commander.propose(vec![Command::Members(members)])
             });
@@ -131,6 +135,7 @@ impl Replica {
             match lead.intake.next(room, slots)? {
                 Next::Skip(count) => lead.commander.skip(count),
                 Next::Commands(commands) => {
+                    assert!(commands.len() as u64 <= slots, "R5: a run fits the window");
                     lead.intake.record_proposed(lead.commander.next(), &commands);
                     return Some(lead.commander.propose(commands));
                 }
@@ -202,18 +207,9 @@ impl Replica {
     }
 
     pub(crate) fn tick_leading(&mut self, fx: &mut Effects) {
+        self.check_quorum(fx);
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let timing = self.config.timing;
-        // The member that reported the highest decided mark may have died before this leader caught
-        // up. A new phase 1 without that member adopts the missing slots from the others' votes.
-        let is_stuck = self.learner.decided() < lead.first
-            && lead.heartbeats.is_silent(lead.first_from, self.now, timing.reach_ticks * 6);
-        if !lead.heartbeats.has_recent_quorum(self.now, timing.reach_ticks) || is_stuck {
-            self.step_down(fx);
-            self.election.expire_timer(self.now);
-            self.election.schedule_retry(&self.config, self.now);
-            return;
-        }
         lead.handover.take_if(|handover| self.now >= handover.until);
         lead.retry_large(self.now, fx);
         if self.now >= lead.retry_at {
@@ -268,6 +264,49 @@ impl Replica {
         let intake = std::mem::take(&mut lead.intake);
         self.step_down(fx);
         self.campaign(None, fill_to, Some(intake), fx);
+    }
+
+    pub(crate) fn on_propose(
+        &mut self,
+        request: Request,
+        applied: RequestNumber,
+        fx: &mut Effects,
+    ) {
+        let (client, number) = (request.client, request.number);
+        let hint = self.leader();
+        let limits = &self.config.limits;
+        let (taken, following) = match (self.is_ready(), self.leadership.intake_mut()) {
+            (true, Some(intake)) => {
+                (intake.take(request, applied, limits), intake.enqueue_early(client, limits))
+            }
+            (false, _) | (true, None) => (Err(Rejection::NotLeader(hint)), Vec::new()),
+        };
+        fx.notify(match taken {
+            Ok(()) => Notice::Queued(client, number),
+            Err(why) => Notice::Rejected(client, number, why),
+        });
+        for number in following {
+            fx.notify(Notice::Queued(client, number));
+        }
+    }
+
+    pub(crate) fn on_own(&mut self, command: Command) {
+        if let (true, Some(intake)) = (self.is_ready(), self.leadership.intake_mut()) {
+            intake.take_own(command);
+        }
+    }
+
+    pub(crate) fn on_read(&mut self, id: ReadId, fx: &mut Effects) {
+        let hint = self.leader();
+        match &mut self.leadership {
+            Leadership::Lead(lead) => {
+                let index = self.learner.decided().max(lead.adopted_end);
+                lead.heartbeats.read(id, index);
+            }
+            Leadership::None | Leadership::Campaign(_) => {
+                fx.notify(Notice::ReadRejected(id, Rejection::NotLeader(hint)));
+            }
+        }
     }
 }
 

@@ -14,7 +14,6 @@ use crate::paxos::config::Config;
 use crate::paxos::durable::{AcceptorState, Chain, Effects, Record};
 use crate::paxos::message::{Accepted, Preempted, Promise, Resend, Run, Seal};
 
-/// An acceptor with its durable state.
 #[derive(Clone, Debug)]
 pub(crate) struct Acceptor {
     pub(crate) state: AcceptorState,
@@ -40,6 +39,7 @@ impl Acceptor {
         if self.promised() < Some(ballot) {
             fx.record(&mut self.state, Record::Promised(ballot));
         }
+        assert_eq!(self.promised(), Some(ballot), "a Promise reports the recorded promise");
         // A promise lists all votes from the decided mark on, so raising the mark shortens it.
         self.raise_mark(decided, fx);
         let promise = Promise {
@@ -63,7 +63,7 @@ impl Acceptor {
         decided: Slot,
         fx: &mut Effects,
     ) {
-        let ballot = run.ballot;
+        let (ballot, end) = (run.ballot, run.end());
         if self.refuses(from, ballot, fx) || run.commands.is_empty() {
             return;
         }
@@ -78,6 +78,8 @@ impl Acceptor {
             // after a crash lists only the votes at or above the durable decided mark.
             self.raise_mark(decided, fx);
             fx.record(&mut self.state, Record::Accepted(run));
+            assert_eq!(self.promised(), Some(ballot), "A2: a vote is in the promised ballot");
+            assert_eq!(self.state.chain().map(|it| it.end), Some(end), "a vote ends the chain");
             self.vote(config, from, ballot, self.state.chain(), fx);
         } else {
             fx.send_early(from, Resend { ballot });
@@ -115,6 +117,7 @@ impl Acceptor {
         }
         self.raise_mark(decided, fx);
         let (from, up_to) = (run.first, run.end());
+        assert!(up_to <= self.state.mark(), "a vote that is not stored lies below the mark");
         let (pledges, seal) = (self.state.pledges(), self.seal(config));
         fx.send(to, Accepted { ballot, from, up_to, pledges, seal });
     }

@@ -25,8 +25,7 @@ pub(crate) struct Learner {
     /// The peers that have decided more than this node, each with its last reported slot.
     ahead: BTreeMap<NodeId, Slot>,
     asked: Option<CatchUpRequest>,
-    /// The trim point of a peer that has dropped values missing here, and when the peer reported
-    /// it.
+    /// The trim point of a peer that dropped values missing here, and the time of its report.
     stranded: Option<(Slot, u64)>,
     /// The last peer that had trimmed the missing values. Equally advanced peers are asked first.
     trimmed_by: Option<NodeId>,
@@ -162,6 +161,7 @@ impl Learner {
             |(node, decided): &(&NodeId, &Slot)| (**decided, Some(**node) != self.trimmed_by);
         let furthest = || self.ahead.iter().max_by_key(turn).map(|(node, _)| *node);
         let peer = preferred.or_else(furthest)?;
+        assert!(self.asked.is_none(), "one catch-up request at a time");
         let (first, pending) = (self.decided, Pending::new(now));
         self.asked = Some(CatchUpRequest { peer, first, pending, contact_at: now });
         Some(peer)
@@ -178,7 +178,9 @@ impl Learner {
         fx: &mut Effects,
     ) -> bool {
         self.on_contact(from, now);
-        let ends = |asked: &CatchUpRequest| asked.first == chunk.first || asked.pending.is_lost(chunk.first);
+        let ends = |asked: &CatchUpRequest| {
+            asked.first == chunk.first || asked.pending.is_lost(chunk.first)
+        };
         let ended = self.asked.take_if(|asked| asked.peer == from && ends(asked));
         if is_probe(chunk.first) {
             return ended.is_some();
@@ -205,6 +207,10 @@ impl Learner {
             fx.notify(Notice::Decided(self.decided, command.clone()));
             self.decided = self.decided.next();
         }
+        assert!(
+            first < self.decided && self.decided <= limit,
+            "catch-up advances within its limit"
+        );
         // Values that are on disk already need no second record; the decided mark will cover them.
         let held = |(slot, command): (u64, &_)| {
             state.vote(Slot(slot)).is_some_and(|vote| vote.command == *command)
@@ -228,7 +234,12 @@ impl Learner {
 
     /// Advances over the decided values that a repaired log still holds above its gap. Emits a
     /// `Decided` notice for each slot from `report_from` on.
-    pub(crate) fn advance_over_held(&mut self, state: &AcceptorState, report_from: Slot, fx: &mut Effects) {
+    pub(crate) fn advance_over_held(
+        &mut self,
+        state: &AcceptorState,
+        report_from: Slot,
+        fx: &mut Effects,
+    ) {
         while self.decided < state.mark()
             && let Some(vote) = state.vote(self.decided)
         {
@@ -257,6 +268,7 @@ impl Learner {
             chunk.commands.push(vote.command.clone());
             next = slot.next();
         }
+        assert!(next <= decided.max(from), "catch-up serves only decided slots");
         chunk
     }
 }

@@ -99,6 +99,8 @@ impl Replica {
         self.acceptor.raise_mark(self.learner.decided(), fx);
         let former = self.end_leadership(fx);
         self.config.change(since, &members);
+        let lowest = Ballot::lowest(self.config.configuration());
+        assert!(self.acceptor.promised() >= Some(lowest), "earlier configurations are refused");
         self.has_leader = false;
         self.election.on_reconfiguration(&self.config);
         self.voting.on_reconfiguration(&self.config);
@@ -155,8 +157,7 @@ impl Replica {
         }
     }
 
-    /// Whether `ballot` belongs to the previous configuration, and the current one has no
-    /// candidate.
+    /// Whether `ballot` is of the previous configuration, and no node has campaigned since.
     pub(crate) fn is_last_before_change(&self, ballot: Ballot) -> bool {
         let configuration = self.config.configuration();
         ballot.configuration() + 1 == configuration

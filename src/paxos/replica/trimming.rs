@@ -1,31 +1,81 @@
-//! Trimming: which slots a log may drop, and what a replica does if its peers dropped too many.
+//! Trimming (log compaction): which slots a replica or a witness may drop from its log.
 //!
-//! A log may drop a slot once the slot is decided here and a snapshot at or above it is durable.
-//! The node around this replica owns the snapshots and reports them with [`Input::Trim`]. Around a
-//! witness, the node waits until enough other members have reported theirs (see
-//! `snapshot_coverage`). Nothing else is ever dropped: the record of the trim repeats the promise,
-//! the decided mark, the chain of accepted commands and the incarnations. The record of the trim is
-//! on disk before the first old record is removed.
+//! A log may drop a slot once the slot is decided here and a durable snapshot covers it. The `Node`
+//! owns the snapshots, and requests a trim with [`Input::Trim`](super::Input::Trim). The trim
+//! record repeats the promise, the decided mark, the chain and the incarnations, and is durable
+//! before any old record is removed.
 //!
-//! A replica is *stranded* if its peers have trimmed its next slot. Only a snapshot can help a
-//! stranded replica. Until the snapshot arrives, the replica votes for nothing new and leaves the
-//! leadership to others.
+//! A replica is *stranded* if its peers have trimmed its next slot. Until a snapshot arrives, a
+//! stranded replica votes for nothing new and does not try to lead.
 //!
-//! [`Input::Trim`]: crate::paxos::Input::Trim
+//! A witness takes no snapshots. It trims a slot only once a *quorum* of members has a durable
+//! snapshot and archive that cover the slot. Every surviving quorum then has a member that knows
+//! the decided values, and each acknowledged command stays on a majority of disks. A witness may
+//! instead store a copy of a peer's snapshot, in which case trimming loses nothing.
+//!
+//! A member reports its snapshot after the commit, and names all stores that it knows. A witness
+//! that learns of a newer store drops the older store's reports, as it drops that store's votes. A
+//! replacement store that votes holds everything that the lost store reported, by the argument in
+//! `stores::replacement`: it recovered from members whose decided marks were at least as high.
+//!
+//! A witness forgets the reports at a restart, and trims nothing until new reports arrive. Members
+//! report once per election timeout, and after each new snapshot.
+
+use std::collections::BTreeMap;
 
 use super::Replica;
-use crate::paxos::ballot::Slot;
+use crate::paxos::ballot::{Incarnation, NodeId, Slot};
+use crate::paxos::config::Config;
 use crate::paxos::durable::Effects;
+use crate::paxos::message::{Holds, HoldsAmong};
+use crate::paxos::stores::voting::Admission;
 
 /// The number of election timeouts for which a node that needs a snapshot does not try to lead.
 /// After that time, the peer's report of its trim point may be outdated.
 const STRANDED_TIMEOUT_ELECTIONS: u64 = 4;
 
+/// The slots that the members' durable snapshots and archives cover.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SnapshotCoverage {
+    /// This node's own snapshot and archive cover all slots below this one.
+    own: Slot,
+    /// The slot that each peer has reported, with the reporting store. Empty except on a witness.
+    reports: BTreeMap<NodeId, (Incarnation, Slot)>,
+    /// The time of the next report to the witnesses.
+    due: u64,
+}
+
+impl SnapshotCoverage {
+    /// The highest slot that the snapshots of a quorum, or this node's own copy, cover.
+    fn held(&self, config: &Config) -> Slot {
+        let reports = self.reports.values().map(|(_, below)| *below);
+        let mut all: Vec<Slot> = reports.chain([self.own]).collect();
+        all.sort_unstable_by(|one, other| other.cmp(one));
+        all.get(config.quorum() - 1).copied().unwrap_or_default().max(self.own)
+    }
+
+    fn take(&mut self, from: NodeId, store: Incarnation, below: Slot) {
+        let known = self.reports.entry(from).or_insert((store, below));
+        *known = (store, below).max(*known);
+    }
+
+    /// Drops the reports of removed members.
+    pub(crate) fn on_reconfiguration(&mut self, config: &Config) {
+        self.reports.retain(|node, _| config.is_member(*node));
+    }
+
+    /// Drops the reports of a node's older stores, because a newer store is known.
+    pub(crate) fn drop_replaced(&mut self, node: NodeId, older_than: Incarnation) {
+        self.reports.retain(|from, (store, _)| *from != node || *store >= older_than);
+    }
+}
+
 impl Replica {
     /// Whether this node needs a snapshot, because a peer has trimmed the slots that it lacks.
     #[must_use]
     pub fn is_stranded(&self) -> bool {
-        self.learner.is_stranded(self.now, self.config.timing.election_ticks * STRANDED_TIMEOUT_ELECTIONS)
+        self.learner
+            .is_stranded(self.now, self.config.timing.election_ticks * STRANDED_TIMEOUT_ELECTIONS)
     }
 
     /// Drops the slots below `below` from the log, but never above the durable decided mark.
@@ -34,6 +84,7 @@ impl Replica {
         let below = below.min(state.mark()).min(self.learner.decided());
         if state.trimmed() < below {
             state.trim(below).into_iter().for_each(|record| fx.record(state, record));
+            assert!(state.trimmed() <= state.mark(), "only decided slots are trimmed");
         }
     }
 
@@ -46,7 +97,113 @@ impl Replica {
         self.step_down(fx);
         let state = &mut self.acceptor.state;
         state.trim(below).into_iter().for_each(|record| fx.record(state, record));
+        assert!(below <= state.mark(), "the mark covers an installed snapshot");
         self.learner.on_installed(below);
         self.learner.advance_over_held(state, self.applied, fx);
+    }
+
+    /// The slot below which this witness may trim its log, because snapshots cover those slots.
+    #[must_use]
+    pub fn held(&self) -> Slot {
+        self.snapshot_coverage.held(&self.config)
+    }
+
+    /// The slot below which each peer has a snapshot and archive, as reported to this witness.
+    pub fn holders(&self) -> impl Iterator<Item = (NodeId, Slot)> {
+        self.snapshot_coverage.reports.iter().map(|(node, (_, below))| (*node, *below))
+    }
+
+    /// Records that this node's snapshot and archive cover the slots below `below`, and informs the
+    /// witnesses. The report never exceeds the durable decided mark.
+    pub(crate) fn on_hold(&mut self, below: Slot, fx: &mut Effects) {
+        self.snapshot_coverage.own =
+            self.snapshot_coverage.own.max(below.min(self.learner.decided()));
+        self.acceptor.raise_mark(self.learner.decided(), fx);
+        self.send_snapshot_report(fx);
+    }
+
+    pub(crate) fn on_holds(&mut self, from: NodeId, holds: &Holds, fx: &mut Effects) {
+        let is_new = self.admit(from, &holds.seal, fx) != Admission::Replaced;
+        if is_new && self.config.is_witness() {
+            self.snapshot_coverage.take(from, holds.seal.incarnation, holds.below);
+        }
+    }
+
+    /// Handles a snapshot report that names its configuration. A witness that does not know the
+    /// configuration yet ignores the report, and catches up from the sender instead.
+    pub(crate) fn on_holds_among(&mut self, from: NodeId, among: &HoldsAmong, fx: &mut Effects) {
+        if among.configuration > self.config.configuration() {
+            self.learner.on_hint(from, among.holds.below);
+        } else {
+            self.on_holds(from, &among.holds, fx);
+        }
+    }
+
+    /// Repeats the report to the witnesses, because an earlier one may have been lost.
+    pub(crate) fn tick_snapshot_report(&mut self, fx: &mut Effects) {
+        if self.now >= self.snapshot_coverage.due && self.snapshot_coverage.own > Slot(0) {
+            self.send_snapshot_report(fx);
+        }
+    }
+
+    fn send_snapshot_report(&mut self, fx: &mut Effects) {
+        self.snapshot_coverage.due = self.now + self.config.timing.election_ticks;
+        let below = self.snapshot_coverage.own;
+        assert!(below <= self.acceptor.state.mark(), "a reported snapshot lies below the mark");
+        let configuration = self.config.configuration();
+        for witness in self.config.peers().filter(|peer| self.config.witnesses.contains(peer)) {
+            let holds = Holds { below, seal: self.acceptor.seal(&self.config) };
+            match configuration {
+                0 => fx.send(witness, holds),
+                _ => fx.send(witness, HoldsAmong { configuration, holds }),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::Timing;
+
+    fn held(members: u16, own: u64, reports: &[(u16, u64)]) -> u64 {
+        let timing = Timing::from_election(80);
+        let config = Config::new(NodeId(members - 1), Incarnation(1), members, timing);
+        let mut coverage = SnapshotCoverage { own: Slot(own), ..SnapshotCoverage::default() };
+        for (node, below) in reports {
+            coverage.take(NodeId(*node), Incarnation(1), Slot(*below));
+        }
+        coverage.held(&config).0
+    }
+
+    /// Fails if less than a quorum is enough, or if the lowest or highest slot of all counts.
+    #[test]
+    fn a_witness_trims_what_a_quorum_of_snapshots_covers() {
+        assert_eq!(held(3, 0, &[]), 0);
+        assert_eq!(held(3, 0, &[(0, 50)]), 0, "one may be lost");
+        assert_eq!(held(3, 0, &[(0, 50), (1, 30)]), 30);
+        assert_eq!(held(3, 40, &[(0, 30)]), 40, "it has a copy of its own");
+        assert_eq!(held(5, 20, &[(0, 50), (1, 30), (2, 40)]), 30);
+        assert_eq!(held(5, 0, &[(0, 50), (1, 30), (2, 20), (3, 10)]), 20);
+        assert_eq!(held(4, 0, &[(0, 50), (1, 30)]), 0);
+        assert_eq!(held(2, 0, &[(0, 50)]), 0);
+        assert_eq!(held(1, 50, &[]), 50);
+    }
+
+    /// Fails if a later report with a lower slot replaces a higher one, if the report of a lost
+    /// store still counts, or if dropping it also drops the new store's report.
+    #[test]
+    fn a_report_counts_until_its_store_is_replaced() {
+        let mut coverage = SnapshotCoverage::default();
+        coverage.take(NodeId(0), Incarnation(1), Slot(50));
+        coverage.take(NodeId(0), Incarnation(1), Slot(40));
+        assert_eq!(coverage.reports[&NodeId(0)], (Incarnation(1), Slot(50)));
+        coverage.drop_replaced(NodeId(1), Incarnation(2));
+        coverage.drop_replaced(NodeId(0), Incarnation(1));
+        assert_eq!(coverage.reports.len(), 1);
+        coverage.drop_replaced(NodeId(0), Incarnation(2));
+        assert!(coverage.reports.is_empty());
+        coverage.take(NodeId(0), Incarnation(2), Slot(7));
+        assert_eq!(coverage.reports[&NodeId(0)], (Incarnation(2), Slot(7)));
     }
 }

@@ -28,7 +28,9 @@ impl Message {
             Message::Promise(m) => is_valid_promise(m),
             Message::Preempted(m) => is_valid_ballot(m.refused) && is_valid_ballot(m.promised),
             Message::Accept(m) => is_valid_run(&m.run) && m.watermark <= SLOT_MAX,
-            Message::Accepted(m) => is_valid_ballot(m.ballot) && m.from <= m.up_to && m.up_to <= SLOT_MAX,
+            Message::Accepted(m) => {
+                is_valid_ballot(m.ballot) && m.from <= m.up_to && m.up_to <= SLOT_MAX
+            }
             Message::Resend(m) => is_valid_ballot(m.ballot),
             Message::Decide(m) => is_valid_ballot(m.ballot) && m.watermark <= SLOT_MAX,
             Message::Heartbeat(m) => {
@@ -36,7 +38,9 @@ impl Message {
             }
             Message::Echo(m) => is_valid_ballot(m.ballot) && m.decided <= SLOT_MAX,
             Message::Canvass(m) => m.decided <= SLOT_MAX,
-            Message::CanvassAnswer(m) => m.promised.is_none_or(is_valid_ballot) && m.decided <= SLOT_MAX,
+            Message::CanvassAnswer(m) => {
+                m.promised.is_none_or(is_valid_ballot) && m.decided <= SLOT_MAX
+            }
             Message::CatchUpAsk(m) => m.from <= SLOT_MAX,
             Message::CatchUp(m) => {
                 m.first <= SLOT_MAX && m.decided <= SLOT_MAX && m.trimmed <= m.decided
@@ -78,10 +82,10 @@ fn is_valid_promise(promise: &Promise) -> bool {
 
 /// Whether no vote lies above the promise, and the chain of accepted commands has a valid range.
 fn is_valid_recovery_response(response: &Testimony) -> bool {
-    let chain =
-        response.chain.is_none_or(|chain| chain.from <= chain.end && chain.end <= SLOT_MAX);
+    let chain = response.chain.is_none_or(|chain| chain.from <= chain.end && chain.end <= SLOT_MAX);
     let accepted_in = response.chain.map(|chain| chain.ballot);
-    let promised = response.promised.is_none_or(is_valid_ballot) && accepted_in <= response.promised;
+    let promised =
+        response.promised.is_none_or(is_valid_ballot) && accepted_in <= response.promised;
     let below = response.accepted.iter().all(|p| Some(p.ballot) <= accepted_in);
     chain && promised && below && is_valid_listing(&response.accepted, response.mark)
 }

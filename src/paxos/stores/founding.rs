@@ -22,8 +22,7 @@
 //! member. A store in the first round therefore ignores requests of the second round: if one of
 //! several wiped members is recognized, none of them votes.
 //!
-//! Not detected: the loss of the stores of all founding members, unless a member that joined later
-//! connects first.
+//! Not detected: the loss of all founding members' stores, unless a later member connects first.
 
 use std::collections::BTreeSet;
 
@@ -61,6 +60,7 @@ impl Replica {
 
     /// Starts to vote. All records so far, and the cleared founding flag, must be durable.
     pub(crate) fn end_founding(&mut self) {
+        assert!(self.awaited_founders().is_some_and(BTreeSet::is_empty), "all founders answered");
         self.voting = VotingState::Full;
         self.election = Election::new(&self.config, self.acceptor.promised(), self.now);
     }

@@ -58,8 +58,7 @@
 
 use std::collections::BTreeMap;
 
-use super::incarnations::Admission;
-use super::voting::{Rejoining, VotingState};
+use super::voting::{Admission, Rejoining, VotingState};
 use crate::paxos::ballot::{Ballot, NodeId, Slot};
 use crate::paxos::durable::{Effects, Record};
 use crate::paxos::election::Election;
@@ -114,7 +113,12 @@ impl Replica {
         fx.send(from, response);
     }
 
-    pub(crate) fn on_recovery_response(&mut self, from: NodeId, response: Testimony, fx: &mut Effects) {
+    pub(crate) fn on_recovery_response(
+        &mut self,
+        from: NodeId,
+        response: Testimony,
+        fx: &mut Effects,
+    ) {
         if response.to != self.config.incarnation
             || self.admit(from, &response.seal, fx) == Admission::Replaced
         {
@@ -142,6 +146,7 @@ impl Replica {
         if rejoining.responses.len() < needed || self.learner.decided() < rejoining.mark() {
             return;
         }
+        assert!(!self.acceptor.state.is_fit(), "a store recovers only once");
         let imported = rejoining.imported();
         self.acceptor.raise_mark(self.learner.decided(), fx);
         fx.record(&mut self.acceptor.state, imported);

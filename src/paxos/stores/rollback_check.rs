@@ -43,11 +43,11 @@ use crate::paxos::replica::Replica;
 
 impl Replica {
     /// Remembers the number of promises and votes that a peer's store has reported.
-    pub(crate) fn on_commitments(&mut self, node: NodeId, store: Incarnation, pledges: u64) {
+    pub(crate) fn on_commitments(&mut self, node: NodeId, store: Incarnation, count: u64) {
         let is_peer = node != self.config.node && self.config.is_member(node);
-        if self.config.recalls && is_peer && self.acceptor.state.heard(node, store) < pledges {
-            let known = self.peer_commitments.entry(node).or_insert((store, pledges));
-            *known = (store, pledges).max(*known);
+        if self.config.recalls && is_peer && self.acceptor.state.heard(node, store) < count {
+            let known = self.peer_commitments.entry(node).or_insert((store, count));
+            *known = (store, count).max(*known);
         }
     }
 
@@ -55,7 +55,7 @@ impl Replica {
     pub(crate) fn remembered(&self, node: NodeId, store: Incarnation) -> u64 {
         let pending = self.peer_commitments.get(&node).filter(|(of, _)| *of == store);
         let written = self.acceptor.state.heard(node, store);
-        pending.map_or(0, |(_, pledges)| *pledges).max(written)
+        pending.map_or(0, |(_, count)| *count).max(written)
     }
 
     /// Whether a member's store is a replacement that is still recovering, as far as this node
@@ -103,7 +103,12 @@ impl Replica {
         }
     }
 
-    pub(crate) fn on_commitment_report(&mut self, from: NodeId, report: &Pledged, fx: &mut Effects) {
+    pub(crate) fn on_commitment_report(
+        &mut self,
+        from: NodeId,
+        report: &Pledged,
+        fx: &mut Effects,
+    ) {
         self.record_store(from, report.incarnation, fx);
         self.on_commitments(from, report.incarnation, report.pledges);
         for (node, store, pledges) in &report.others {
@@ -150,6 +155,7 @@ impl Replica {
     fn finish_rollback_round(&mut self, fx: &mut Effects) {
         let VotingState::RollbackCheck(check) = &self.voting else { return };
         if check.of == self.config.incarnation {
+            assert!(self.acceptor.state.is_fit(), "a replacement store votes only after recovery");
             self.voting = VotingState::Full;
         } else {
             self.voting = VotingState::RollbackCheck(RollbackCheck::about(self.config.incarnation));
