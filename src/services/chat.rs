@@ -83,13 +83,13 @@ impl Message {
         line
     }
 
-    /// The line for people, `SLOT SENDER: text`, without a line end. The result is always one line,
-    /// and [`read`](Message::read) returns the same message. Escapes characters that would end the
-    /// line, act on a terminal, or make the line ambiguous.
+    /// Formats the message for display as `SLOT SENDER: text`, without a line end. The result is
+    /// always one line, which [`read`](Message::read) parses back. Escapes characters that would
+    /// end the line, act on a terminal, or make the line ambiguous.
     #[must_use]
     pub fn printed(&self, slot: Slot) -> String {
         let mut line = format!("{slot} ");
-        // The name ends at the first colon that a blank follows.
+        // `read` ends the name at the first ": ", so a name must escape that sequence.
         print_plainly(&mut line, &self.sender, |rest| rest.starts_with(b": "));
         line.push_str(": ");
         print_plainly(&mut line, &self.text, |_| false);
@@ -120,9 +120,9 @@ impl Message {
         self.sender == other.sender && self.text.trim_ascii_end() == other.text.trim_ascii_end()
     }
 
-    /// The line of an executed log, `SLOT SENDER: text`, without a line end. Escapes control
-    /// characters, backslashes, and colons in the sender. Nodes of all releases write the same
-    /// line, so their files can be compared byte by byte.
+    /// Formats the message for the executed log as `SLOT SENDER: text`, without a line end. Escapes
+    /// control characters, backslashes, and colons in the sender. The format is the same in all
+    /// releases, so the files of different nodes can be compared byte by byte.
     #[must_use]
     pub fn logged(&self, slot: Slot) -> String {
         let mut line = format!("{slot} ");
@@ -133,7 +133,7 @@ impl Message {
     }
 }
 
-/// The line of an executed log for an archive entry; `None` if the entry is no message.
+/// Formats an archive entry for the executed log; `None` if the entry is not a message.
 #[must_use]
 pub fn logged(entry: &Entry) -> Option<String> {
     Message::decode(&entry.body).map(|message| message.logged(entry.slot))
@@ -162,7 +162,7 @@ impl StateMachine for Chat {
         }
     }
 
-    /// Everybody speaks under their own name.
+    /// Allows a client to send messages only under a name that its certificate permits.
     fn guard(&self) -> Guard {
         |caller, command| match Message::decode(command) {
             Some(message) => caller.may_speak_as(&message.sender),
@@ -198,7 +198,7 @@ impl StateMachine for Chat {
     }
 }
 
-/// Replaces each harmful character of a name with a blank.
+/// Replaces control characters and direction overrides in a name with spaces.
 pub(super) fn clean_name(sender: &[u8]) -> Vec<u8> {
     let mut name = Vec::with_capacity(sender.len());
     for chunk in sender.utf8_chunks() {

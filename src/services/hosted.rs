@@ -75,7 +75,7 @@ impl BoxedMachine {
 /// Implements [`StateMachine`] for a type with `inner` and `inner_mut`.
 macro_rules! delegate {
     ($wrapper:ty) => {
-        // A default method would hide that of the service.
+        // A missing method would run the trait's default instead of the service's own method.
         #[warn(clippy::missing_trait_methods)]
         impl StateMachine for $wrapper {
             fn service(&self) -> &'static str {
@@ -164,8 +164,8 @@ mod tests {
         }
     }
 
-    /// Fails if a client may use the name of another or the rights of an operator, or if one of
-    /// them is refused what all may do.
+    /// Fails if a client may use another's name or operator rights, or is refused a permitted
+    /// command.
     #[test]
     fn rights_depend_on_the_name_in_the_certificate() {
         let bytes = Bytes::from_static;

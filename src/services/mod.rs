@@ -6,15 +6,14 @@
 //! | [`lock`] | the lock service: state machine, messages and client |
 //! | [`poll`] | the poll service: state machine, messages, client and supervisor |
 //! | `all` | all three on one log, with a room that has names, moderation and polls of its own |
-//! | `table` | the table of services: all that the program and its tools know about each |
+//! | `table` | the one description of each service, for the program and its tools |
 //! | [`hosted`] | the state machine of a service that is chosen at run time |
 //!
 //! A new service gets a folder here, and a row in `table`.
 //!
-//! **Architecture invariant:** the state machine of a service is deterministic and has no access to
-//! Paxos: no ballots, no nodes, no disk, no clock. It takes bytes in slot order. The same holds for
-//! all other modules here except `client` and `supervisor`, which run outside the state machine and
-//! use sockets, files and clocks.
+//! **Architecture invariant:** a service's state machine is deterministic. It receives commands in
+//! slot order, and has no access to ballots, nodes, disks or clocks. Only the modules `client` and
+//! `supervisor` run outside the state machine, and may use sockets, files and clocks.
 
 pub(crate) mod all;
 pub mod chat;

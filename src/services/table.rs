@@ -1,12 +1,12 @@
 //! The table of the services that the program runs.
 //!
-//! Commands and tools look a service up here, and never match on it. The key is the identity of a
-//! cluster, which its file, its stores and its connections all have: `NAME/SERVICE`, or `NAME` for
-//! the default service. That of `all` is `NAME/chat/lock/poll`, so it needs no [`Service`].
+//! Commands and tools look a service up here instead of matching on it. The key is the cluster's
+//! identity, which appears in its file, its stores and its handshakes. An identity is
+//! `NAME/SERVICE`, or `NAME` for the default service, or `NAME/chat/lock/poll` for `all`.
 //!
 //! An application's own service has no row, and its cluster has the identity of the default
-//! service. Only the name from [`StateMachine::service`] distinguishes it, which its nodes report
-//! and its stores record.
+//! service. Only the name from [`StateMachine::service`], which nodes report and stores record,
+//! distinguishes such a cluster.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "most columns serve the program"))]
 
@@ -26,17 +26,17 @@ use crate::wire::service_tag;
 /// A row of the table: the description of one service.
 #[derive(Debug)]
 pub(crate) struct ServiceSpec {
-    /// The name in flags, cluster files, stores and backups. The state machine has the same.
+    /// The name in flags, cluster files, stores and backups; equal to [`StateMachine::service`].
     pub(crate) name: &'static str,
     /// The value of [`Cluster::service`].
     pub(crate) service: Service,
-    /// Creates the state machine as it is before the first command.
+    /// Creates the state machine in its initial state.
     pub(crate) machine: fn() -> BoxedMachine,
     /// Decodes an archive entry into a line of `--log-file`.
     pub(crate) line_of: fn(&Entry) -> Option<String>,
-    /// Decodes an archive entry that is a line of the chat.
+    /// Decodes the chat message in an archive entry, if there is one.
     pub(crate) message_of_entry: fn(&[u8]) -> Option<Message>,
-    /// Decodes a command that asks for a line of the chat.
+    /// Decodes the chat message in a command, if there is one.
     pub(crate) message_of_command: fn(&[u8]) -> Option<Message>,
     /// The default election timeout.
     pub(crate) election: Duration,
@@ -46,7 +46,7 @@ pub(crate) struct ServiceSpec {
     pub(crate) has_fencing_tokens: bool,
     /// Whether the supervisor of polls runs beside each replica.
     pub(crate) has_supervisor: bool,
-    /// A command line of a client, with `FILE` for the cluster file.
+    /// An example of a client's command line, with `FILE` for the cluster file.
     pub(crate) example: &'static str,
 }
 
@@ -106,10 +106,10 @@ static SERVICES: [ServiceSpec; 4] = [
     },
 ];
 
-/// The service of a cluster that names none.
+/// The service of a cluster whose file specifies none.
 pub(crate) static DEFAULT: &ServiceSpec = &SERVICES[0];
 
-/// Returns the service with this name; `None` for an application's own.
+/// Returns the service with this name; `None` for an application's own service.
 pub(crate) fn named(name: &str) -> Option<&'static ServiceSpec> {
     SERVICES.iter().find(|spec| spec.name == name)
 }
@@ -131,7 +131,7 @@ pub(crate) fn split(identity: &str) -> (&str, &'static ServiceSpec) {
     (name, named(service).unwrap_or(DEFAULT))
 }
 
-/// Returns the service of a store: the one that it records, or else the one in its identity.
+/// Returns the service that a store has recorded, or else the service in its cluster's identity.
 ///
 /// # Errors
 ///
@@ -150,7 +150,7 @@ pub(crate) fn of_store(
 pub(crate) struct UnknownService(String);
 
 impl ServiceSpec {
-    /// Returns a cluster that has no file with this service and its defaults.
+    /// Applies this service and its default election timeout to a cluster that was given by flags.
     pub(crate) fn configure(&self, cluster: Cluster) -> Cluster {
         let cluster = Cluster { service: self.service, election: self.election, ..cluster };
         if self.name == ALL { cluster.with_all_services() } else { cluster }
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(names(), "chat, lock, poll or all");
     }
 
-    /// Fails if a cluster with such a name loses a part of it.
+    /// Fails if a cluster name that ends in `/chat` or `/all` is mistaken for a service suffix.
     #[test]
     fn the_default_service_has_no_suffix() {
         assert_eq!(split("team/chat"), ("team/chat", DEFAULT));

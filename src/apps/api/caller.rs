@@ -1,4 +1,4 @@
-//! The sender of a request: the owner of a token, or without tokens any program on this machine.
+//! Authenticates callers by token. Without a tokens file, any local program may call.
 
 use std::sync::Arc;
 
@@ -20,14 +20,14 @@ const NAME_DEFAULT: &str = "api";
 pub(super) struct Caller {
     pub(super) name: String,
     may_write: bool,
-    /// The secret of the caller's token; `None` at a gateway without tokens.
+    /// The hash of the token's secret; `None` if the gateway has no tokens file.
     secret: Option<SecretHash>,
 }
 
 /// A caller that may write.
 pub(super) struct Writer(pub(super) Caller);
 
-/// A caller that may write, and has its secret in the path.
+/// A webhook caller that may write. The URL path carries its secret.
 pub(super) struct HookCaller(pub(super) Caller);
 
 impl FromRequestParts<Arc<Gateway>> for Caller {
@@ -59,7 +59,7 @@ impl FromRequestParts<Arc<Gateway>> for HookCaller {
 }
 
 impl Caller {
-    /// Returns the owner of the secret, or at a gateway without tokens the caller in the query.
+    /// Looks the caller up by its secret. Without a tokens file, the parameter `name` names it.
     fn of(gateway: &Gateway, parts: &Parts, secret: Option<&str>) -> Result<Caller, Error> {
         let given = input::field(parts.uri.query().unwrap_or_default(), "name")?;
         let Some(tokens) = &gateway.tokens else {
@@ -91,7 +91,7 @@ impl Caller {
         Err(Code::Forbidden.with("this token may only read: use one without `read` in the file"))
     }
 
-    /// Returns the caller as the room of an `all` cluster knows it.
+    /// Returns the caller's name and proof, for commands to the room.
     pub(super) fn actor(&self) -> Actor {
         Actor::new(&self.name, if self.secret.is_some() { Proof::Token } else { Proof::None })
     }

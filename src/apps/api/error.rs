@@ -70,7 +70,7 @@ impl Code {
 }
 
 impl Error {
-    /// Returns the error for a reply that does not fit its request.
+    /// Returns the error for a cluster reply that cannot be decoded or has the wrong type.
     pub(super) fn unexpected() -> Error {
         Code::Unavailable.with(
             "the gateway cannot read the cluster's reply: run the same version on both. The \

@@ -1,4 +1,4 @@
-//! The incoming webhook, which takes the messages that tools send to Slack.
+//! The incoming webhook, which accepts messages in Slack's format.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::error::{Code, Error};
 use super::input::{self, Body, Key, Kind};
 use super::lines::{self, TEXT_BYTES_MAX};
 
-/// The mark at the end of a text that was cut.
+/// The suffix of a truncated text.
 const CUT: &str = "…";
 
 /// A message in the shape of Slack's. Other fields are ignored.
@@ -63,11 +63,11 @@ pub(super) async fn post(
     body: Body,
 ) -> Result<&'static str, Error> {
     lines::add(&gateway, &caller, key, line(body)?).await?;
-    // Alertmanager compares the body with exactly this.
+    // Alertmanager expects exactly this response body.
     Ok("ok")
 }
 
-/// Returns the line for a message.
+/// Extracts the text of a chat line from a Slack message.
 fn line(Body { kind, text }: Body) -> Result<String, Error> {
     let is_form = kind == Kind::Undeclared && !text.trim_start().starts_with('{');
     let payload = if is_form { input::field(&text, "payload")? } else { None };
@@ -85,8 +85,7 @@ fn line(Body { kind, text }: Body) -> Result<String, Error> {
     Ok(line)
 }
 
-/// Returns the texts in attachments or blocks, in reading order. The parser of JSON limits the
-/// depth.
+/// Collects the texts of attachments or blocks in order. The JSON parser bounds the recursion.
 fn texts(part: &Value) -> Vec<&str> {
     const FIELDS: [&str; 7] = ["pretext", "title", "text", "value", "fields", "elements", "blocks"];
     match part {
@@ -100,8 +99,7 @@ fn texts(part: &Value) -> Vec<&str> {
     }
 }
 
-/// Replaces each run of line ends and other control characters, except for tabs, with a blank.
-/// Returns `None` if no text is left.
+/// Replaces each run of control characters, except tabs, with a space. `None` if no text is left.
 fn one_line(text: &str) -> Option<String> {
     let parts = text.split(|char: char| char.is_control() && char != '\t');
     let line = parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ");

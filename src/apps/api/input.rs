@@ -1,4 +1,4 @@
-//! The parts of a request: path, query and body. Each fault of these becomes a JSON error.
+//! Extractors for a request's path, query and body. Invalid input becomes a JSON error.
 
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
@@ -16,7 +16,7 @@ use crate::net::http::{GRACE, READ_TIMEOUT};
 use crate::services::all::messages::IdempotencyKey;
 use crate::text;
 
-/// The maximum size of a body. The longest text fits even if JSON escapes all its letters.
+/// The maximum body size. The longest allowed text fits even if every character is JSON-escaped.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum length of an idempotency key, and of the id of a hold.
@@ -25,7 +25,7 @@ const ID_BYTES_MAX: usize = 128;
 /// The variable segments of the path.
 pub(super) struct Segments<T>(pub(super) T);
 
-/// The parameters of the query, except for `name`, which belongs to the caller.
+/// The query parameters, except `name`, which the `Caller` extractor reads.
 pub(super) struct Params<T>(pub(super) T);
 
 /// The query of a route without parameters.
@@ -54,7 +54,7 @@ pub(super) struct Body {
 pub(super) enum Kind {
     Json,
     Text,
-    /// The type is missing, or that of a form, which curl and Python declare for any data.
+    /// No content type, or the form type, which curl and Python send by default for any data.
     Undeclared,
 }
 
@@ -73,7 +73,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
         let pairs = parts.uri.query().unwrap_or_default().split('&');
         let pairs: Vec<&str> = pairs.filter(|pair| !pair.starts_with("name=")).collect();
-        // A part of a valid query is valid.
+        // Removing parameters from a valid query leaves a valid query.
         let uri: Uri = format!("/?{}", pairs.join("&")).parse().unwrap_or_default();
         let query = Query::try_from_uri(&uri).map_err(|why| {
             let why = std::error::Error::source(&why).map(ToString::to_string);
@@ -128,7 +128,7 @@ async fn read(request: Request) -> Result<Vec<u8>, Error> {
         let chunk = chunk.map_err(|why| Code::BadRequest.with(format!("bad body: {why}")))?;
         bytes.extend_from_slice(&chunk);
     }
-    // Many clients read the answer only after they have sent the whole body.
+    // Drain the body, since many clients read the response only after sending the whole request.
     let discarding =
         async move { while let Ok(Some(Ok(_))) = timeout(GRACE, chunks.next()).await {} };
     tokio::spawn(timeout(READ_TIMEOUT, discarding));
@@ -194,7 +194,7 @@ pub(super) fn check_id(what: &str, id: &[u8]) -> Result<(), Error> {
     Err(Code::BadRequest.with(format!("{what} has 1 to {ID_BYTES_MAX} bytes, not {}", id.len())))
 }
 
-/// Checks a text that others will read. Of the control characters, it may have only `allowed`.
+/// Checks that a text is not blank or too long, and has no control character outside `allowed`.
 pub(super) fn check_text(
     what: &str,
     text: &str,

@@ -29,7 +29,7 @@ pub(super) const TEXT_BYTES_MAX: usize = frame::BODY_BYTES_MAX - 1024;
 /// The number of lines in a page, unless the caller gives another.
 pub(super) const LIMIT_DEFAULT: usize = 100;
 
-/// The maximum number of queries with which one call looks for a line among other entries.
+/// The maximum number of queries per call that skip archive entries other than chat lines.
 const QUERIES_MAX: usize = 16;
 
 #[derive(Deserialize, ToSchema)]
@@ -106,7 +106,7 @@ pub(super) async fn append(
     if kind == Kind::Json {
         text = input::json::<NewLine>(&text)?.text.replace("\r\n", "\n");
     }
-    // Files and the output of programs end with a line end.
+    // Files and program output usually end with a newline, which is not part of the line.
     text.truncate(text.trim_end_matches('\n').len());
     Ok(Json(Appended { slot: add(&gateway, &caller, key, text).await?.0 }))
 }
@@ -167,7 +167,7 @@ pub(super) async fn read(
     let resumed = resumed.transpose().map_err(|_| Code::BadRequest.with("bad Last-Event-ID"))?;
     let from = resumed.or(from).map(Slot);
     let accepted = header(header::ACCEPT.as_str()).unwrap_or_default().to_ascii_lowercase();
-    // A generated client accepts both types, and expects the first.
+    // Clients generated from the OpenAPI document accept both types, but expect JSON.
     if accepted.contains(stream::CONTENT_TYPE) && !accepted.starts_with("application/json") {
         return stream::open(gateway, caller, from).await;
     }
@@ -179,7 +179,7 @@ pub(super) async fn read(
     Ok(Json(page).into_response())
 }
 
-/// Checks that a reader's position can be one of this log.
+/// Rejects a read position beyond the end of the log.
 pub(super) fn check_within(from: Slot, end: Slot) -> Result<(), Error> {
     if from <= end {
         return Ok(());

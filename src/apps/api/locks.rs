@@ -1,11 +1,11 @@
 //! The routes for locks. A *hold* is a session of the lock service with a single request.
 //!
-//! The id of that session is a hash of the caller's name, the names of the locks and an id that the
-//! caller has drawn. So every gateway finds the session, and none has to remember it.
+//! The session id is a hash of the caller's name, the lock names and a random id from the caller.
+//! Any gateway can therefore find the session without storing it.
 //!
-//! Invariant: a call answers 200 only after a keep-alive of its own was answered, and a later read
-//! has shown that the session holds all names. The stored reply to the request proves nothing: the
-//! lock may have been broken since, and a repeated request renews no lease.
+//! Invariant: a call returns 200 only after its own keep-alive was acknowledged and a later read
+//! showed that the session holds all the locks. The cached reply to the lock request is no proof: a
+//! lock may have been broken since, and a repeated request does not renew the lease.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -31,14 +31,14 @@ use crate::services::lock::client::TTL_DEFAULT;
 use crate::services::lock::messages::{NAME_BYTES_MAX, NAMES_MAX};
 use crate::services::lock::{self, Answer, Ask, By, Mode, Question, Said, ServiceMessage, names};
 
-/// The range of a time to live. A session with none could never be ended.
+/// The allowed times to live. Zero is excluded, because such a session would never expire.
 const TTL_MS: RangeInclusive<u64> = 1000..=24 * 60 * 60 * 1000;
 
 /// The maximum time that one call waits. HTTP clients and proxies commonly give up after 10 s.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
-/// The interval at which a waiting call asks for its state. Another call for the same hold may get
-/// the notice of the grant.
+/// The interval at which a waiting call polls its hold. The grant notice may go to another call for
+/// the same hold.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize, IntoParams)]
@@ -294,7 +294,7 @@ impl<'a> Hold<'a> {
         Ok(Hold { locks, names, session, client: locks.open(session, ttl) })
     }
 
-    /// Sends the only request of the session. A repeat gets the stored reply.
+    /// Sends the lock request, the session's only command. A retry gets the cached reply.
     async fn request(&self, caller: &Caller, mode: Mode) -> Result<(), Error> {
         let ask = Ask::Lock { names: self.names.clone(), label: caller.name.clone().into(), mode };
         let reply = self.call(self.client.call(ask.encode()));
@@ -303,7 +303,7 @@ impl<'a> Hold<'a> {
             Said::Busy { name, by } => (lossy(&name), by),
             _ => return Err(Error::unexpected()),
         };
-        // The session holds nothing, and otherwise ends after its time to live.
+        // Ending the session may fail: it holds no lock, and expires anyway.
         let _ = self.call(self.client.end()).await;
         Err(Code::Busy.with(match by {
             By::Held(holder) => format!("{name} is held by {}", lossy(&holder.label)),
@@ -311,7 +311,7 @@ impl<'a> Hold<'a> {
         }))
     }
 
-    /// Renews the lease, and then reads what the session holds.
+    /// Renews the lease, and then checks that the session holds all its locks.
     async fn renew(&self) -> Result<Json<Grant>, Error> {
         self.call(self.client.keep_alive()).await?;
         let mine = Question::Mine { session: self.session, after: None };

@@ -3,16 +3,16 @@
 //! | module | content |
 //! |---|---|
 //! | `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
-//! | `openapi` | their description, which is generated from them |
+//! | `openapi` | the OpenAPI document, generated from the routes |
 //! | `input`, `caller`, `error` | the parts of a request, its sender, and the errors |
 //! | `tokens` | the tokens file |
-//! | `service` | the clients of the cluster that all calls share |
+//! | `service`, `backend` | the shared cluster clients; the commands for each kind of cluster |
 //!
 //! **Architecture invariant:** a gateway keeps no state that a later call needs, so any call may go
 //! to any gateway.
 //!
-//! Nodes see only the gateway's certificate. So each command is built here with the caller's name,
-//! and no route sends a command that needs the rights of an operator.
+//! Nodes see only the gateway's certificate. The gateway therefore puts the caller's name into each
+//! command, and no route sends a command that needs operator rights.
 
 mod caller;
 mod error;
@@ -53,11 +53,11 @@ use crate::services::all;
 /// The maximum number of open streams.
 const STREAMS_MAX: usize = 256;
 
-/// The maximum number of calls at a time. A call for a hold has its own connection to the leader,
-/// and a node accepts 1,024 connections from one address.
+/// The maximum number of concurrent calls. Each call for a hold opens its own connection to the
+/// leader, and a node accepts 1,024 connections from one address.
 const CALLS_MAX: usize = 512;
 
-/// The maximum number of calls that wait for a lock. They must leave room for renewals.
+/// The maximum number of calls that wait for a lock. The other calls remain for renewals.
 const WAITS_MAX: usize = CALLS_MAX / 2;
 
 const LIMITS: http::Limits = http::Limits { connections: 1024, bytes_per_second: None };
@@ -85,8 +85,8 @@ struct Limit {
     refusal: String,
 }
 
-/// Serves the services of these clusters until `ending` is cancelled. Without `tokens`, everybody
-/// who reaches the listener may call. `hosts` are the DNS names under which it may be called.
+/// Serves the API for these clusters until `ending` is cancelled. Without `tokens`, callers are not
+/// authenticated. `hosts` are the allowed DNS names of the gateway.
 pub(crate) async fn serve(
     listener: TcpListener,
     clusters: &[Cluster],
@@ -145,7 +145,7 @@ fn routes(gateway: &Arc<Gateway>) -> Router {
         .with_state(Arc::clone(gateway))
 }
 
-/// Refuses calls of foreign web pages and calls past the limit, and adds the headers to answers.
+/// Middleware: rejects cross-origin calls and calls over the limit, and adds response headers.
 async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {
     let permit = match gateway.guard.refusal(request.headers()) {
         Some(refusal) => Err(Code::Forbidden.with(refusal.trim_end())),
@@ -198,8 +198,8 @@ impl Limit {
     }
 }
 
-/// Returns 128 bits of the SHA-256 hash of a list of byte strings. Gateways of all releases must
-/// agree on it, since it names holds and keys.
+/// Returns 128 bits of the SHA-256 hash of a list of byte strings. Session ids of holds and
+/// idempotency keys derive from this hash, so it must never change between releases.
 fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
     let mut hash = Sha256::new();
     for part in parts {
@@ -211,7 +211,7 @@ fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
 
 #[cfg(test)]
 mod tests {
-    /// Fails if the hash changes, with which a gateway would lose the holds of an older one.
+    /// Fails if the hash changes: an upgraded gateway would not find existing holds.
     #[test]
     fn the_digest_is_stable() {
         assert_eq!(super::digest([&b"a"[..], b"bc"]), 0x3faf_a1cf_2f19_a7c1_129b_eb20_cf09_83f7);

@@ -1,4 +1,4 @@
-//! The OpenAPI document: the annotations of the routes, and what all routes have in common.
+//! The OpenAPI document, built from the route annotations plus the errors common to all routes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use utoipa::{OpenApi, PartialSchema};
 
 use super::{Gateway, hook, lines, locks, polls};
 
-/// The errors that any route may answer.
+/// The error responses that any route may return.
 const ERRORS: [(&str, &str); 7] = [
     ("400", "Bad input, or a feature that this cluster lacks."),
     ("401", "The token is missing or unknown."),
@@ -22,7 +22,7 @@ const ERRORS: [(&str, &str); 7] = [
     ("503", "No majority has answered. The outcome is unknown."),
 ];
 
-/// The further errors of routes that take a body.
+/// The additional error responses of routes that take a body.
 const BODY_ERRORS: [(&str, &str); 2] =
     [("408", "The body has not arrived in time."), ("415", "The content type is wrong.")];
 
@@ -45,7 +45,7 @@ const BODY_ERRORS: [(&str, &str); 2] =
 )]
 struct Document;
 
-/// Answers with the document, which needs no token. It describes this gateway: with tokens or not.
+/// Serves the OpenAPI document without authentication. It mentions tokens only if they are in use.
 pub(super) async fn document(State(gateway): State<Arc<Gateway>>) -> Json<openapi::OpenApi> {
     let (mut document, has_tokens) = (Document::openapi(), gateway.tokens.is_some());
     if has_tokens {

@@ -1,5 +1,5 @@
-//! The routes for polls. On an `all` cluster they are the polls of the room, in which everybody on
-//! the page can vote. On a `poll` cluster they ask the names that have joined.
+//! The routes for polls. On an `all` cluster, they use the room's polls, in which any visitor of
+//! the web page can vote. On a `poll` cluster, only the joined clients can vote.
 
 use std::sync::Arc;
 

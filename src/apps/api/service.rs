@@ -3,8 +3,8 @@
 //! A request is never sent again after its call has failed or its caller has hung up. A late copy
 //! could arrive after the request's idempotency key has expired.
 //!
-//! Queries for pages take turns, so that their answers never overflow the node's queue for the
-//! shared connection. A call waits for its turn for as long as the cluster answers those before it.
+//! A semaphore limits the page queries in flight, so that their answers never overflow the node's
+//! send queue. A call that waits for a permit times out only if no pages arrive meanwhile.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,36 +20,36 @@ use crate::paxos::{ClientId, Slot};
 use crate::services::all::{self, Command, Reply};
 use crate::wire::codec;
 
-/// The time after which a call without an answer of the cluster fails.
+/// The time that a call waits for the cluster before it fails.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of pages in flight. A page has about 256 KiB, and nodes before release 0.4.0
 /// close a connection on which 4 MiB wait.
 const PAGES_MAX: usize = 12;
 
-/// The least time that a query gets with its turn. After an outage, the oldest call has no time
-/// left. Without this minimum, no query would be answered for as long as new calls fill the queue.
+/// The minimum timeout of a page query once it has its permit. After an outage, queued calls have
+/// used up their time, so without this minimum every query would fail while the queue is full.
 const TURN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// The time to live of the session for commands. The nodes then forget that of a dead gateway.
+/// The time to live of the command session, so that the session of a dead gateway expires.
 const SESSION_TTL: Duration = Duration::from_secs(60);
 
 /// The timeout of one attempt to ask the leader for the end of the log.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The delay between two such attempts.
+/// The delay between attempts to ask the leader for the end of the log.
 const PROBE_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A service of a cluster.
+/// The gateway's connections to one service of a cluster.
 #[derive(Debug)]
 pub(super) struct Service {
     name: &'static str,
     cluster: Cluster,
-    /// The client for commands, from the first one on.
+    /// The client for commands, opened on first use.
     writer: Shared,
-    /// The client for queries, whose long answers thus delay no command.
+    /// A separate client for queries, so that long answers do not delay commands.
     reader: Shared,
-    /// The turns of the queries for pages.
+    /// Limits the page queries in flight.
     pages: Semaphore,
     /// The time at which the last page arrived.
     page_at: Mutex<Instant>,
@@ -168,7 +168,7 @@ async fn call_shared<T>(
     Err(unavailable(client))
 }
 
-/// Returns the error for a call that this client could not complete.
+/// Returns the 503 error for a call that timed out or that the nodes refused.
 pub(super) fn unavailable(client: &Client) -> Error {
     let cause = client.refusal().map_or_else(
         || "no majority of the cluster has answered in time".to_owned(),

@@ -1,11 +1,11 @@
 //! Streams of lines as server-sent events. The id of an event is the slot after its line.
 //!
-//! The gateway has one subscription, the [`Feed`], whose events it encodes once for all streams. A
-//! stream that is behind the feed reads pages, and only after its client has taken the last one. So
-//! streams cost the nodes little, and a client that does not read holds little memory.
+//! The gateway has one subscription, the [`Feed`], and encodes its events once for all streams. A
+//! stream that lags behind the feed queries pages instead, each after its client has received the
+//! previous one. Streams therefore cost the nodes little, and a stalled client uses little memory.
 //!
-//! A subscription is silent both in a quiet room and without a majority. So the feed also sends
-//! queries over its connection, and streams report when these get no answer.
+//! A subscription cannot distinguish an idle room from a lost majority. The feed therefore also
+//! sends periodic queries, and streams report `unavailable` when those time out.
 //!
 //! Invariant: a stream has sent exactly the lines from its start to its cursor, in order.
 
@@ -41,20 +41,20 @@ const UNAVAILABLE: &[u8] = b"event: unavailable\ndata: {\"message\":\"no majorit
 /// The event that follows the last [`UNAVAILABLE`].
 const AVAILABLE: &[u8] = b"event: available\ndata: {}\n\n";
 
-/// The interval of the comments that keep proxies from closing an idle stream.
+/// The interval between SSE comments, which stop proxies from closing an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
-/// The time for which the answer waits for a check of the start. Then it is 200 in any case, since
-/// an `EventSource` gives up for good after an error.
+/// The timeout for checking a stream's start position. After a timeout the status is still 200,
+/// because an `EventSource` never reconnects after an error status.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The delay before a failed read is repeated, and the interval at which the feed checks its state.
+/// The delay before a failed read is retried; also the interval of the feed's health checks.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The number of the feed's chunks that are kept for slow streams.
+/// The number of feed chunks that are buffered for slow streams.
 const CHUNKS_MAX: usize = 32;
 
-/// The size at which a stream that reads pages cuts a chunk. A chunk has at least one line.
+/// The target size of a chunk while a stream catches up. A chunk has at least one line.
 const CATCH_UP_BYTES: usize = 32 << 10;
 
 /// The maximum number of streams that read a page at the same time.
@@ -80,7 +80,7 @@ struct Chunk {
     offsets: Vec<(Slot, usize)>,
 }
 
-/// The task behind one answer.
+/// The task that produces one event stream.
 struct Stream<'a> {
     gateway: &'a Arc<Gateway>,
     service: &'a Service,
@@ -123,8 +123,8 @@ pub(super) async fn open(
 }
 
 impl Stream<'_> {
-    /// Sends events until the client is gone, or the log turns out to be another one. A client that
-    /// reconnects then gets the error.
+    /// Sends events until the client disconnects, or its start position proves to be beyond the end
+    /// of the log. In that case the client gets the error when it reconnects.
     async fn run(&self, from: Option<Slot>, mut end: Option<Slot>) -> Option<()> {
         self.send(Bytes::from_static(b"retry: 1000\n\n")).await?;
         let end = loop {
@@ -156,7 +156,7 @@ impl Stream<'_> {
         }
     }
 
-    /// Sends the lines from `cursor` on. The log has reached `end`.
+    /// Sends the lines from `cursor` on. All slots below `end` are known to be decided.
     async fn follow(&self, mut cursor: Slot, end: Slot) -> Option<()> {
         let (mut chunks, fed) = self.gateway.feed.join(self.gateway, end);
         self.catch_up(&mut cursor, end.max(fed)).await?;
@@ -174,10 +174,10 @@ impl Stream<'_> {
         }
     }
 
-    /// Reads and sends pages until the cursor has reached `target`. All slots below it are decided.
+    /// Reads and sends pages until the cursor reaches `target`, below which all slots are decided.
     async fn catch_up(&self, cursor: &mut Slot, target: Slot) -> Option<()> {
         while *cursor < target {
-            // The free place is not kept, because a report may need it during the read.
+            // Wait for channel capacity, but release it: `report` may need it during the read.
             drop(self.output.reserve().await.ok()?);
             let permit = self.gateway.feed.reads.acquire().await.ok()?;
             let page = lines::page(self.service, *cursor, lines::LIMIT_DEFAULT).await;
@@ -202,7 +202,7 @@ impl Stream<'_> {
         Some(())
     }
 
-    /// Reports each failure to reach a majority, and the first success after one.
+    /// Sends `unavailable` for each failure to reach a majority, and `available` on recovery.
     async fn report(&self, is_available: bool) -> Option<()> {
         let was_unavailable = self.is_unavailable.swap(!is_available, Ordering::Relaxed);
         if is_available && !was_unavailable {
@@ -224,15 +224,15 @@ impl Default for Feed {
 }
 
 impl Feed {
-    /// Returns the chunks to come, and the slot at which they begin. Starts the subscription at
-    /// `end` unless it runs.
+    /// Returns a receiver of future chunks, and their first slot. Starts the subscription at `end`
+    /// if it is not running.
     fn join(&self, gateway: &Arc<Gateway>, end: Slot) -> (broadcast::Receiver<Arc<Chunk>>, Slot) {
         let mut running = lock(&self.running);
         let (chunks, next) = running.get_or_insert_with(|| {
             let gateway = Arc::clone(gateway);
             tokio::spawn(async move {
                 gateway.feed.run(&gateway, end).await;
-                // This ends the streams that are left. Their clients reconnect.
+                // Dropping the sender ends the remaining streams, whose clients then reconnect.
                 *lock(&gateway.feed.running) = None;
             });
             (broadcast::Sender::new(CHUNKS_MAX), end)
@@ -240,8 +240,8 @@ impl Feed {
         (chunks.subscribe(), *next)
     }
 
-    /// Runs until no stream is left, or the nodes refuse the subscription for good, as those of a
-    /// restored cluster do.
+    /// Runs the subscription until no stream is left or the nodes refuse it permanently, as they do
+    /// after a restore from backup.
     async fn run(&self, gateway: &Gateway, from: Slot) -> Option<()> {
         let service = gateway.lines().ok()?;
         let client = service.open(client::new_id(), Duration::ZERO);
@@ -301,7 +301,7 @@ impl Chunk {
     }
 }
 
-/// Appends the id and the data of an event, and its end. JSON escapes all line ends.
+/// Appends one server-sent event. The data fits one line, since JSON escapes newlines.
 fn write_event(bytes: &mut Vec<u8>, id: Slot, data: &impl Serialize) {
     bytes.extend(format!("id: {id}\ndata: ").as_bytes());
     serde_json::to_writer(&mut *bytes, data).expect("strings and numbers, written to memory");

@@ -18,11 +18,11 @@ use super::service::Service;
 use crate::services::all::{Actor, Command, Name, Proof};
 use crate::text::{self, escape::is_harmful};
 
-/// The interval at which the file is read. A change counts once two reads agree, so that a file is
-/// not used while an editor writes it.
+/// The interval between reads of the file. A change applies only after two equal reads, so that a
+/// half-written file is not used.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The length below which a secret can be guessed.
+/// The minimum length of a secret that causes no warning.
 const SECRET_BYTES_SAFE: usize = 16;
 
 /// The maximum size of the file.
@@ -30,7 +30,7 @@ const FILE_MIB_MAX: u64 = 1;
 
 const FORMAT: &str = "a line is `NAME SECRET` or `NAME SECRET read`, with blanks between the words";
 
-/// The tokens by their secrets.
+/// The tokens, keyed by the hash of their secret.
 pub(super) type Tokens = BTreeMap<SecretHash, Token>;
 
 /// The hash of a secret.
@@ -127,8 +127,8 @@ impl TokenFile {
     }
 }
 
-/// Claims the names of the tokens in the room, now and after each reload, so that nobody can claim
-/// them on the page.
+/// Claims each token's name in the room, at the start and after each reload, so that no visitor of
+/// the web page can claim it.
 pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, room: Option<&Service>) {
     let Some(room) = room else { return };
     loop {
@@ -161,7 +161,7 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
 fn parse(file: &[u8]) -> Result<Tokens, String> {
     let mut tokens = Tokens::new();
     for (number, line) in (1..).zip(text::decode(file).map_err(|it| it.to_string())?.lines()) {
-        // Files that were joined have a byte order mark in the middle.
+        // Concatenated files may have a byte order mark in the middle.
         let words = line.trim_start_matches('\u{feff}').split_whitespace();
         let words: Vec<&str> = words.take_while(|word| !word.starts_with('#')).collect();
         if words.is_empty() {
@@ -189,7 +189,7 @@ fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, Token), String> {
         _ => return Err(FORMAT.to_owned()),
     };
     let has_separator = name.ends_with([',', ';', ':', '=']) || secret.ends_with([',', ';']);
-    // A header of a table would become a token that everybody can guess.
+    // Reject a header line such as `NAME SECRET`, which would become a guessable token.
     let is_header = ["secret", "token"].iter().any(|it| secret.eq_ignore_ascii_case(it))
         && name.eq_ignore_ascii_case("name");
     if has_separator || is_header || is_read(secret) {
@@ -209,7 +209,7 @@ fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, Token), String> {
 mod tests {
     use super::*;
 
-    /// Fails if the way in which a file was saved changes a name, a secret or a right.
+    /// Fails if the file's encoding, line ends or spacing change the parsed tokens.
     #[test]
     fn files_as_people_save_them_give_the_same_tokens() {
         let token = |secret, name: &str, may_write| {

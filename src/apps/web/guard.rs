@@ -1,11 +1,11 @@
-//! The rules for requests to a page on this machine, and the headers of its answers.
+//! Checks the `Host` and `Origin` headers of requests, and adds security headers to responses.
 //!
-//! Any page in the same browser can send requests to this machine. A foreign page can even point
-//! its own DNS name here, and then it counts as the origin of our answers. So the host of a request
-//! must be a name that no foreign page can have, and the origin must be one of our own pages.
+//! Any site that is open in the browser can send requests to this machine. With DNS rebinding, the
+//! site even counts as the origin of the responses. The host of a request must therefore be an IP
+//! address, `localhost` or an allowed name, and the origin must be one of our own pages.
 //!
-//! A proxy may replace the host, or drop its port. So a page under a name that the operator allows
-//! counts as our own, whatever the host of its request is.
+//! A proxy may rewrite the host or drop its port. An origin whose name the operator has allowed is
+//! therefore accepted even if it differs from the host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,12 +26,12 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
-/// The cause and the remedy if the request for a WebSocket arrives without its upgrade.
+/// The error text for a WebSocket request whose `Upgrade` header a proxy has dropped.
 pub(super) const NO_UPGRADE: &str = "A proxy does not forward WebSockets. For nginx, add: \
     proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; \
     proxy_set_header Connection upgrade;";
 
-/// The hosts and origins that may use a page, and the security policy of the page.
+/// The allowed hosts and origins of a web page, and its content security policy.
 #[derive(Clone, Debug)]
 pub struct Guard {
     /// The allowed names, each as `NAME` or `NAME:PORT`.
@@ -44,22 +44,22 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Returns a guard that allows IP addresses, `localhost` and these DNS names. The page may also
-    /// connect to `others`, as `HOST:PORT`, and their pages may connect here.
+    /// Returns a guard that allows IP addresses, `localhost` and these DNS names. `others` are
+    /// other gateways, as `HOST:PORT`, to and from which cross-origin connections are allowed.
     #[must_use]
     pub fn new(names: &[String], others: &[uri::Authority]) -> Guard {
         let others: Vec<String> = others.iter().map(ToString::to_string).collect();
         Guard::for_gateways(names, &others, false)
     }
 
-    /// Like [`Guard::new`], and each name or gateway may also be a URL. If `is_private`, no answer
-    /// reveals the addresses of the others.
+    /// Like [`Guard::new`], but also accepts URLs as names and gateways. If `is_private`, the
+    /// policy header does not list the other gateways.
     pub(crate) fn for_gateways(names: &[String], others: &[String], is_private: bool) -> Guard {
         let socket = |other: &String| {
             let scheme = if other.starts_with("https://") { "wss" } else { "ws" };
             format!(" {scheme}://{}", authority_of(other))
         };
-        // A policy cannot name an IPv6 address.
+        // A content security policy cannot list an IPv6 address.
         let is_unnamed = others.iter().any(|other| is_private || other.contains('['));
         let sockets: String =
             if is_unnamed { " ws: wss:".to_owned() } else { others.iter().map(socket).collect() };
@@ -68,7 +68,7 @@ impl Guard {
              connect-src 'self'{sockets}; base-uri 'none'; form-action 'none'; \
              frame-ancestors 'none'"
         );
-        // An authority has only characters that a header may have.
+        // Every character of a URL authority is valid in a header value.
         let policy = HeaderValue::from_str(&policy);
         let policy = policy.unwrap_or(HeaderValue::from_static("default-src 'none'"));
         let all = |urls: &[String]| urls.iter().map(|url| authority_of(url)).collect();
@@ -81,7 +81,7 @@ impl Guard {
         Guard { has_host_flag: false, ..Guard::new(&[], &[]) }
     }
 
-    /// Returns the remedy for a page under this name.
+    /// Returns advice on how to allow access under this host name.
     fn remedy(&self, name: &str) -> String {
         match self.has_host_flag {
             true => format!("start it with --host {name}"),
@@ -95,7 +95,7 @@ impl Guard {
     pub(crate) fn refusal(&self, headers: &HeaderMap) -> Option<String> {
         let host = text(headers, header::HOST);
         self.host_refusal(&host).or_else(|| {
-            // Only browsers send an origin. They always do for a socket.
+            // Only browsers send `Origin`, and they always send it for a WebSocket.
             let origin =
                 headers.contains_key(header::ORIGIN).then(|| text(headers, header::ORIGIN));
             self.origin_refusal(&host, &origin?)
@@ -166,7 +166,7 @@ fn is_loopback(address: IpAddr) -> bool {
     address == IpAddr::from([127, 0, 0, 1]) || address.is_ipv6() && address.is_loopback()
 }
 
-/// A log of refusals for the operator. Pages retry, so each text is logged once a minute.
+/// Logs refused requests. Pages retry, so each distinct text is logged at most once a minute.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Warnings(Arc<Mutex<BTreeMap<String, Instant>>>);
 
@@ -184,14 +184,14 @@ impl Warnings {
     }
 }
 
-/// Refuses requests of foreign pages, and adds the headers to each answer.
+/// Middleware: rejects foreign hosts and origins, and adds the security headers.
 pub(super) async fn check(
     State(guard): State<Arc<Guard>>,
     request: Request,
     next: Next,
 ) -> Response {
     let headers = request.headers();
-    // Scripts hold no data, and a page that is refused needs its own to show why.
+    // Scripts skip the origin check: they hold no data, and a refused page needs them to show why.
     let is_script = request.uri().path().rsplit_once('.').is_some_and(|(_, end)| end == "js");
     let refusal = if is_script && request.method() == Method::GET {
         guard.host_refusal(&text(headers, header::HOST))
@@ -220,8 +220,7 @@ pub(super) async fn check(
 mod tests {
     use super::*;
 
-    /// Fails if a foreign page can reach this server under a name of its own, or open a socket from
-    /// its own address; or if an own page cannot.
+    /// Fails if DNS rebinding or a foreign origin is accepted, or if an allowed page is refused.
     #[test]
     fn only_own_pages_get_in() {
         let other = uri::Authority::from_static("10.0.0.2:7080");

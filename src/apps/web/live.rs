@@ -1,4 +1,4 @@
-//! The page of the live view: sends the steps of running nodes to all tabs, and takes their orders.
+//! The live view: streams the protocol steps of running nodes to tabs, and takes their commands.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,13 +30,13 @@ const SCRIPT: &str = concat!(
 /// The title of the page.
 const TITLE: &str = "Five nodes, live";
 
-/// The number of messages that a tab may be behind. A tab that is slower connects again.
+/// The maximum number of messages that a tab may lag. A slower tab must reconnect.
 const BEHIND_MAX: usize = 100;
 
 /// The number of messages of any kind that a tab may send in 10 s.
 const MESSAGES_MAX: u32 = 100;
 
-/// An order from the page.
+/// A command that a button on the page sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Press {
@@ -50,13 +50,13 @@ pub enum Press {
     Resume(u16),
     /// Cuts all links of this node.
     CutOff(u16),
-    /// Mends all links of this node.
+    /// Restores all links of this node.
     Connect(u16),
     /// Removes the disk of this node, and starts the node on an empty one.
     Wipe(u16),
     /// Kills the leader.
     KillLeader,
-    /// Kills the leader after its next proposal has left.
+    /// Kills the leader just after it has sent its next proposal.
     KillInMidWrite,
     /// Kills all nodes.
     KillAll,
@@ -64,7 +64,7 @@ pub enum Press {
     StartAll,
     /// Makes the leader leave a slot empty.
     Skip,
-    /// Whether all nodes lose a part of their messages.
+    /// Turns simulated message loss on or off for all nodes.
     Lose(bool),
     /// The number of lines that the clients send in a second.
     Rate(u32),
@@ -81,24 +81,24 @@ pub struct State {
     pub rate: u32,
     /// Whether messages get lost on purpose.
     pub is_lossy: bool,
-    /// A sentence about the cluster.
+    /// A one-sentence summary of the cluster's state.
     pub news: String,
-    /// Whether the cluster can decide nothing.
+    /// Whether the cluster is unable to decide commands.
     pub is_bad: bool,
 }
 
 /// The present state of a node's process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct NodeState {
-    /// Whether the process lives.
+    /// Whether the process is running.
     pub is_up: bool,
     /// Whether the process is stopped for a while.
     pub is_paused: bool,
-    /// Whether its links are cut.
+    /// Whether the node's network links are cut.
     pub is_cut: bool,
 }
 
-/// Everything that the tabs show.
+/// The recorded steps and the cluster state, which are broadcast to all tabs.
 #[derive(Debug)]
 pub struct Feed {
     shown: Mutex<Shown>,
@@ -118,7 +118,7 @@ impl Default for Feed {
 }
 
 impl Feed {
-    /// Shows new steps.
+    /// Records new protocol steps, and sends them to all tabs.
     pub fn add(&self, moments: &[Moment]) {
         if !moments.is_empty() {
             let mut shown = self.shown();
@@ -136,13 +136,13 @@ impl Feed {
         }
     }
 
-    /// Shows a verdict about the disks.
+    /// Sends the result of the disk check to all tabs.
     pub fn prove(&self, text: &str, details: &str) {
         self.send(&json!({ "proof": { "text": text, "details": details } }));
     }
 
     fn send(&self, news: &serde_json::Value) {
-        // Without a tab, nobody needs it.
+        // Sending fails only if no tab is open.
         let _ = self.news.send(news.to_string().into());
     }
 
@@ -150,7 +150,7 @@ impl Feed {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the run as a page in one file.
+    /// Returns the recorded run as a self-contained HTML page.
     fn page(&self) -> String {
         let lines = self.shown().recording.lines();
         super::page(TITLE, &format!("{}{lines}", head()))
@@ -186,13 +186,13 @@ pub fn routes(feed: Arc<Feed>) -> Router {
         .route("/run.html", get(move || async move { Html(feed.page()) }))
 }
 
-/// Whether a browser at this address runs on the machine of the nodes, which listens at `own`.
+/// Whether the browser's address is a loopback address or the server's `own` address.
 fn is_here(browser: IpAddr, own: IpAddr) -> bool {
     browser.to_canonical().is_loopback() || browser.to_canonical() == own.to_canonical()
 }
 
-/// Whether a request comes from a browser on this machine, and not from a proxy on it. A proxy
-/// names its client in a header, or passes on the address at which the browser reached it.
+/// Whether a request comes directly from a local browser, and not through a local proxy. A proxy is
+/// recognised by its forwarding headers, or by a foreign `Host` or `Origin`.
 pub(crate) fn may_press(browser: IpAddr, own: SocketAddr, headers: &HeaderMap) -> bool {
     let is_of_proxy = |name: &str| {
         matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-")
@@ -215,7 +215,7 @@ pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::Unbou
     serve_tab(tab, feed, presses).await;
 }
 
-/// Serves a tab until it closes. Without `orders`, the tab only watches.
+/// Serves a tab until it closes. Without `orders`, the tab's commands are ignored.
 pub(crate) async fn serve_tab<Order: DeserializeOwned>(
     tab: Tab,
     feed: Arc<Feed>,
@@ -254,7 +254,7 @@ pub(crate) async fn serve_tab<Order: DeserializeOwned>(
                 if let (Message::Text(text), Some(orders)) = (message, &orders)
                     && let Ok(order) = serde_json::from_str(&text)
                 {
-                    // The demonstration may be about to end.
+                    // The receiver is gone if the demo is shutting down.
                     let _ = orders.send(order);
                 }
             }
@@ -270,8 +270,7 @@ async fn send_text(socket: &mut WebSocket, text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Fails if a person at another machine can press buttons, directly or through a proxy, or if
-    /// one at this machine cannot.
+    /// Fails if a remote browser can press buttons, even through a proxy, or a local one cannot.
     #[test]
     fn only_a_browser_on_this_machine_may_press() {
         let cases = [

@@ -1,4 +1,4 @@
-//! Web pages. [`page()`] plays runs of the protocol, in one file that asks nobody for anything.
+//! Web pages. [`page()`] builds a self-contained HTML file that replays runs of the protocol.
 //!
 //! The parts of the page lie in `src/apps/web/page`. The scripts share one scope, and `page` joins
 //! them. The security policy of the page allows these scripts and this style only, by their hashes.
@@ -23,7 +23,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/player.js")
 );
 
-/// Returns the page for a run: JSON, one object a line.
+/// Returns the replay page for a run, which is given as JSON Lines.
 #[must_use]
 pub fn page(title: &str, run: &str) -> String {
     let policy = format!(
@@ -31,7 +31,7 @@ pub fn page(title: &str, run: &str) -> String {
         hash(SCRIPT),
         hash(STYLE)
     );
-    // In JSON, this is the same text, and no text can end the element.
+    // Escape `<`, so that no string in the JSON can close the enclosing script element.
     let run = run.replace('<', "\\u003c");
     PAGE.replace("{policy}", &policy)
         .replace("{title}", title)

@@ -1,4 +1,4 @@
-//! A web server for a page: files from the program itself, and a WebSocket for each tab.
+//! A web server for one page: static files embedded in the program, and a WebSocket for each tab.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,16 +28,16 @@ pub const TABS_MAX: usize = 1000;
 /// The maximum size of a message from a tab.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
-/// The size of a tab's read buffer. Each read fills it with zeros first, and tabs send little.
+/// The size of a tab's read buffer. It is small because each read zeroes it, and tabs send little.
 const READ_BYTES: usize = 4 * 1024;
 
-/// A browser loads a page over several connections, and then keeps one.
+/// Allows four connections per tab, since a browser loads a page over several connections.
 const LIMITS: Limits = Limits { connections: 4 * TABS_MAX, bytes_per_second: Some(64 << 10) };
 
-/// A file that is part of the program.
+/// A static file that is embedded in the program.
 #[derive(Clone, Copy, Debug)]
 pub struct File {
-    /// The path in the address, with its first slash.
+    /// The URL path, with its leading slash.
     pub path: &'static str,
     /// The media type, such as `text/html; charset=utf-8`.
     pub kind: &'static str,
@@ -50,13 +50,13 @@ pub struct File {
 pub struct Tab {
     /// The WebSocket.
     pub socket: WebSocket,
-    /// The address of the browser, or of the proxy before it.
+    /// The address of the browser, or of its proxy.
     pub from: SocketAddr,
-    /// The end of the server. The tab's task must end soon after it.
+    /// Cancelled when the server shuts down. The tab's task must then end promptly.
     pub ending: CancellationToken,
 }
 
-/// Returns the routes of these files. A browser that has a file already does not get it again.
+/// Returns routes that serve these files, with ETags for browser caching.
 pub fn files(files: &[File]) -> Router {
     files.iter().fold(Router::new(), |routes, &File { path, kind, text }| {
         let tag = format!("\"{:08x}-{}\"", crc32fast::hash(text.as_bytes()), text.len());
@@ -92,8 +92,8 @@ where
     Ok(())
 }
 
-/// Like [`serve`], and passes the headers of each tab's request. A tab's write buffer holds at most
-/// `unsent_bytes_max`, so no message to it may be longer.
+/// Like [`serve`], but also passes each tab's request headers to `on_tab`. `unsent_bytes_max`
+/// limits a tab's write buffer, and so the size of a message to the tab.
 pub(crate) async fn serve_tabs<F>(
     listener: TcpListener,
     guard: Guard,
@@ -134,7 +134,7 @@ pub(crate) async fn serve_tabs<F>(
     let routes = routes.layer(from_fn_with_state(Arc::new(guard), guard::check));
     http::serve(listener, routes, LIMITS, ending).await;
     tabs.close();
-    // A tab that is late loses its connection.
+    // Tabs that outlast the grace period lose their connections.
     let _ = timeout(http::GRACE, tabs.wait()).await;
 }
 

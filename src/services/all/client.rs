@@ -1,4 +1,4 @@
-//! Typed calls to the room.
+//! A typed client for the room of an `all` cluster.
 //!
 //! Like those of [`Client`], the calls wait until a majority answers; the caller adds a timeout. To
 //! pipeline commands in order, submit [`Command::encode`] on the client and pass each result to
@@ -24,7 +24,7 @@ pub(crate) enum Error {
     /// The session cannot be used, or the command is too long.
     #[error(transparent)]
     Client(#[from] client::Error),
-    /// The reply is not the expected one, or is not kept any more. The outcome is unknown.
+    /// The reply has the wrong type, or is no longer cached. The command's outcome is unknown.
     #[error("the cluster's answer cannot be read: run the same release on clients and nodes")]
     Unreadable,
 }
@@ -48,7 +48,7 @@ impl RoomClient {
         RoomClient(Client::open_service(super::NAME, cluster, client::new_id(), Options::default()))
     }
 
-    /// Sends any command, until the future is dropped. A refusal becomes an error.
+    /// Sends a command, and retries until the future is dropped. A refusal becomes an error.
     pub(crate) async fn send(&self, command: &Command) -> Result<Reply, Error> {
         reply(&self.0.call(command.encode()).await?)
     }
@@ -69,7 +69,7 @@ impl RoomClient {
         self.send(&Command::Hide { by, line, claim }).await.map(drop)
     }
 
-    /// Votes. Returns the recorded choice, which is the first one of this name.
+    /// Votes in a poll. Returns the recorded choice, which is the name's first vote.
     pub(crate) async fn vote(&self, by: Actor, poll: PollId, choice: u8) -> Result<u8, Error> {
         match self.send(&Command::Vote { by, poll, choice }).await? {
             Reply::Voted { choice } => Ok(choice),
@@ -91,9 +91,9 @@ impl RoomClient {
         Ok(page.lines.pop().filter(|(found, _)| *found == slot).map(|(_, line)| line))
     }
 
-    /// Returns the last lines below a slot, or the newest. With a term, returns only lines that
-    /// match it. Repeats the query while it finds nothing, a bounded number of times, so the page
-    /// may still be short or empty: see [`Lines`].
+    /// Returns the last lines below a slot, or the newest; with a term, only matching lines. An
+    /// empty page is retried further back a bounded number of times, so the result may still be
+    /// short or empty: see [`Lines`].
     pub(crate) async fn before(
         &self,
         before: Option<Slot>,

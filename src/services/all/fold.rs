@@ -1,4 +1,4 @@
-//! Folding: the forms in which names and search terms are compared.
+//! Folding: the Unicode normalisation with which names and search terms are compared.
 //!
 //! Folding uses Unicode tables, which change between releases of Rust and of a crate. So `apply`
 //! never folds: the node that admits a command writes the folded name into it. Unicode keeps the
@@ -12,7 +12,7 @@ use super::messages::NAME_BYTES_MAX;
 /// Returns the form in which names are compared. Names have the same form if they differ only in
 /// case, blanks, Unicode composition, compatibility forms or invisible characters.
 ///
-/// The result is cut once it is too long for a claim, so it never equals a claimed name by the cut.
+/// An overlong result is truncated above the length limit, so it cannot equal a claimed name.
 pub(crate) fn fold_name(name: &[u8]) -> Bytes {
     if name.is_ascii() {
         let visible = name.iter().filter(|byte| byte.is_ascii_graphic());
@@ -20,7 +20,7 @@ pub(crate) fn fold_name(name: &[u8]) -> Bytes {
     }
     let name = String::from_utf8_lossy(name);
     let visible = name.nfkd().filter(|char| !is_invisible(*char));
-    // The second pass orders marks that an invisible character has kept apart.
+    // Normalise again, to reorder combining marks that an invisible character had separated.
     let mut chars = visible.nfkd().flat_map(fold_case).nfkc();
     let mut folded = String::new();
     while folded.len() <= NAME_BYTES_MAX
@@ -31,7 +31,7 @@ pub(crate) fn fold_name(name: &[u8]) -> Bytes {
     folded.into()
 }
 
-/// Returns the form in which a search compares texts: without case, and composed.
+/// Returns a text in the form that searches compare: case-folded, in Unicode NFC.
 pub(super) fn fold_text(text: &[u8]) -> String {
     let text = String::from_utf8_lossy(text);
     if text.is_ascii() {
@@ -40,8 +40,8 @@ pub(super) fn fold_text(text: &[u8]) -> String {
     text.chars().flat_map(fold_case).nfc().collect()
 }
 
-/// Maps all cases of a letter to one. The detour over upper case joins `ß` with `ss`, and both
-/// forms of the Greek sigma.
+/// Folds the case of a character. Going through upper case maps `ß` to `ss`, and unifies both forms
+/// of the Greek sigma.
 fn fold_case(char: char) -> impl Iterator<Item = char> {
     char.to_lowercase().flat_map(char::to_uppercase).flat_map(char::to_lowercase)
 }

@@ -1,7 +1,7 @@
 //! Messages of the room: commands, replies, queries, answers and archive entries, and their limits.
 //!
 //! Commands and entries are stored, so new variants go at the end of an enum, and existing variants
-//! never change. The limits of commands are rules of `apply`: with another value, replicas of two
+//! never change. The limits must not change either: `apply` enforces them, so replicas of two
 //! releases would diverge.
 
 use std::fmt;
@@ -19,13 +19,13 @@ use crate::wire::codec;
 use crate::wire::service_message::ServiceMessage;
 use crate::wire::service_tag::{self, ROOM};
 
-/// The maximum length of a name that is claimed or asks a poll, in bytes, also after folding.
+/// The maximum bytes of a claimed name or a poll asker's name, before and after folding.
 pub(crate) const NAME_BYTES_MAX: usize = 128;
 
-/// The maximum number of claimed or blocked names. Moderators and tokens may add a tenth.
+/// The maximum number of claimed or blocked names. Moderators and tokens may exceed it by 10%.
 pub(crate) const NAMES_MAX: usize = 10_000;
 
-/// The maximum number of hidden lines. Moderators may add as many again.
+/// The maximum number of hidden lines. The limit for moderators is twice as high.
 pub(crate) const HIDDEN_MAX: usize = 50_000;
 
 /// The maximum number of lines that the owner of one claim may hide.
@@ -40,7 +40,7 @@ pub(crate) const KEYS_PER_NAME_MAX: usize = 50_000;
 /// The log time for which an idempotency key is remembered, in milliseconds: ten minutes.
 pub(crate) const KEY_TTL_MS: u64 = 10 * 60 * 1000;
 
-/// The maximum number of open polls. Moderators may add a quarter.
+/// The maximum number of open polls. Moderators may exceed it by 25%.
 pub(crate) const OPEN_POLLS_MAX: usize = 64;
 
 /// The maximum number of open polls of one name, unless a moderator uses it.
@@ -81,14 +81,14 @@ pub(crate) struct Name {
     pub(crate) folded: Bytes,
 }
 
-/// The evidence with which somebody uses a name.
+/// The credential with which an actor uses a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Proof {
-    /// No evidence, as from `chat --name`. Works only for names that nobody has claimed.
+    /// No credential, as from `chat --name`. Works only for unclaimed names.
     None,
     /// The secret of a browser. Works only after a [`Command::Claim`] with the same secret.
     Secret(SecretHash),
-    /// A trusted proxy has authenticated the name. The first use claims it, even from a browser.
+    /// A trusted proxy has authenticated the name. The first use claims it, overriding a browser.
     Login,
     /// The name is that of an API token. The first use claims it, if it is free.
     Token,
@@ -99,15 +99,15 @@ pub(crate) enum Proof {
 pub(crate) struct Actor {
     pub(crate) name: Name,
     pub(crate) proof: Proof,
-    /// Whether the gateway has checked the moderator's secret. A moderator hides, frees, blocks and
-    /// closes under any name, even an empty one, but writes and votes like everybody else.
+    /// Whether the gateway has verified the moderator secret. A moderator may hide, free, block and
+    /// close under any name, even an empty one, but has no extra rights to write or vote.
     pub(crate) is_moderator: bool,
 }
 
 /// An idempotency key: 16 bytes of a hash of the caller's key. Each name has its own keys.
 ///
-/// For [`KEY_TTL_MS`], a command with the same key and content changes nothing and gets the first
-/// reply, with `is_repeat`. A refused command does not use up its key.
+/// For [`KEY_TTL_MS`], a command with the same key and content has no effect, and gets the original
+/// reply with `is_repeat` set. A refused command does not consume its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct IdempotencyKey(pub(crate) u128);
 
@@ -129,17 +129,17 @@ pub(crate) enum Command {
     /// Claims a name, or confirms the actor's claim: [`Reply::Member`]. One secret may own several
     /// names.
     Claim { by: Actor },
-    /// Confirms the actor's claim, but never claims a name for a secret: [`Reply::Member`]. A page
-    /// that reconnects sends this, so that it does not take back a name that a moderator has freed.
-    /// It is a command because it returns votes, and nodes check the rights of commands only.
+    /// Like `Claim`, but never creates a claim for a secret: [`Reply::Member`]. A reconnecting page
+    /// sends this command, so that it does not reclaim a name that a moderator has freed. It is not
+    /// a query because the reply reveals votes, and nodes check rights only for commands.
     Identify { by: Actor },
     /// Frees a name, and lifts its block: [`Reply::Done`]. For its owner, or a moderator.
     Free { by: Actor, name: Name },
     /// Blocks a name, so that nobody can use or claim it: [`Reply::Done`]. For a moderator.
     Block { by: Actor, name: Name },
-    /// Hides a line: [`Reply::Done`]. For its author, or a moderator. `claim` is [`Line::claim`],
-    /// which the sender has looked up, since `apply` does not read the archive. So only admins may
-    /// send this command.
+    /// Hides a line: [`Reply::Done`]. For its author, or a moderator. The sender supplies the
+    /// line's [`Line::claim`], since `apply` cannot read the archive. The room cannot verify that
+    /// value, so only admins may send this command.
     Hide { by: Actor, line: Slot, claim: Option<ClaimId> },
     /// Opens a poll: [`Reply::Opened`].
     Open { by: Actor, key: Option<IdempotencyKey>, poll: NewPoll },
@@ -163,16 +163,16 @@ pub(crate) enum Reply {
     Done,
     /// The poll has this id.
     Opened { poll: PollId, is_repeat: bool },
-    /// The recorded choice of this name. It may be an earlier one, since the first vote is final.
+    /// The name's recorded choice. Only the first vote counts, so it may differ from this vote.
     Voted { choice: u8 },
 }
 
-/// The owner's view of a name.
+/// A claimed name with its claim and votes, as returned to its owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// The name as it was typed in the claim.
     pub(crate) name: Bytes,
-    /// The id of the claim. The owner may hide the lines and close the polls that have it.
+    /// The id of the claim. The owner may hide lines and close polls that carry this id.
     pub(crate) claim: ClaimId,
     /// The owner's choices in the open polls.
     pub(crate) votes: Vec<(PollId, u8)>,
@@ -230,7 +230,7 @@ pub(crate) enum ClosedBy {
     Moderator,
 }
 
-/// An archive entry of the room. A feed has all that an open page needs to stay current.
+/// An archive entry of the room. A subscriber can keep its view current from these events alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Event {
     /// A line was added.
@@ -282,7 +282,7 @@ pub(crate) enum Answer {
     Hidden(Vec<Slot>),
 }
 
-/// A page of history: all wanted lines in `first..next`.
+/// A page of history: all matching lines in the slots `first..next`.
 ///
 /// The work of a query is bounded, so a page may have fewer lines than its limit, or none, although
 /// more exist. Continue backwards with `before: first` unless `first` is 0, and forwards with
@@ -293,7 +293,7 @@ pub(crate) struct Lines {
     pub(crate) lines: Vec<(Slot, Line)>,
     pub(crate) first: Slot,
     pub(crate) next: Slot,
-    /// The slot after the last archive entry. A feed from here on has all later events.
+    /// The slot after the last archive entry. A subscription from this slot sees all later events.
     pub(crate) end: Slot,
 }
 
@@ -330,7 +330,7 @@ impl Name {
         Name { shown: Bytes::copy_from_slice(shown), folded: fold_name(shown) }
     }
 
-    /// Checks that the name can be claimed, if it is free.
+    /// Checks that the name is neither empty nor too long to be claimed.
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         if self.shown.len().max(self.folded.len()) > NAME_BYTES_MAX {
             return Err(Refusal::LongName);
@@ -359,7 +359,7 @@ impl Command {
 }
 
 impl Reply {
-    /// Encodes the reply. That of a new line is empty, as in the chat service.
+    /// Encodes the reply. The reply to a new line is empty, as in the chat service.
     pub(crate) fn encode(&self) -> Vec<u8> {
         match self {
             Reply::Said { is_repeat: false, .. } => Vec::new(),
@@ -406,8 +406,8 @@ impl Poll {
 }
 
 impl Event {
-    /// Encodes the event as an archive entry. A line with a text has the tag of the chat, so that
-    /// clients of the chat service read it. All else has the tag of the room.
+    /// Encodes the event as an archive entry. A visible line gets the chat tag, so that clients of
+    /// the chat service can read it. All other events get the room tag.
     pub(crate) fn encode(&self) -> Bytes {
         let Event::Line(Line { time_ms, claim, sender, text: Some(text) }) = self else {
             return encode(self);
@@ -430,8 +430,8 @@ impl Event {
         if let Event::Line(line) = self { Some(line) } else { None }
     }
 
-    /// Returns the line of an executed log. Only lines of the room contain a colon, so no other
-    /// event reads as one.
+    /// Formats the event for the executed log (`--log-file`). Only chat lines contain a colon, so
+    /// no other event can be mistaken for a chat line.
     pub(super) fn logged(&self, slot: Slot) -> Option<String> {
         let result = |poll: &Poll| {
             let counts = poll.outcome.as_ref().map_or(&[][..], |outcome| &outcome.counts);

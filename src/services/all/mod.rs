@@ -2,15 +2,15 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `machine` | the state machine, [`All`]: those of locks and polls, and the room |
+//! | `machine` | the state machine, [`All`], which combines the room, locks and polls |
 //! | [`messages`] | the room's commands, replies, queries, answers, archive entries and limits |
 //! | `refusal` | the reasons for which the room refuses a command |
 //! | `fold` | the comparison of names and of search terms |
 //! | [`client`] | typed calls to the room |
 //!
 //! The first byte of a command, a query or an entry selects the service: see [`service_tag`]. The
-//! room also takes the commands and queries of the chat service, as those of an actor without a
-//! proof. The reply to such a command is empty, or a [`Refusal`].
+//! room also accepts the commands and queries of the chat service, and treats their sender as an
+//! actor without a proof. The reply to such a command is empty, or a [`Refusal`].
 //!
 //! # Names
 //!
@@ -21,15 +21,14 @@
 //!
 //! # Trust
 //!
-//! Gateways authenticate moderators, logins and tokens, and the room believes them. With TLS, only
-//! admins may send such commands. Without TLS, everybody who reaches a node is an admin.
+//! Gateways authenticate moderators, logins and tokens, and the room trusts the gateways. With TLS,
+//! only admins may send commands with these proofs. Without TLS, every client is an admin.
 //!
 //! # Hiding
 //!
-//! The archive never changes. The state holds the slots of hidden lines, and a node removes their
-//! text whenever it serves a reader: in queries, and in feeds through
-//! [`shown`](crate::StateMachine::shown). [`Event::Hidden`] reaches readers that have the line
-//! already.
+//! Hiding does not change the archive. The state holds the slots of hidden lines, and a node
+//! removes their text from query answers and, through [`shown`](crate::StateMachine::shown), from
+//! subscriptions. [`Event::Hidden`] informs readers that already have the line.
 //!
 //! # Polls
 //!
@@ -39,8 +38,8 @@
 //!
 //! # Limits
 //!
-//! At a limit the room refuses, and never evicts. Moderators have a reserve above the limits of
-//! names, hidden lines and open polls.
+//! At a size limit, the room refuses new items and never evicts old ones. Moderators have higher
+//! limits for names, hidden lines and open polls.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports, reason = "serves the program"))]
 
@@ -65,8 +64,8 @@ use crate::wire::service_tag;
 /// The name of the service, in cluster files, stores and handshakes.
 pub(crate) const NAME: &str = "all";
 
-/// Returns the line of an executed log for an archive entry. Lines, broken locks and results of the
-/// poll service look as they do in a cluster of that service alone.
+/// Formats an archive entry for the executed log (`--log-file`). Chat lines, broken locks and poll
+/// results have the same format as in a single-service cluster.
 pub(crate) fn logged(entry: &Entry) -> Option<String> {
     let inner = || Entry { slot: entry.slot, body: entry.body.slice(1..) };
     match *entry.body.first()? {
@@ -76,8 +75,8 @@ pub(crate) fn logged(entry: &Entry) -> Option<String> {
     }
 }
 
-/// Returns the line that a decided command asks for. The room may have refused it, or have taken it
-/// for a repeat.
+/// Returns the chat message in a `Say` command. The room may have refused or deduplicated the
+/// command, so the message need not be in the archive.
 pub(crate) fn message_of_command(command: &[u8]) -> Option<Message> {
     match Command::decode(command)? {
         Command::Say { by, text, .. } => Some(Message { sender: by.name.shown, text }),

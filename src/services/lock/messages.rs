@@ -38,7 +38,7 @@ pub enum Ask {
     Lock {
         /// The names of the locks. A repeated name counts once.
         names: Vec<Bytes>,
-        /// A description of the asker for people, such as `user@host pid 7`.
+        /// A human-readable description of the client, such as `user@host pid 7`.
         label: Bytes,
         /// The action to take if the locks are not available now.
         mode: Mode,
@@ -54,9 +54,9 @@ pub enum Ask {
         /// The session that holds the lock; `None` means the session that sends the command.
         session: Option<ClientId>,
     },
-    /// Stops waiting: withdraws the session's waiting request.
+    /// Withdraws the session's waiting request.
     Cancel,
-    /// Takes a lock away from its holder by order of an operator, and records it.
+    /// Forcibly releases a lock for an operator, and records the break in the archive.
     Break {
         /// The name of the lock to break.
         name: Bytes,
@@ -64,7 +64,7 @@ pub enum Ask {
         token: Slot,
         /// The operator's reason.
         reason: Bytes,
-        /// A description of the operator for people.
+        /// A human-readable description of the operator.
         label: Bytes,
     },
 }
@@ -80,7 +80,7 @@ pub enum Mode {
     Queue,
 }
 
-/// The way in which a session waits.
+/// Whether a waiting request is in the queue or is retried by its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Line {
     /// The request is in the queue ([`Mode::Queue`]).
@@ -132,7 +132,7 @@ pub struct Wait {
     pub ahead: u64,
 }
 
-/// The session that keeps a request from being granted.
+/// The session that blocks a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum By {
     /// The session holds the lock.
@@ -156,7 +156,7 @@ pub struct Edge {
     pub holder_label: Bytes,
 }
 
-/// The reason why a command is refused without looking at the locks.
+/// The reason why a malformed command is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
     /// The request names no lock.
@@ -195,15 +195,14 @@ pub enum Said {
     },
     /// The request is refused because the session would wait for itself.
     Deadlock {
-        /// The cycle of waiting sessions. The asker comes first, and the session that waits for it
-        /// last.
+        /// The cycle of waiting sessions, from the requester to the session that waits for it.
         cycle: Vec<Edge>,
         /// The number of edges left out just before the last edge.
         left_out: u64,
     },
     /// The session already waits in the queue; nothing has changed.
     Pending,
-    /// The session has given the lock back. Another session may hold the lock by now.
+    /// The lock is released. Another session may hold it by now.
     Unlocked,
     /// The session does not hold the lock with this token; nothing has changed.
     NotOwner {
@@ -232,7 +231,7 @@ pub enum Told {
         /// Each lock with its token, in the order asked.
         tokens: Vec<(Bytes, Slot)>,
     },
-    /// All locks of a retrying request were free in that slot. The first asker gets them.
+    /// All locks of a retrying request have become free. The first session to retry gets them.
     Free {
         /// The names of the free locks, in the order asked.
         names: Vec<Bytes>,
@@ -282,7 +281,7 @@ pub enum Question {
         /// Lists only names with this prefix; an empty prefix matches all names.
         prefix: Bytes,
     },
-    /// Asks whether a token is current, for a resource that has not seen a higher one.
+    /// Asks whether a fencing token is current, for resources that do not track tokens themselves.
     Check {
         /// The name of the lock.
         name: Bytes,
@@ -349,7 +348,7 @@ pub enum Answer {
     Unreadable,
 }
 
-/// Returns the line of the executed log for an archive entry: a lock that was broken.
+/// Formats the archive entry of a broken lock for the executed log (`--log-file`).
 pub(crate) fn logged(entry: &Entry) -> Option<String> {
     let broken = Broken::decode(&entry.body)?;
     let mut line = format!("{} broke ", entry.slot);

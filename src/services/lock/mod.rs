@@ -7,7 +7,7 @@
 //! | [`names`] | the rules for the names of locks |
 //! | [`client`] | a session that takes and holds locks |
 //!
-//! # What a lock promises
+//! # Guarantees
 //!
 //! At most one session holds a name at any point of the log: between the slot that grants a name
 //! and the slot that frees it, there is no other grant. A session frees one lock with `Unlock`, and
@@ -15,7 +15,7 @@
 //! service reads no clock: the expiry of a silent session is a command in the log, so every node
 //! frees the same locks in the same slot.
 //!
-//! # What it cannot promise, and what the token is for
+//! # Fencing tokens
 //!
 //! A lock cannot guarantee that a former holder knows of its loss. A process that was stopped,
 //! swapped out or cut off may still believe that it holds a lock that now belongs to another
@@ -32,15 +32,14 @@
 //!
 //! A request asks for all its names or none. The request is granted if all names are free or
 //! already its own, and if no earlier queued request wants one of the names. So two requests for
-//! one name are granted in order, and requests for few names cannot starve a request for many. The
-//! exception is an earlier request that cannot go on before the asker does: the asker overtakes it,
-//! or both would wait for ever (see `machine::graph`). If sessions would wait in a cycle for locks
-//! that the next session *holds*, the request that closes the cycle is refused, and the refusal
-//! lists the cycle.
+//! one name are granted in order, and requests for few names cannot starve a request for many. As
+//! an exception, a request overtakes an earlier request that waits for the requester, since both
+//! would otherwise wait for ever (see `machine::graph`). A request that would close a cycle of
+//! sessions waiting for *held* locks is refused as a deadlock, and the refusal lists the cycle.
 //!
-//! A session waits for one request at a time, but may send further requests without waiting
-//! (`Mode::Now`). While the session is in the queue, such a request overtakes nobody. Its grant
-//! would turn a soft edge into a hard edge, and could close an undetected cycle of queued sessions.
+//! A session has at most one waiting request, but may send further requests with `Mode::Now`. While
+//! the session is queued, such a request overtakes nobody, because its grant could turn a soft edge
+//! of the wait-for graph into a hard edge and cause an undetected deadlock.
 //!
 //! # Cost
 //!

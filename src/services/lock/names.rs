@@ -1,4 +1,4 @@
-//! Lock names as people write them, and how a node cleans the names in new requests.
+//! Parses lists of lock names, and trims the names in new requests.
 //!
 //! Blanks around a name are not part of the name: `lock "a, b"` asks for the lock `b`, not for a
 //! second lock that looks the same. Stores of earlier releases may hold names with blanks around
@@ -21,8 +21,7 @@ pub fn list(names: &[u8]) -> Vec<Bytes> {
     names.split(|byte| *byte == b',').map(|name| Bytes::copy_from_slice(cut(name))).collect()
 }
 
-/// Cleans the lock names in a client's command. Only clients of earlier releases send blanks around
-/// them.
+/// Trims the lock names in a command. Only clients of earlier releases send untrimmed names.
 pub(crate) fn admit(command: &Bytes, held: &Table) -> Bytes {
     let known = |name: &Bytes| match held.hold(name) {
         Some(_) => name.clone(),
@@ -34,8 +33,8 @@ pub(crate) fn admit(command: &Bytes, held: &Table) -> Bytes {
                 Mode::Now | Mode::Retry => {
                     names.iter().map(|name| Bytes::copy_from_slice(cut(name))).collect()
                 }
-                // Such a client would not recognize the grant when its turn comes. So `admit`
-                // replaces the names by an empty name, which is refused.
+                // A queued client would not recognise a grant under the trimmed name. An empty name
+                // makes the state machine refuse the request instead.
                 Mode::Queue => vec![Bytes::new()],
             };
             Ask::Lock { names, label, mode }

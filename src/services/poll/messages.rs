@@ -71,25 +71,25 @@ pub enum Ask {
         /// The last poll whose result is on the client's disk.
         up_to: PollId,
     },
-    /// Reports that a replica leads and becomes the primary.
+    /// Records the replica that leads as the primary.
     Preside {
         /// The new primary.
         server: Server,
-        /// The view that the new primary knows. The command counts only in this view.
+        /// The view that the new primary knows. The command is ignored in any other view.
         view: u64,
     },
     /// Reports that a replica has caught up with the primary and becomes a backup.
     Attend {
         /// The new backup.
         server: Server,
-        /// The view that the new backup knows. The command counts only in this view.
+        /// The view that the new backup knows. The command is ignored in any other view.
         view: u64,
     },
-    /// Reports that the primary no longer hears from a backup, which removes the backup.
+    /// Removes a backup from which the primary no longer receives heartbeats.
     Dismiss {
         /// The node id of the backup.
         id: u16,
-        /// The view that the primary knows. The command counts only in this view.
+        /// The view that the primary knows. The command is ignored in any other view.
         view: u64,
     },
 }
@@ -133,8 +133,7 @@ pub enum Said {
     Recorded {
         /// The id of the poll.
         poll: PollId,
-        /// The recorded answer. The recorded answer may be an earlier one, since the first answer
-        /// is final.
+        /// The recorded answer. Only the first vote counts, so it may differ from this vote.
         yes: bool,
     },
     /// The poll is closed, by this command or before.
@@ -157,14 +156,14 @@ pub enum Said {
     Refused(Refusal),
     /// The bytes are not a command.
     Unreadable,
-    /// The current primary and backups, after a command about them.
+    /// The current primary and backups, in reply to `Preside`, `Attend` or `Dismiss`.
     Office(Office),
 }
 
 /// An unsolicited notice to a session. Notices may be lost or repeated; the facts can be queried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Told {
-    /// A poll has opened that asks this client.
+    /// A poll has opened in which this client may vote.
     Asked {
         /// The id of the poll.
         poll: PollId,
@@ -175,7 +174,7 @@ pub enum Told {
         /// The log time at which the poll closes at the latest; `None` if it has no deadline.
         closes_ms: Option<u64>,
     },
-    /// A name has answered a poll that also asks this client.
+    /// Somebody has voted in a poll in which this client may vote.
     Voted {
         /// The id of the poll.
         poll: PollId,

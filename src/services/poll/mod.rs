@@ -1,6 +1,6 @@
 //! The poll service: asks all joined clients a yes-or-no question.
 //!
-//! (The word ballot is reserved for the protocol below.)
+//! A client's answer is called a vote; "ballot" always means a Paxos ballot.
 //!
 //! | module | content |
 //! |---|---|

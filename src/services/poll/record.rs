@@ -42,7 +42,7 @@ pub enum Why {
     ByHand,
 }
 
-/// The close of a poll.
+/// The time and the reason of a poll's closing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Closed {
     /// The log time of the close ([`Context::time_ms`](crate::rsm::Context::time_ms)).
@@ -97,11 +97,11 @@ pub struct Row {
 pub struct Member {
     /// The session that currently holds the client's name.
     pub session: ClientId,
-    /// The last poll whose result the client has confirmed to have on disk since it joined.
+    /// The last poll whose result the client has confirmed as durable since it joined.
     pub confirmed: PollId,
 }
 
-/// Returns the line of the executed log for an archive entry: results of polls.
+/// Formats the poll results in an archive entry for the executed log (`--log-file`).
 pub(crate) fn logged(entry: &Entry) -> Option<String> {
     let Settled(polls) = Settled::decode(&entry.body)?;
     let of = |it: Tally| format!("poll {}: {}", it.poll, it.counts());

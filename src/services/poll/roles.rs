@@ -2,9 +2,9 @@
 //!
 //! The replicas maintain this record with commands in the log. The leader sends `Preside`, and
 //! `Dismiss` for a backup that no longer answers. A backup sends `Attend` once it has caught up.
-//! Each command names its *view* and counts only in that view, so a late command of a replica that
-//! was cut off or stopped changes nothing. The view counts the primaries and is unrelated to
-//! ballots. Each change of the record gets a number of its own, the *announcement*.
+//! Each command names a *view* and is ignored in any other view, so a late command from a
+//! partitioned or paused replica is harmless. The view number counts primaries and is unrelated to
+//! ballots. Each change of the record has a sequence number, the *announcement*.
 //!
 //! ```text
 //! replica A        replica B        log                                    clients
@@ -94,22 +94,20 @@ impl Office {
         true
     }
 
-    /// Removes a backup that has fallen silent. Returns whether the record has changed.
+    /// Removes a backup that no longer responds. Returns whether the record has changed.
     pub(crate) fn remove_backup(&mut self, id: u16, view: u64) -> bool {
         let has_changed = view == self.view && self.backups.remove(&id).is_some();
         self.announcement += u64::from(has_changed);
         has_changed
     }
 
-    /// The ids of the primary and all backups. A client sends its votes to the primary and to all
-    /// backups.
+    /// Returns the ids of the primary and all backups, to which a client sends its votes.
     pub fn servers(&self) -> impl Iterator<Item = u16> {
         let primary = self.primary.iter().map(|it| it.id);
         primary.chain(self.backups.keys().copied())
     }
 }
 
-/// Whether the address of a replica is valid.
 fn is_valid(server: &Server) -> bool {
     let address = &server.address;
     let is_plain = address.iter().all(u8::is_ascii_graphic);
@@ -121,7 +119,7 @@ fn is_valid(server: &Server) -> bool {
 impl fmt::Display for Office {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        // `{:#}` is for people, who would confuse this view with that of the protocol.
+        // `{:#}` prints "epoch" for operators, who would confuse "view" with the protocol's view.
         let view = if f.alternate() { "epoch" } else { "view" };
         write!(f, "announcement {}, {view} {}: ", self.announcement, self.view)?;
         match &self.primary {

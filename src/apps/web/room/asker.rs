@@ -1,7 +1,6 @@
-//! The client that asks the room for all tabs.
+//! The client that queries the chat history on behalf of all tabs.
 //!
-//! Only a leader with a majority answers. So each answer also shows that the room works, whatever
-//! the question was.
+//! Only a leader with a majority answers queries, so each answer also serves as a health check.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use crate::paxos::{NodeId, Slot};
 use crate::services::chat::{History, HistoryAsk};
 use crate::wire::codec;
 
-/// A client for questions. Clones share it.
+/// A client for queries. Clones share the session.
 #[derive(Clone, Debug)]
 pub(super) struct Asker {
     client: Client,
@@ -22,7 +21,7 @@ pub(super) struct Asker {
     answered: Arc<watch::Sender<Instant>>,
 }
 
-/// Opens a session that sends no lines.
+/// Opens a read-only session with the chat service.
 pub(super) fn open(room: &Cluster) -> Client {
     Client::open_service(Service::Chat.name(), room, client::new_id(), Options::default())
 }
@@ -44,9 +43,9 @@ impl Asker {
         Some(codec::decode(&answer).unwrap_or_default())
     }
 
-    /// Waits until the room works. Returns false if the nodes refuse this client.
+    /// Waits until the cluster answers a query. Returns false if the nodes refuse this client.
     pub(super) async fn check(&self) -> bool {
-        // The answer is empty.
+        // A query beyond the end of the log has an empty answer, so it is cheap.
         self.history(Slot(u64::MAX)).await.is_some()
     }
 

@@ -1,4 +1,4 @@
-//! A value that all tabs show. Its message is encoded once for all of them.
+//! A value that all tabs show, with a cache of its JSON message.
 
 use std::ops::Deref;
 use std::sync::OnceLock;
@@ -7,7 +7,7 @@ use axum::extract::ws::Utf8Bytes;
 
 use super::frames::ToPage;
 
-/// The present value, with the text of its message as soon as a tab needs it.
+/// A value and its message, which is encoded on first use.
 #[derive(Debug, Default)]
 pub(super) struct Board<T> {
     value: T,

@@ -1,9 +1,9 @@
 //! Admission to the room: the join code, the moderator secret, and names from a trusted proxy.
 //!
-//! Secrets are checked one at a time, and a wrong one delays the next check. Addresses take turns,
-//! and the checks of one address are first in, first out. So the rate of guesses is limited however
-//! many connections try, and a guesser delays others, also behind the same NAT, but no address is
-//! ever banned. A page that was admitted once has a pass, and does not wait again.
+//! Secrets are checked one at a time, and a wrong secret delays the next check. Client addresses
+//! are served round-robin, and each address first in, first out. This limits the rate of guesses
+//! for any number of connections. A guesser delays other users, but no address is ever banned. An
+//! admitted page gets a *pass*, a token with which it skips the queue when it reconnects.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,18 +24,18 @@ use crate::apps::web::guard::Warnings;
 /// The time between a wrong secret and the next check.
 const PENALTY: Duration = Duration::from_millis(200);
 
-/// The maximum number of checks that wait for one address: more than a class, and far fewer than
-/// the tabs of a gateway.
+/// The maximum number of queued checks per address: enough for a classroom behind one NAT, but far
+/// below the gateway's limit of tabs.
 const WAITING_MAX: usize = 300;
 
 const BUSY: &str = "Too many attempts from your network wait for their check. Try again soon.";
 
-/// The hash of a secret. Each kind of secret has its own prefix, so none can stand for another.
+/// The hash of a secret. Each kind of secret has its own prefix, so kinds are not interchangeable.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Secret(pub(super) [u8; 32]);
 
 impl Secret {
-    /// Hashes a join code. Case and blanks do not count, since people copy it from a slide.
+    /// Hashes a join code, ignoring case and whitespace, since people type it from a slide.
     pub(crate) fn join_code(text: &str) -> Secret {
         Secret::of("code", &text.split_whitespace().collect::<String>().to_lowercase())
     }
@@ -72,15 +72,15 @@ pub(super) struct Visitor {
     address: IpAddr,
     /// The name that a trusted proxy has given.
     pub(super) login: Option<String>,
-    /// The key that owns the person's name. Pages of earlier releases have none.
+    /// The hash that proves ownership of a name; `None` for pages of earlier releases.
     pub(super) key: Option<Secret>,
 }
 
-/// The rules, with the state of the checks.
+/// The admission rules, and the rate limiters for their secrets.
 pub(super) struct Entry {
     pub(super) rules: Rules,
-    /// A random token of this process. One that followed from the code would let a guesser skip
-    /// the queue.
+    /// A random token of this process. If the pass were derived from the join code, a guesser could
+    /// test codes without queueing.
     pass: String,
     codes: Throttle,
     moderators: Throttle,
@@ -155,7 +155,7 @@ impl Entry {
         self.rules.trusted_proxies.iter().any(|proxies| proxies.contains(&address))
     }
 
-    /// Returns the name from the proxy, if names come from there.
+    /// Returns the user name that the login proxy has set; `None` if no such proxy is configured.
     fn login(&self, peer: IpAddr, headers: &HeaderMap) -> Result<Option<String>, String> {
         let Some(header) = &self.rules.user_header else { return Ok(None) };
         if !self.trusts(peer) {
@@ -175,8 +175,8 @@ impl Entry {
         Ok(Some(name.to_owned()))
     }
 
-    /// Returns the last address on the request's way that is not a trusted proxy. A browser can
-    /// forge the entries of `X-Forwarded-For` before that one.
+    /// Returns the client's address: the last hop that is not a trusted proxy. A browser can forge
+    /// all earlier entries of `X-Forwarded-For`.
     fn address(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         let values = headers.get_all("x-forwarded-for").iter();
         let mut hops = values.flat_map(|value| value.to_str().unwrap_or_default().split(','));
@@ -190,7 +190,7 @@ impl Entry {
     }
 }
 
-/// The queues of the checks of one secret.
+/// Limits the rate of guesses at one secret, with a queue for each client address.
 struct Throttle {
     addresses: Mutex<BTreeMap<IpAddr, Weak<Queue<()>>>>,
     /// The earliest time of the next check.
@@ -203,8 +203,8 @@ impl Throttle {
         Throttle { addresses: Mutex::default(), next: Queue::new(Instant::now()), penalty }
     }
 
-    /// Returns `is_right` when it is the turn of this check, or `None` if too many wait. A right
-    /// secret waits like a wrong one: otherwise a late answer would reveal a wrong guess.
+    /// Queues a check, and then returns `is_right`; `None` if the address's queue is full. A
+    /// correct secret waits too, because otherwise the delay alone would reveal a wrong guess.
     async fn check(&self, address: IpAddr, is_right: bool) -> Option<bool> {
         let queue = self.queue_of(address)?;
         let _first_of_its_address = queue.lock().await;
@@ -244,8 +244,8 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    /// Fails if parallel guesses are checked at once, if a guesser's queue is in the way of another
-    /// address, or if the right code is refused behind the guesser's address.
+    /// Fails if parallel guesses are not serialised, if a guesser's queue blocks another address,
+    /// or if the correct code is refused from the guesser's address.
     #[tokio::test]
     async fn guesses_are_slow_and_lock_nobody_out() {
         let penalty = Duration::from_millis(4);
@@ -266,8 +266,7 @@ mod tests {
         assert_eq!(throttle.check(ip("fd00::2"), true).await, None);
     }
 
-    /// Fails if a header counts that does not come from a trusted proxy, or that a browser has sent
-    /// through one.
+    /// Fails if a header is believed that a trusted proxy did not set itself.
     #[test]
     fn only_trusted_proxies_report_names_and_addresses() {
         let entry = Entry::new(Rules {

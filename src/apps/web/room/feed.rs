@@ -1,5 +1,5 @@
-//! Reads the newest lines from the nodes. The gateway polls a chat cluster, so that it can skip a
-//! flood. It subscribes to an `all` cluster, since it must not miss a hide.
+//! Reads the newest lines from the nodes. A chat cluster is polled, so that the gateway can skip
+//! lines under heavy load. An `all` cluster is subscribed to, so that no hide event is missed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,22 +19,22 @@ use crate::services::all::{self, Event};
 use crate::services::chat::History;
 use crate::wire::client::Entry;
 
-/// The number of lines that the gateway keeps, for pages that come back.
+/// The number of lines that the gateway caches for pages that reconnect.
 const KEPT: usize = 1000;
 
-/// The number of lines that pages get at once after a burst.
+/// The number of lines that are sent to pages after a short burst of writes.
 const BURST: usize = PAGE_LINES as usize;
 
-/// The number of lines that pages get at once in a flood, which nobody can read.
+/// The number of lines per batch that are sent to pages while writes are too fast to read.
 const FLOOD: usize = 50;
 
-/// The time between two reads. In a calm chat cluster, it is short if a tab has just sent a line.
+/// The minimum and maximum delay between reads. A line from a tab ends the delay at the minimum.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
 
-/// The same after more than [`CALM`] lines.
+/// The delay after a read that returned more than [`CALM`] lines.
 const BUSY_PAUSE: Duration = Duration::from_millis(250);
 
-/// The number of lines that people can read one by one as they come.
+/// The maximum number of lines per read at which the room counts as quiet.
 const CALM: usize = 5;
 
 /// The time for which a starting gateway waits for a majority, once a node runs.
@@ -49,7 +49,7 @@ fn empty_at(slot: Slot) -> Span {
     Span { first: slot.0, next: slot.0, lines: Vec::new() }
 }
 
-/// Follows a chat cluster, and reads soon after each notification.
+/// Polls a chat cluster for new lines. A notification on `said` triggers the next read early.
 pub(super) async fn of_chat(
     (cluster, asker, nodes): (Cluster, Asker, Nodes),
     said: Arc<Notify>,
@@ -59,12 +59,12 @@ pub(super) async fn of_chat(
     let mut from = last_slots(end, KEPT);
     lines.add(empty_at(from), KEPT);
     let add = |first: Slot, next: Slot, entries: &[Entry], kept| {
-        // One line more than is kept marks where the kept ones begin.
+        // Pass one extra line: evicting it tells the cache where its range begins.
         let entries = &entries[entries.len().saturating_sub(kept + 1)..];
         let shown = entries.iter().filter_map(chat_line).collect();
         lines.add(Span { first: first.0, next: next.0, lines: shown }, kept);
     };
-    // Any node shows its log, also when there is no majority to answer questions.
+    // Begin with a subscription, which any node serves even without a majority.
     let subscriber = asker::open(&cluster);
     let Ok(mut pages) = subscriber.subscribe(from).await else { return };
     while from < end
@@ -85,7 +85,7 @@ pub(super) async fn of_chat(
         }
         if is_flood {
             let end = nodes.next_end().await;
-            // After a burst, people want to see where it began.
+            // Keep more lines after a short burst, so that readers can see its beginning.
             kept_in_flood = if end.since(from) > KEPT as u64 { FLOOD } else { BURST };
             from = from.max(last_slots(end, kept_in_flood));
         } else if entries.len() > CALM {
@@ -98,7 +98,7 @@ pub(super) async fn of_chat(
     }
 }
 
-/// Follows an `all` cluster, and notifies `polls_news` when a poll of the room has changed.
+/// Subscribes to an `all` cluster, and notifies `polls_news` when a poll of the room changes.
 pub(super) async fn of_room(
     (cluster, nodes): (Cluster, Nodes),
     polls_news: Arc<Notify>,
@@ -108,7 +108,7 @@ pub(super) async fn of_room(
     nodes.end().await;
     let start = match room.0.within(START_TIMEOUT, newest(&room)).await.flatten() {
         Some(start) => start,
-        // Any node shows its log, also when there is no majority to answer questions.
+        // Without a majority, fall back to the subscription, which any node serves.
         None => empty_at(last_slots(nodes.end().await, KEPT)),
     };
     let (mut first, mut pause_ends) = (start.next, Instant::now());
@@ -153,11 +153,11 @@ pub(super) async fn of_room(
     }
 }
 
-/// Returns the lines of a new page. A feed from their end has all later hides.
+/// Returns the lines for a new page. A subscription from their end sees all later hide events.
 async fn newest(room: &RoomClient) -> Option<Span> {
     let page = room.before(None, PAGE_LINES, None).await.ok()?;
     let mut span = Span { next: page.end.0, ..Span::of_room(&page) };
-    // The work of a query is bounded, and other entries may lie between the lines.
+    // One query may return too few lines, since it scans a bounded part of the archive.
     for _ in 0..16 {
         let missing = PAGE_LINES.saturating_sub(span.lines.len() as u32);
         if missing == 0 || span.first == 0 {

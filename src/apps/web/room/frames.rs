@@ -2,14 +2,14 @@
 //!
 //! A message is `{"kind": value}`, or `"kind"` if it has no value. Messages and fields are only
 //! ever added, and a page ignores those that it does not know. Times are milliseconds since 1970.
-//! `src/apps/web/page/session.js` has the rules by which a page loses no line and doubles none.
+//! `src/apps/web/page/session.js` has the rules that deliver each line exactly once.
 //!
 //! A connection begins with [`Hello`]. The gateway answers with `locked` and closes, or with `room`
 //! and then everything that the page shows. It sends `"alive"` every 2 s, also before `room`.
 //!
-//! A browser does not show a page why its WebSocket was refused. So the page sends `POST socket`:
-//! the status 403 comes with the cause and the remedy as text. So does 503 if the gateway is
-//! full, and 426 if it accepts the page, so that a proxy must have dropped the upgrade.
+//! A browser hides from scripts why a WebSocket was refused, so the page asks with `POST socket`.
+//! The response has the cause and the remedy as text. Its status is 403 for a refused page, 503 for
+//! a full gateway, and 426 if a proxy must have dropped the upgrade.
 
 use axum::extract::ws::Utf8Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,8 +19,8 @@ use super::nodes::State;
 /// The version of these messages. A page with another version must be loaded again.
 pub(super) const VERSION: u32 = 1;
 
-/// The size of the lines in one message, in bytes; one line may exceed it. A page sees only whole
-/// messages, so each must arrive well within its timeout, also over a slow link.
+/// The maximum bytes of lines per message; a single line may exceed it. A page sees only whole
+/// messages, so each must arrive well within the page's timeout, even over a slow link.
 pub(super) const PART_BYTES: usize = 8 << 10;
 
 /// A message from a page. It has no `Debug`, since some messages hold secrets.
@@ -40,23 +40,23 @@ pub(super) enum FromPage {
     Around(u64),
     /// Searches one page of the lines before a slot, or before the end. Answered by one `found`.
     Search { text: String, before: Option<u64> },
-    /// Asks for a page of past polls: the first one, or a `next`. Answered by one `results`.
+    /// Asks for closed polls: the newest, or those at a `next` cursor. Answered by one `results`.
     Results(Option<u64>),
     /// Chooses a name, and on an `all` cluster claims it for the secret. Answered by `you`.
     Name(String),
     /// Presents the moderator secret, once for each connection. Answered by `you`.
     Moderate(String),
-    /// An action with an id of 32 random hexadecimal digits. Answered by `done`. The page keeps it
-    /// until then, and repeats it after each `hello`. A repetition has no second effect. Actions,
+    /// An action with an id of 32 random hexadecimal digits. Answered by `done`. Until then, the
+    /// page resends the action after each `hello`, and the id makes that idempotent. Actions,
     /// `name` and `moderate` take effect in the order in which they are sent.
     Do(String, Action),
-    /// The answer to a yes/no poll, without `done`.
+    /// Votes in a yes/no poll. The gateway sends no `done`.
     Vote(u64, bool),
-    /// Opens a yes/no poll, without `done`: the question, and the time for answers in seconds.
+    /// Opens a yes/no poll with this question and duration in seconds. The gateway sends no `done`.
     Ask(String, u64),
-    /// The page goes on under this session, which is new. Each line of the last one is answered.
+    /// Switches to this new session. All lines of the previous session have been acknowledged.
     Session(String),
-    /// The page closes, and each of its lines is answered.
+    /// The page is closing, and all its lines have been acknowledged.
     Bye,
 }
 
@@ -78,7 +78,7 @@ pub(super) enum Action {
     Close(u64),
     /// Hides the line in this slot, as its author or a moderator.
     Hide(u64),
-    /// Frees a name from its owner and from a block, as a moderator.
+    /// Releases a name's claim or lifts its block, as a moderator.
     Free(String),
     /// Blocks a name, as a moderator.
     Block(String),
@@ -95,22 +95,22 @@ pub(super) struct Hello {
     pub(super) after: Option<u64>,
     /// The lowest slot of any line that the page holds, also from a search. Absent means 0.
     pub(super) first: Option<u64>,
-    /// The first slot that the page does not show. Absent if it shows none.
+    /// The slot after the lines that the page shows. Absent if the page shows no lines.
     pub(super) next: Option<u64>,
-    /// The last `log` of a `room` message. The page keeps it with its session and its actions.
+    /// The log id from the last `room` message. The page stores it with its session and actions.
     pub(super) log: Option<String>,
-    /// The name of the person; empty if it is not known yet. This claims no name: `you` reports
-    /// whether the name still belongs to the secret.
+    /// The user's name; empty if none is chosen yet. Sending the name does not claim it: `you`
+    /// reports whether the name still belongs to the secret.
     pub(super) name: String,
     /// The secret of the browser, 32 random hexadecimal digits, on every kind of cluster. A second
     /// device that has the same secret has the same name. Absent in pages of earlier releases.
     pub(super) secret: Option<String>,
     /// The join code, as the person has typed it.
     pub(super) code: Option<String>,
-    /// The last `pass` of a `room` message. The page sends the code all the same.
+    /// The pass from the last `room` message. The page also sends the join code.
     pub(super) pass: Option<String>,
-    /// Whether the last of the messages `elsewhere` and `here` was `elsewhere`. The tab then leaves
-    /// the name to the other window until that one closes.
+    /// Whether the page has received `elsewhere` and no `here` since. If so, this tab does not take
+    /// the name back until the other window closes.
     #[serde(default)]
     pub(super) elsewhere: bool,
 }
@@ -125,32 +125,32 @@ pub(super) enum ToPage {
         /// The cause and the remedy, for the person.
         text: String,
     },
-    /// The first message to an admitted page. It comes again when its `log` changes.
+    /// The first message to an admitted page. It is sent again when the log id changes.
     Room(Greeting),
     /// The identity of the person: after `hello`, `name` and `moderate`, and when it changes.
     /// A page without a secret gets a refused name as `sorry` instead.
     You(You),
-    /// All lines from the first slot to the second, without that one. Hidden lines are left out.
+    /// All visible lines in a range of slots: its start, its exclusive end, and the lines.
     Lines(u64, u64, Vec<Line>),
-    /// The same, as the answer to `older`. The parts of a long answer come from the newest to the
-    /// oldest. The first slot is 0 if there are no older lines.
+    /// Like `Lines`, in answer to `older`. A long answer is split, with the newest part first. The
+    /// range starts at 0 if there are no older lines.
     Older(u64, u64, Vec<Line>),
-    /// The same, as the answer to `newer`. Without lines, the end of the log is reached.
+    /// Like `Lines`, in answer to `newer`. An empty list means the end of the log.
     Newer(u64, u64, Vec<Line>),
-    /// The same, as the answer to `around`. A slot that is not among the lines has no visible line.
+    /// Like `Lines`, in answer to `around`. The requested slot may have no visible line.
     Around(u64, u64, Vec<Line>),
-    /// The answer to `search`, with its `text` and `before`. The lines are the newest first, and
-    /// there may be none. The search goes on with `next` as `before`, unless that is null.
+    /// The answer to `search`, which echoes `text` and `before`. Lines come newest first, and may
+    /// be absent. Unless `next` is null, the page continues the search with `next` as `before`.
     Found {
         text: String,
         before: Option<u64>,
         lines: Vec<Line>,
         next: Option<u64>,
     },
-    /// The lines in these slots are hidden. The page removes them, and remembers the slots: an
-    /// answer with such a line may still be under way. After `hello`, all from `first` on come.
+    /// The lines in these slots are hidden. The page removes them and remembers the slots, since an
+    /// answer in flight may contain them. After `hello`, all hidden slots from `first` on are sent.
     Hidden(Vec<u64>),
-    /// The page's line with this number is decided in this slot, if the cluster still knows it.
+    /// Acknowledges the page's line with this number, and gives its slot if that is still known.
     Taken(u64, Option<u64>),
     /// The page's line with this number is refused, for this reason. The number is used up.
     Refused(u64, String),
@@ -170,16 +170,16 @@ pub(super) enum ToPage {
     },
     People(People),
     Locks(Vec<HeldLock>),
-    /// These services do not answer, so their panels may be out of date.
+    /// Which services are unreachable. Their panels may be out of date.
     Silent(Silent),
-    /// The person votes in another window now. Never sent on an `all` cluster.
+    /// Another window has taken over the user's name for voting. Never sent on an `all` cluster.
     Elsewhere,
     /// The other window has closed, and the person votes here again.
     Here,
-    /// The log is not the one that the page knows. The page forgets its lines, its `log` and its
-    /// actions, begins a new session for its unanswered lines, and connects again.
+    /// The cluster has a different log than the page knows. The page discards its lines, log id and
+    /// actions, moves its unacknowledged lines to a new session, and reconnects.
     Anew,
-    /// A reason why something was not done or is delayed, for the person.
+    /// A text for the user that explains why a request failed or is delayed.
     Sorry(String),
 }
 
@@ -212,15 +212,15 @@ pub(super) struct Greeting {
     pub(super) locks: bool,
     /// The other gateways: `HOST:PORT`, or the URL of a page, which ends with a slash.
     pub(super) others: Vec<String>,
-    /// Whether this is an `all` cluster: with times, owned names, hiding, choices, latecomers, and
-    /// several lines in a message.
+    /// Whether this is an `all` cluster, which adds timestamps, owned names, hiding, multi-line
+    /// messages, and polls with choices that are open to latecomers.
     pub(super) all: bool,
     /// Whether the gateway has a moderator secret.
     pub(super) moderation: bool,
     /// Whether a proxy gives the name, so that the person cannot choose one.
     pub(super) login: bool,
-    /// Identifies the log; null until a node has answered. The text can change within one log, so
-    /// only the gateway compares it.
+    /// The id of the log; null until a node has answered. The id of one log can change, so pages
+    /// must leave comparisons to the gateway.
     pub(super) log: Option<String>,
     /// With a join code: a token that lets the page back in without waiting behind wrong guesses.
     pub(super) pass: Option<String>,
@@ -237,8 +237,8 @@ pub(super) struct You {
     pub(super) sorry: Option<String>,
 }
 
-/// A line, as `[slot, name, text]`, or `[slot, name, text, time]` if the log has its time. Name and
-/// text are what [`shown`](super::text::shown) makes of them.
+/// A line, as `[slot, name, text]`, or `[slot, name, text, time]` if it has a timestamp. Name and
+/// text are escaped by [`shown`](super::text::shown).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) slot: u64,
@@ -273,22 +273,22 @@ pub(super) struct OpenPoll {
     pub(super) choices: Vec<String>,
     /// The name of the asker, if it is known.
     pub(super) asker: Option<String>,
-    /// Whether the poll takes latecomers. Then `asked` is only the number of people present.
+    /// Whether people who arrive later may vote. If so, `asked` is the number of people present.
     pub(super) latecomers: bool,
     pub(super) asked: u64,
     pub(super) voted: u64,
     /// The remaining time in milliseconds.
     pub(super) left: Option<u64>,
-    /// Whether the poll asks this person.
+    /// Whether this user may vote in the poll.
     pub(super) mine: bool,
-    /// The reason why it does not, for the person.
+    /// The reason why this user may not vote.
     pub(super) why: Option<&'static str>,
     /// Whether the name of this person has voted.
     pub(super) answered: bool,
-    /// The index of this person's choice. It is null in spite of `answered` if the gateway cannot
-    /// tell that the same browser has voted.
+    /// The index of this user's choice. It is null despite `answered` unless the gateway knows that
+    /// the vote came from this browser.
     pub(super) choice: Option<u8>,
-    /// The same for a yes/no poll.
+    /// This user's choice as a boolean, for a yes/no poll.
     pub(super) answer: Option<bool>,
     /// Whether this person may close the poll.
     pub(super) closable: bool,
@@ -314,7 +314,7 @@ pub(super) struct PastPoll {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct People {
     pub(super) count: usize,
-    /// The first names, in order.
+    /// The first few names, in sorted order.
     pub(super) names: Vec<String>,
 }
 
@@ -328,7 +328,7 @@ pub(super) struct HeldLock {
     pub(super) waiting: u64,
 }
 
-/// Whether the polls and the locks do not answer.
+/// Which services are unreachable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Silent {
     pub(super) polls: bool,

@@ -1,6 +1,6 @@
-//! Answers to a page's questions about the past: older and newer lines, search, and poll results.
+//! Answers a page's history queries: older and newer lines, search, and poll results.
 //!
-//! Each answer costs the nodes a bounded amount of work, and a tab has one question at a time.
+//! Each answer costs the nodes a bounded amount of work, and a tab runs one query at a time.
 
 use std::time::Duration;
 
@@ -19,16 +19,16 @@ use crate::wire::client::Entry;
 /// The number of lines that a new page shows, and that it gets when it asks for older ones.
 pub(super) const PAGE_LINES: u32 = 200;
 
-/// The number of lines on each side of a linked one, and in a page of a search.
+/// The maximum number of lines before a linked line, and in a page of search results.
 const FEW_LINES: u32 = 40;
 
-/// The number of slots of a chat cluster in one page of a search.
+/// The number of slots that one search query scans in a chat cluster.
 const SEARCHED_SLOTS: u32 = 1000;
 
-/// The rate at which a tab's questions are answered.
+/// The rate limit for a tab's history queries.
 const QUESTIONS_MAX: (u32, Duration) = (50, Duration::from_secs(5));
 
-/// A question of a page: see [`FromPage`](super::frames::FromPage).
+/// A history query from a page: see [`FromPage`](super::frames::FromPage).
 #[derive(Debug)]
 pub(super) enum Question {
     Older(u64),
@@ -46,7 +46,7 @@ pub(super) struct Span {
     pub(super) lines: Vec<Line>,
 }
 
-/// Returns how many of these lines fit into a size. The first one always does.
+/// Returns how many leading lines fit into `bytes_max`. The first line always counts.
 pub(super) fn fitting<'l>(lines: impl Iterator<Item = &'l Line>, bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fits = |line: &&Line| {
@@ -63,7 +63,7 @@ impl Span {
         Span { first: page.first.0, next: page.next.0, lines }
     }
 
-    /// Removes the last lines that fit into a size, and returns them.
+    /// Removes and returns the last lines that fit into `bytes_max`.
     fn split_last(&mut self, bytes_max: usize) -> Span {
         let count = fitting(self.lines.iter().rev(), bytes_max);
         let lines = self.lines.split_off(self.lines.len() - count);
@@ -71,7 +71,7 @@ impl Span {
         Span { first, next: std::mem::replace(&mut self.next, first), lines }
     }
 
-    /// Keeps only the first lines that fit into a size.
+    /// Keeps only the first lines that fit into `bytes_max`.
     fn truncated(mut self, bytes_max: usize) -> Span {
         let rest = self.lines.split_off(fitting(self.lines.iter(), bytes_max));
         Span { next: rest.first().map_or(self.next, |line| line.slot), ..self }
@@ -90,7 +90,7 @@ pub(super) fn room_line(slot: Slot, line: &all::Line) -> Option<Line> {
     Some(Line { slot: slot.0, name: shown(&line.sender), text, time: line.time_ms })
 }
 
-/// Answers the questions of a tab. Returns if the nodes refuse the gateway.
+/// Answers a tab's history queries in order. Returns if the nodes refuse the gateway.
 pub(super) async fn answer(hub: &Hub, mut questions: mpsc::Receiver<Question>, out: &Out) {
     let mut limit = RateLimit::new(QUESTIONS_MAX.0, QUESTIONS_MAX.1);
     while let Some(question) = questions.recv().await {

@@ -1,8 +1,7 @@
-//! The newest lines of the room, which the gateway reads once for all tabs.
+//! A cache of the newest lines of the room, which `feed` fills and all tabs share.
 //!
-//! So the nodes send each line once, however many pages are open, and the gateway encodes it once.
-//! If lines come faster than anybody can read, pages get only the newest ones, and load older lines
-//! on demand. `feed` reads them from the nodes.
+//! The nodes send each line once and the gateway encodes it once, however many pages are open.
+//! Under heavy load, pages get only the newest lines, and load older lines on demand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -15,10 +14,10 @@ use super::history::{PAGE_LINES, Span, fitting};
 use super::socket::Out;
 use crate::services::all::ClaimId;
 
-/// The maximum number of encoded messages that are kept.
+/// The maximum number of cached encoded messages.
 const MESSAGES_MAX: usize = 64;
 
-/// The maximum number of hides or revocations that a tab may be behind.
+/// The maximum number of hide or revocation events by which a tab may lag.
 const BACKLOG_MAX: usize = 1024;
 
 /// All visible lines in `first..next`.
@@ -27,14 +26,13 @@ struct Newest {
     first: u64,
     next: u64,
     lines: VecDeque<Line>,
-    /// The messages since the last change, by their first slot. Most tabs need the same ones.
+    /// Encoded messages by first slot, shared between tabs. Any change of the lines clears them.
     messages: Mutex<BTreeMap<u64, (u64, Utf8Bytes)>>,
 }
 
 impl Newest {
-    /// Returns the next message for a page that shows everything below a slot, and the slot below
-    /// which it shows everything then. Returns `None` if there are no more lines. If the next ones
-    /// are not kept any more, the message begins later.
+    /// Returns the next message for a page that has all lines below `shown`, with the slot at which
+    /// the message ends; `None` if the page is up to date. Evicted lines are skipped.
     fn after(&self, shown: u64) -> Option<(u64, Utf8Bytes)> {
         let first = Some(shown.max(self.first)).filter(|first| *first < self.next)?;
         let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
@@ -52,13 +50,13 @@ impl Newest {
         (next, ToPage::Lines(first, next, lines).text())
     }
 
-    /// Returns the first slot of a new page, whose lines must fit into a size.
+    /// Returns the slot at which a new page starts, so that its lines fit into `bytes_max`.
     fn begin(&self, bytes_max: usize) -> u64 {
         let count = fitting(self.lines.iter().rev().take(PAGE_LINES as usize), bytes_max);
         self.lines.iter().rev().nth(count).map_or(self.first, |line| line.slot + 1)
     }
 
-    /// Adds lines, and keeps this number. Lines that do not follow the present ones replace them.
+    /// Appends lines, and evicts all but the last `kept`. A gap before the span clears the cache.
     fn add(&mut self, Span { first, next, lines }: Span, kept: usize) {
         if first != self.next {
             *self = Newest { first, ..Newest::default() };
@@ -77,10 +75,10 @@ impl Newest {
     }
 }
 
-/// The newest lines, and the events that take lines and names away. Clones share them.
+/// The cached lines, and broadcasts of hidden lines and revoked names. Clones share the state.
 #[derive(Clone, Debug)]
 pub(super) struct Lines {
-    /// `None` until a node has shown its log.
+    /// `None` until the feed has reached a node.
     newest: watch::Sender<Option<Newest>>,
     hides: broadcast::Sender<Utf8Bytes>,
     /// Reports each name that is freed or blocked, with the claim that has ended.
@@ -96,15 +94,15 @@ impl Lines {
         }
     }
 
-    /// Adds lines, and keeps this number.
+    /// Appends lines, and evicts all but the last `kept`.
     pub(super) fn add(&self, span: Span, kept: usize) {
         self.newest.send_modify(|newest| newest.get_or_insert_default().add(span, kept));
     }
 
-    /// Removes lines here, and from all open pages.
+    /// Removes hidden lines from the cache and from all open pages.
     pub(super) fn hide(&self, slots: Vec<u64>) {
         self.newest.send_modify(|newest| newest.get_or_insert_default().hide(&slots));
-        // There may be no tab.
+        // Sending fails only if no tab is open.
         let _ = self.hides.send(ToPage::Hidden(slots).text());
     }
 
@@ -115,13 +113,13 @@ impl Lines {
         newest.ok().and_then(|newest| Some(newest.as_ref()?.next)).unwrap_or_default()
     }
 
-    /// Returns the messages about the lines that are hidden from now on.
+    /// Subscribes to the `hidden` messages from now on.
     pub(super) fn hides(&self) -> broadcast::Receiver<Utf8Bytes> {
         self.hides.subscribe()
     }
 
-    /// Sends a page the lines from a slot on, or else the newest that fit into a size, and the
-    /// hides. One queue takes both, so no line follows its hide. Returns if a hide was missed.
+    /// Streams lines and hide events to a page, from slot `shown` or else the newest `bytes_max`.
+    /// Both share a queue, so a line never follows its hide event. Returns if an event was missed.
     pub(super) async fn send(
         &self,
         (mut shown, bytes_max): (Option<u64>, usize),
@@ -168,8 +166,7 @@ mod tests {
         Some((first, next, lines.into_iter().map(|(slot, ..)| slot).collect()))
     }
 
-    /// Fails if a page gets a line twice, or misses one that is kept, or if the lines behind a gap
-    /// seem to follow those before it.
+    /// Fails if a page gets a line twice or misses a cached line, or if a gap goes unreported.
     #[test]
     fn a_page_gets_each_line_once() {
         let mut newest = Newest::default();
@@ -184,7 +181,7 @@ mod tests {
         assert_eq!(sent(&newest, 6), Some((9, 10, vec![9])));
     }
 
-    /// Fails if slots count in place of lines, or if an encoded message outlives a hide.
+    /// Fails if the cache counts slots instead of lines, or serves a hidden line.
     #[test]
     fn lines_count_and_a_hidden_one_leaves_the_cache() {
         let mut newest = Newest::default();

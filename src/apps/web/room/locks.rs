@@ -1,4 +1,4 @@
-//! The locks that are held, for all tabs together.
+//! Polls the lock service for the held locks, on behalf of all tabs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,19 +14,18 @@ use crate::cluster::Cluster;
 use crate::services::lock::client::{LockClient, Terms};
 use crate::services::lock::{Answer, Question};
 
-/// The time between two questions.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// The maximum number of locks that pages show.
 const SHOWN_MAX: usize = 50;
 
-/// Asks for the locks until no tab and no gateway listens.
+/// Publishes the list of held locks until all receivers are dropped.
 pub(super) async fn watch(
     cluster: Cluster,
     publish: watch::Sender<Board<Vec<HeldLock>>>,
     publish_silent: Arc<watch::Sender<Board<Silent>>>,
 ) {
-    // A session that only asks needs no lease.
+    // A read-only session needs no lease.
     let client = LockClient::open(&cluster, Terms { ttl: Duration::ZERO, ..Terms::default() });
     let question = Question::List { after: None, prefix: Bytes::new() };
     while !publish.is_closed() {

@@ -1,8 +1,8 @@
 //! The identity of a log, by which gateways and pages notice a restored or a new cluster.
 //!
-//! A log is known by the name of its cluster and the stores of its members. A restore changes the
-//! name, and a new cluster changes all stores. Single stores change within one log, so two ids are
-//! compared as clients compare them, and not for equality.
+//! A log is identified by its cluster's name and the incarnations of its members' stores. A restore
+//! changes the name, and a new cluster changes all stores. A single store can be replaced within
+//! one log, so ids are compared with `Stores::are_foreign_to` and not for equality.
 
 use crate::cluster::Cluster;
 use crate::paxos::{Incarnation, NodeId};
@@ -14,7 +14,7 @@ pub(super) struct LogId {
     cluster: String,
     stores: Stores,
     members: u16,
-    /// Whether a node with another log has answered since.
+    /// Whether a node with a different log has answered, which makes this id obsolete.
     pub(super) is_replaced: bool,
 }
 
@@ -25,7 +25,7 @@ impl LogId {
         LogId { cluster: cluster.identity(), stores, members, is_replaced: false }
     }
 
-    /// Learns from the status of a node. Returns whether the id has changed.
+    /// Merges in the stores that a node reports. Returns whether the id has changed.
     pub(super) fn learn(&mut self, status: &NodeStatus) -> bool {
         let stores = status.stores.iter().copied().chain([(status.node, status.incarnation)]);
         let stores = stores.filter(|(_, store)| *store != Incarnation::NONE);
@@ -35,7 +35,7 @@ impl LogId {
     fn learn_stores(&mut self, stores: &Stores, members: u16) -> bool {
         let before = self.clone();
         self.is_replaced |= stores.are_foreign_to(&self.stores, members);
-        // A node of a new cluster may know only its own store yet, which must not count as ours.
+        // A node of a new cluster may report only its own store, which must not be merged in.
         if !stores.are_foreign_to(&self.stores, 0) {
             self.stores.learn(stores);
             self.members = members;
@@ -43,14 +43,14 @@ impl LogId {
         *self != before
     }
 
-    /// Returns the id as pages keep it; `None` until a node has answered.
+    /// Returns the id in the text form that pages store; `None` until a node has answered.
     pub(super) fn text(&self) -> Option<String> {
         let store = |(node, store): (&NodeId, &Incarnation)| format!("{}.{}", node.0, store.0);
         let stores: Vec<String> = self.stores.0.iter().map(store).collect();
         (!stores.is_empty()).then(|| format!("{} {}", self.cluster, stores.join(",")))
     }
 
-    /// Whether the text of an id is that of another log.
+    /// Whether an id in text form belongs to a different log.
     pub(super) fn differs_from(&self, text: &str) -> bool {
         let store = |text: &str| {
             let (node, store) = text.split_once('.')?;

@@ -1,17 +1,18 @@
 //! The chat room in a browser.
 //!
-//! A gateway serves pages, and talks to the nodes as a client. It keeps nothing: a page owns its
-//! session, and goes on at another gateway when this one ends.
+//! A gateway serves pages, and is a client of the nodes. It has no durable state: each page owns
+//! its session, and continues it at another gateway if this gateway stops.
 //!
 //! | modules | job |
 //! |---|---|
-//! | `frames`, `text`, `files` | the messages between page and gateway, people's text, the page |
+//! | `frames`, `text`, `files` | the WebSocket messages, rules for user text, the static files |
 //! | `entry` | admits pages and moderators |
 //! | `tab`, `socket` | the task of an open tab, and its connection |
-//! | `session`, `person`, `voter`, `history` | a tab's lines, actions, votes and questions |
+//! | `session`, `person`, `voter`, `history` | a tab's lines, actions, votes and queries |
 //! | `feed`, `lines`, `nodes`, `polls`, `people`, `locks` | ask the clusters once for all tabs |
-//! | `asker`, `board` | the client that asks the room; a value that is encoded once for all tabs |
-//! | `log_id` | notices that the log is another one |
+//! | `query_client`, `cached` | the shared client for queries; a value with its cached JSON |
+//! | `backend` | the operations that differ between `chat` and `all` clusters |
+//! | `log_id` | detects that the cluster's log was replaced |
 
 mod asker;
 mod board;
@@ -58,8 +59,7 @@ use nodes::Nodes;
 use people::Here;
 use polls::Polls;
 
-/// The maximum number of bytes that wait unsent in the socket of a tab. On a slow link, each answer
-/// waits behind them.
+/// The maximum unsent bytes in a tab's socket. On a slow link, these bytes delay every answer.
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
 
 /// The maximum size of a tab's write buffer, and so of a message to it.
@@ -75,8 +75,8 @@ const READS_MAX: usize = 8;
 const NOT_FOUND: &str = "The room has no such page. If a proxy shows the room under a path, it \
     must remove that path. In nginx, end the address of proxy_pass with a slash.\n";
 
-/// The clusters behind a page. Without polls or locks, the page does not show them. A chat cluster
-/// that runs all services provides both.
+/// The clusters that a gateway serves. The page omits the panels for absent polls or locks. If
+/// `chat` runs all services, it also provides polls and locks.
 #[derive(Clone, Debug)]
 pub struct Clusters {
     /// The chat room.
@@ -97,16 +97,16 @@ pub(crate) struct Settings {
     pub(crate) rules: Rules,
 }
 
-/// The state that all tabs share. It belongs to one log, and is replaced with it.
+/// The state that all tabs share. The gateway builds a new hub when the log is replaced.
 struct Hub {
     clusters: Clusters,
     others: Vec<String>,
     entry: Arc<Entry>,
     asker: Asker,
-    /// The session of all tabs with the room of an `all` cluster.
+    /// The shared client for the features that only an `all` cluster has.
     room: Option<RoomClient>,
     searches: Semaphore,
-    /// The turns of the tabs' other queries for the past. No tab holds one while it sends.
+    /// Limits concurrent history queries other than searches. No permit is held during a send.
     reads: Semaphore,
     /// Notified when a tab has sent a line.
     said: Arc<Notify>,
@@ -117,7 +117,7 @@ struct Hub {
     here: Arc<Here>,
     locks: watch::Receiver<Board<Vec<HeldLock>>>,
     silent: watch::Receiver<Board<Silent>>,
-    /// The tasks that ask the clusters. They end when the hub is dropped.
+    /// The background tasks that poll the clusters. Dropping the hub aborts them.
     _tasks: JoinSet<()>,
 }
 
@@ -187,8 +187,8 @@ impl Hub {
     }
 }
 
-/// Serves the room until `ending` is cancelled. Pages go to `others` when this gateway ends. The
-/// page answers to IP addresses, `localhost` and the DNS names in `hosts`.
+/// Serves the room until `ending` is cancelled. Pages fail over to the gateways in `others`. The
+/// allowed hosts are IP addresses, `localhost` and the DNS names in `hosts`.
 ///
 /// # Errors
 ///

@@ -1,8 +1,8 @@
-//! The state of the nodes, for all tabs together: which run, who leads, and whether they answer.
+//! Monitors the cluster for all tabs: which nodes run, which node leads, and whether it answers.
 //!
-//! The gateway asks the cluster something several times a second. Only a leader with a majority can
-//! answer. So a missing answer means that lines wait, whatever the cause: a count of the running
-//! nodes alone does not show a cut network.
+//! The gateway queries the cluster several times a second. Only a leader with a majority answers,
+//! so a missing answer means that writes are stalled. Counting the running nodes would not detect a
+//! network partition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,19 +22,19 @@ use crate::cluster::{Cluster, Member};
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::NodeStatus;
 
-/// The time between two counts of the running nodes.
+/// The interval between status requests to all nodes.
 const COUNT: Duration = Duration::from_secs(1);
 
-/// The time that a node may take to report its status.
+/// The timeout for connecting to a node and reading its status.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The time between two looks at the last answer.
+/// The interval between checks of when the cluster last answered.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The time without an answer after which the gateway asks a question without an effect.
+/// The time without an answer after which the gateway sends a health-check query.
 const ASK: Duration = Duration::from_millis(200);
 
-/// The time without an answer after which people are told that lines wait.
+/// The time that a health check may take before pages show that writes are stalled.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The state of the nodes, as pages show it.
@@ -47,7 +47,7 @@ pub(super) struct State {
     running: Vec<NodeId>,
     /// The leader that gave the last answer.
     leader: Option<u16>,
-    /// The time since when no answer comes, in milliseconds since 1970.
+    /// The time at which the cluster stopped answering, in milliseconds since 1970.
     waiting_since: Option<u64>,
     /// The last change of the leader.
     change: Option<Change>,
@@ -62,8 +62,7 @@ struct Change {
     before: u16,
     /// Whether the former leader does not run any more.
     is_gone: bool,
-    /// The time between the last answer before the change and the first one after it, in
-    /// milliseconds.
+    /// The milliseconds between the last answer before the change and the first answer after it.
     pause: u64,
 }
 
@@ -77,7 +76,7 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Watches the nodes from now on.
+    /// Spawns the tasks that monitor the nodes.
     pub(super) fn watch(cluster: &Cluster, asker: &Asker, tasks: &mut JoinSet<()>) -> Nodes {
         let (publish, state) = watch::channel(Board::default());
         let (publish_end, end) = watch::channel(None);
@@ -89,7 +88,7 @@ impl Nodes {
         Nodes { state, end, log }
     }
 
-    /// Waits until the nodes have been counted once, but not for long.
+    /// Waits for the first round of status requests, with a short timeout.
     pub(super) async fn counted(&self) {
         let mut state = self.state.clone();
         let _ = timeout(PATIENCE * 3 / 2, state.wait_for(|state| !state.nodes.is_empty())).await;
@@ -110,7 +109,7 @@ impl Nodes {
         end.unwrap_or_default()
     }
 
-    /// Returns the next count of the end of the log, which comes about once a second.
+    /// Waits for the next round of status requests, and returns the end of the log.
     pub(super) async fn next_end(&self) -> Slot {
         let mut end = self.end.clone();
         end.mark_unchanged();
@@ -119,12 +118,12 @@ impl Nodes {
         self.end().await
     }
 
-    /// Resolves if the log does not reach this slot, and never if it does.
+    /// Resolves only if the cluster's log provably ends before this slot.
     pub(super) async fn ends_before(&self, asker: &Asker, slot: Slot) {
         let mut end = self.end.clone();
         // The leader that answers has applied every slot that any page has seen.
         while end.borrow().is_none_or(|end| end < slot) && asker.check().await {
-            // The present count may have begun before the answer, but not the one after it.
+            // Wait for two status rounds, since the current round may predate the answer.
             for _ in 0..2 {
                 end.mark_unchanged();
                 let _ = end.changed().await;
@@ -181,7 +180,7 @@ async fn count(
     }
 }
 
-/// Asks a node for its status, over the same connection as before if that still works.
+/// Asks a node for its status, and reuses the previous connection if that still works.
 async fn status(
     cluster: &Cluster,
     member: Member,

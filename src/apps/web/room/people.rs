@@ -1,5 +1,5 @@
-//! The people in the room. With polls, these are the people who are joined there, at all gateways.
-//! Without polls, they are those whose tabs are open at this gateway.
+//! The list of people in the room. With a poll service, it lists the names joined there through any
+//! gateway. Otherwise it lists the users with an open tab at this gateway.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ pub(super) struct Here {
     publish: Arc<watch::Sender<Board<People>>>,
 }
 
-/// A tab under its name, until this value is dropped.
+/// Keeps a tab's name in the list of people until dropped.
 #[derive(Debug)]
 pub(super) struct Place {
     here: Arc<Here>,

@@ -1,7 +1,7 @@
-//! The person at a tab: the name, the moderator's rights, and all actions but lines.
+//! The user of a tab: the name, moderator rights, and all actions other than writing lines.
 //!
-//! Requests are carried out one after the other. On an `all` cluster the room decides about names
-//! and actions; otherwise a name is just taken, and the tab's `voter` does the rest.
+//! Requests run one at a time. On an `all` cluster, the room's state machine checks names and
+//! actions. Otherwise any name is accepted, and the tab's `voter` executes the poll actions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ use crate::services::all::messages::{Holder, NewPoll};
 use crate::services::all::{self, Actor, ClaimId, Command, Name, Proof, Refusal, SecretHash};
 use crate::services::poll::PollId;
 
-/// The rate at which a tab may choose names, and the same for questions.
+/// The rate limit per tab for name changes, and separately for new polls.
 const RARE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
 
 const NEEDS_ALL: &str = "This needs a cluster with service = \"all\".";
 
-/// The state of a person that decides how the polls look.
+/// The user's identity and votes, which determine how polls are shown to the user.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Person {
     pub(super) name: Option<String>,
@@ -49,7 +49,7 @@ pub(super) enum Request {
     Do(Arc<ActionId>, Action),
 }
 
-/// Returns the evidence with which a visitor uses names on an `all` cluster.
+/// Returns the proof of name ownership that a visitor presents to an `all` cluster.
 pub(super) fn proof(visitor: &Visitor) -> Proof {
     match (&visitor.login, visitor.key) {
         (Some(_), _) => Proof::Login,
@@ -98,7 +98,7 @@ impl<'a> Agent<'a> {
     ) {
         let mut revocations = self.hub.lines.revocations.subscribe();
         if self.hub.room.is_some() {
-            // No later revocation is missed once the gateway follows the log.
+            // Wait until the feed runs, so that no later revocation of a name is missed.
             self.hub.lines.end().await;
         }
         let name = self.visitor.login.as_deref().unwrap_or(name);
@@ -147,7 +147,7 @@ impl<'a> Agent<'a> {
         }
     }
 
-    /// Gives the name up if the person may not use it any more.
+    /// Checks the user's name again, and drops it if it was revoked or claimed by somebody else.
     async fn check_name_again(&mut self) -> Result<(), String> {
         let Some(name) = self.person.borrow().name.clone() else { return Ok(()) };
         let outcome = self.identify(&name, false).await;
@@ -160,7 +160,7 @@ impl<'a> Agent<'a> {
         outcome
     }
 
-    /// Tells the page who the person is. A page of an earlier release understands only `sorry`.
+    /// Sends the user's identity to the page. Pages of earlier releases get only a `sorry`.
     async fn report(&self, outcome: Result<(), String>, understands: bool) {
         if !understands && self.visitor.key.is_none() {
             return self.out.sorry(outcome).await;
@@ -175,7 +175,7 @@ impl<'a> Agent<'a> {
         self.out.send(&ToPage::You(You { name, moderator, blocked, sorry: outcome.err() })).await;
     }
 
-    /// Makes a name the person's. After a refusal, the person keeps the former one.
+    /// Sets the user's name. If the name is refused, the user keeps the previous name.
     async fn take_name(
         &mut self,
         name: &str,
@@ -224,7 +224,7 @@ impl<'a> Agent<'a> {
         let _ = self.orders.send(order).await;
     }
 
-    /// Carries out an action. Returns `None` if the voter reports its outcome.
+    /// Executes an action. Returns `None` if the voter takes it over and reports the outcome.
     async fn act(&mut self, id: &Arc<ActionId>, action: Action) -> Result<Option<()>, String> {
         let hub = self.hub;
         if hub.clusters.polls.is_none() && matches!(action, Action::Vote(..) | Action::Ask { .. }) {
@@ -238,7 +238,7 @@ impl<'a> Agent<'a> {
             _ => None,
         };
         let is_moderator = self.person.borrow().is_moderator;
-        // The room lets owners free their names, but then they could vote again and again.
+        // The state machine lets owners free their names, but web users could then vote repeatedly.
         if matches!(action, Action::Free(_) | Action::Block(_)) && !is_moderator {
             return Err(sentence(Refusal::NotModerator));
         }
@@ -297,7 +297,7 @@ impl<'a> Agent<'a> {
                 Command::Open { by, key: None, poll }
             }
         };
-        // A late repetition could open a second poll, or free a name that has a new owner.
+        // Apply exactly once: a late retry could open a second poll, or free a reclaimed name.
         let reply = session::once((all::NAME, &self.hub.clusters.chat), &id.text, command.encode());
         room::reply(&reply.await.map_err(sentence)?).map(drop).map_err(sentence)
     }

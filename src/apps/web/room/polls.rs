@@ -1,8 +1,8 @@
-//! The polls and the people who are joined, for all tabs together.
+//! Fetches the polls and the joined names, on behalf of all tabs.
 //!
-//! There are two kinds of polls. Those of the poll service ask the names that are joined when they
-//! open. Those of the room, on `all` clusters, take latecomers. Each kind counts its ids from 1, so
-//! on `all` clusters pages see the ids of the poll service with an offset.
+//! There are two kinds of polls. In a poll of the poll service, only names that were joined at its
+//! start can vote. In a poll of the room, on `all` clusters, anybody can vote. Both kinds number
+//! their polls from 1, so on `all` clusters pages see the poll service's ids with an offset.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,10 +25,10 @@ use crate::services::poll::client::{PollClient, Terms};
 use crate::services::poll::messages::NAMES_MAX;
 use crate::services::poll::{Poll, PollId, Row, Tally};
 
-/// The shortest and the longest time between two questions.
+/// The minimum delay between refreshes, and the maximum further wait for a notification.
 const LOOK: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
 
-/// The number of closed polls of each kind that pages show without asking.
+/// The number of closed polls of each kind that pages get unrequested.
 const PAST: usize = 3;
 
 /// The number of polls of the poll service in one page of results.
@@ -37,7 +37,7 @@ const RESULTS: u64 = 20;
 /// The offset of the poll service's ids on `all` clusters.
 const SERVICE_IDS: u64 = 1 << 40;
 
-/// The time limit for the room's answers.
+/// The timeout of a query for the room's polls.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) const LATE: &str = "This poll asks only those who were here when it began.";
@@ -59,11 +59,11 @@ pub(super) struct Snapshot {
 
 #[derive(Debug)]
 pub(super) struct Polls {
-    /// A session that only asks; `None` without a poll service.
+    /// A read-only session; `None` without a poll service.
     client: Option<PollClient>,
     room: Option<RoomClient>,
     pub(super) snapshot: watch::Sender<Snapshot>,
-    /// The names that are joined, and the time before they were asked for.
+    /// The joined names, and the time just before they were queried.
     joined: watch::Sender<Option<(Instant, BTreeSet<Bytes>)>>,
     /// Notified when the polls may have changed.
     pub(super) news: Arc<Notify>,
@@ -89,8 +89,7 @@ impl Polls {
         self.ballots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a list of the joined names that is newer than `since` lacks this one, and has room
-    /// for it.
+    /// Whether the name is free to join, according to a list of names fetched after `since`.
     pub(super) fn seems_free(&self, name: &Bytes, since: Instant) -> bool {
         self.joined.borrow().as_ref().is_some_and(|(at, joined)| {
             *at > since && joined.len() < NAMES_MAX && !joined.contains(name)
@@ -101,7 +100,7 @@ impl Polls {
         if self.room.is_some() { SERVICE_IDS } else { 0 }
     }
 
-    /// Returns the poll of the poll service that pages know by this id, if there can be one.
+    /// Converts a page's poll id to an id of the poll service; `None` for a poll of the room.
     pub(super) fn in_service(&self, id: u64) -> Option<PollId> {
         id.checked_sub(self.offset()).map(PollId)
     }
@@ -152,7 +151,7 @@ impl Polls {
         (of_room.chain(of_service).collect(), snapshot.past.clone())
     }
 
-    /// Asks for polls and people once a second, and soon after each notification.
+    /// Refreshes the polls and the people about once a second, and soon after each notification.
     pub(super) async fn watch(
         self: Arc<Polls>,
         publish_people: Arc<watch::Sender<Board<People>>>,
@@ -162,7 +161,7 @@ impl Polls {
         let mut past = Past::default();
         loop {
             let asked_at = Instant::now();
-            // Without an answer, the pages keep what they show, and report that it may be old.
+            // If the refresh fails, pages keep their data and mark it as possibly stale.
             let seen = self.look(client, &mut past).await;
             publish_silent.send_if_modified(|it| it.set(Silent { polls: seen.is_none(), ..**it }));
             if let Some((snapshot, joined)) = seen {
@@ -223,7 +222,7 @@ impl Polls {
         room.0.within(PATIENCE, room.polls(query)).await?.ok()
     }
 
-    /// Returns a page of results: first those of the room, then those of the poll service.
+    /// Returns a page of closed polls. The room's polls come before those of the poll service.
     pub(super) async fn results(&self, before: Option<u64>) -> ToPage {
         match self.page(before).await {
             Some((past, next)) => ToPage::Results { before, past, next },

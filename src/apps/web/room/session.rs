@@ -1,5 +1,5 @@
-//! The sessions whose ids a page has drawn. Any gateway can go on with them, and the cluster
-//! applies each request once.
+//! Client sessions whose ids a page has chosen. Any gateway can resume such a session, and the
+//! cluster applies each of its requests once.
 
 use bytes::Bytes;
 
@@ -9,26 +9,26 @@ use crate::cluster::{Cluster, Service};
 use crate::paxos::ClientId;
 use crate::services::all;
 
-/// The session of a page's lines. It connects when the user sends the first one.
+/// The session that carries a page's lines. It connects when the user sends the first line.
 pub(super) struct Session {
     id: ClientId,
-    /// The number of the last line of a former connection. Absent if there was no line.
+    /// The last request number from an earlier connection; `None` if the session is new.
     after: Option<u64>,
     /// The number of the last line.
     pub(super) last: u64,
-    /// The connection to the nodes, from the first line on.
+    /// The connection to the nodes, opened for the first line.
     client: Option<Client>,
 }
 
-/// Returns an id that no other kind of client has, so that a page cannot act in the session of a
-/// lock's holder, for example.
+/// Hashes a page's id into a separate namespace of session ids, so that a page cannot act in
+/// another client's session, such as a lock holder's.
 fn own_id(kind: &str, id: &str) -> ClientId {
     let hash = Secret::of(kind, id).0;
     ClientId(u128::from_le_bytes(std::array::from_fn(|at| hash[at])))
 }
 
 impl Session {
-    /// Returns `None` if this is not the id of a session.
+    /// Returns `None` if `text` is not a valid session id.
     pub(super) fn new(room: &Cluster, text: &str, after: Option<u64>) -> Option<Session> {
         let id = ClientId(u128::from_str_radix(text, 16).ok()?);
         // In a chat cluster, the session may go on at a gateway of an earlier release.
@@ -39,7 +39,7 @@ impl Session {
     pub(super) async fn submit(&mut self, room: &Cluster, line: Bytes) -> Option<Ticket> {
         let service = if room.runs_all() { all::NAME } else { Service::Chat.name() };
         let client = self.client.get_or_insert_with(|| match self.after {
-            // Only a session that no other gateway has used can be forgotten at the end.
+            // The nodes may later forget only a session that no other gateway has used.
             None => Client::open_service(service, room, self.id, Options::default()),
             Some(after) => Client::resume(service, room, self.id, after),
         });
@@ -48,7 +48,7 @@ impl Session {
         Some(ticket)
     }
 
-    /// Lets the nodes forget the session. Each of its lines is answered.
+    /// Lets the nodes forget the session. All its lines must have been acknowledged.
     pub(super) async fn leave(self) {
         if let Some(client) = self.client {
             client.leave().await;
@@ -56,8 +56,8 @@ impl Session {
     }
 }
 
-/// Sends the command of the action with this id, as the only request of a session of its own. So it
-/// is applied once, whenever and wherever it is repeated.
+/// Sends an action's command as the only request of a session derived from the action's id. The
+/// command is therefore applied once, even if it is retried later or at another gateway.
 pub(super) async fn once(
     (service, cluster): (&'static str, &Cluster),
     action: &str,

@@ -1,4 +1,4 @@
-//! The WebSocket of a tab: messages, signs of life, and the limits on control frames.
+//! The WebSocket of a tab: messages, keep-alives, and rate limits on control frames.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,12 @@ use super::frames::{FromPage, ToPage};
 use crate::apps::web::site::MESSAGE_BYTES_MAX;
 use crate::net::limits::RateLimit;
 
-/// A sign of life, as JSON.
+/// The keep-alive message, as JSON.
 pub(super) const ALIVE: &str = "\"alive\"";
 
-/// The time between two signs of life.
 pub(super) const BEAT: Duration = Duration::from_secs(2);
 
-/// The time without a frame after which a tab is gone.
+/// The time without an incoming frame after which a tab is disconnected.
 pub(super) const SILENCE: Duration = Duration::from_secs(10);
 
 /// The time that a write may take. On a slow link, buffers drain in large steps.
@@ -29,8 +28,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a page has to read the last message.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// The number of bytes after which the gateway pings. The pongs show that the page is still there
-/// while many lines are under way on a slow link.
+/// The number of bytes sent between pings. The pongs prove that the page is alive while a large
+/// backlog crosses a slow link.
 const PING_BYTES: usize = 4 << 10;
 
 /// The rate of pings at which a tab is disconnected. Browsers send none.
@@ -39,7 +38,7 @@ const PINGS_MAX: (u32, Duration) = (50, Duration::from_secs(5));
 /// The rate at which pongs are read.
 const PONGS_MAX: (u32, Duration) = (5000, Duration::from_secs(5));
 
-/// The queue of the messages to a page. It is open as long as its tab.
+/// The queue of outgoing messages to a page. It stays open as long as the tab.
 #[derive(Clone, Debug)]
 pub(super) struct Out(pub(super) mpsc::Sender<Utf8Bytes>);
 
@@ -52,7 +51,7 @@ impl Out {
         let _ = self.0.send(text).await;
     }
 
-    /// Reports a refusal.
+    /// Sends the error to the page, if there is one.
     pub(super) async fn sorry(&self, outcome: Result<(), String>) {
         if let Err(why) = outcome {
             self.send(&ToPage::Sorry(why)).await;
@@ -73,7 +72,7 @@ impl Out {
 #[derive(Debug)]
 pub(super) struct ActionId {
     pub(super) text: String,
-    /// Whether the page has drawn the id, and expects `done`.
+    /// Whether the page chose the id, and so expects a `done` message.
     pub(super) is_from_page: bool,
 }
 
@@ -89,7 +88,7 @@ impl ActionId {
 /// The reason why a tab ends.
 #[derive(Debug)]
 pub(super) enum End {
-    /// The page has closed with all its lines answered.
+    /// The page has closed after all its lines were acknowledged.
     Left,
     /// The connection is lost, or the page must connect again.
     Lost,
@@ -127,7 +126,7 @@ pub(super) fn split(socket: WebSocket) -> (Outgoing, Incoming) {
 impl Incoming {
     /// Returns the next message of the page.
     pub(super) async fn next(&mut self) -> Result<FromPage, End> {
-        // The parser's own text could quote a secret.
+        // The JSON parser's error is not passed on, since it could quote a secret.
         let unreadable = || {
             End::sorry(format!(
                 "The gateway cannot read a message of this page: it must be known JSON of at most \
@@ -151,7 +150,7 @@ impl Incoming {
     }
 }
 
-/// Waits for a token, if there is none.
+/// Takes a token from the rate limiter, and sleeps until the token is due.
 pub(super) async fn throttle(limit: &mut RateLimit) {
     let wait = limit.take(1);
     if !wait.is_zero() {
@@ -160,13 +159,13 @@ pub(super) async fn throttle(limit: &mut RateLimit) {
 }
 
 impl Outgoing {
-    /// Sends a message, now and then after a ping.
+    /// Sends a message. A ping precedes each keep-alive, and follows every [`PING_BYTES`] of data.
     pub(super) async fn send(&mut self, text: Utf8Bytes) -> Result<(), End> {
         let pings = text == ALIVE || self.bytes_since_ping >= PING_BYTES;
         self.bytes_since_ping = text.len() + if pings { 0 } else { self.bytes_since_ping };
         let sending = async {
             if pings {
-                // The browser answers by itself, which shows that it is still there.
+                // The browser's automatic pong proves that it is still connected.
                 self.sink.feed(Frame::Ping(Bytes::new())).await?;
             }
             self.sink.send(Frame::Text(text)).await
@@ -189,7 +188,7 @@ impl Outgoing {
         }
     }
 
-    /// Sends signs of life until the page is gone.
+    /// Sends keep-alives until the connection fails.
     pub(super) async fn keep_alive(&mut self) -> End {
         loop {
             sleep(BEAT).await;
@@ -204,7 +203,7 @@ impl Outgoing {
         let closing = async {
             let _ = self.sink.feed(Frame::Text(last)).await;
             let _ = self.sink.send(Frame::Close(None)).await;
-            // Unread frames would make the system reset the connection, and lose the message.
+            // Closing with unread input would reset the connection and lose the message.
             while let Some(Ok(_)) = incoming.frames.next().await {}
         };
         let _ = timeout(LINGER, closing).await;

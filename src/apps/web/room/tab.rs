@@ -1,10 +1,10 @@
-//! The task of an open tab. It holds all that belongs to the tab, and nothing outlives it.
+//! The task that serves one open tab, and owns all state of that tab.
 //!
-//! The page owns its session: it draws the id, numbers its lines, and keeps each line until the
-//! answer is here. So any gateway can go on with the session, and this one may end at any time.
+//! The page owns its session: it chooses the id, numbers its lines, and retains each line until it
+//! is acknowledged. Any gateway can therefore resume the session, and a gateway may stop any time.
 //!
-//! The tab connects to the nodes with its first line. When the person has written nothing for a
-//! while, the page begins a new session, and the tab disconnects. So nodes send nothing to readers.
+//! The tab connects to the nodes for its first line. After the user has been idle for a while, the
+//! page starts a new session and the tab disconnects. Users who only read thus need no connection.
 
 use std::future::pending;
 use std::mem;
@@ -34,19 +34,19 @@ use crate::paxos::Slot;
 use crate::services::all::{Actor, Command, Refusal};
 use crate::services::chat::Message;
 
-/// The rate of a tab's lines. Further ones wait in the page.
+/// The rate limit for a tab's lines. Excess lines wait in the page.
 const LINES_MAX: (u32, Duration) = (20, Duration::from_secs(5));
 
-/// The rate of all messages of a tab. Further ones wait, and the page is told why.
+/// The rate limit for all messages of a tab. Excess messages wait, and the page shows why.
 const MESSAGES_MAX: (u32, Duration) = (100, Duration::from_secs(5));
 
 /// The maximum number of messages that wait for a slow page.
 const OUT_MAX: usize = 64;
 
-/// The maximum size of the lines that a new page begins with: two seconds at 128 kbit/s.
+/// The maximum bytes of lines that a new page gets at first: two seconds at 128 kbit/s.
 const FIRST_BYTES_MAX: usize = 32 << 10;
 
-/// The highest number that a page can count to.
+/// The limit of exact integers in JavaScript.
 const NUMBER_MAX: u64 = 1 << 53;
 
 const BAD_SESSION: &str = "The session of this page is not valid. Load the page again.";
@@ -173,8 +173,8 @@ impl Page<'_> {
         log.is_replaced || self.hello.log.as_ref().is_some_and(|own| log.differs_from(own))
     }
 
-    /// Waits until the log is known to be that of the page, if the page names one. Slots, polls and
-    /// numbers of lines mean something else in another log.
+    /// Waits until the cluster's log matches the page's log id, if the page sent one. The page's
+    /// slots, poll ids and request numbers are meaningless in any other log.
     async fn until_log_is_known(self) {
         if self.hello.log.is_some() {
             self.hub.nodes.until_log(|log| log.text().is_some() && !self.is_foreign(log)).await;
@@ -190,7 +190,7 @@ impl Page<'_> {
         }
     }
 
-    /// Sends the lines of the room and their hides. Returns if the page must connect again.
+    /// Streams the room's lines and hide events. Returns if the page must reconnect.
     async fn send_lines(self, out: &Out) {
         let Page { hub, hello, visitor } = self;
         // A page of an earlier release expects a fixed number of lines.
@@ -202,11 +202,11 @@ impl Page<'_> {
         }
     }
 
-    /// Sends the hides that the page may have missed while it was not connected.
+    /// Sends the hide events that the page may have missed while disconnected.
     async fn send_earlier_hides(self, out: &Out) -> Option<()> {
         let room = self.hub.room.as_ref()?;
         let mut from = self.hello.first.or(self.hello.next.map(|_| 0))?;
-        // All later hides come through the gateway's feed.
+        // Wait until the feed runs, since it delivers all later hide events.
         self.hub.lines.end().await;
         loop {
             let turn = self.hub.reads.acquire().await;
@@ -241,7 +241,7 @@ impl Page<'_> {
         End::Lost
     }
 
-    /// Reports each change of the nodes, polls, people and locks, and sends signs of life.
+    /// Sends each change of the nodes, polls, people and locks to the page, and keep-alives.
     async fn send_updates(
         self,
         mut log: watch::Receiver<LogId>,
@@ -290,12 +290,12 @@ impl Page<'_> {
 /// A submitted line, with the reason if the gateway has refused it.
 type Submitted = (Ticket, Option<String>);
 
-/// Reads the messages of a page, and passes them on.
+/// Reads a page's messages, and dispatches them to the tab's handlers.
 struct Reader<'a> {
     page: Page<'a>,
     session: Session,
     lines: RateLimit,
-    /// The last poll that the page has asked for without an id.
+    /// The question and action id of the page's last `ask` message, to detect a duplicate.
     asked: (String, Weak<ActionId>),
     out: &'a Out,
     tickets: mpsc::Sender<Submitted>,
@@ -345,7 +345,7 @@ impl Reader<'_> {
                 let vote = Action::Vote(poll, u8::from(!yes));
                 self.request(Request::Do(ActionId::new(None), vote)).await
             }
-            // The person has asked again, because the poll has not appeared yet.
+            // Ignore a duplicate that arrives while the first request is still pending.
             FromPage::Ask(question, _)
                 if question == self.asked.0 && self.asked.1.strong_count() > 0 =>
             {
@@ -389,9 +389,9 @@ impl Reader<'_> {
         let is_all = hub.room.is_some();
         let refusal = check_name(&name).and_then(|()| check_line(&text, is_all)).err();
         let line = match &refusal {
-            // A page of an earlier release would keep a refused line for ever.
+            // A page of an earlier release would resend a refused line for ever, so disconnect it.
             Some(why) if visitor.key.is_none() => return Err(End::sorry(why)),
-            // A command without an effect uses up the number.
+            // Submit an empty command, which only consumes the request number.
             Some(_) => Bytes::new(),
             None if is_all => {
                 let by = Actor::new(name, proof(visitor));

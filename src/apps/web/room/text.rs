@@ -1,4 +1,4 @@
-//! The rules for people's text: which names and lines a page may send, and how text is shown.
+//! Validates the names and lines that a page sends, and escapes text for display.
 
 use crate::text::escape::{is_harmful, print};
 
@@ -8,13 +8,13 @@ const LINE_BYTES_MAX: usize = 4000;
 /// The maximum length of a name, in characters.
 const NAME_MAX: usize = 32;
 
-/// The maximum number of bytes of a text that pages show. `chat` sends longer ones.
+/// The number of bytes after which a displayed text is truncated. `chat` can send longer lines.
 const SHOWN_BYTES_MAX: usize = 8000;
 
 /// Returns text for a page, with an escape for each control character other than a tab.
 ///
-/// Direction marks stay, since right-to-left text needs them and they act like an invisible letter.
-/// Embeddings, overrides and isolates are dropped: they could reorder the text after them.
+/// Unicode direction marks stay, since right-to-left text needs them and their effect is local.
+/// Embeddings, overrides and isolates are dropped, since they could reorder the following text.
 pub(super) fn shown(bytes: &[u8]) -> String {
     show(bytes, &['\t'])
 }
@@ -47,7 +47,7 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
     Err(format!("A name has 1 to {NAME_MAX} characters, no colon and no line end."))
 }
 
-/// Checks that a page may send this text. Without `line_ends`, a message is one line.
+/// Validates the text of a line. Newlines are allowed only if `line_ends` is set.
 pub(super) fn check_line(text: &str, line_ends: bool) -> Result<(), String> {
     let is_bad = |char: char| char.is_control() && char != '\t' && !(line_ends && char == '\n');
     if text.len() > LINE_BYTES_MAX {

@@ -1,7 +1,7 @@
-//! The session of a tab with the poll service: it joins under the name of the person, and votes.
+//! A tab's session with the poll service, which joins under the user's name and votes.
 //!
-//! A name belongs to one session there. A tab that has lost it to another window joins again as
-//! soon as the name is free. Orders wait, in order, until the service answers.
+//! The poll service gives each name to one session. A tab that loses its name to another window
+//! rejoins once the name is free. Requests queue in order until the service answers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,21 +20,21 @@ use crate::services::poll::client::{Error, PollClient, Terms, Vote};
 use crate::services::poll::messages::{NAMES_MAX, ServiceMessage};
 use crate::services::poll::{Ask, PollId, Refusal, Said, Told};
 
-/// The time between two attempts while no majority answers.
+/// The interval between retries while no majority answers.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// The time limit for leaving. The session then ends by itself.
+/// The timeout for ending the session. After a timeout, the session expires by itself.
 const LEAVE: Duration = Duration::from_secs(1);
 
-/// The maximum number of orders that wait.
+/// The maximum number of queued requests.
 const WAITING_MAX: usize = 64;
 
 pub(super) const HAS_VOTED: &str = "This name has voted already, and the first vote counts.";
 
-/// A wish of the person.
+/// A user's request to the poll service.
 #[derive(Debug)]
 pub(super) enum Order {
-    /// Uses this name from now on, or none. Takes it from another window if `takes_over`.
+    /// Sets or clears the user's name. With `takes_over`, takes the name from any other window.
     Name {
         name: Option<Bytes>,
         takes_over: bool,
@@ -58,17 +58,17 @@ pub(super) struct Voter<'a> {
     out: &'a Out,
     /// The hash that identifies the browser.
     browser: [u8; 32],
-    /// The session, from the first order on.
+    /// The session, opened for the first request.
     client: Option<PollClient>,
     name: Option<Bytes>,
-    /// The last time at which this tab has joined, or has asked whether its name is free. Older
-    /// lists of names must not make all tabs ask again.
+    /// The last time at which this tab joined, or checked whether its name is free. Lists of names
+    /// from before this time are ignored, so that a stale list does not make every tab query.
     checked_at: Instant,
-    /// Whether the page has been told that another window has the name.
+    /// Whether the page knows that another window has the name.
     is_elsewhere: bool,
-    /// The orders without an answer.
+    /// The requests that the poll service has not answered yet.
     waiting: VecDeque<Order>,
-    /// Whether the page has been told that its orders wait.
+    /// Whether the page has been notified that its requests are delayed.
     is_delayed: bool,
 }
 
@@ -92,7 +92,7 @@ impl<'a> Voter<'a> {
         }
     }
 
-    /// Obeys the orders, and reports to the page what the person must know.
+    /// Executes the user's requests, and reports their outcomes and any name takeover to the page.
     pub(super) async fn run(&mut self, mut orders: mpsc::Receiver<Order>) {
         self.waiting.extend(orders.recv().await);
         let mut again = interval(AGAIN);
@@ -117,13 +117,13 @@ impl<'a> Voter<'a> {
                 Some(Told::Office(_)) | None => {}
             }
             if self.work().await == Err(Error::Over) {
-                // The session has ended in a long silence.
+                // The session has expired, so the next iteration opens a new one.
                 self.client = None;
             }
         }
     }
 
-    /// Gives up the name at once.
+    /// Ends the session, which frees the name at once.
     pub(super) async fn leave(self) {
         if let Some(client) = self.client {
             let _ = timeout(LEAVE, client.end()).await;
@@ -143,7 +143,7 @@ impl<'a> Voter<'a> {
         self.client.as_ref().ok_or(Error::Over)
     }
 
-    /// Carries out the waiting orders, until one gets no answer.
+    /// Executes the queued requests in order, and stops at the first that gets no answer.
     async fn work(&mut self) -> Result<(), Error> {
         while let Some(order) = self.waiting.pop_front() {
             match self.obey(&order).await {
@@ -172,7 +172,7 @@ impl<'a> Voter<'a> {
         Ok(())
     }
 
-    /// Reports the delay to a page that does not show its waiting actions itself.
+    /// Reports a delay to pages that do not display their pending actions themselves.
     async fn report_delay(&mut self) {
         let is_unseen = |order: &Order| match order {
             Order::Vote { id, .. } | Order::Open { id, .. } => !id.is_from_page,
@@ -208,7 +208,7 @@ impl<'a> Voter<'a> {
         Ok(outcome.map_err(refused))
     }
 
-    /// Returns the outcome of an order, or an error if it must be repeated.
+    /// Executes a request. The outer error means that the request must be retried.
     async fn obey(&mut self, order: &Order) -> Result<Result<(), String>, Error> {
         match order {
             Order::Name { name, takes_over } => {
@@ -247,11 +247,11 @@ impl<'a> Voter<'a> {
         match poll.answers.get(&name) {
             None => return refuse(LATE),
             Some(Some(_)) if self.polls.ballots().contains(&ballot) => return Ok(Ok(())),
-            // Whether both answers are the same must stay secret.
+            // Refuse even an equal vote: accepting it would reveal the other browser's choice.
             Some(Some(_)) => return refuse(HAS_VOTED),
             Some(None) => {}
         }
-        // The vote may count even if its answer is lost.
+        // Record the vote first, since it may be applied even if the reply is lost.
         self.polls.ballots().insert(ballot.clone());
         let mut vote = self.client()?.vote(id, yes).await?;
         if vote == Vote::NotJoined && !self.is_elsewhere && self.join().await?.is_ok() {

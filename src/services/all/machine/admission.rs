@@ -1,4 +1,4 @@
-//! The rules that a node applies to a command before it proposes it: rights, and folded names.
+//! The steps before a node proposes a command: checking the client's rights, and folding names.
 
 use bytes::Bytes;
 
@@ -21,7 +21,7 @@ pub(super) fn guard(caller: &Caller<'_>, command: &[u8]) -> Result<(), String> {
     }
 }
 
-/// Everybody acts under their own name. Only admins make statements that the room cannot check.
+/// Clients must use their own name. Only admins may assert facts that the room cannot verify.
 fn guard_room(caller: &Caller<'_>, mut command: Command) -> Result<(), String> {
     if matches!(command, Command::Hide { .. }) {
         caller.must_be_admin_to("hide lines")?;
@@ -36,7 +36,7 @@ fn guard_room(caller: &Caller<'_>, mut command: Command) -> Result<(), String> {
     caller.may_speak_as(&by.name.shown)
 }
 
-/// Returns the command of the room for a message of the chat service.
+/// Converts a message of the chat service to the room's `Say` command.
 pub(super) fn admit_chat(message: &[u8]) -> Option<Bytes> {
     let Message { sender, text } = Message::decode(message)?;
     let mut name = Name { shown: sender, folded: Bytes::new() };
@@ -53,7 +53,7 @@ pub(super) fn admit_room(command: &[u8]) -> Option<Bytes> {
     has_changed.then(|| command.encode())
 }
 
-/// Cleans a name as the chat service does, and folds it. Returns whether that has changed it.
+/// Sanitises a name as the chat service does, and folds it. Returns whether the name changed.
 fn clean(name: &mut Name) -> bool {
     let shown = chat::clean_name(&name.shown);
     let (folded, is_same) = (fold_name(&shown), shown == name.shown);
@@ -62,7 +62,7 @@ fn clean(name: &mut Name) -> bool {
     has_changed
 }
 
-/// Returns the actor of a command, and the other name in it.
+/// Returns the actor of a command, and the name that it frees or blocks, if any.
 fn parties(command: &mut Command) -> (&mut Actor, Option<&mut Name>) {
     match command {
         Command::Free { by, name } | Command::Block { by, name } => (by, Some(name)),

@@ -1,4 +1,4 @@
-//! Collections that keep a hash of their content up to date, so that a checkpoint reads none of it.
+//! Collections with an incrementally updated hash, so that hashing the state needs no scan.
 //!
 //! The hash is the wrapping sum of the hashes of all items. So it depends only on the content, and
 //! decoding a snapshot computes the same value again.
@@ -22,12 +22,12 @@ pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
 
 /// Returns the hash of a value's encoding.
 pub(super) fn hash_of(value: &impl Serialize) -> u64 {
-    // In a sum, the differences of two plain FNV hashes cancel too easily.
+    // Mix the bits, since differences between plain FNV hashes cancel too easily in a sum.
     let hash = hash_bytes(&codec::encode(value));
     (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// A map with a hash. It is read like the map itself.
+/// A `BTreeMap` with an incremental hash of its content. Reads go through `Deref`.
 #[derive(Clone, Debug)]
 pub(super) struct HashedMap<K, V> {
     map: BTreeMap<K, V>,

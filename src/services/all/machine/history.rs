@@ -1,8 +1,8 @@
 //! The history of the room: the hidden lines, and pages of lines in both directions.
 //!
-//! An archive is read only forwards, and slots say nothing about the number of entries between
-//! them. So the state divides the archive into *blocks* of a bounded size, and keeps the first slot
-//! of each. A query reads a bounded number of blocks, however long or sparse the log is.
+//! An archive can be read only forwards, and a range of slots may hold any number of entries. The
+//! state therefore divides the archive into *blocks* of bounded size, and stores the first slot of
+//! each. A query reads a bounded number of blocks, however long or sparse the log is.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use crate::wire::service_tag;
 /// The maximum size of a block with more than one entry, in bytes.
 const BLOCK_BYTES: u64 = 64 << 10;
 
-/// The size that an entry counts in addition to its body: no less than it does in a page.
+/// The overhead counted per entry: at least the entry's overhead in an archive page.
 const ENTRY_BYTES: u64 = 32;
 
 /// The number of blocks that are read at once. The newest block may be almost empty.
@@ -41,7 +41,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Notes a new archive entry of any service.
+    /// Adds a new archive entry of any service to the block index.
     pub(super) fn note(&mut self, slot: Slot, body_bytes: u64) {
         let bytes = body_bytes + ENTRY_BYTES;
         if self.blocks.is_empty() || self.block_bytes + bytes > BLOCK_BYTES {
@@ -56,7 +56,7 @@ impl History {
         self.end
     }
 
-    /// Returns an entry as readers get it: a hidden line has no text.
+    /// Returns an archive entry for readers, with the text removed if the line is hidden.
     pub(super) fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
         let hidden = self.hidden.contains_key(&slot).then(|| self.line(slot, &entry)).flatten();
         hidden.map_or(entry, |line| Event::Line(line).encode())
@@ -135,7 +135,7 @@ impl History {
     }
 }
 
-/// The lines of an answer, up to its limits.
+/// Collects the lines of an answer, up to a count and a size limit.
 struct Page {
     lines: Vec<(Slot, Line)>,
     limit: usize,

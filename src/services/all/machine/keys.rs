@@ -1,7 +1,7 @@
 //! The table of idempotency keys.
 //!
-//! All keys live equally long and log time never decreases, so keys expire in the order in which
-//! they were added. No key is dropped before its time.
+//! All keys have the same lifetime and log time never decreases, so keys expire in insertion order.
+//! No key is evicted before it expires.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,10 +11,10 @@ use super::super::Refusal;
 use super::super::messages::{IdempotencyKey, KEY_TTL_MS, KEYS_MAX, KEYS_PER_NAME_MAX, Name};
 use super::hashed::{hash_bytes, hash_of};
 
-/// The number of expired keys that any command removes, so that no command removes them all.
+/// The maximum number of expired keys removed per command, which bounds a command's work.
 const EXPIRY_STEP: usize = 64;
 
-/// The use of a key by a command.
+/// An idempotency key, with the name and the content of the command that used it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct KeyUse {
     key: IdempotencyKey,
@@ -37,7 +37,7 @@ struct Record {
 pub(super) struct Keys {
     /// The records, oldest first.
     records: VecDeque<Record>,
-    /// The number of records that were removed from the front.
+    /// The position of each record since the table was created; subtract `removed` for its index.
     removed: usize,
     /// The position of each record, plus `removed`.
     positions: BTreeMap<(IdempotencyKey, u64), usize>,
@@ -103,7 +103,7 @@ impl Keys {
         self.records.push_back(record);
     }
 
-    /// Removes the oldest key if it has expired. Returns whether it had.
+    /// Removes the oldest key if it has expired. Returns whether a key was removed.
     fn expire_one(&mut self, now_ms: u64) -> bool {
         let Some(record) = self.records.pop_front_if(|record| record.expires_ms <= now_ms) else {
             return false;

@@ -1,7 +1,7 @@
 //! The state machine of the service `all`. The guarantees are in the [parent module](super).
 //!
-//! Invariant: a slot has at most one archive entry, and the history notes each entry. So all
-//! entries pass through [`All::archive`].
+//! Invariant: a slot has at most one archive entry, and the history indexes every entry. All
+//! entries must therefore pass through [`All::archive`].
 
 mod admission;
 mod hashed;
@@ -38,9 +38,9 @@ pub(crate) struct All {
     room: Room,
     locks: Wrapped<Locks, LOCK>,
     polls: Wrapped<Polls, POLL>,
-    /// The number of wake-ups in a row in which polls of the room were due, but the poll service
-    /// took the slot's archive entry. Each moves the room's deadline by a millisecond, because a
-    /// leader proposes only one wake-up for each deadline.
+    /// The number of consecutive wake-ups in which the room's due polls could not close, because
+    /// the poll service used the slot's only archive entry. Each such wake-up delays the room's
+    /// deadline by a millisecond, because a leader proposes only one wake-up per deadline.
     postponed: u64,
 }
 
@@ -160,24 +160,24 @@ impl All {
     }
 }
 
-/// Lets the machine of locks or polls admit a tagged command. Returns `None` if it stays as it is.
+/// Passes a tagged command to the lock or poll machine's `admit`. Returns `None` if unchanged.
 fn admit_inner(machine: &impl StateMachine, command: &Bytes) -> Option<Bytes> {
     let ask = command.slice(1..);
     let admitted = machine.admit(&ask);
     (admitted != ask).then(|| service_tag::tagged(command[0], &admitted))
 }
 
-/// Builds the state of a room whose archive has the lines of a chat cluster.
+/// Builds the state of an `all` cluster from the lines in a chat cluster's backup.
 #[derive(Debug, Default)]
 pub(crate) struct ChatImport(All);
 
 impl ChatImport {
-    /// Notes the next entry of the new archive.
+    /// Indexes the next entry of the converted archive.
     pub(crate) fn add(&mut self, slot: Slot, entry: &[u8]) {
         self.0.room.history.note(slot, entry.len() as u64);
     }
 
-    /// Returns the state after all entries.
+    /// Returns the snapshot of the state. Call this after adding all entries.
     pub(crate) fn snapshot(&self) -> Vec<u8> {
         self.0.snapshot()
     }

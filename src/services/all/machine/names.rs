@@ -1,4 +1,4 @@
-//! The owners of names.
+//! The table of claimed and blocked names.
 
 use std::ops::Bound;
 
@@ -10,7 +10,7 @@ use super::super::{Actor, ClaimId, Name, Proof, Refusal};
 use super::hashed::HashedMap;
 use crate::paxos::Slot;
 
-/// The limit of names for moderators and tokens.
+/// The higher limit on the number of names, which applies to moderators and API tokens.
 const WITH_RESERVE: usize = NAMES_MAX + NAMES_MAX / 10;
 
 /// The claimed and the blocked names, by their folded form.
@@ -33,8 +33,8 @@ struct Claim {
 }
 
 impl Names {
-    /// Checks that the actor may use the name in the command of slot `at`, and returns the claim.
-    /// A claim with the id of this slot is new, and needs [`record`](Names::record).
+    /// Checks that the actor may use its name in slot `at`, and returns the name's claim. A claim
+    /// whose id is `at` is new, and the caller must [`record`](Names::record) it.
     pub(super) fn check(&self, by: &Actor, at: Slot) -> Result<Option<ClaimId>, Refusal> {
         match (self.own_claim(by)?, by.proof) {
             (Some(claim), _) => Ok(Some(claim)),
@@ -44,7 +44,7 @@ impl Names {
         }
     }
 
-    /// Like [`check`](Names::check), but a secret also claims a free name.
+    /// Like [`check`](Names::check), but a browser's secret may also claim a free name.
     pub(super) fn check_claim(&self, by: &Actor, at: Slot) -> Result<ClaimId, Refusal> {
         if let Some(claim) = self.own_claim(by)? {
             return Ok(claim);
@@ -56,7 +56,7 @@ impl Names {
         Ok(ClaimId(at))
     }
 
-    /// Records the result of a check, once nothing can refuse the command any more.
+    /// Stores a new claim that a check returned. Call this only once the command cannot be refused.
     pub(super) fn record(&mut self, by: &Actor, claim: Option<ClaimId>, at: Slot) {
         if claim == Some(ClaimId(at)) {
             self.insert(&by.name, Some(Claim { id: ClaimId(at), proof: by.proof, hidden: 0 }));
@@ -69,7 +69,7 @@ impl Names {
         let claim = record.claim.ok_or(Refusal::NameBlocked)?;
         match (claim.proof, by.proof) {
             (owner, proof) if owner == proof => Ok(Some(claim.id)),
-            // The proxy knows who has this name. A browser has only come first.
+            // A proxy login overrides a browser's claim, which was only first come, first served.
             (Proof::Secret(_), Proof::Login) => Ok(None),
             (Proof::Token, _) => Err(Refusal::NameOfToken),
             _ => Err(Refusal::NameTaken),
@@ -108,7 +108,7 @@ impl Names {
         Ok(())
     }
 
-    /// Returns a page of the names whose folded form comes after this one.
+    /// Returns a page of the names whose folded form sorts after `after`.
     pub(super) fn page(&self, after: Bytes) -> Vec<(Name, Holder)> {
         let row = |(folded, record): (&Bytes, &Record)| {
             let holder = match record.claim.map(|claim| claim.proof) {

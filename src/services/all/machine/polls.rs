@@ -17,7 +17,7 @@ use super::hashed::{HashedMap, hash_of};
 use crate::paxos::Slot;
 use crate::rsm::{Archive, Context};
 
-/// The limit of open polls for moderators.
+/// The higher limit on open polls, which applies to moderators.
 const WITH_RESERVE: usize = OPEN_POLLS_MAX + OPEN_POLLS_MAX / 4;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -96,8 +96,8 @@ impl RoomPolls {
         Ok((choice, Some(event)))
     }
 
-    /// Closes a poll for its asker or a moderator. Returns the event, unless the poll was closed.
-    /// `claim` is the result of the check of the actor's name.
+    /// Closes a poll for its asker or a moderator. Returns no event if the poll was already closed.
+    /// `claim` is the result of checking the actor's name.
     pub(super) fn close_by_hand(
         &mut self,
         context: &Context<'_>,
@@ -113,7 +113,7 @@ impl RoomPolls {
         Ok(self.close(context, &[id], closed_by))
     }
 
-    /// Closes all polls whose time has ended. Returns the event, if there are any.
+    /// Closes all polls whose deadline has passed. Returns their event, if any poll closed.
     pub(super) fn close_due(&mut self, context: &Context<'_>) -> Option<Event> {
         let due = self.all_open().filter(|poll| is_due(poll, context.time_ms));
         let due: Vec<PollId> = due.map(|poll| poll.id).collect();
@@ -169,7 +169,7 @@ impl RoomPolls {
         if exists { Ok(self.open.get(&id)) } else { Err(Refusal::NoSuchPoll) }
     }
 
-    /// Counts and drops the votes of these polls. The caller archives the event in this slot.
+    /// Closes these polls, tallying and dropping their votes. The caller must archive the event.
     fn close(&mut self, context: &Context<'_>, ids: &[PollId], by: ClosedBy) -> Option<Event> {
         let mut polls = Vec::new();
         for id in ids {

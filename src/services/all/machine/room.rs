@@ -90,7 +90,7 @@ impl Room {
     ) -> Applied {
         let (at, now_ms) = (context.at, context.time_ms);
         let key = key.map(|key| KeyUse::new(key, &by.name, &("line", &text)));
-        // A repeat gets its first reply even if the name was blocked since.
+        // A retry gets the original reply, even if the name was blocked since.
         if let Some(slot) = self.first_result(key, now_ms)? {
             return Ok((Reply::Said { slot: Slot(slot), is_repeat: true }, None));
         }
@@ -169,7 +169,7 @@ impl Room {
         Ok((Reply::Done, Some(Event::Hidden { line, by_moderator: by.is_moderator })))
     }
 
-    /// Whether this is a claim, and the actor owns it now.
+    /// Whether `claim` is the actor's current claim; false for `None`.
     fn owns(&self, by: &Actor, claim: Option<ClaimId>) -> bool {
         claim.is_some() && self.names.own_claim(by) == Ok(claim)
     }

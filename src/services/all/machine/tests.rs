@@ -1,4 +1,4 @@
-//! Tests of the state machine of `all`, and their rig.
+//! Tests of the state machine of `all`, and their harness.
 
 mod formats;
 mod history;

@@ -1,7 +1,7 @@
-//! The state machine of locks or polls, as a part of [`All`](super::All).
+//! Embeds the lock or poll state machine in [`All`](super::All).
 //!
-//! Such a machine expects that all entries of the archive are its own. So the wrapper tags its
-//! entries, keeps their slots, and lets it read the archive through these slots.
+//! Both machines assume that they own the whole archive. The wrapper therefore tags a machine's
+//! entries, records their slots, and gives the machine a view with only those slots.
 
 use std::cell::OnceCell;
 
@@ -13,7 +13,7 @@ use crate::rsm::archive::Pages;
 use crate::rsm::{Archive, Context, StateMachine};
 use crate::wire::service_tag;
 
-/// The maximum number of entries in a page, since each is a read of its own.
+/// The maximum number of entries in a page. Each entry costs a separate archive read.
 const PAGE_ENTRIES_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default)]
@@ -21,7 +21,7 @@ pub(super) struct Wrapped<M, const TAG: u8> {
     machine: M,
     /// The slots of the machine's archive entries.
     slots: SlotSet,
-    /// The hash of the machine's snapshot, until its next step.
+    /// The cached hash of the machine's snapshot, which each step clears.
     hash: OnceCell<u64>,
 }
 
@@ -82,7 +82,7 @@ impl Pages for View<'_> {
     fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         for (slot, ()) in self.slots.range(from..).take(PAGE_ENTRIES_MAX) {
-            // The archive has recorded the fault if the entry is missing.
+            // If the entry is missing, the archive has already recorded the read error.
             let Some((_, entry)) = self.archive.page(*slot, 0).pop() else { break };
             let body = entry.slice(entry.len().min(1)..);
             bytes += body.len();

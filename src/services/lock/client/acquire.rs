@@ -1,4 +1,4 @@
-//! Acquires locks: at once or not at all, by repeated requests, or in the queue.
+//! Acquires locks in one of three ways: a single attempt, retries with backoff, or queueing.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub enum Outcome {
     Busy {
         /// The name of the lock.
         name: Bytes,
-        /// The session that is in the way.
+        /// The session that blocks the request.
         by: By,
         /// Whether the request waited until its time was up.
         timed_out: bool,
@@ -39,7 +39,7 @@ pub enum Outcome {
     Deadlock {
         /// The sessions in the cycle, each waiting for the next.
         cycle: Vec<Edge>,
-        /// The number of links of the cycle that are not shown.
+        /// The number of edges omitted from `cycle`.
         left_out: u64,
     },
     /// The request breaks a rule of the service.
@@ -49,8 +49,7 @@ pub enum Outcome {
 /// The first and the largest upper bound of the random wait between requests.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-/// The interval at which a session in the queue asks whether it already holds the locks, because a
-/// notice may be lost.
+/// The interval at which a queued session polls for its grant, in case the notice is lost.
 const LOOK: Duration = Duration::from_secs(1);
 
 impl LockClient {
@@ -74,9 +73,8 @@ impl LockClient {
         self.session.call(&Ask::Lock { names, label, mode }).await
     }
 
-    /// Repeats the request with full jitter: each wait is random, up to a bound that doubles. This
-    /// keeps sessions that wait for one lock from asking in step. A notice that the lock is free
-    /// ends the wait at once.
+    /// Retries with exponential backoff and full jitter, so that competing sessions do not retry in
+    /// lockstep. A notice that the locks are free ends the wait at once.
     async fn lock_again(
         &mut self,
         names: &[Bytes],
@@ -134,7 +132,7 @@ impl LockClient {
         }
     }
 
-    /// Leaves the queue when the time is up, unless the locks are granted just then.
+    /// Cancels a queued request after its timeout. A grant that won the race still counts.
     async fn leave_queue(&self, names: &[Bytes]) -> Result<Outcome, Error> {
         self.ask(&Ask::Cancel).await?;
         if let Some(tokens) = self.granted(names).await? {
@@ -164,9 +162,9 @@ impl LockClient {
     }
 }
 
-/// Whether a notice with these tokens answers the request for `names` that was applied in slot
-/// `asked`. A notice of an earlier grant has lower tokens. Such an old notice can arrive late, from
-/// a slow node or a full queue, when the locks were given back long ago.
+/// Whether a grant notice answers the request for `names` that was applied in slot `asked`. The
+/// notice of an earlier grant can arrive late, after its locks were released. Such a stale notice
+/// has no token above `asked`.
 fn answers(tokens: &[(Bytes, Slot)], names: &[Bytes], asked: Slot) -> bool {
     names.iter().all(|name| tokens.iter().any(|(held, _)| held == name))
         && tokens.iter().any(|(_, token)| *token > asked)

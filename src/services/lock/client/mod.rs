@@ -91,7 +91,7 @@ impl LockClient {
         &self.terms
     }
 
-    /// Returns the status of the session with its lease, which the receiver can watch for changes.
+    /// Returns a watch channel with the session's connection status and lease.
     #[must_use]
     pub fn standing(&self) -> watch::Receiver<Standing> {
         self.session.client().standing()
@@ -130,7 +130,7 @@ impl LockClient {
         self.session.reply(ticket).await
     }
 
-    /// Sends a question. The answer reflects every earlier decision.
+    /// Performs a linearizable read.
     ///
     /// # Errors
     ///
@@ -139,7 +139,7 @@ impl LockClient {
         self.questions().question(question).await
     }
 
-    /// Returns a handle for questions, which works while this session waits for a lock.
+    /// Returns a handle for queries, which can be used while this session waits for a lock.
     #[must_use]
     pub fn questions(&self) -> Questions {
         Questions(self.session.clone())
@@ -154,7 +154,7 @@ impl LockClient {
         self.session.in_time(self.session.client().left(session)).await
     }
 
-    /// Returns each request with the node that gets it first. To be called before any request.
+    /// Reports each request with the node to which it is first sent. Call this before any request.
     #[cfg(feature = "cli")]
     pub(crate) fn routes(
         &self,
@@ -178,12 +178,12 @@ impl LockClient {
     }
 }
 
-/// A handle for questions to the lock service, which change nothing.
+/// A handle for read-only queries to the lock service.
 #[derive(Clone, Debug)]
 pub struct Questions(Session);
 
 impl Questions {
-    /// Sends a question. The answer reflects every earlier decision.
+    /// Performs a linearizable read.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The wait-for graph: which session waits for which, and how that decides a request for locks.
+//! The wait-for graph between sessions, which decides grants and detects deadlocks.
 //!
 //! Two kinds of edges lead away from a waiting session:
 //!
@@ -15,14 +15,13 @@
 //!                             Or B asks for what A holds: it is refused, for that is a deadlock.
 //! ```
 //!
-//! A cycle with a soft edge is only a matter of order, and the order can change: if C is ahead of B
-//! but cannot go on before B does, then B may overtake C. A cycle of hard edges never resolves, so
-//! the request that would close the cycle is refused. (A request with `Mode::Now` may close a
-//! cycle, but only through a session that retries, and the next retry of that session is refused.)
+//! Reordering the queue resolves a cycle with a soft edge: if C is ahead of B but waits for B, then
+//! B may overtake C. A cycle of hard edges never resolves, so the request that would close the
+//! cycle is refused. A request with `Mode::Now` may close a cycle, but only through a retrying
+//! session, whose next retry is then refused.
 //!
-//! So no set of queued sessions is blocked only by its own members. Such a set would contain a
-//! cycle of blocking edges. Soft edges in a cycle do not block, so all its edges would be hard, and
-//! the request that closes such a cycle is refused.
+//! Queued sessions therefore never deadlock. A deadlock would need a cycle of blocking edges. Soft
+//! edges in a cycle do not block, and a cycle of only hard edges is refused.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -47,11 +46,11 @@ pub(super) struct Graph<'a> {
 }
 
 impl<'a> Graph<'a> {
-    /// Returns the lock that keeps a request from being granted, and the session that blocks it. In
-    /// the queue, only requests from before slot `before` can block it.
+    /// Returns a lock that blocks the request, with the session that holds or reserves it. Only
+    /// queued requests from before slot `before` can reserve a lock.
     ///
-    /// A request can be granted if all its names are free or already its own, and if it overtakes
-    /// nobody. The request may overtake sessions that wait for the asker, unless `stays` is set.
+    /// A request is grantable if each of its locks is free or its own, and not reserved. It may
+    /// overtake queued sessions that wait for the requester, unless `stays` is set.
     pub(super) fn blocker(
         &self,
         request: &LockRequest,
@@ -66,7 +65,7 @@ impl<'a> Graph<'a> {
         }
         for name in &request.names {
             let mut earlier = self.waiting.wanting(Line::Queued, name, Slot(0)..before);
-            // The first session is enough, because those behind it wait for it.
+            // Checking the first queued session suffices, because all later sessions wait for it.
             let first = earlier.find(|(_, session)| *session != request.session);
             if let Some((_, session)) = first
                 && let Some(entry) = self.waiting.entry(session)
@@ -99,9 +98,8 @@ impl<'a> Graph<'a> {
         })
     }
 
-    /// The sessions to which edges of a session lead. For each name, only the soft edge to the
-    /// nearest earlier request is returned. Edges from there lead to the rest, so a long queue
-    /// stays cheap.
+    /// Returns the sessions that this session waits for directly. Each lock contributes only the
+    /// soft edge to the nearest earlier request, since the others are reachable from there.
     fn edges(&self, session: ClientId) -> impl Iterator<Item = ClientId> {
         self.waiting.entry(session).into_iter().flat_map(move |entry| {
             entry.request.names.iter().flat_map(move |name| {
@@ -113,8 +111,8 @@ impl<'a> Graph<'a> {
         })
     }
 
-    /// The shortest cycle of hard edges that this request would close. Of equally short cycles,
-    /// prefers the one through the first names of the request.
+    /// Returns the shortest cycle of hard edges that this request would close. Ties go to the cycle
+    /// through the request's earliest name.
     pub(super) fn cycle(&self, request: &'a LockRequest) -> Option<Vec<Edge>> {
         let mut came: BTreeMap<ClientId, (&LockRequest, &Bytes)> = BTreeMap::new();
         let mut to_do = VecDeque::from([request]);
@@ -139,7 +137,7 @@ impl<'a> Graph<'a> {
         None
     }
 
-    /// The path of a search, as edges, up to the given edge.
+    /// Reconstructs the path of the breadth-first search that ends with the edge `waits` to `name`.
     fn path<'b>(
         &self,
         came: &BTreeMap<ClientId, (&'b LockRequest, &'b Bytes)>,
@@ -166,8 +164,8 @@ impl<'a> Graph<'a> {
     /// Returns the sessions in `line` whose requests may succeed after these names were freed, or
     /// after a session stopped waiting for them.
     ///
-    /// For each name, these are the first session in the queue and the sessions that it waits for,
-    /// since no other session may overtake the first. So a long queue costs nothing.
+    /// For each name, the candidates are the first queued session and the sessions that it waits
+    /// for, since no other session may overtake it. The rest of the queue is not visited.
     pub(super) fn next_for<'b>(
         &self,
         line: Line,
@@ -187,12 +185,11 @@ impl<'a> Graph<'a> {
         next
     }
 
-    /// Returns the sessions in `line` whose requests may succeed after `session` got new edges.
-    /// These are `session` and the sessions it waits for, since the sessions behind it now wait for
-    /// them too.
+    /// Returns the sessions in `line` whose requests may succeed after `session` got new edges. The
+    /// candidates are `session` and all sessions that it waits for.
     ///
-    /// A queued session may overtake only a session that waits for it. So in the queue, only
-    /// sessions on a cycle with this one count.
+    /// A queued session may overtake only a session that waits for it, so queued candidates must
+    /// lie on a cycle with `session`.
     pub(super) fn next_after(&self, session: ClientId, line: Line) -> InOrder {
         if !self.is_waited_for(session) {
             return InOrder::new();
@@ -204,7 +201,7 @@ impl<'a> Graph<'a> {
         in_order(next.into_iter().filter_map(|other| self.waiting.entry(other)), line).collect()
     }
 
-    /// Returns a session and all sessions on a cycle with it, over edges of any kind.
+    /// Returns the strongly connected component of a session, over hard and soft edges.
     fn component(&self, session: ClientId) -> BTreeSet<ClientId> {
         let mut back: BTreeMap<ClientId, Vec<ClientId>> = BTreeMap::new();
         for from in self.reach(session) {

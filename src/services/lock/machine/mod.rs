@@ -29,9 +29,8 @@ pub struct Locks {
     waiting: Waiting,
 }
 
-/// The maximum number of retrying sessions that are notified when their locks become free. The
-/// sessions with the oldest requests come first. Only one session will get the locks, and all retry
-/// anyway.
+/// The maximum number of retrying sessions that are notified when their locks become free, oldest
+/// request first. The limit is harmless: only one session gets the locks, and all retry anyway.
 pub const TOLD_MAX: usize = 128;
 
 impl StateMachine for Locks {
@@ -44,7 +43,7 @@ impl StateMachine for Locks {
         super::names::admit(command, &self.table)
     }
 
-    /// Only operators take locks away.
+    /// Allows only operators to break locks.
     fn guard(&self) -> Guard {
         |caller, command| match Ask::decode(command) {
             Some(Ask::Break { .. }) => caller.must_be_admin_to("take a lock away"),
@@ -246,7 +245,7 @@ impl Locks {
         self.notify_in_order(context, &trying);
     }
 
-    /// Grants requests that may overtake after this session got new edges.
+    /// Grants the requests that can overtake others now that this session has new wait-for edges.
     fn grant_overtakers(&mut self, context: &mut Context<'_>, session: ClientId) {
         let queued = self.graph().next_after(session, Line::Queued);
         self.grant_in_order(context, &queued);

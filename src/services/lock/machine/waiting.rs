@@ -1,8 +1,7 @@
 //! The waiting requests: at most one for each session, either queued or retrying.
 //!
-//! There is one queue, ordered by the slots of its requests. The maps by name are views of the
-//! queue, so a change looks only at the requests for a changed name. Restoring a snapshot rebuilds
-//! the views.
+//! There is one queue, ordered by the slots of its requests. Indexes by lock name let a change
+//! visit only the requests for the affected locks. Restoring a snapshot rebuilds the indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -119,7 +118,7 @@ impl Waiting {
     /// The number of queued requests from before this slot that want one of these names.
     pub(super) fn ahead(&self, names: &[Bytes], before: Slot) -> u64 {
         if let [name] = names {
-            // Counts the requests behind the asker, because the asker is usually the last.
+            // Count from the back of the queue, where the requester usually is.
             let others = self.wanting(Line::Queued, name, before..Slot(u64::MAX)).count() as u64;
             return self.count(Line::Queued, name) - others;
         }

@@ -3,7 +3,7 @@
 //! A [`PollClient`] is a client with a lease. A request without an answer in time may still be
 //! decided later. Repeating a request is harmless, except for the opening of a poll.
 //!
-//! A [`Results`] file is the only lasting memory of a poll client.
+//! A poll client's only durable state is its [`Results`] file.
 
 mod results;
 
@@ -117,7 +117,7 @@ impl PollClient {
         }
     }
 
-    /// Confirms that the results up to this poll are on disk. Returns whether the session still has
+    /// Confirms that the results up to this poll are on disk. Returns false if the session has lost
     /// the name.
     ///
     /// # Errors

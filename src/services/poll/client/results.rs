@@ -1,10 +1,9 @@
 //! The file of results: one line `ID YES NO` for each poll, in order and without gaps.
 //!
-//! The file is the only memory of a client: its last line shows which results to fetch next. Each
-//! line is written and synced before the next line or any message to the cluster. So a crash can
-//! tear only the last line, which then has no line end. (After a power cut, zeros may replace some
-//! of the data, even before a line end.) A torn line stays until its result is fetched again, and
-//! is then completed.
+//! The file is a client's only durable state: its last line determines which results to fetch next.
+//! Each line is synced before the client writes another line or contacts the cluster. A crash can
+//! therefore tear only the last line, which then lacks its line end or, after a power cut, contains
+//! zeros. A torn line is completed when its result is fetched again.
 //!
 //! The client never writes to a file that does not hold results. The client accepts files that an
 //! editor has saved, with a byte order mark, CR LF, or without the last line end.
@@ -104,14 +103,13 @@ struct Content {
     recent: VecDeque<Kept>,
     /// The beginning of a last line that was torn or has no end.
     torn: Vec<u8>,
-    /// The number of zero bytes that stand in place of lost data after a torn beginning. These
-    /// bytes are removed before the next line is written.
+    /// The number of trailing bytes to truncate before the next write, such as zeros after a crash.
     excess: u64,
     /// The length of the file, in bytes.
     len: u64,
 }
 
-/// A line of the file: a poll, and the numbers of yes and no votes.
+/// One line of the results file: a poll and its numbers of yes and no votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
     /// The id of the poll.
@@ -176,7 +174,7 @@ impl Results {
         let line = format!("{} {} {}\n", tally.poll, tally.yes, tally.no);
         let rest = match line.as_bytes().strip_prefix(self.content.torn.as_slice()) {
             Some(rest) => rest,
-            // In a file without a complete line, the number may not come from a client at all.
+            // Without a complete line, the digits may be foreign data that must be preserved.
             None if self.content.recent.is_empty() => {
                 return Err(self.of_another_cluster(tally.poll));
             }
@@ -257,7 +255,7 @@ fn torn(line: &[u8]) -> Option<&[u8]> {
     let is_of_result = |byte: &u8| byte.is_ascii_digit() || *byte == b' ';
     let end = line.iter().position(|byte| !is_of_result(byte)).unwrap_or(line.len());
     let (torn, rest) = line.split_at(end);
-    // A line with an end and without zeros is complete, so it cannot be a torn result.
+    // A line that has a line end and no zeros is complete, not torn.
     let zeros = rest.strip_suffix(b"\n").filter(|zeros| !zeros.is_empty()).unwrap_or(rest);
     (line.len() < LINE_MAX as usize && zeros.iter().all(|byte| *byte == 0)).then_some(torn)
 }

@@ -60,8 +60,8 @@ impl Polls {
         Answer::Page { rows, next: None }
     }
 
-    /// Returns the results of the polls that asked this name, up to the first poll that is still
-    /// open. So a client that stores results can continue after its last one.
+    /// Returns the results of the polls that asked this name, up to the first open poll. Stopping
+    /// there lets a client resume after its last stored result without missing any.
     fn results(&self, name: &Bytes, after: PollId, archive: &impl Pages) -> Answer {
         let row = |poll: &Poll| poll.answers.contains_key(name).then(|| poll.row(Some(name)));
         let (mut rows, seen) = self.rows_of_archive(after, archive, row);
@@ -89,14 +89,14 @@ impl Polls {
     }
 }
 
-/// The archived polls after this one, from as many entries as fit into `bytes_max`.
+/// Returns the archived polls after `id`, from as many entries as fit into `bytes_max`.
 fn page_after(id: PollId, archive: &impl Pages, bytes_max: usize) -> Vec<Poll> {
     let entries = archive.page(slot_after(id, archive), bytes_max);
     let polls = entries.iter().filter_map(|(_, body)| Settled::decode(body));
     polls.flat_map(|settled| settled.0).filter(|poll| poll.id > id).collect()
 }
 
-/// Returns a slot from which the next archive entry is the first with a poll after this one.
+/// Binary-searches the archive for the slot from which to read the polls after `id`.
 fn slot_after(id: PollId, archive: &impl Pages) -> Slot {
     let (mut low, mut high) = (0, archive.end().0);
     while low < high {

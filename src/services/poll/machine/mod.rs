@@ -37,7 +37,7 @@ impl StateMachine for Polls {
         Service::Poll.name()
     }
 
-    /// Everybody joins under their own name. Only members report the primary and the backups.
+    /// Clients may join only under their own name. Only members and admins may change the roles.
     fn guard(&self) -> Guard {
         |caller, command| match Ask::decode(command) {
             Some(Ask::Join { name } | Ask::Confirm { name, .. }) => caller.may_speak_as(&name),
@@ -243,7 +243,7 @@ impl Polls {
         }
     }
 
-    /// The reply to a command about a poll that is not in memory.
+    /// Returns the reply for a poll that is not in memory: either archived or nonexistent.
     fn gone(&self, id: PollId) -> Said {
         if id == PollId(0) || id > self.last {
             return Said::NoSuchPoll;
@@ -260,7 +260,7 @@ impl Polls {
         }
     }
 
-    /// Moves closed polls that have no open poll before them into the archive. Each slot takes one
+    /// Archives the closed polls that precede the first open poll. A slot has only one archive
     /// entry, so polls that do not fit wait for the next slot.
     fn settle(&mut self, context: &mut Context<'_>) {
         let (mut settled, mut bytes) = (Vec::new(), 0);
@@ -277,7 +277,7 @@ impl Polls {
         }
     }
 
-    /// The last archived poll. All polls up to this one are in the archive.
+    /// Returns the id of the last archived poll. All earlier polls are archived too.
     fn settled(&self) -> PollId {
         self.polls.keys().next().map_or(self.last, |first| PollId(first.0 - 1))
     }

@@ -1,5 +1,4 @@
-//! Runs beside each replica of the poll service and keeps the primary and the backups in the log up
-//! to date.
+//! A task beside each replica of the poll service that records the primary and backups in the log.
 //!
 //! The supervisor runs in the node's process and is a client of the cluster. At each heartbeat it
 //! asks its own node for its status, and writes changes of primary and backups to the log.
@@ -10,9 +9,9 @@
 //! | follows, and has caught up | to the log: this node is backup (the join entry) |
 //! | has missed a leader for five heartbeats | to the operator: suspended, no quorum since hh:mm |
 //!
-//! The supervisor uses the heartbeats of the protocol, so it never disagrees with the protocol
-//! about which node is alive. Each report counts only in the view that it names. So a late,
-//! repeated or outdated report does no harm, and no client ever sees two primaries at once.
+//! The supervisor uses the protocol's heartbeats, so both agree on which nodes are alive. A report
+//! is ignored outside the view that it names. A late or repeated report is therefore harmless, and
+//! no client ever sees two primaries at once.
 //!
 //! A cluster of all services may never use its polls. Its supervisors log nothing until a client
 //! has joined or a poll exists.
@@ -65,11 +64,11 @@ pub struct Options {
 /// The number of missed heartbeats after which a member counts as failed.
 pub const MISSED: u32 = 5;
 
-/// The shortest interval of the supervisor in a cluster of all services. Five heartbeats of its
-/// protocol are shorter than an election, so each start and each failover would count as a failure.
+/// The minimum heartbeat interval of the supervisor in an `all` cluster. Five protocol heartbeats
+/// are shorter than an election, so every start and failover would otherwise count as a failure.
 const INTERVAL_MIN_OF_ALL: Duration = Duration::from_millis(200);
 
-/// The interval between heartbeats of this cluster, as the supervisor counts them.
+/// Returns the heartbeat interval by which the supervisor detects failures in this cluster.
 #[must_use]
 pub fn heartbeat(cluster: &Cluster) -> Duration {
     let protocol = cluster.election / 8;
@@ -93,7 +92,7 @@ pub async fn run(cluster: &Cluster, options: Options) {
 struct Supervisor {
     /// The cluster with its present members.
     cluster: Cluster,
-    /// The number of the last change of members that the supervisor knows of.
+    /// The number of the latest membership configuration that the supervisor knows.
     configuration: u32,
     options: Options,
     polls: PollClient,
@@ -108,7 +107,7 @@ struct Supervisor {
     unused_at: Option<Instant>,
 }
 
-/// The problems that the operator already knows from the log.
+/// The problems that were already logged, so that each is logged only once.
 #[derive(Debug, Default)]
 struct Logged {
     suspended: bool,
@@ -163,7 +162,7 @@ impl Supervisor {
         self.check_use().await
     }
 
-    /// Checks from time to time whether somebody has begun to use the poll service.
+    /// Periodically checks whether the poll service has any client or poll yet.
     async fn check_use(&mut self) -> Result<(), Error> {
         if self.unused_at.is_some_and(|at| at.elapsed() >= self.limit()) {
             let is_unused = self.polls.joined().await?.is_empty()
@@ -186,7 +185,7 @@ impl Supervisor {
         status
     }
 
-    /// Goes over to the members that the supervisor's node knows, if they have changed.
+    /// Fetches the current membership from the supervisor's node, if the configuration has changed.
     async fn learn_members(&mut self, status: &NodeStatus) {
         if status.ballot.is_none_or(|ballot| ballot.configuration() <= self.configuration) {
             return;
@@ -198,8 +197,7 @@ impl Supervisor {
         }
     }
 
-    /// Records the supervisor's node as primary, and removes failed backups and former members from
-    /// the log's record.
+    /// Records this node as primary, and dismisses backups that have failed or left the cluster.
     async fn act_as_primary(&mut self, status: &NodeStatus, since: Instant) -> Result<(), Error> {
         let (id, address) = (self.options.node.0, self.options.address.clone());
         let server = Server { id, address: Bytes::from(address) };
@@ -222,7 +220,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Whether a node was a member before the last change.
+    /// Whether a membership change has removed this node from the cluster.
     fn has_left(&self, node: NodeId) -> bool {
         self.configuration > 0 && self.cluster.member(node).is_none()
     }
@@ -301,8 +299,8 @@ impl Supervisor {
         }
     }
 
-    /// Logs a warning when a member fails, and when it returns. For a new primary no member has
-    /// missed heartbeats yet, but that does not prove that a failed member has returned.
+    /// Logs a warning when a member fails, and when it returns. A new primary suspects nobody at
+    /// first, so a member counts as returned only once it has actually sent a message.
     fn log_failures(&mut self, status: &NodeStatus, suspected: &[NodeId]) {
         let kind = |node: &NodeId| match self.cluster.witnesses().contains(node) {
             true => "witness",

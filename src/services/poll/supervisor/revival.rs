@@ -3,13 +3,12 @@
 //! The primary starts the same program on the backup's own store, but never creates a store. Five
 //! conditions must hold first:
 //!
-//! - The primary has missed the backup for five heartbeats, and since then the configured delay and
-//!   two election timeouts have passed.
-//! - At least one other member answers, and all that answer have missed the backup for as long. If
-//!   only the link between primary and backup is cut, the others still receive the backup's
-//!   requests to follow it.
-//! - Nobody stopped the backup on purpose: a member that is asked to end notes this in its store
-//!   ([`note_stop`]).
+//! - The backup has missed five heartbeats, and since then both the configured delay and two
+//!   election timeouts have passed.
+//! - At least one other member answers, and no answering member has received a message from the
+//!   backup for two election timeouts. If only the link between primary and backup is cut, the
+//!   other members still receive the backup's pre-vote requests.
+//! - The backup was not stopped on purpose, which it would record in its store ([`note_stop`]).
 //! - No process holds the lock of the backup's store. A held lock means that the link is cut or the
 //!   process is paused, not that it is dead.
 //! - No process that this primary started for the backup is still running.
@@ -50,15 +49,15 @@ pub struct Launch {
 pub struct Revival {
     delay: Duration,
     launches: BTreeMap<NodeId, Launch>,
-    /// For each failed member: the time since which it is missed.
+    /// The time at which each failed member was first suspected.
     missed: BTreeMap<NodeId, Instant>,
     children: BTreeMap<NodeId, Child>,
-    /// For each failed member: the last message in the log.
+    /// The last message that was logged about each failed member.
     told: BTreeMap<NodeId, String>,
 }
 
 impl Revival {
-    /// Restarts these members, each after it has been missed for `delay`.
+    /// Creates a policy that restarts each of these members after it has been failed for `delay`.
     #[must_use]
     pub fn new(delay: Duration, launches: BTreeMap<NodeId, Launch>) -> Revival {
         Revival { delay, launches, ..Revival::default() }
@@ -83,7 +82,7 @@ impl Revival {
         self.children.retain(|_, child| matches!(child.try_wait(), Ok(None)));
     }
 
-    /// Restarts those of the failed members for which all conditions hold.
+    /// Restarts each failed member that meets the conditions in the module documentation.
     pub(super) async fn restart_failed(
         &mut self,
         cluster: &Cluster,
@@ -128,10 +127,10 @@ impl Revival {
     }
 }
 
-/// The name of the file in a store which notes that the member was stopped on purpose.
+/// The name of the marker file in a store whose member was stopped on purpose.
 const STOPPED: &str = "stopped";
 
-/// Notes in a store that its member was asked to end, so that no primary restarts it.
+/// Marks a store's member as stopped on purpose, so that no primary restarts it.
 ///
 /// # Errors
 ///
@@ -140,7 +139,7 @@ pub fn note_stop(store: &Path) -> io::Result<()> {
     File::create(store.join(STOPPED)).map(drop)
 }
 
-/// Removes the note of [`note_stop`] from the store of a member that starts.
+/// Removes the marker of [`note_stop`] from the store of a member that starts.
 ///
 /// # Errors
 ///
@@ -152,8 +151,7 @@ pub fn note_start(store: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the time within which the other members receive a message from any live member that has
-/// lost its primary.
+/// Returns the longest time for which a live member without a primary sends no message.
 fn failure_timeout(cluster: &Cluster) -> Duration {
     cluster.election * 2
 }

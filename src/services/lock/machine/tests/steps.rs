@@ -1,4 +1,4 @@
-//! Short scripted stories. Each line has a step of a session, the reply, and the notices to others.
+//! Scripted scenarios. Each line has a session's command, the reply, and the notices to others.
 //!
 //! Sessions are capital letters, and locks are small letters. `a@3` is lock a with the token of
 //! slot 3. The first step of a story is in slot 0.
