@@ -10,7 +10,10 @@ use crate::cluster::Service;
 use crate::paxos::Slot;
 use crate::rsm::{Archive, Context, Guard, StateMachine};
 
-/// The state machine of one of the services.
+/// The state machine that a row of the table of services creates.
+pub(crate) type BoxedMachine = Box<dyn StateMachine + Send>;
+
+/// The state machine of the chat, lock or poll service. The program itself uses boxed machines.
 #[derive(Clone, Debug)]
 pub enum Hosted {
     /// The chat room.
@@ -55,86 +58,69 @@ impl Hosted {
     }
 }
 
-/// The state machine of any row in the table of services. [`Hosted`] cannot get more variants.
-pub(crate) struct BoxedMachine(Box<dyn StateMachine + Send>);
-
-impl BoxedMachine {
-    pub(super) fn new(machine: impl StateMachine + Send + 'static) -> BoxedMachine {
-        BoxedMachine(Box::new(machine))
-    }
-
-    fn inner(&self) -> &dyn StateMachine {
-        &*self.0
-    }
-
-    fn inner_mut(&mut self) -> &mut dyn StateMachine {
-        &mut *self.0
-    }
-}
-
-/// Implements [`StateMachine`] for a type with `inner` and `inner_mut`.
+/// Implements [`StateMachine`] for a wrapper, given the functions that borrow the machine in it.
 macro_rules! delegate {
-    ($wrapper:ty) => {
+    ($wrapper:ty, $inner:path, $inner_mut:path) => {
         // A missing method would run the trait's default instead of the service's own method.
         #[warn(clippy::missing_trait_methods)]
         impl StateMachine for $wrapper {
             fn service(&self) -> &'static str {
-                self.inner().service()
+                $inner(self).service()
             }
 
             fn admit(&self, command: &Bytes) -> Bytes {
-                self.inner().admit(command)
+                $inner(self).admit(command)
             }
 
             fn guard(&self) -> Guard {
-                self.inner().guard()
+                $inner(self).guard()
             }
 
             fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
-                self.inner_mut().apply(context, command)
+                $inner_mut(self).apply(context, command)
             }
 
             fn end(&mut self, context: &mut Context<'_>) {
-                self.inner_mut().end(context);
+                $inner_mut(self).end(context);
             }
 
             fn deadline(&self) -> Option<u64> {
-                self.inner().deadline()
+                $inner(self).deadline()
             }
 
             fn wake(&mut self, context: &mut Context<'_>) {
-                self.inner_mut().wake(context);
+                $inner_mut(self).wake(context);
             }
 
             fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
-                self.inner().query(query, archive)
+                $inner(self).query(query, archive)
             }
 
             fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
-                self.inner().shown(slot, entry)
+                $inner(self).shown(slot, entry)
             }
 
             fn snapshot(&self) -> Vec<u8> {
-                self.inner().snapshot()
+                $inner(self).snapshot()
             }
 
             fn state_hash(&self) -> Option<u64> {
-                self.inner().state_hash()
+                $inner(self).state_hash()
             }
 
             fn restore(&mut self, snapshot: &[u8]) {
-                self.inner_mut().restore(snapshot);
+                $inner_mut(self).restore(snapshot);
             }
 
             fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-                self.inner_mut().try_restore(snapshot)
+                $inner_mut(self).try_restore(snapshot)
             }
         }
     };
 }
 
-delegate!(Hosted);
-delegate!(BoxedMachine);
+delegate!(Hosted, Hosted::inner, Hosted::inner_mut);
+delegate!(BoxedMachine, Box::as_ref, Box::as_mut);
 
 #[cfg(test)]
 mod tests {

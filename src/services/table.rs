@@ -10,14 +10,12 @@
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "most columns serve the program"))]
 
-use std::time::Duration;
-
 use super::all::{self, All};
 use super::chat::{self, Chat, Message};
 use super::hosted::BoxedMachine;
 use super::lock::{self, Locks};
 use super::poll::{self, Polls};
-use crate::cluster::{ALL, Cluster, ELECTION_DEFAULT, Service, split_identity};
+use crate::cluster::{ALL, Cluster, Service, split_identity};
 #[cfg(doc)]
 use crate::rsm::StateMachine;
 use crate::wire::client::Entry;
@@ -38,8 +36,6 @@ pub(crate) struct ServiceSpec {
     pub(crate) message_of_entry: fn(&[u8]) -> Option<Message>,
     /// Decodes the chat message in a command, if there is one.
     pub(crate) message_of_command: fn(&[u8]) -> Option<Message>,
-    /// The default election timeout.
-    pub(crate) election: Duration,
     /// Whether each archive entry equals the command that was decided in its slot.
     pub(crate) archives_commands: bool,
     /// Whether slots serve as fencing tokens, which a restored cluster must not use again.
@@ -55,11 +51,10 @@ static SERVICES: [ServiceSpec; 4] = [
     ServiceSpec {
         name: Service::Chat.name(),
         service: Service::Chat,
-        machine: || BoxedMachine::new(Chat),
+        machine: || Box::new(Chat),
         line_of: chat::logged,
         message_of_entry: Message::decode,
         message_of_command: Message::decode,
-        election: Service::Chat.election(),
         archives_commands: true,
         has_fencing_tokens: false,
         has_supervisor: false,
@@ -68,11 +63,10 @@ static SERVICES: [ServiceSpec; 4] = [
     ServiceSpec {
         name: Service::Lock.name(),
         service: Service::Lock,
-        machine: || BoxedMachine::new(Locks::default()),
+        machine: || Box::new(Locks::default()),
         line_of: lock::logged,
         message_of_entry: |_| None,
         message_of_command: |_| None,
-        election: Service::Lock.election(),
         archives_commands: false,
         has_fencing_tokens: true,
         has_supervisor: false,
@@ -81,11 +75,10 @@ static SERVICES: [ServiceSpec; 4] = [
     ServiceSpec {
         name: Service::Poll.name(),
         service: Service::Poll,
-        machine: || BoxedMachine::new(Polls::default()),
+        machine: || Box::new(Polls::default()),
         line_of: poll::logged,
         message_of_entry: |_| None,
         message_of_command: |_| None,
-        election: Service::Poll.election(),
         archives_commands: false,
         has_fencing_tokens: false,
         has_supervisor: true,
@@ -94,11 +87,10 @@ static SERVICES: [ServiceSpec; 4] = [
     ServiceSpec {
         name: ALL,
         service: Service::Chat,
-        machine: || BoxedMachine::new(All::default()),
+        machine: || Box::new(All::default()),
         line_of: all::logged,
         message_of_entry: |entry| Message::decode(service_tag::split_line(entry)?.1),
         message_of_command: all::message_of_command,
-        election: ELECTION_DEFAULT,
         archives_commands: false,
         has_fencing_tokens: true,
         has_supervisor: true,
@@ -152,7 +144,8 @@ pub(crate) struct UnknownService(String);
 impl ServiceSpec {
     /// Applies this service and its default election timeout to a cluster that was given by flags.
     pub(crate) fn configure(&self, cluster: Cluster) -> Cluster {
-        let cluster = Cluster { service: self.service, election: self.election, ..cluster };
+        let (service, election) = (self.service, self.service.election());
+        let cluster = Cluster { service, election, ..cluster };
         if self.name == ALL { cluster.with_all_services() } else { cluster }
     }
 }

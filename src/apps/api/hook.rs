@@ -11,7 +11,7 @@ use super::Gateway;
 use super::caller::HookCaller;
 use super::error::{Code, Error};
 use super::input::{self, Body, Key, Kind};
-use super::lines::{self, TEXT_BYTES_MAX};
+use super::lines::TEXT_BYTES_MAX;
 
 /// The suffix of a truncated text.
 const CUT: &str = "…";
@@ -62,7 +62,8 @@ pub(super) async fn post(
     key: Key,
     body: Body,
 ) -> Result<&'static str, Error> {
-    lines::add(&gateway, &caller, key, line(body)?).await?;
+    let text = line(body)?;
+    gateway.lines()?.append(caller.actor(), key, text).await?;
     // Alertmanager expects exactly this response body.
     Ok("ok")
 }

@@ -11,7 +11,6 @@ use utoipa::IntoParams;
 
 use super::digest;
 use super::error::{Code, Error};
-use super::service::Service;
 use crate::net::http::{GRACE, READ_TIMEOUT};
 use crate::services::all::messages::IdempotencyKey;
 use crate::text;
@@ -40,7 +39,7 @@ pub(super) struct Key(
     /// For ten minutes, a call with the same key and content has no effect and gets the first
     /// answer. Needs a cluster with `service = "all"`.
     #[param(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
-    Option<IdempotencyKey>,
+    pub(super) Option<IdempotencyKey>,
 );
 
 /// The body of a request, as UTF-8 with LF as the line end.
@@ -90,18 +89,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Key {
         let Some(key) = parts.headers.get("idempotency-key") else { return Ok(Key(None)) };
         check_id("an Idempotency-Key", key.as_bytes())?;
         Ok(Key(Some(IdempotencyKey(digest([key.as_bytes()])))))
-    }
-}
-
-impl Key {
-    /// Returns the key, unless the service could not honour it.
-    pub(super) fn for_service(self, service: &Service) -> Result<Option<IdempotencyKey>, Error> {
-        if self.0.is_some() && !service.is_room() {
-            return Err(Code::Unsupported.with(
-                "only a cluster with service = \"all\" remembers keys: leave out Idempotency-Key",
-            ));
-        }
-        Ok(self.0)
     }
 }
 

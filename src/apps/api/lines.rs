@@ -13,24 +13,17 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::caller::{Caller, Writer};
 use super::error::{Code, Error};
-use super::input::{self, Body, Key, Kind, NoParams, Params, check_text, lossy};
-use super::service::Service;
+use super::input::{self, Body, Key, Kind, NoParams, Params, lossy};
 use super::{Gateway, stream};
 use crate::paxos::Slot;
-use crate::services::all::messages::PAGE_ITEMS_MAX;
-use crate::services::all::{self, Answer, Command, Query, Reply};
-use crate::services::chat::{History, HistoryAsk, Message};
-use crate::wire::client::Entry;
-use crate::wire::{codec, frame};
+use crate::services::all::{self, messages::PAGE_ITEMS_MAX};
+use crate::wire::frame;
 
 /// The maximum length of a line's text: 191 KiB. A command also holds the name and the key.
 pub(super) const TEXT_BYTES_MAX: usize = frame::BODY_BYTES_MAX - 1024;
 
 /// The number of lines in a page, unless the caller gives another.
 pub(super) const LIMIT_DEFAULT: usize = 100;
-
-/// The maximum number of queries per call that skip archive entries other than chat lines.
-const QUERIES_MAX: usize = 16;
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -108,29 +101,7 @@ pub(super) async fn append(
     }
     // Files and program output usually end with a newline, which is not part of the line.
     text.truncate(text.trim_end_matches('\n').len());
-    Ok(Json(Appended { slot: add(&gateway, &caller, key, text).await?.0 }))
-}
-
-/// Adds a line, and returns its slot.
-pub(super) async fn add(
-    gateway: &Gateway,
-    caller: &Caller,
-    key: Key,
-    text: String,
-) -> Result<Slot, Error> {
-    let service = gateway.lines()?;
-    let key = key.for_service(service)?;
-    // Only the room of an `all` cluster shows messages of several lines.
-    let allowed = if service.is_room() { &['\t', '\n'][..] } else { &['\t'] };
-    check_text("the text", &text, TEXT_BYTES_MAX, allowed)?;
-    if !service.is_room() {
-        let message = Message { sender: caller.name.clone().into(), text: text.into() };
-        return Ok(service.submit(message.encode()).await?.0);
-    }
-    match service.command(&Command::Say { by: caller.actor(), key, text: text.into() }).await? {
-        Reply::Said { slot, .. } => Ok(slot),
-        _ => Err(Error::unexpected()),
-    }
+    Ok(Json(Appended { slot: gateway.lines()?.append(caller.actor(), key, text).await?.0 }))
 }
 
 /// Read a page of lines, or follow them
@@ -158,7 +129,7 @@ pub(super) async fn read(
     Params(ReadParams { from, limit }): Params<ReadParams>,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let (service, limit) = (gateway.lines()?, limit.unwrap_or(LIMIT_DEFAULT));
+    let (backend, limit) = (gateway.lines()?, limit.unwrap_or(LIMIT_DEFAULT));
     if !(1..=PAGE_ITEMS_MAX).contains(&limit) {
         return Err(Code::BadRequest.with(format!("limit is from 1 to {PAGE_ITEMS_MAX}")));
     }
@@ -172,9 +143,9 @@ pub(super) async fn read(
         return stream::open(gateway, caller, from).await;
     }
     let from = from.unwrap_or_default();
-    let page = page(service, from, limit).await?;
+    let page = backend.page(from, limit).await?;
     if page.lines.is_empty() && !page.more && from > Slot(0) {
-        check_within(from, service.end_of_log().await?)?;
+        check_within(from, backend.service().end_of_log().await?)?;
     }
     Ok(Json(page).into_response())
 }
@@ -190,30 +161,6 @@ pub(super) fn check_within(from: Slot, end: Slot) -> Result<(), Error> {
     )))
 }
 
-/// Reads up to `limit` lines from a slot on.
-pub(super) async fn page(service: &Service, from: Slot, limit: usize) -> Result<Page, Error> {
-    if !service.is_room() {
-        let query = codec::encode(&HistoryAsk { from });
-        let history: History = service.query_page(query.into()).await?;
-        let more = history.next.is_some() || history.entries.len() > limit;
-        let lines: Vec<_> = history.entries.iter().take(limit).filter_map(Line::of_chat).collect();
-        return Ok(Page { next: lines.last().map_or(from.0, |it| it.slot + 1), lines, more });
-    }
-    let mut page = Page { lines: Vec::new(), next: from.0, more: true };
-    for _ in 0..QUERIES_MAX {
-        let query = Query::From { from: Slot(page.next), limit: limit as u32 };
-        let Answer::Lines(found) = service.query_page(query.encode()).await? else {
-            return Err(Error::unexpected());
-        };
-        page.lines.extend(found.lines.into_iter().map(|(slot, line)| Line::new(slot, line)));
-        (page.next, page.more) = (page.next.max(found.next.0), found.next < found.end);
-        if !page.lines.is_empty() || !page.more {
-            break;
-        }
-    }
-    Ok(page)
-}
-
 impl Line {
     pub(super) fn new(slot: Slot, all::Line { time_ms, sender, text, .. }: all::Line) -> Line {
         let hidden = text.is_none().then_some(true);
@@ -223,12 +170,5 @@ impl Line {
             None => (None, None),
         };
         Line { slot: slot.0, sender: lossy(&sender), text, text_base64, hidden, time_ms }
-    }
-
-    /// Decodes an archive entry of a `chat` cluster.
-    pub(super) fn of_chat(entry: &Entry) -> Option<Line> {
-        let Message { sender, text } = Message::decode(&entry.body)?;
-        let line = all::Line { time_ms: None, claim: None, sender, text: Some(text) };
-        Some(Line::new(entry.slot, line))
     }
 }

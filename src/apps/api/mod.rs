@@ -14,6 +14,7 @@
 //! Nodes see only the gateway's certificate. The gateway therefore puts the caller's name into each
 //! command, and no route sends a command that needs operator rights.
 
+mod backend;
 mod caller;
 mod error;
 mod hook;
@@ -39,6 +40,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::backend::{Backend, RoomBackend, SingleBackend};
 use self::caller::Caller;
 use self::error::{Code, Error};
 use self::service::Service;
@@ -65,9 +67,9 @@ const LIMITS: http::Limits = http::Limits { connections: 1024, bytes_per_second:
 /// The state that all calls share.
 #[derive(Debug)]
 struct Gateway {
-    lines: Option<Service>,
+    lines: Option<Box<dyn Backend>>,
     locks: Option<Service>,
-    polls: Option<Service>,
+    polls: Option<Box<dyn Backend>>,
     feed: Feed,
     /// The current tokens; `None` if callers need none.
     tokens: Option<watch::Receiver<Tokens>>,
@@ -94,15 +96,19 @@ pub(crate) async fn serve(
     hosts: &[String],
     ending: CancellationToken,
 ) {
-    let service = |wanted: cluster::Service, name_in_all| {
-        let own = clusters.iter().find(|it| it.service == wanted && !it.runs_all());
-        let all = || Some(Service::new(name_in_all, clusters.iter().find(|it| it.runs_all())?));
-        own.map(|cluster| Service::new(wanted.name(), cluster)).or_else(all)
+    let (of_all, singles): (Vec<_>, Vec<_>) = clusters.iter().partition(|it| it.runs_all());
+    let in_all = |name| Some(Service::new(name, of_all.first()?));
+    let single = |wanted: cluster::Service| {
+        Some(Service::new(wanted.name(), singles.iter().find(|it| it.service == wanted)?))
+    };
+    let backend = |wanted| match single(wanted) {
+        Some(service) => Some(Box::new(SingleBackend(service)) as Box<dyn Backend>),
+        None => Some(Box::new(RoomBackend(in_all(all::NAME)?)) as Box<dyn Backend>),
     };
     let gateway = Arc::new(Gateway {
-        lines: service(cluster::Service::Chat, all::NAME),
-        locks: service(cluster::Service::Lock, cluster::Service::Lock.name()),
-        polls: service(cluster::Service::Poll, all::NAME),
+        lines: backend(cluster::Service::Chat),
+        locks: single(cluster::Service::Lock).or_else(|| in_all(cluster::Service::Lock.name())),
+        polls: backend(cluster::Service::Poll),
         feed: Feed::default(),
         tokens: tokens.as_ref().map(TokenFile::subscribe),
         guard: Guard::new(hosts, &[]),
@@ -112,11 +118,10 @@ pub(crate) async fn serve(
         ending: ending.clone(),
     });
     let following = async {
-        if let Some(file) = &mut tokens {
-            let room = gateway.lines.as_ref().filter(|lines| lines.is_room());
-            let reserving = tokens::reserve_names(file.subscribe(), room);
-            tokio::join!(file.follow(), reserving);
-        }
+        let Some(file) = &mut tokens else { return };
+        let Ok(lines) = gateway.lines() else { return file.follow().await };
+        let reserving = tokens::reserve_names(file.subscribe(), lines);
+        tokio::join!(file.follow(), reserving);
     };
     let serving = http::serve(listener, routes(&gateway), LIMITS, ending.clone());
     tokio::join!(serving, ending.run_until_cancelled(following));
@@ -162,16 +167,16 @@ async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next
 }
 
 impl Gateway {
-    fn lines(&self) -> Result<&Service, Error> {
-        self.lines.as_ref().ok_or_else(|| no_service("chat"))
+    fn lines(&self) -> Result<&dyn Backend, Error> {
+        self.lines.as_deref().ok_or_else(|| no_service("chat"))
     }
 
     fn locks(&self) -> Result<&Service, Error> {
         self.locks.as_ref().ok_or_else(|| no_service("lock"))
     }
 
-    fn polls(&self) -> Result<&Service, Error> {
-        self.polls.as_ref().ok_or_else(|| no_service("poll"))
+    fn polls(&self) -> Result<&dyn Backend, Error> {
+        self.polls.as_deref().ok_or_else(|| no_service("poll"))
     }
 
     /// Resolves when a long call must end: the gateway stops, or the caller's token is removed.

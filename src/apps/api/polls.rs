@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Gateway;
+use super::backend::Backend;
 use super::caller::{Caller, Writer};
 use super::error::{Code, Error};
 use super::input::{self, Body, Key, Kind, NoParams, Params, Segments, check_text, lossy};
-use super::service::{Service, decode};
 use crate::services::all::messages::{self, CHOICE_BYTES_MAX, FOR_MS_MAX, QUESTION_BYTES_MAX};
-use crate::services::all::{self, Command, Query, Refusal, Reply};
-use crate::services::poll::{self, Ask, PollId, Question, Said, ServiceMessage};
+use crate::services::all::{self, Refusal};
+use crate::services::poll::{self, PollId};
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -64,28 +64,8 @@ pub(super) async fn open(
     key: Key,
     body: Body,
 ) -> Result<Json<Poll>, Error> {
-    let service = gateway.polls()?;
-    let key = key.for_service(service)?;
-    let poll = new_poll(&body)?;
-    let id = if service.is_room() {
-        match service.command(&Command::Open { by: caller.actor(), key, poll }).await? {
-            Reply::Opened { poll, .. } => poll,
-            _ => return Err(Error::unexpected()),
-        }
-    } else if poll.choices.is_empty() {
-        let ask = Ask::Open { question: poll.question.into(), for_ms: poll.for_ms };
-        match decode(&service.submit(ask.encode()).await?.1)? {
-            Said::Opened { poll, .. } => poll,
-            Said::Refused(poll::Refusal::TooManyPolls) => {
-                return Err(Code::Limit.with("too many polls are open: close the oldest"));
-            }
-            _ => return Err(Error::unexpected()),
-        }
-    } else {
-        let message = "a `poll` cluster asks only for yes or no: leave out `choices`";
-        return Err(Code::Unsupported.with(message));
-    };
-    read(service, id).await
+    let backend = gateway.polls()?;
+    read(backend, backend.open_poll(caller.actor(), key, body).await?).await
 }
 
 /// Show a poll
@@ -117,18 +97,12 @@ pub(super) async fn close(
     Segments(id): Segments<u64>,
     _: Params<NoParams>,
 ) -> Result<Json<Poll>, Error> {
-    let (service, poll) = (gateway.polls()?, PollId(id));
-    if service.is_room() {
-        service.command(&Command::Close { by: caller.actor(), poll }).await?;
-    } else if decode::<Said>(&service.submit(Ask::Close { poll }.encode()).await?.1)?
-        == Said::NoSuchPoll
-    {
-        return Err(Refusal::NoSuchPoll.into());
-    }
-    read(service, poll).await
+    let (backend, poll) = (gateway.polls()?, PollId(id));
+    backend.close_poll(caller.actor(), poll).await?;
+    read(backend, poll).await
 }
 
-fn new_poll(body: &Body) -> Result<messages::NewPoll, Error> {
+pub(super) fn new_poll(body: &Body) -> Result<messages::NewPoll, Error> {
     if body.kind == Kind::Text {
         return Err(Code::UnsupportedType.with("send a poll as application/json"));
     }
@@ -145,19 +119,8 @@ fn new_poll(body: &Body) -> Result<messages::NewPoll, Error> {
     Ok(messages::NewPoll { question, choices, for_ms })
 }
 
-async fn read(service: &Service, id: PollId) -> Result<Json<Poll>, Error> {
-    let poll = if service.is_room() {
-        match service.query(Query::Poll(id).encode()).await? {
-            all::Answer::Polls(mut polls) => polls.pop().map(Poll::from),
-            _ => return Err(Error::unexpected()),
-        }
-    } else {
-        match service.query(Question::Show { poll: id }.encode()).await? {
-            poll::Answer::Show(poll) => poll.map(Poll::from),
-            _ => return Err(Error::unexpected()),
-        }
-    };
-    Ok(Json(poll.ok_or(Refusal::NoSuchPoll)?))
+async fn read(backend: &dyn Backend, id: PollId) -> Result<Json<Poll>, Error> {
+    Ok(Json(backend.poll(id).await?.ok_or(Refusal::NoSuchPoll)?))
 }
 
 impl From<all::Poll> for Poll {

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,7 +18,6 @@ use super::error::{Code, Error};
 use crate::client::{self, Client, Lease, Options, Probe};
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, Slot};
-use crate::services::all::{self, Command, Reply};
 use crate::wire::codec;
 
 /// The time that a call waits for the cluster before it fails.
@@ -68,11 +68,6 @@ impl Service {
         &self.cluster
     }
 
-    /// Whether this is the room of an `all` cluster, which takes [`Command`]s.
-    pub(super) fn is_room(&self) -> bool {
-        self.name == all::NAME
-    }
-
     /// Opens a client that no other call shares.
     pub(super) fn open(&self, id: ClientId, ttl: Duration) -> Client {
         Client::open_service(self.name, &self.cluster, id, Options { ttl, ..Options::default() })
@@ -85,29 +80,14 @@ impl Service {
         Ok((reply.slot, reply.body.ok_or_else(Error::unexpected)?))
     }
 
-    /// Sends a command to the room of an `all` cluster.
-    pub(super) async fn command(&self, command: &Command) -> Result<Reply, Error> {
-        let (slot, reply) = self.submit(command.encode()).await?;
-        match Reply::decode(slot, &reply).ok_or_else(Error::unexpected)? {
-            Reply::Refused(refusal) => Err(refusal.into()),
-            reply => Ok(reply),
-        }
-    }
-
     /// Performs a linearizable read whose answer is short.
-    pub(super) async fn query<A: serde::de::DeserializeOwned>(
-        &self,
-        query: Bytes,
-    ) -> Result<A, Error> {
+    pub(super) async fn query<A: DeserializeOwned>(&self, query: Bytes) -> Result<A, Error> {
         let client = self.client(&self.reader, Duration::ZERO);
         decode(&call_shared(&self.reader, &client, CALL_TIMEOUT, client.query(query)).await?)
     }
 
     /// Performs a linearizable read whose answer may be a full page.
-    pub(super) async fn query_page<A: serde::de::DeserializeOwned>(
-        &self,
-        query: Bytes,
-    ) -> Result<A, Error> {
+    pub(super) async fn query_page<A: DeserializeOwned>(&self, query: Bytes) -> Result<A, Error> {
         let start = Instant::now();
         let time_left = || CALL_TIMEOUT.saturating_sub(start.max(*lock(&self.page_at)).elapsed());
         let mut turn = std::pin::pin!(self.pages.acquire());
@@ -180,7 +160,7 @@ pub(super) fn unavailable(client: &Client) -> Error {
 }
 
 /// Decodes a reply or an answer.
-pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     codec::decode(bytes).map_err(|_| Error::unexpected())
 }
 

@@ -24,10 +24,11 @@ use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Gateway;
+use super::backend::Backend;
 use super::caller::Caller;
 use super::error::Error;
 use super::lines::{self, Line, check_within};
-use super::service::{CALL_TIMEOUT, Service, lock};
+use super::service::{CALL_TIMEOUT, lock};
 use crate::client::{self, Client, Page};
 use crate::paxos::Slot;
 use crate::services::all::Event;
@@ -83,7 +84,7 @@ struct Chunk {
 /// The task that produces one event stream.
 struct Stream<'a> {
     gateway: &'a Arc<Gateway>,
-    service: &'a Service,
+    backend: &'a dyn Backend,
     output: &'a mpsc::Sender<Bytes>,
     /// Whether the last report to the client was [`UNAVAILABLE`].
     is_unavailable: AtomicBool,
@@ -96,15 +97,16 @@ pub(super) async fn open(
     from: Option<Slot>,
 ) -> Result<Response, Error> {
     let permit = gateway.streams.enter()?;
-    let end = timeout(CHECK_TIMEOUT, gateway.lines()?.end_of_log()).await.ok().and_then(Result::ok);
+    let end = timeout(CHECK_TIMEOUT, gateway.lines()?.service().end_of_log()).await;
+    let end = end.ok().and_then(Result::ok);
     if let (Some(from), Some(end)) = (from, end) {
         check_within(from, end)?;
     }
     let (output, events) = mpsc::channel(1);
     tokio::spawn(async move {
-        let (_permit, Ok(service)) = (permit, gateway.lines()) else { return };
+        let (_permit, Ok(backend)) = (permit, gateway.lines()) else { return };
         let stream =
-            Stream { gateway: &gateway, service, output: &output, is_unavailable: false.into() };
+            Stream { gateway: &gateway, backend, output: &output, is_unavailable: false.into() };
         tokio::select! {
             biased;
             () = gateway.dismisses(&caller) => {}
@@ -130,7 +132,7 @@ impl Stream<'_> {
         let end = loop {
             match end {
                 Some(end) => break end,
-                None => end = self.service.end_of_log().await.ok(),
+                None => end = self.backend.service().end_of_log().await.ok(),
             }
             self.report(end.is_some()).await?;
         };
@@ -180,7 +182,7 @@ impl Stream<'_> {
             // Wait for channel capacity, but release it: `report` may need it during the read.
             drop(self.output.reserve().await.ok()?);
             let permit = self.gateway.feed.reads.acquire().await.ok()?;
-            let page = lines::page(self.service, *cursor, lines::LIMIT_DEFAULT).await;
+            let page = self.backend.page(*cursor, lines::LIMIT_DEFAULT).await;
             drop(permit);
             self.report(page.is_ok()).await?;
             let Ok(page) = page else {
@@ -243,10 +245,10 @@ impl Feed {
     /// Runs the subscription until no stream is left or the nodes refuse it permanently, as they do
     /// after a restore from backup.
     async fn run(&self, gateway: &Gateway, from: Slot) -> Option<()> {
-        let service = gateway.lines().ok()?;
-        let client = service.open(client::new_id(), Duration::ZERO);
+        let backend = gateway.lines().ok()?;
+        let client = backend.service().open(client::new_id(), Duration::ZERO);
         tokio::select! {
-            ended = self.publish_chunks(service, &client, from) => ended,
+            ended = self.publish_chunks(backend, &client, from) => ended,
             ended = self.watch_majority(&client) => ended,
         }
     }
@@ -261,11 +263,16 @@ impl Feed {
         }
     }
 
-    async fn publish_chunks(&self, service: &Service, client: &Client, from: Slot) -> Option<()> {
+    async fn publish_chunks(
+        &self,
+        backend: &dyn Backend,
+        client: &Client,
+        from: Slot,
+    ) -> Option<()> {
         let mut pages = client.subscribe(from).await.ok()?;
         while !client.refusal().is_some_and(|refusal| refusal.is_final) {
             let chunk = match timeout(RETRY_DELAY, pages.recv()).await {
-                Ok(page) => Some(Chunk::of(service, &page?)),
+                Ok(page) => Some(Chunk::of(backend, &page?)),
                 Err(_) => None,
             };
             let mut running = lock(&self.running);
@@ -280,20 +287,19 @@ impl Feed {
 }
 
 impl Chunk {
-    fn of(service: &Service, page: &Page) -> Chunk {
+    fn of(backend: &dyn Backend, page: &Page) -> Chunk {
         let (mut bytes, mut offsets) = (Vec::new(), Vec::new());
         for entry in &page.entries {
             let (offset, id) = (bytes.len(), entry.slot.next());
-            match service.is_room().then(|| Event::decode(&entry.body)) {
-                None => Line::of_chat(entry).iter().for_each(|it| write_event(&mut bytes, id, it)),
-                Some(Some(Event::Line(line))) => {
+            match backend.event(&entry.body) {
+                Some(Event::Line(line)) => {
                     write_event(&mut bytes, id, &Line::new(entry.slot, line));
                 }
-                Some(Some(Event::Hidden { line, .. })) => {
+                Some(Event::Hidden { line, .. }) => {
                     bytes.extend(b"event: hidden\n");
                     write_event(&mut bytes, id, &json!({ "slot": line.0 }));
                 }
-                Some(_) => continue,
+                Some(_) | None => continue,
             }
             offsets.push((entry.slot, offset));
         }

@@ -12,10 +12,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::backend::Backend;
 use super::digest;
 use super::error::Code;
-use super::service::Service;
-use crate::services::all::{Actor, Command, Name, Proof};
+use crate::services::all::{Actor, Name, Proof};
 use crate::text::{self, escape::is_harmful};
 
 /// The interval between reads of the file. A change applies only after two equal reads, so that a
@@ -129,14 +129,12 @@ impl TokenFile {
 
 /// Claims each token's name in the room, at the start and after each reload, so that no visitor of
 /// the web page can claim it.
-pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, room: Option<&Service>) {
-    let Some(room) = room else { return };
+pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, lines: &dyn Backend) {
     loop {
         let names: BTreeSet<String> =
             tokens.borrow_and_update().values().map(|token| token.name.clone()).collect();
         for name in names {
-            let claim = Command::Claim { by: Actor::new(&name, Proof::Token) };
-            while let Err(error) = room.command(&claim).await {
+            while let Err(error) = lines.claim(Actor::new(&name, Proof::Token)).await {
                 if error.error != Code::Unavailable {
                     tracing::warn!("the token {name:?} cannot write lines: {}", error.message);
                     break;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::Hub;
 use super::frames::{Line, PART_BYTES, ToPage};
@@ -12,7 +12,7 @@ use super::socket::{Out, throttle};
 use super::text::{shown, shown_with_line_ends};
 use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
-use crate::services::all::{self, Query};
+use crate::services::all;
 use crate::services::chat::Message;
 use crate::wire::client::Entry;
 
@@ -20,10 +20,7 @@ use crate::wire::client::Entry;
 pub(super) const PAGE_LINES: u32 = 200;
 
 /// The maximum number of lines before a linked line, and in a page of search results.
-const FEW_LINES: u32 = 40;
-
-/// The number of slots that one search query scans in a chat cluster.
-const SEARCHED_SLOTS: u32 = 1000;
+pub(super) const FEW_LINES: u32 = 40;
 
 /// The rate limit for a tab's history queries.
 const QUESTIONS_MAX: (u32, Duration) = (50, Duration::from_secs(5));
@@ -102,9 +99,11 @@ pub(super) async fn answer(hub: &Hub, mut questions: mpsc::Receiver<Question>, o
 }
 
 async fn answer_one(hub: &Hub, question: Question, out: &Out) -> Option<()> {
+    let older = |slot, count| limited(&hub.reads, hub.backend.older(slot, count));
+    let newer = |slot| limited(&hub.reads, hub.backend.newer(slot));
     let answer = match question {
         Question::Older(slot) => {
-            let mut rest = before(hub, slot, PAGE_LINES).await?;
+            let mut rest = older(slot, PAGE_LINES).await?;
             loop {
                 let Span { first, next, lines } = rest.split_last(PART_BYTES);
                 if rest.lines.is_empty() {
@@ -114,16 +113,17 @@ async fn answer_one(hub: &Hub, question: Question, out: &Out) -> Option<()> {
             }
         }
         Question::Newer(slot) => {
-            let Span { first, next, lines } = from(hub, slot).await?.truncated(PART_BYTES);
+            let Span { first, next, lines } = newer(slot).await?.truncated(PART_BYTES);
             ToPage::Newer(first, next, lines)
         }
         Question::Around(slot) => {
-            let older = before(hub, slot, FEW_LINES).await?.split_last(PART_BYTES / 2);
-            let newer = from(hub, slot).await?.truncated(PART_BYTES / 2);
-            ToPage::Around(older.first, newer.next, [older.lines, newer.lines].concat())
+            let head = older(slot, FEW_LINES).await?.split_last(PART_BYTES / 2);
+            let tail = newer(slot).await?.truncated(PART_BYTES / 2);
+            ToPage::Around(head.first, tail.next, [head.lines, tail.lines].concat())
         }
         Question::Search { text, before } => {
-            let mut found = search(hub, &text, before).await?.split_last(PART_BYTES);
+            let search = hub.backend.search(hub, &text, before);
+            let mut found = limited(&hub.searches, search).await?.split_last(PART_BYTES);
             found.lines.reverse();
             let next = Some(found.first).filter(|first| *first > 0);
             ToPage::Found { text, before, lines: found.lines, next }
@@ -134,63 +134,8 @@ async fn answer_one(hub: &Hub, question: Question, out: &Out) -> Option<()> {
     Some(())
 }
 
-/// Returns up to `count` lines before a slot.
-async fn before(hub: &Hub, slot: u64, count: u32) -> Option<Span> {
-    let _turn = hub.reads.acquire().await.ok()?;
-    let Some(room) = &hub.room else { return chat_before(hub, slot, count, |_| true).await };
-    let page = room.before(Some(Slot(slot)), count, None).await.ok()?;
-    Some(Span { next: slot, ..Span::of_room(&page) })
-}
-
-/// Returns the wanted lines in `count` slots of a chat cluster, where each slot is a line.
-async fn chat_before(
-    hub: &Hub,
-    next: u64,
-    count: u32,
-    is_wanted: impl Fn(&Line) -> bool,
-) -> Option<Span> {
-    let first = next.saturating_sub(count.into());
-    let (mut lines, mut more) = (Vec::new(), Some(Slot(first)));
-    while let Some(from) = more.filter(|more| more.0 < next) {
-        let history = hub.asker.history(from).await?;
-        let entries = history.entries.iter().filter(|entry| entry.slot.0 < next);
-        lines.extend(entries.filter_map(chat_line).filter(&is_wanted));
-        more = history.next;
-    }
-    Some(Span { first, next, lines })
-}
-
-/// Returns some lines from a slot on, and none only at the end of the log.
-async fn from(hub: &Hub, first: u64) -> Option<Span> {
-    let _turn = hub.reads.acquire().await.ok()?;
-    let Some(room) = &hub.room else {
-        let entries = hub.asker.history(Slot(first)).await?.entries;
-        let lines: Vec<_> =
-            entries.iter().filter_map(chat_line).take(PAGE_LINES as usize).collect();
-        return Some(Span { first, next: lines.last().map_or(first, |last| last.slot + 1), lines });
-    };
-    let mut from = Slot(first);
-    loop {
-        let page = room.lines(&Query::From { from, limit: PAGE_LINES }).await.ok()?;
-        let span = Span::of_room(&page);
-        if !span.lines.is_empty() || page.next >= page.end {
-            return Some(Span { first, next: span.next.max(first), ..span });
-        }
-        from = page.next;
-    }
-}
-
-async fn search(hub: &Hub, term: &str, before: Option<u64>) -> Option<Span> {
-    let _turn = hub.searches.acquire().await.ok()?;
-    if let Some(room) = &hub.room {
-        let page = room.before(before.map(Slot), FEW_LINES, Some(term)).await.ok()?;
-        return Some(Span::of_room(&page));
-    }
-    let before = match before {
-        Some(before) => before,
-        None => hub.lines.end().await,
-    };
-    let term = term.to_lowercase();
-    let has_term = |text: &String| text.to_lowercase().contains(&term);
-    chat_before(hub, before, SEARCHED_SLOTS, |it| has_term(&it.text) || has_term(&it.name)).await
+/// Runs a read once a permit is free.
+async fn limited(permits: &Semaphore, read: impl Future<Output = Option<Span>>) -> Option<Span> {
+    let _permit = permits.acquire().await.ok()?;
+    read.await
 }

@@ -15,6 +15,7 @@
 //! | `log_id` | detects that the cluster's log was replaced |
 
 mod asker;
+mod backend;
 mod board;
 mod entry;
 mod feed;
@@ -50,6 +51,7 @@ use crate::cluster::Cluster;
 use crate::net::dns::limit_unsent;
 use crate::services::all::client::RoomClient;
 use asker::Asker;
+use backend::Backend;
 use board::Board;
 use entry::Entry;
 pub(crate) use entry::{Rules, Secret};
@@ -103,6 +105,7 @@ struct Hub {
     others: Vec<String>,
     entry: Arc<Entry>,
     asker: Asker,
+    backend: Box<dyn Backend>,
     /// The shared client for the features that only an `all` cluster has.
     room: Option<RoomClient>,
     searches: Semaphore,
@@ -124,37 +127,34 @@ struct Hub {
 impl Hub {
     fn open(mut clusters: Clusters, others: Vec<String>, entry: Arc<Entry>) -> Hub {
         let (chat, mut tasks) = (clusters.chat.clone(), JoinSet::new());
-        let room = chat.runs_all().then(|| RoomClient::open(&chat));
-        if room.is_some() {
+        let (asker, said, lines) = (Asker::open(&chat), Arc::new(Notify::new()), Lines::new());
+        let (nodes, news) = (Nodes::watch(&chat, &asker, &mut tasks), Arc::new(Notify::new()));
+        let (backend, room): (Box<dyn Backend>, _) = if chat.runs_all() {
             (clusters.polls, clusters.locks) = (Some(chat.clone()), Some(chat.clone()));
-        }
+            let room = RoomClient::open(&chat);
+            tasks.spawn(feed::of_room((chat, nodes.clone()), news.clone(), lines.clone()));
+            (Box::new(room.clone()), Some(room))
+        } else {
+            let sources = (chat, asker.clone(), nodes.clone());
+            tasks.spawn(feed::of_chat(sources, Arc::clone(&said), lines.clone()));
+            (Box::new(asker.clone()), None)
+        };
         let (publish_people, people) = watch::channel(Board::default());
         let (publish_locks, locks) = watch::channel(Board::default());
         let (publish_silent, silent) = watch::channel(Board::default());
         let (publish_people, publish_silent) = (Arc::new(publish_people), Arc::new(publish_silent));
         let here = Here::new(Arc::clone(&publish_people));
-        let polls = Arc::new(Polls::new(clusters.polls.as_ref(), room.clone()));
+        let polls = Arc::new(Polls::new(clusters.polls.as_ref(), room.clone(), news));
         tasks.spawn(Arc::clone(&polls).watch(publish_people, Arc::clone(&publish_silent)));
         if let Some(cluster) = clusters.locks.clone() {
             tasks.spawn(locks::watch(cluster, publish_locks, publish_silent));
-        }
-        let (asker, said, lines) = (Asker::open(&chat), Arc::new(Notify::new()), Lines::new());
-        let nodes = Nodes::watch(&chat, &asker, &mut tasks);
-        if room.is_some() {
-            tasks.spawn(feed::of_room(
-                (chat, nodes.clone()),
-                Arc::clone(&polls.news),
-                lines.clone(),
-            ));
-        } else {
-            let sources = (chat, asker.clone(), nodes.clone());
-            tasks.spawn(feed::of_chat(sources, Arc::clone(&said), lines.clone()));
         }
         Hub {
             clusters,
             others,
             entry,
             asker,
+            backend,
             room,
             searches: Semaphore::new(SEARCHES_MAX),
             reads: Semaphore::new(READS_MAX),

@@ -196,18 +196,7 @@ impl<'a> Agent<'a> {
     /// Asks the room whether the person may use a name, and records the answer.
     async fn identify(&self, name: &str, claims: bool) -> Result<(), String> {
         let by = Actor::new(name, proof(self.visitor));
-        let member = match (&self.hub.room, by.proof) {
-            (None, _) => None,
-            // A page without a secret may use any name that nobody has claimed.
-            (Some(room), Proof::None) => match room.identify(by).await {
-                Ok(_) | Err(room::Error::Refused(Refusal::NotClaimed)) => None,
-                Err(why) => return Err(sentence(why)),
-            },
-            (Some(room), Proof::Secret(_)) if !claims => {
-                Some(room.identify(by).await.map_err(sentence)?)
-            }
-            (Some(room), _) => Some(room.claim(by).await.map_err(sentence)?),
-        };
+        let member = self.hub.backend.check_name(by, claims).await?;
         self.person.send_modify(|person| {
             if let Some(all::Member { name, claim, votes }) = member {
                 person.name = Some(String::from_utf8_lossy(&name).into_owned());

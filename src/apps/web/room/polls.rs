@@ -62,6 +62,10 @@ pub(super) struct Polls {
     /// A read-only session; `None` without a poll service.
     client: Option<PollClient>,
     room: Option<RoomClient>,
+    /// The offset of the poll service's ids: [`SERVICE_IDS`] if the room has polls too, or else 0.
+    offset: u64,
+    /// Whether the poll service runs on an `all` cluster, where the room owns the names.
+    pub(super) has_owned_names: bool,
     pub(super) snapshot: watch::Sender<Snapshot>,
     /// The joined names, and the time just before they were queried.
     joined: watch::Sender<Option<(Instant, BTreeSet<Bytes>)>>,
@@ -73,14 +77,20 @@ pub(super) struct Polls {
 }
 
 impl Polls {
-    pub(super) fn new(cluster: Option<&Cluster>, room: Option<RoomClient>) -> Polls {
+    pub(super) fn new(
+        cluster: Option<&Cluster>,
+        room: Option<RoomClient>,
+        news: Arc<Notify>,
+    ) -> Polls {
         let terms = Terms { ttl: Duration::ZERO, ..Terms::default() };
         Polls {
             client: cluster.map(|cluster| PollClient::open(cluster, terms)),
+            offset: if room.is_some() { SERVICE_IDS } else { 0 },
+            has_owned_names: cluster.is_some_and(Cluster::runs_all),
             room,
             snapshot: watch::Sender::default(),
             joined: watch::Sender::default(),
-            news: Arc::default(),
+            news,
             ballots: Mutex::default(),
         }
     }
@@ -96,13 +106,9 @@ impl Polls {
         })
     }
 
-    fn offset(&self) -> u64 {
-        if self.room.is_some() { SERVICE_IDS } else { 0 }
-    }
-
     /// Converts a page's poll id to an id of the poll service; `None` for a poll of the room.
     pub(super) fn in_service(&self, id: u64) -> Option<PollId> {
-        id.checked_sub(self.offset()).map(PollId)
+        id.checked_sub(self.offset).map(PollId)
     }
 
     /// Returns the open and the last closed polls as this person sees them.
@@ -134,7 +140,7 @@ impl Polls {
             let is_own = self.ballots().contains(&(poll.id, name.clone(), person.browser));
             let answer = own.copied().flatten().filter(|_| is_own);
             OpenPoll {
-                id: poll.id.0 + self.offset(),
+                id: poll.id.0 + self.offset,
                 question: shown(&poll.question),
                 asked: poll.asked(),
                 voted: poll.voted(),
@@ -233,13 +239,13 @@ impl Polls {
     async fn page(&self, before: Option<u64>) -> Option<(Vec<PastPoll>, Option<u64>)> {
         let Some(client) = &self.client else { return Some((Vec::new(), None)) };
         let end = self.snapshot.borrow().last.0 + 1;
-        if self.room.is_some() && before.is_none_or(|before| before < SERVICE_IDS) {
+        if before.unwrap_or(0) < self.offset {
             let polls = self.of_room(&Query::Polls { before: before.map(PollId) }).await?;
             let next = polls.last().map(|poll| poll.id.0).filter(|id| *id > 1);
             let next = next.or((end > 1).then_some(end + SERVICE_IDS));
             return Some((polls.iter().filter_map(room_result).collect(), next));
         }
-        let before = before.map_or(end, |before| before - self.offset());
+        let before = before.map_or(end, |before| before - self.offset);
         let first = before.saturating_sub(RESULTS).max(1);
         let (mut past, mut after) = (Vec::new(), Some(PollId(first - 1)));
         while let Some(from) = after.filter(|after| after.0 + 1 < before) {
@@ -249,12 +255,12 @@ impl Polls {
             after = next;
         }
         past.reverse();
-        Some((past, (first > 1).then(|| first + self.offset())))
+        Some((past, (first > 1).then(|| first + self.offset)))
     }
 
     fn service_result(&self, row: &Row) -> Option<PastPoll> {
         let Tally { poll, yes, no, abstained } = row.tally?;
-        let (id, question, counts) = (poll.0 + self.offset(), shown(&row.question), vec![yes, no]);
+        let (id, question, counts) = (poll.0 + self.offset, shown(&row.question), vec![yes, no]);
         Some(PastPoll { id, question, counts, yes, no, abstained, ..PastPoll::default() })
     }
 

@@ -3,14 +3,15 @@
 
 use bytes::Bytes;
 
+use super::backend::Backend;
 use super::entry::Secret;
 use crate::client::{self, Client, Options, Reply, Ticket};
-use crate::cluster::{Cluster, Service};
+use crate::cluster::Cluster;
 use crate::paxos::ClientId;
-use crate::services::all;
 
 /// The session that carries a page's lines. It connects when the user sends the first line.
 pub(super) struct Session {
+    service: &'static str,
     id: ClientId,
     /// The last request number from an earlier connection; `None` if the session is new.
     after: Option<u64>,
@@ -22,26 +23,24 @@ pub(super) struct Session {
 
 /// Hashes a page's id into a separate namespace of session ids, so that a page cannot act in
 /// another client's session, such as a lock holder's.
-fn own_id(kind: &str, id: &str) -> ClientId {
+pub(super) fn own_id(kind: &str, id: &str) -> ClientId {
     let hash = Secret::of(kind, id).0;
     ClientId(u128::from_le_bytes(std::array::from_fn(|at| hash[at])))
 }
 
 impl Session {
     /// Returns `None` if `text` is not a valid session id.
-    pub(super) fn new(room: &Cluster, text: &str, after: Option<u64>) -> Option<Session> {
+    pub(super) fn new(backend: &dyn Backend, text: &str, after: Option<u64>) -> Option<Session> {
         let id = ClientId(u128::from_str_radix(text, 16).ok()?);
-        // In a chat cluster, the session may go on at a gateway of an earlier release.
-        let id = if room.runs_all() { own_id("session", text) } else { id };
-        Some(Session { id, after, last: after.unwrap_or(0), client: None })
+        let (service, id) = backend.session(text, id);
+        Some(Session { service, id, after, last: after.unwrap_or(0), client: None })
     }
 
     pub(super) async fn submit(&mut self, room: &Cluster, line: Bytes) -> Option<Ticket> {
-        let service = if room.runs_all() { all::NAME } else { Service::Chat.name() };
         let client = self.client.get_or_insert_with(|| match self.after {
             // The nodes may later forget only a session that no other gateway has used.
-            None => Client::open_service(service, room, self.id, Options::default()),
-            Some(after) => Client::resume(service, room, self.id, after),
+            None => Client::open_service(self.service, room, self.id, Options::default()),
+            Some(after) => Client::resume(self.service, room, self.id, after),
         });
         let ticket = client.submit(line).await.ok()?;
         self.last = ticket.number;

@@ -25,14 +25,13 @@ use super::log_id::LogId;
 use super::person::{Agent, Person, Request, proof, sentence};
 use super::session::Session;
 use super::socket::{self, ALIVE, ActionId, BEAT, End, Incoming, Out, Outgoing, SILENCE, throttle};
-use super::text::{check_line, check_name};
+use super::text::check_name;
 use super::voter::Voter;
 use crate::apps::web::site;
 use crate::client::{self, Ticket};
 use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
-use crate::services::all::{Actor, Command, Refusal};
-use crate::services::chat::Message;
+use crate::services::all::Refusal;
 
 /// The rate limit for a tab's lines. Excess lines wait in the page.
 const LINES_MAX: (u32, Duration) = (20, Duration::from_secs(5));
@@ -99,7 +98,7 @@ impl Page<'_> {
     ) -> End {
         let Page { hub, hello, visitor } = self;
         let is_sound = [hello.after, hello.next].into_iter().flatten().all(|it| it <= NUMBER_MAX);
-        let session = Session::new(&hub.clusters.chat, &hello.session, hello.after);
+        let session = Session::new(&*hub.backend, &hello.session, hello.after);
         let Some(session) = session.filter(|_| is_sound) else { return End::sorry(BAD_SESSION) };
         let mut log = hub.nodes.log.clone();
         log.mark_unchanged();
@@ -358,7 +357,7 @@ impl Reader<'_> {
                 self.request(Request::Do(id, ask)).await
             }
             FromPage::Session(id) => {
-                let session = Session::new(&self.page.hub.clusters.chat, &id, None);
+                let session = Session::new(&*self.page.hub.backend, &id, None);
                 let session = session.ok_or_else(|| End::sorry(BAD_SESSION))?;
                 mem::replace(&mut self.session, session).leave().await;
                 Ok(())
@@ -386,18 +385,13 @@ impl Reader<'_> {
             return Err(End::sorry(BAD_SESSION));
         }
         let name = visitor.login.clone().unwrap_or(name);
-        let is_all = hub.room.is_some();
-        let refusal = check_name(&name).and_then(|()| check_line(&text, is_all)).err();
-        let line = match &refusal {
+        let command = check_name(&name).and_then(|()| hub.backend.say(name, proof(visitor), text));
+        let (line, refusal) = match command {
+            Ok(line) => (line, None),
             // A page of an earlier release would resend a refused line for ever, so disconnect it.
-            Some(why) if visitor.key.is_none() => return Err(End::sorry(why)),
+            Err(why) if visitor.key.is_none() => return Err(End::sorry(why)),
             // Submit an empty command, which only consumes the request number.
-            Some(_) => Bytes::new(),
-            None if is_all => {
-                let by = Actor::new(name, proof(visitor));
-                Command::Say { by, key: None, text: text.into() }.encode()
-            }
-            None => Message { sender: name.into(), text: text.into() }.encode(),
+            Err(why) => (Bytes::new(), Some(why)),
         };
         throttle(&mut self.lines).await;
         self.page.until_log_is_known().await;

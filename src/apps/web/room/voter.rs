@@ -133,7 +133,7 @@ impl<'a> Voter<'a> {
 
     async fn report_elsewhere(&mut self, is_elsewhere: bool) {
         // On an `all` cluster, both windows are the same person, and both can vote.
-        if !self.cluster.runs_all() && self.is_elsewhere != is_elsewhere {
+        if !self.polls.has_owned_names && self.is_elsewhere != is_elsewhere {
             self.is_elsewhere = is_elsewhere;
             self.out.send(&if is_elsewhere { ToPage::Elsewhere } else { ToPage::Here }).await;
         }
@@ -220,7 +220,7 @@ impl<'a> Voter<'a> {
                 let outcome =
                     if name.is_some() && *takes_over { self.join().await? } else { Ok(()) };
                 // Polls of the room need no joined name.
-                Ok(if self.cluster.runs_all() { Ok(()) } else { outcome })
+                Ok(if self.polls.has_owned_names { Ok(()) } else { outcome })
             }
             Order::Vote { poll, yes, .. } => self.vote(*poll, *yes).await,
             Order::Open { id, question, seconds } => {

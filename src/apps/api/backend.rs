@@ -1,0 +1,191 @@
+//! The operations on lines and polls, implemented once for each kind of cluster.
+
+use std::fmt::Debug;
+
+use futures_util::future::BoxFuture;
+
+use super::error::{Code, Error};
+use super::input::{Body, Key, check_text};
+use super::lines::{Line, Page, TEXT_BYTES_MAX};
+use super::polls::{Poll, new_poll};
+use super::service::{Service, decode};
+use crate::paxos::Slot;
+use crate::services::all::{self, Actor, Answer, Command, Event, Query, Refusal, Reply};
+use crate::services::chat::{History, HistoryAsk, Message};
+use crate::services::poll::{self, Ask, PollId, Question, Said, ServiceMessage};
+use crate::wire::{client::Entry, codec};
+
+/// The maximum number of queries per call that skip archive entries other than chat lines.
+const QUERIES_MAX: usize = 16;
+
+type Call<'a, T> = BoxFuture<'a, Result<T, Error>>;
+
+/// The cluster behind the routes for lines or polls. A gateway chooses it once, at its start.
+pub(super) trait Backend: Debug + Send + Sync {
+    fn service(&self) -> &Service;
+    /// Validates and appends a line, and returns its slot.
+    fn append(&self, by: Actor, key: Key, text: String) -> Call<'_, Slot>;
+    /// Reads up to `limit` lines from a slot on.
+    fn page(&self, from: Slot, limit: usize) -> Call<'_, Page>;
+    /// Decodes an archive entry from a subscription.
+    fn event(&self, entry: &[u8]) -> Option<Event>;
+    /// Reserves the actor's name, if the cluster has owned names.
+    fn claim(&self, by: Actor) -> Call<'_, ()>;
+    fn open_poll(&self, by: Actor, key: Key, body: Body) -> Call<'_, PollId>;
+    fn close_poll(&self, by: Actor, poll: PollId) -> Call<'_, ()>;
+    fn poll(&self, poll: PollId) -> Call<'_, Option<Poll>>;
+}
+
+/// The room of an `all` cluster.
+#[derive(Debug)]
+pub(super) struct RoomBackend(pub(super) Service);
+
+/// A cluster that runs only the chat service or only the poll service.
+#[derive(Debug)]
+pub(super) struct SingleBackend(pub(super) Service);
+
+impl RoomBackend {
+    /// Sends a command to the room. A refusal becomes an error.
+    async fn command(&self, command: Command) -> Result<Reply, Error> {
+        let (slot, reply) = self.0.submit(command.encode()).await?;
+        match Reply::decode(slot, &reply).ok_or_else(Error::unexpected)? {
+            Reply::Refused(refusal) => Err(refusal.into()),
+            reply => Ok(reply),
+        }
+    }
+}
+
+impl Backend for RoomBackend {
+    fn service(&self) -> &Service {
+        &self.0
+    }
+
+    fn append(&self, by: Actor, Key(key): Key, text: String) -> Call<'_, Slot> {
+        Box::pin(async move {
+            check_text("the text", &text, TEXT_BYTES_MAX, &['\t', '\n'])?;
+            let reply = self.command(Command::Say { by, key, text: text.into() }).await?;
+            if let Reply::Said { slot, .. } = reply { Ok(slot) } else { Err(Error::unexpected()) }
+        })
+    }
+
+    fn page(&self, from: Slot, limit: usize) -> Call<'_, Page> {
+        Box::pin(async move {
+            let mut page = Page { lines: Vec::new(), next: from.0, more: true };
+            for _ in 0..QUERIES_MAX {
+                let query = Query::From { from: Slot(page.next), limit: limit as u32 };
+                let Answer::Lines(found) = self.0.query_page(query.encode()).await? else {
+                    return Err(Error::unexpected());
+                };
+                page.lines.extend(found.lines.into_iter().map(|(slot, it)| Line::new(slot, it)));
+                (page.next, page.more) = (page.next.max(found.next.0), found.next < found.end);
+                if !page.lines.is_empty() || !page.more {
+                    break;
+                }
+            }
+            Ok(page)
+        })
+    }
+
+    fn event(&self, entry: &[u8]) -> Option<Event> {
+        Event::decode(entry)
+    }
+
+    fn claim(&self, by: Actor) -> Call<'_, ()> {
+        Box::pin(async move { self.command(Command::Claim { by }).await.map(drop) })
+    }
+
+    fn open_poll(&self, by: Actor, Key(key): Key, body: Body) -> Call<'_, PollId> {
+        Box::pin(async move {
+            let reply = self.command(Command::Open { by, key, poll: new_poll(&body)? }).await?;
+            if let Reply::Opened { poll, .. } = reply { Ok(poll) } else { Err(Error::unexpected()) }
+        })
+    }
+
+    fn close_poll(&self, by: Actor, poll: PollId) -> Call<'_, ()> {
+        Box::pin(async move { self.command(Command::Close { by, poll }).await.map(drop) })
+    }
+
+    fn poll(&self, poll: PollId) -> Call<'_, Option<Poll>> {
+        Box::pin(async move {
+            match self.0.query(Query::Poll(poll).encode()).await? {
+                Answer::Polls(mut polls) => Ok(polls.pop().map(Poll::from)),
+                _ => Err(Error::unexpected()),
+            }
+        })
+    }
+}
+
+impl Backend for SingleBackend {
+    fn service(&self) -> &Service {
+        &self.0
+    }
+
+    fn append(&self, by: Actor, key: Key, text: String) -> Call<'_, Slot> {
+        Box::pin(async move {
+            refuse_key(key)?;
+            check_text("the text", &text, TEXT_BYTES_MAX, &['\t'])?;
+            let message = Message { sender: by.name.shown, text: text.into() };
+            Ok(self.0.submit(message.encode()).await?.0)
+        })
+    }
+
+    fn page(&self, from: Slot, limit: usize) -> Call<'_, Page> {
+        Box::pin(async move {
+            let query = codec::encode(&HistoryAsk { from });
+            let History { entries, next } = self.0.query_page(query.into()).await?;
+            let more = next.is_some() || entries.len() > limit;
+            let line = |it: &Entry| Some(Line::new(it.slot, self.event(&it.body)?.into_line()?));
+            let lines: Vec<_> = entries.iter().take(limit).filter_map(line).collect();
+            Ok(Page { next: lines.last().map_or(from.0, |it| it.slot + 1), lines, more })
+        })
+    }
+
+    fn event(&self, entry: &[u8]) -> Option<Event> {
+        let Message { sender, text } = Message::decode(entry)?;
+        Some(Event::Line(all::Line { time_ms: None, claim: None, sender, text: Some(text) }))
+    }
+
+    fn claim(&self, _: Actor) -> Call<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn open_poll(&self, _: Actor, key: Key, body: Body) -> Call<'_, PollId> {
+        Box::pin(async move {
+            refuse_key(key)?;
+            let poll = new_poll(&body)?;
+            if !poll.choices.is_empty() {
+                let message = "a `poll` cluster asks only for yes or no: leave out `choices`";
+                return Err(Code::Unsupported.with(message));
+            }
+            let ask = Ask::Open { question: poll.question.into(), for_ms: poll.for_ms };
+            match decode(&self.0.submit(ask.encode()).await?.1)? {
+                Said::Opened { poll, .. } => Ok(poll),
+                Said::Refused(poll::Refusal::TooManyPolls) => {
+                    Err(Code::Limit.with("too many polls are open: close the oldest"))
+                }
+                _ => Err(Error::unexpected()),
+            }
+        })
+    }
+
+    fn close_poll(&self, _: Actor, poll: PollId) -> Call<'_, ()> {
+        Box::pin(async move {
+            let reply: Said = decode(&self.0.submit(Ask::Close { poll }.encode()).await?.1)?;
+            if reply == Said::NoSuchPoll { Err(Refusal::NoSuchPoll.into()) } else { Ok(()) }
+        })
+    }
+
+    fn poll(&self, poll: PollId) -> Call<'_, Option<Poll>> {
+        Box::pin(async move {
+            match self.0.query(Question::Show { poll }.encode()).await? {
+                poll::Answer::Show(poll) => Ok(poll.map(Poll::from)),
+                _ => Err(Error::unexpected()),
+            }
+        })
+    }
+}
+
+fn refuse_key(Key(key): Key) -> Result<(), Error> {
+    let why = "only a cluster with service = \"all\" remembers keys: leave out Idempotency-Key";
+    if key.is_some() { Err(Code::Unsupported.with(why)) } else { Ok(()) }
+}

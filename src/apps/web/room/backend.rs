@@ -1,0 +1,143 @@
+//! The operations on lines and names, implemented once for `chat` and once for `all` clusters.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::asker::Asker;
+use super::history::{FEW_LINES, PAGE_LINES, Span, chat_line};
+use super::person::sentence;
+use super::text::check_line;
+use super::{Hub, frames::Line, session::own_id};
+use crate::cluster::Service;
+use crate::paxos::{ClientId, Slot};
+use crate::services::all::client::{Error, RoomClient};
+use crate::services::all::{self, Actor, Command, Member, Proof, Query, Refusal};
+use crate::services::chat::Message;
+
+/// The number of slots that one search query scans in a chat cluster.
+const SEARCHED_SLOTS: u32 = 1000;
+
+/// A read of lines, which yields `None` if the nodes refuse the gateway.
+type Read<'a> = BoxFuture<'a, Option<Span>>;
+
+/// The cluster behind the room's lines and names. A hub chooses it once, when it opens.
+pub(super) trait Backend: Send + Sync {
+    /// Returns the service and the id of a page's session, from that id as text and as a number.
+    fn session(&self, text: &str, id: ClientId) -> (&'static str, ClientId);
+    /// Validates the text of a line, and encodes the command that appends it.
+    fn say(&self, name: String, proof: Proof, text: String) -> Result<Bytes, String>;
+    /// Returns up to `count` lines before a slot.
+    fn older(&self, slot: u64, count: u32) -> Read<'_>;
+    /// Returns a page of lines from a slot on. The page is empty only at the end of the log.
+    fn newer(&self, first: u64) -> Read<'_>;
+    /// Returns a page of the lines that contain `term`, before a slot or the end of the log.
+    fn search<'a>(&'a self, hub: &'a Hub, term: &'a str, before: Option<u64>) -> Read<'a>;
+    /// Checks that the actor may use its name, and returns the name's claim if it has one.
+    fn check_name(&self, by: Actor, claims: bool) -> BoxFuture<'_, Result<Option<Member>, String>>;
+}
+
+impl Backend for RoomClient {
+    fn session(&self, text: &str, _: ClientId) -> (&'static str, ClientId) {
+        (all::NAME, own_id("session", text))
+    }
+
+    fn say(&self, name: String, proof: Proof, text: String) -> Result<Bytes, String> {
+        check_line(&text, true)?;
+        Ok(Command::Say { by: Actor::new(name, proof), key: None, text: text.into() }.encode())
+    }
+
+    fn older(&self, slot: u64, count: u32) -> Read<'_> {
+        Box::pin(async move {
+            let page = self.before(Some(Slot(slot)), count, None).await.ok()?;
+            Some(Span { next: slot, ..Span::of_room(&page) })
+        })
+    }
+
+    fn newer(&self, first: u64) -> Read<'_> {
+        Box::pin(async move {
+            let mut from = Slot(first);
+            loop {
+                let page = self.lines(&Query::From { from, limit: PAGE_LINES }).await.ok()?;
+                let span = Span::of_room(&page);
+                if !span.lines.is_empty() || page.next >= page.end {
+                    return Some(Span { first, next: span.next.max(first), ..span });
+                }
+                from = page.next;
+            }
+        })
+    }
+
+    fn search<'a>(&'a self, _: &'a Hub, term: &'a str, before: Option<u64>) -> Read<'a> {
+        let page = self.before(before.map(Slot), FEW_LINES, Some(term));
+        Box::pin(async move { Some(Span::of_room(&page.await.ok()?)) })
+    }
+
+    fn check_name(&self, by: Actor, claims: bool) -> BoxFuture<'_, Result<Option<Member>, String>> {
+        Box::pin(async move {
+            match by.proof {
+                // A page without a secret may use any name that nobody has claimed.
+                Proof::None => match self.identify(by).await {
+                    Ok(_) | Err(Error::Refused(Refusal::NotClaimed)) => Ok(None),
+                    Err(why) => Err(sentence(why)),
+                },
+                Proof::Secret(_) if !claims => self.identify(by).await.map(Some).map_err(sentence),
+                _ => self.claim(by).await.map(Some).map_err(sentence),
+            }
+        })
+    }
+}
+
+impl Backend for Asker {
+    /// Uses the page's id unchanged, so that a gateway of an earlier release can resume it.
+    fn session(&self, _: &str, id: ClientId) -> (&'static str, ClientId) {
+        (Service::Chat.name(), id)
+    }
+
+    fn say(&self, name: String, _: Proof, text: String) -> Result<Bytes, String> {
+        check_line(&text, false)?;
+        Ok(Message { sender: name.into(), text: text.into() }.encode())
+    }
+
+    fn older(&self, slot: u64, count: u32) -> Read<'_> {
+        Box::pin(chat_before(self, slot, count, |_| true))
+    }
+
+    fn newer(&self, first: u64) -> Read<'_> {
+        Box::pin(async move {
+            let entries = self.history(Slot(first)).await?.entries;
+            let lines = Vec::from_iter(entries.iter().filter_map(chat_line).take(PAGE_LINES as _));
+            Some(Span { first, next: lines.last().map_or(first, |last| last.slot + 1), lines })
+        })
+    }
+
+    fn search<'a>(&'a self, hub: &'a Hub, term: &'a str, before: Option<u64>) -> Read<'a> {
+        Box::pin(async move {
+            let before = if let Some(slot) = before { slot } else { hub.lines.end().await };
+            let term = term.to_lowercase();
+            let has = |text: &String| text.to_lowercase().contains(&term);
+            chat_before(self, before, SEARCHED_SLOTS, |it| has(&it.text) || has(&it.name)).await
+        })
+    }
+
+    fn check_name(&self, _: Actor, _: bool) -> BoxFuture<'_, Result<Option<Member>, String>> {
+        Box::pin(async { Ok(None) })
+    }
+}
+
+/// Returns the matching lines in the `count` slots of a chat cluster before `next`.
+async fn chat_before(
+    asker: &Asker,
+    next: u64,
+    count: u32,
+    is_wanted: impl Fn(&Line) -> bool,
+) -> Option<Span> {
+    let first = next.saturating_sub(count.into());
+    let (mut lines, mut more) = (Vec::new(), Some(Slot(first)));
+    while let Some(from) = more.filter(|more| more.0 < next) {
+        let history = asker.history(from).await?;
+        let entries = history.entries.iter().filter(|entry| entry.slot.0 < next);
+        lines.extend(entries.filter_map(chat_line).filter(&is_wanted));
+        more = history.next;
+    }
+    Some(Span { first, next, lines })
+}
