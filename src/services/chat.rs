@@ -50,8 +50,7 @@ pub struct History {
     pub next: Option<Slot>,
 }
 
-/// The maximum size of a page of history, in bytes. A page holds at least one message, however
-/// long.
+/// The maximum bytes in a page of history. A page holds at least one message, however long.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 
 impl Message {

@@ -132,8 +132,7 @@ mod tests {
     use crate::services::lock;
     use crate::services::poll::{Ask, Server, ServiceMessage};
 
-    /// Fails if a service takes unreadable bytes for an empty state, or if a wrapper does not
-    /// forward the error.
+    /// Fails if a service restores a foreign snapshot, or if a wrapper drops the error.
     #[test]
     fn a_service_reads_only_its_own_snapshots() {
         for reader in Service::ALL {
@@ -150,8 +149,7 @@ mod tests {
         }
     }
 
-    /// Fails if a client may use another's name or operator rights, or is refused a permitted
-    /// command.
+    /// Fails if a client may use another's name or operator rights, or lacks a common right.
     #[test]
     fn rights_depend_on_the_name_in_the_certificate() {
         let bytes = Bytes::from_static;

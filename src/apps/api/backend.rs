@@ -8,7 +8,7 @@ use super::error::{Code, Error};
 use super::input::{Body, Key, check_text};
 use super::lines::{Line, Page, TEXT_BYTES_MAX};
 use super::polls::{Poll, new_poll};
-use super::service::{Service, decode};
+use super::service::{ServiceClient, decode};
 use crate::paxos::Slot;
 use crate::services::all::{self, Actor, Answer, Command, Event, Query, Refusal, Reply};
 use crate::services::chat::{History, HistoryAsk, Message};
@@ -22,7 +22,7 @@ type Call<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 /// The cluster behind the routes for lines or polls. A gateway chooses it once, at its start.
 pub(super) trait Backend: Debug + Send + Sync {
-    fn service(&self) -> &Service;
+    fn service(&self) -> &ServiceClient;
     /// Validates and appends a line, and returns its slot.
     fn append(&self, by: Actor, key: Key, text: String) -> Call<'_, Slot>;
     /// Reads up to `limit` lines from a slot on.
@@ -38,11 +38,11 @@ pub(super) trait Backend: Debug + Send + Sync {
 
 /// The room of an `all` cluster.
 #[derive(Debug)]
-pub(super) struct RoomBackend(pub(super) Service);
+pub(super) struct RoomBackend(pub(super) ServiceClient);
 
 /// A cluster that runs only the chat service or only the poll service.
 #[derive(Debug)]
-pub(super) struct SingleBackend(pub(super) Service);
+pub(super) struct SingleBackend(pub(super) ServiceClient);
 
 impl RoomBackend {
     /// Sends a command to the room. A refusal becomes an error.
@@ -56,7 +56,7 @@ impl RoomBackend {
 }
 
 impl Backend for RoomBackend {
-    fn service(&self) -> &Service {
+    fn service(&self) -> &ServiceClient {
         &self.0
     }
 
@@ -116,7 +116,7 @@ impl Backend for RoomBackend {
 }
 
 impl Backend for SingleBackend {
-    fn service(&self) -> &Service {
+    fn service(&self) -> &ServiceClient {
         &self.0
     }
 

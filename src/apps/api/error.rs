@@ -44,7 +44,6 @@ pub(super) struct Error {
 }
 
 impl Code {
-    /// Returns an error of this kind.
     pub(super) fn with(self, message: impl Into<String>) -> Error {
         Error { error: self, message: message.into() }
     }

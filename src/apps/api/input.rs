@@ -140,7 +140,6 @@ impl Kind {
     }
 }
 
-/// Parses a JSON object.
 pub(super) fn json<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     // serde would also take the fields of a struct from an array.
     if !text.trim_start().starts_with('{') {

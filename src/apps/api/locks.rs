@@ -22,7 +22,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::caller::{Caller, Writer};
 use super::error::{Code, Error};
 use super::input::{NoParams, Params, Segments, check_id, check_text, lossy};
-use super::service::{CALL_TIMEOUT, Service, decode, unavailable};
+use super::service::{CALL_TIMEOUT, ServiceClient, decode, unavailable};
 use super::{Gateway, digest};
 use crate::client::{self, Client};
 use crate::net::tls;
@@ -37,8 +37,7 @@ const TTL_MS: RangeInclusive<u64> = 1000..=24 * 60 * 60 * 1000;
 /// The maximum time that one call waits. HTTP clients and proxies commonly give up after 10 s.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
-/// The interval at which a waiting call polls its hold. The grant notice may go to another call for
-/// the same hold.
+/// The interval at which a waiting call polls its hold, since another call may get the notice.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize, IntoParams)]
@@ -162,7 +161,7 @@ pub(super) async fn acquire(
         tokio::select! {
             Ok(_) = notices.recv() => {}
             () = sleep_until(until.min(Instant::now() + POLL_INTERVAL)) => {}
-            () = gateway.dismisses(&caller) => return Err(waiting),
+            () = gateway.interrupted(&caller) => return Err(waiting),
         }
     }
 }
@@ -272,7 +271,7 @@ fn lock_names(list: &str) -> Result<Vec<Bytes>, Error> {
 
 /// The session of a hold, for the duration of one call.
 struct Hold<'a> {
-    locks: &'a Service,
+    locks: &'a ServiceClient,
     names: Vec<Bytes>,
     session: ClientId,
     client: Client,
@@ -281,7 +280,7 @@ struct Hold<'a> {
 impl<'a> Hold<'a> {
     /// Connects to the session. `ttl` has an effect only if this call begins the session.
     fn open(
-        locks: &'a Service,
+        locks: &'a ServiceClient,
         caller: &Caller,
         path: &HoldPath,
         ttl: Duration,

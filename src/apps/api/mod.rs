@@ -8,8 +8,7 @@
 //! | `tokens` | the tokens file |
 //! | `service`, `backend` | the shared cluster clients; the commands for each kind of cluster |
 //!
-//! **Architecture invariant:** a gateway keeps no state that a later call needs, so any call may go
-//! to any gateway.
+//! **Architecture invariant:** gateways are stateless, so any call may go to any gateway.
 //!
 //! Nodes see only the gateway's certificate. The gateway therefore puts the caller's name into each
 //! command, and no route sends a command that needs operator rights.
@@ -43,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 use self::backend::{Backend, RoomBackend, SingleBackend};
 use self::caller::Caller;
 use self::error::{Code, Error};
-use self::service::Service;
+use self::service::ServiceClient;
 use self::stream::Feed;
 use self::tokens::Tokens;
 pub(crate) use self::tokens::{TokenFile, TokenFileError};
@@ -52,7 +51,6 @@ use crate::cluster::{self, Cluster};
 use crate::net::http;
 use crate::services::all;
 
-/// The maximum number of open streams.
 const STREAMS_MAX: usize = 256;
 
 /// The maximum number of concurrent calls. Each call for a hold opens its own connection to the
@@ -68,7 +66,7 @@ const LIMITS: http::Limits = http::Limits { connections: 1024, bytes_per_second:
 #[derive(Debug)]
 struct Gateway {
     lines: Option<Box<dyn Backend>>,
-    locks: Option<Service>,
+    locks: Option<ServiceClient>,
     polls: Option<Box<dyn Backend>>,
     feed: Feed,
     /// The current tokens; `None` if callers need none.
@@ -97,9 +95,9 @@ pub(crate) async fn serve(
     ending: CancellationToken,
 ) {
     let (of_all, singles): (Vec<_>, Vec<_>) = clusters.iter().partition(|it| it.runs_all());
-    let in_all = |name| Some(Service::new(name, of_all.first()?));
+    let in_all = |name| Some(ServiceClient::new(name, of_all.first()?));
     let single = |wanted: cluster::Service| {
-        Some(Service::new(wanted.name(), singles.iter().find(|it| it.service == wanted)?))
+        Some(ServiceClient::new(wanted.name(), singles.iter().find(|it| it.service == wanted)?))
     };
     let backend = |wanted| match single(wanted) {
         Some(service) => Some(Box::new(SingleBackend(service)) as Box<dyn Backend>),
@@ -171,7 +169,7 @@ impl Gateway {
         self.lines.as_deref().ok_or_else(|| no_service("chat"))
     }
 
-    fn locks(&self) -> Result<&Service, Error> {
+    fn locks(&self) -> Result<&ServiceClient, Error> {
         self.locks.as_ref().ok_or_else(|| no_service("lock"))
     }
 
@@ -180,7 +178,7 @@ impl Gateway {
     }
 
     /// Resolves when a long call must end: the gateway stops, or the caller's token is removed.
-    async fn dismisses(&self, caller: &Caller) {
+    async fn interrupted(&self, caller: &Caller) {
         self.ending.run_until_cancelled(caller.revoked(self)).await;
     }
 }

@@ -29,7 +29,7 @@ const PAGES_MAX: usize = 12;
 
 /// The minimum timeout of a page query once it has its permit. After an outage, queued calls have
 /// used up their time, so without this minimum every query would fail while the queue is full.
-const TURN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const PAGE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// The time to live of the command session, so that the session of a dead gateway expires.
 const SESSION_TTL: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ const PROBE_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The gateway's connections to one service of a cluster.
 #[derive(Debug)]
-pub(super) struct Service {
+pub(super) struct ServiceClient {
     name: &'static str,
     cluster: Cluster,
     /// The client for commands, opened on first use.
@@ -57,11 +57,11 @@ pub(super) struct Service {
 
 type Shared = Mutex<Option<Arc<Client>>>;
 
-impl Service {
-    pub(super) fn new(name: &'static str, cluster: &Cluster) -> Service {
+impl ServiceClient {
+    pub(super) fn new(name: &'static str, cluster: &Cluster) -> ServiceClient {
         let (writer, reader) = (None.into(), None.into());
         let (pages, page_at) = (Semaphore::new(PAGES_MAX), Instant::now().into());
-        Service { name, cluster: cluster.clone(), writer, reader, pages, page_at }
+        ServiceClient { name, cluster: cluster.clone(), writer, reader, pages, page_at }
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
@@ -90,17 +90,17 @@ impl Service {
     pub(super) async fn query_page<A: DeserializeOwned>(&self, query: Bytes) -> Result<A, Error> {
         let start = Instant::now();
         let time_left = || CALL_TIMEOUT.saturating_sub(start.max(*lock(&self.page_at)).elapsed());
-        let mut turn = std::pin::pin!(self.pages.acquire());
-        let _turn = loop {
+        let mut permit = std::pin::pin!(self.pages.acquire());
+        let _permit = loop {
             let client = self.client(&self.reader, Duration::ZERO);
-            match client.within(time_left(), &mut turn).await {
-                Some(turn) => break turn,
+            match client.within(time_left(), &mut permit).await {
+                Some(permit) => break permit,
                 None if time_left().is_zero() => return Err(unavailable(&client)),
                 None => (),
             }
         };
         let client = self.client(&self.reader, Duration::ZERO);
-        let limit = time_left().max(TURN_TIMEOUT_MIN);
+        let limit = time_left().max(PAGE_TIMEOUT_MIN);
         let page = call_shared(&self.reader, &client, limit, client.query(query)).await?;
         *lock(&self.page_at) = Instant::now();
         decode(&page)
@@ -159,7 +159,6 @@ pub(super) fn unavailable(client: &Client) -> Error {
     ))
 }
 
-/// Decodes a reply or an answer.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     codec::decode(bytes).map_err(|_| Error::unexpected())
 }

@@ -43,7 +43,7 @@ const UNAVAILABLE: &[u8] = b"event: unavailable\ndata: {\"message\":\"no majorit
 const AVAILABLE: &[u8] = b"event: available\ndata: {}\n\n";
 
 /// The interval between SSE comments, which stop proxies from closing an idle stream.
-const HEARTBEAT: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The timeout for checking a stream's start position. After a timeout the status is still 200,
 /// because an `EventSource` never reconnects after an error status.
@@ -109,14 +109,14 @@ pub(super) async fn open(
             Stream { gateway: &gateway, backend, output: &output, is_unavailable: false.into() };
         tokio::select! {
             biased;
-            () = gateway.dismisses(&caller) => {}
+            () = gateway.interrupted(&caller) => {}
             () = output.closed() => {}
             _ = stream.run(from, end) => {}
         }
     });
     let events = futures_util::stream::unfold(events, async |mut events| {
         let heartbeat = Some(Bytes::from_static(b":\n\n"));
-        let next = timeout(HEARTBEAT, events.recv()).await.unwrap_or(heartbeat)?;
+        let next = timeout(KEEP_ALIVE_INTERVAL, events.recv()).await.unwrap_or(heartbeat)?;
         Some((Ok::<_, Infallible>(next), events))
     });
     // The second header keeps nginx from buffering the events.
@@ -226,8 +226,7 @@ impl Default for Feed {
 }
 
 impl Feed {
-    /// Returns a receiver of future chunks, and their first slot. Starts the subscription at `end`
-    /// if it is not running.
+    /// Returns future chunks and their first slot. Starts the subscription at `end` if needed.
     fn join(&self, gateway: &Arc<Gateway>, end: Slot) -> (broadcast::Receiver<Arc<Chunk>>, Slot) {
         let mut running = lock(&self.running);
         let (chunks, next) = running.get_or_insert_with(|| {

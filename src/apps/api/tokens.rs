@@ -1,7 +1,6 @@
 //! The tokens file, whose lines are `NAME SECRET [read]`.
 //!
-//! Only hashes of the secrets stay in memory. No error quotes a line, since any word of a bad line
-//! may be a secret.
+//! Only hashes of secrets stay in memory. Errors never quote a line, as it may hold a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -25,7 +24,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum length of a secret that causes no warning.
 const SECRET_BYTES_SAFE: usize = 16;
 
-/// The maximum size of the file.
 const FILE_MIB_MAX: u64 = 1;
 
 const FORMAT: &str = "a line is `NAME SECRET` or `NAME SECRET read`, with blanks between the words";
@@ -105,12 +103,12 @@ impl TokenFile {
         }
         let mut seen = self.version;
         loop {
-            let is_ordered = timeout(POLL_INTERVAL, self.hangups.recv()).await.is_ok();
+            let got_sighup = timeout(POLL_INTERVAL, self.hangups.recv()).await.is_ok();
             let bytes =
                 text::read_file(&self.path, FILE_MIB_MAX).map_err(|error| error.to_string());
             let version = bytes.as_deref().ok().map(|bytes| digest([bytes]));
             let is_stable = std::mem::replace(&mut seen, version) == version;
-            if !is_ordered && (!is_stable || version == self.version) {
+            if !got_sighup && (!is_stable || version == self.version) {
                 continue;
             }
             self.version = version;
@@ -148,7 +146,6 @@ pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, lines: &d
     }
 }
 
-/// Checks the name of a caller.
 pub(super) fn check_name(name: &str) -> Result<(), String> {
     if name.contains(is_harmful) {
         return Err("the name has a control character".to_owned());

@@ -150,7 +150,6 @@ fn authority_of(url: &str) -> String {
     authority.strip_suffix(default).unwrap_or(authority).to_ascii_lowercase()
 }
 
-/// Splits a host into its name and its port.
 fn split(host: &str) -> (&str, Option<&str>) {
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
     let parts = host.rsplit_once(':').filter(|(_, port)| is_port(port));

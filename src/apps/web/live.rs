@@ -27,7 +27,6 @@ const SCRIPT: &str = concat!(
     include_str!("page/live.js")
 );
 
-/// The title of the page.
 const TITLE: &str = "Five nodes, live";
 
 /// The maximum number of messages that a tab may lag. A slower tab must reconnect.
@@ -101,19 +100,19 @@ pub struct NodeState {
 /// The recorded steps and the cluster state, which are broadcast to all tabs.
 #[derive(Debug)]
 pub struct Feed {
-    shown: Mutex<Shown>,
-    news: broadcast::Sender<Arc<str>>,
+    shown: Mutex<FeedState>,
+    updates: broadcast::Sender<Arc<str>>,
 }
 
 #[derive(Debug, Default)]
-struct Shown {
+struct FeedState {
     recording: Recording,
     state: State,
 }
 
 impl Default for Feed {
     fn default() -> Feed {
-        Feed { shown: Mutex::default(), news: broadcast::channel(BEHIND_MAX).0 }
+        Feed { shown: Mutex::default(), updates: broadcast::channel(BEHIND_MAX).0 }
     }
 }
 
@@ -141,12 +140,12 @@ impl Feed {
         self.send(&json!({ "proof": { "text": text, "details": details } }));
     }
 
-    fn send(&self, news: &serde_json::Value) {
+    fn send(&self, update: &serde_json::Value) {
         // Sending fails only if no tab is open.
-        let _ = self.news.send(news.to_string().into());
+        let _ = self.updates.send(update.to_string().into());
     }
 
-    fn shown(&self) -> MutexGuard<'_, Shown> {
+    fn shown(&self) -> MutexGuard<'_, FeedState> {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -215,19 +214,19 @@ pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::Unbou
     serve_tab(tab, feed, presses).await;
 }
 
-/// Serves a tab until it closes. Without `orders`, the tab's commands are ignored.
-pub(crate) async fn serve_tab<Order: DeserializeOwned>(
+/// Serves a tab until it closes. Without `commands`, the tab's commands are ignored.
+pub(crate) async fn serve_tab<Command: DeserializeOwned>(
     tab: Tab,
     feed: Arc<Feed>,
-    orders: Option<mpsc::UnboundedSender<Order>>,
+    commands: Option<mpsc::UnboundedSender<Command>>,
 ) {
     let Tab { mut socket, ending, .. } = tab;
-    let (first, mut news) = {
+    let (first, mut updates) = {
         let shown = feed.shown();
         let mut state = json!(shown.state);
-        state["may_press"] = orders.is_some().into();
+        state["may_press"] = commands.is_some().into();
         let first = json!({ "state": state, "all": shown.recording.lines() });
-        (first.to_string(), feed.news.subscribe())
+        (first.to_string(), feed.updates.subscribe())
     };
     if !send_text(&mut socket, &first).await {
         return;
@@ -236,9 +235,9 @@ pub(crate) async fn serve_tab<Order: DeserializeOwned>(
     loop {
         tokio::select! {
             () = ending.cancelled() => return,
-            news = news.recv() => {
-                let Ok(news) = news else { return };
-                if !send_text(&mut socket, &news).await {
+            update = updates.recv() => {
+                let Ok(update) = update else { return };
+                if !send_text(&mut socket, &update).await {
                     return;
                 }
             }
@@ -251,11 +250,11 @@ pub(crate) async fn serve_tab<Order: DeserializeOwned>(
                     let _ = socket.send(Message::Close(Some(frame))).await;
                     return;
                 }
-                if let (Message::Text(text), Some(orders)) = (message, &orders)
-                    && let Ok(order) = serde_json::from_str(&text)
+                if let (Message::Text(text), Some(commands)) = (message, &commands)
+                    && let Ok(command) = serde_json::from_str(&text)
                 {
                     // The receiver is gone if the demo is shutting down.
-                    let _ = orders.send(order);
+                    let _ = commands.send(command);
                 }
             }
         }

@@ -53,12 +53,10 @@ impl RoomClient {
         reply(&self.0.call(command.encode()).await?)
     }
 
-    /// Claims a name: see [`Command::Claim`].
     pub(crate) async fn claim(&self, by: Actor) -> Result<Member, Error> {
         self.member(&Command::Claim { by }).await
     }
 
-    /// Confirms a claim: see [`Command::Identify`].
     pub(crate) async fn identify(&self, by: Actor) -> Result<Member, Error> {
         self.member(&Command::Identify { by }).await
     }
@@ -85,7 +83,6 @@ impl RoomClient {
         }
     }
 
-    /// Returns the line in a slot, if there is one.
     pub(crate) async fn line(&self, slot: Slot) -> Result<Option<Line>, Error> {
         let mut page = self.lines(&Query::From { from: slot, limit: 1 }).await?;
         Ok(page.lines.pop().filter(|(found, _)| *found == slot).map(|(_, line)| line))

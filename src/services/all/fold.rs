@@ -40,8 +40,7 @@ pub(super) fn fold_text(text: &[u8]) -> String {
     text.chars().flat_map(fold_case).nfc().collect()
 }
 
-/// Folds the case of a character. Going through upper case maps `ß` to `ss`, and unifies both forms
-/// of the Greek sigma.
+/// Folds a character's case. Going through upper case unifies `ß` with `ss`, and both sigmas.
 fn fold_case(char: char) -> impl Iterator<Item = char> {
     char.to_lowercase().flat_map(char::to_uppercase).flat_map(char::to_lowercase)
 }

@@ -1,8 +1,7 @@
 //! Messages of the room: commands, replies, queries, answers and archive entries, and their limits.
 //!
-//! Commands and entries are stored, so new variants go at the end of an enum, and existing variants
-//! never change. The limits must not change either: `apply` enforces them, so replicas of two
-//! releases would diverge.
+//! Commands and entries are stored, so variants never change, and new variants go at the end.
+//! `apply` enforces the limits, so changing a limit would make replicas of two releases diverge.
 
 use std::fmt;
 
@@ -52,7 +51,6 @@ pub(crate) const VOTES_MAX: usize = 50_000;
 /// The maximum number of choices of a poll. The minimum is two.
 pub(crate) const CHOICES_MAX: usize = 8;
 
-/// The maximum length of a choice, in bytes.
 pub(crate) const CHOICE_BYTES_MAX: usize = 128;
 
 pub(crate) use crate::services::poll::messages::{FOR_MS_MAX, QUESTION_BYTES_MAX};
@@ -76,8 +74,7 @@ pub(crate) struct ClaimId(pub(crate) Slot);
 pub(crate) struct Name {
     /// The name as readers see it.
     pub(crate) shown: Bytes,
-    /// The result of [`fold_name`]. The node that admits a command computes it again, so `apply`
-    /// needs no Unicode tables.
+    /// The result of [`fold_name`], recomputed at admission so that `apply` needs no Unicode data.
     pub(crate) folded: Bytes,
 }
 
@@ -126,8 +123,7 @@ pub(crate) struct NewPoll {
 pub(crate) enum Command {
     /// Adds a line, whose text may be any bytes and may contain line breaks: [`Reply::Said`].
     Say { by: Actor, key: Option<IdempotencyKey>, text: Bytes },
-    /// Claims a name, or confirms the actor's claim: [`Reply::Member`]. One secret may own several
-    /// names.
+    /// Claims a name, or confirms a claim: [`Reply::Member`]. A secret may own several names.
     Claim { by: Actor },
     /// Like `Claim`, but never creates a claim for a secret: [`Reply::Member`]. A reconnecting page
     /// sends this command, so that it does not reclaim a name that a moderator has freed. It is not
@@ -324,7 +320,6 @@ impl fmt::Debug for SecretHash {
 }
 
 impl Name {
-    /// Creates a name from the bytes that were typed.
     pub(crate) fn new(shown: impl AsRef<[u8]>) -> Name {
         let shown = shown.as_ref();
         Name { shown: Bytes::copy_from_slice(shown), folded: fold_name(shown) }
@@ -352,7 +347,6 @@ impl Command {
         encode(self)
     }
 
-    /// Decodes the result of [`encode`](Command::encode).
     pub(crate) fn decode(bytes: &[u8]) -> Option<Command> {
         decode(bytes)
     }
@@ -382,7 +376,6 @@ impl Query {
         encode(self)
     }
 
-    /// Decodes the result of [`encode`](Query::encode).
     pub(crate) fn decode(bytes: &[u8]) -> Option<Query> {
         decode(bytes)
     }
@@ -425,7 +418,6 @@ impl Event {
         Some(Event::Line(Line { time_ms, claim, sender, text: Some(text) }))
     }
 
-    /// Returns the line, if the event is one.
     pub(crate) fn into_line(self) -> Option<Line> {
         if let Event::Line(line) = self { Some(line) } else { None }
     }

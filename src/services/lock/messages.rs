@@ -27,8 +27,7 @@ pub const REASON_BYTES_MAX: usize = 1024;
 /// The maximum size of a page of a list, in bytes. A page has at least one item, however long.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// The maximum number of edges in the report of a cycle. The report omits the middle of a longer
-/// cycle.
+/// The maximum number of edges in a deadlock report. The middle of a longer cycle is omitted.
 pub const EDGES_MAX: usize = 32;
 
 /// A command to the lock service.
@@ -48,8 +47,7 @@ pub enum Ask {
         /// The name of the lock to unlock.
         name: Bytes,
         /// The token of the grant, which makes a late duplicate of this command harmless. `None`
-        /// unlocks whatever grant the session holds; it is for a session that never learned of its
-        /// grant.
+        /// releases any grant, for a session that never learned its token.
         token: Option<Slot>,
         /// The session that holds the lock; `None` means the session that sends the command.
         session: Option<ClientId>,
@@ -98,9 +96,8 @@ pub struct Hold {
     pub label: Bytes,
     /// The fencing token: the slot of the grant. Later grants of the name have higher tokens.
     pub token: Slot,
-    /// The log time of the grant ([`Context::time_ms`](crate::rsm::Context::time_ms)), for people.
-    /// The time is 0 if the lock became free because another session ended, since the end of a
-    /// session has no time.
+    /// The log time of the grant ([`Context::time_ms`](crate::rsm::Context::time_ms)), for display.
+    /// It is 0 if the grant followed the end of another session, which carries no time.
     pub since_ms: u64,
     /// The session's time to live, in milliseconds; 0 means for ever.
     pub ttl_ms: u64,
@@ -211,8 +208,7 @@ pub enum Said {
     },
     /// The session's waiting request was removed.
     Cancelled,
-    /// The session had no waiting request. The request may have been granted just before: see
-    /// [`Question::Mine`].
+    /// The session had no waiting request. It may just have been granted: see [`Question::Mine`].
     Idle,
     /// The lock was taken away from its holder.
     Broken,

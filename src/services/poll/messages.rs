@@ -28,8 +28,7 @@ pub const UNSETTLED_MAX: usize = 256;
 /// The maximum duration of a poll, in milliseconds: 30 days.
 pub const FOR_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 
-/// The maximum size of archived polls in one answer, in bytes. Polls that are not archived yet are
-/// added in full.
+/// The maximum bytes of archived polls in one answer. Unarchived polls do not count.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// The maximum size of an archive entry, in bytes. An entry holds at least one poll, however long.

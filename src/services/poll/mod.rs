@@ -80,8 +80,8 @@
 //!   <-- recorded ---  Decide  -------->  ------------------->
 //!   <------------------- recorded -----
 //!                     Heartbeat ------->  ------------------->    the engine's own, at each T/8
-//! (the primary dies: nothing is heard for T)
-//!                                        Canvass ------------>
+//! (the primary dies: no heartbeat for T)
+//!                                        pre-vote ----------->
 //!                                        Prepare ------------>
 //!                                        <----------- Promise
 //!                                        Accept: Preside B -->

@@ -79,8 +79,7 @@ impl Office {
         true
     }
 
-    /// Records a backup that has applied all slots before `at`. Returns whether the record has
-    /// changed.
+    /// Records a backup that has applied all slots before `at`. Returns whether the record changed.
     pub(crate) fn add_backup(&mut self, server: Server, view: u64, at: Slot) -> bool {
         let is_primary = self.primary.as_ref().is_none_or(|it| it.id == server.id);
         let known = self.backups.get(&server.id).map(|it| &it.address);
@@ -148,9 +147,8 @@ mod tests {
         Server { id, address: Bytes::from(format!("{}:7000", ["a", "b", "c"][usize::from(id)])) }
     }
 
-    /// Fails if a command of another view counts, or if announcement numbers and changes do not
-    /// match. Also fails if a new primary stays on record as a backup, or if the primary can join
-    /// as its own backup.
+    /// Fails if a command of another view counts, if announcement numbers do not match the changes,
+    /// or if one replica can be on record as both primary and backup.
     #[test]
     fn roles_change_in_their_view_and_each_change_has_a_number() {
         let mut roles = Office::default();

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::asker::Asker;
 use super::history::{FEW_LINES, PAGE_LINES, Span, chat_line};
 use super::person::sentence;
+use super::query_client::QueryClient;
 use super::text::check_line;
 use super::{Hub, frames::Line, session::own_id};
 use crate::cluster::Service;
@@ -87,7 +87,7 @@ impl Backend for RoomClient {
     }
 }
 
-impl Backend for Asker {
+impl Backend for QueryClient {
     /// Uses the page's id unchanged, so that a gateway of an earlier release can resume it.
     fn session(&self, _: &str, id: ClientId) -> (&'static str, ClientId) {
         (Service::Chat.name(), id)
@@ -126,7 +126,7 @@ impl Backend for Asker {
 
 /// Returns the matching lines in the `count` slots of a chat cluster before `next`.
 async fn chat_before(
-    asker: &Asker,
+    queries: &QueryClient,
     next: u64,
     count: u32,
     is_wanted: impl Fn(&Line) -> bool,
@@ -134,7 +134,7 @@ async fn chat_before(
     let first = next.saturating_sub(count.into());
     let (mut lines, mut more) = (Vec::new(), Some(Slot(first)));
     while let Some(from) = more.filter(|more| more.0 < next) {
-        let history = asker.history(from).await?;
+        let history = queries.history(from).await?;
         let entries = history.entries.iter().filter(|entry| entry.slot.0 < next);
         lines.extend(entries.filter_map(chat_line).filter(&is_wanted));
         more = history.next;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::asker::{self, Asker};
 use super::history::{PAGE_LINES, Span, chat_line, room_line};
-use super::lines::Lines;
+use super::lines::LineCache;
 use super::nodes::Nodes;
+use super::query_client::{self, QueryClient};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::services::all::client::RoomClient;
@@ -20,22 +20,22 @@ use crate::services::chat::History;
 use crate::wire::client::Entry;
 
 /// The number of lines that the gateway caches for pages that reconnect.
-const KEPT: usize = 1000;
+const CACHED_MAX: usize = 1000;
 
 /// The number of lines that are sent to pages after a short burst of writes.
-const BURST: usize = PAGE_LINES as usize;
+const BURST_LINES: usize = PAGE_LINES as usize;
 
 /// The number of lines per batch that are sent to pages while writes are too fast to read.
-const FLOOD: usize = 50;
+const OVERLOAD_LINES: usize = 50;
 
 /// The minimum and maximum delay between reads. A line from a tab ends the delay at the minimum.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
+const READ_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
 
-/// The delay after a read that returned more than [`CALM`] lines.
-const BUSY_PAUSE: Duration = Duration::from_millis(250);
+/// The delay after a read that returned more than [`QUIET_LINES`] lines.
+const BUSY_READ_DELAY: Duration = Duration::from_millis(250);
 
 /// The maximum number of lines per read at which the room counts as quiet.
-const CALM: usize = 5;
+const QUIET_LINES: usize = 5;
 
 /// The time for which a starting gateway waits for a majority, once a node runs.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -49,70 +49,72 @@ fn empty_at(slot: Slot) -> Span {
     Span { first: slot.0, next: slot.0, lines: Vec::new() }
 }
 
-/// Polls a chat cluster for new lines. A notification on `said` triggers the next read early.
+/// Polls a chat cluster for new lines. A notification on `line_sent` triggers the next read early.
 pub(super) async fn of_chat(
-    (cluster, asker, nodes): (Cluster, Asker, Nodes),
-    said: Arc<Notify>,
-    lines: Lines,
+    (cluster, queries, nodes): (Cluster, QueryClient, Nodes),
+    line_sent: Arc<Notify>,
+    lines: LineCache,
 ) {
     let end = nodes.end().await;
-    let mut from = last_slots(end, KEPT);
-    lines.add(empty_at(from), KEPT);
-    let add = |first: Slot, next: Slot, entries: &[Entry], kept| {
-        // Pass one extra line: evicting it tells the cache where its range begins.
-        let entries = &entries[entries.len().saturating_sub(kept + 1)..];
+    let mut from = last_slots(end, CACHED_MAX);
+    lines.add(empty_at(from), CACHED_MAX);
+    let add = |first: Slot, next: Slot, entries: &[Entry], limit| {
+        // Pass one extra line: its eviction marks the start of the cached range.
+        let entries = &entries[entries.len().saturating_sub(limit + 1)..];
         let shown = entries.iter().filter_map(chat_line).collect();
-        lines.add(Span { first: first.0, next: next.0, lines: shown }, kept);
+        lines.add(Span { first: first.0, next: next.0, lines: shown }, limit);
     };
     // Begin with a subscription, which any node serves even without a majority.
-    let subscriber = asker::open(&cluster);
+    let subscriber = query_client::open(&cluster);
     let Ok(mut pages) = subscriber.subscribe(from).await else { return };
     while from < end
         && let Some(page) = pages.recv().await
     {
-        add(page.first, page.next, &page.entries, KEPT);
+        add(page.first, page.next, &page.entries, CACHED_MAX);
         from = page.next;
     }
     drop((subscriber, pages));
 
-    let mut kept_in_flood = BURST;
+    let mut overload_limit = BURST_LINES;
     loop {
-        let Some(History { entries, next: more }) = asker.history(from).await else { return };
-        let is_flood = more.is_some() || entries.len() > KEPT;
+        let Some(History { entries, next: more }) = queries.history(from).await else { return };
+        let is_overload = more.is_some() || entries.len() > CACHED_MAX;
         if let Some(last) = entries.last() {
-            add(from, last.slot.next(), &entries, if is_flood { kept_in_flood } else { KEPT });
+            let limit = if is_overload { overload_limit } else { CACHED_MAX };
+            add(from, last.slot.next(), &entries, limit);
             from = last.slot.next();
         }
-        if is_flood {
+        if is_overload {
             let end = nodes.next_end().await;
             // Keep more lines after a short burst, so that readers can see its beginning.
-            kept_in_flood = if end.since(from) > KEPT as u64 { FLOOD } else { BURST };
-            from = from.max(last_slots(end, kept_in_flood));
-        } else if entries.len() > CALM {
-            kept_in_flood = BURST;
-            sleep(BUSY_PAUSE).await;
+            overload_limit =
+                if end.since(from) > CACHED_MAX as u64 { OVERLOAD_LINES } else { BURST_LINES };
+            from = from.max(last_slots(end, overload_limit));
+        } else if entries.len() > QUIET_LINES {
+            overload_limit = BURST_LINES;
+            sleep(BUSY_READ_DELAY).await;
         } else {
-            sleep(PAUSE.0).await;
-            let _ = timeout(PAUSE.1 - PAUSE.0, said.notified()).await;
+            sleep(READ_DELAY.0).await;
+            let _ = timeout(READ_DELAY.1 - READ_DELAY.0, line_sent.notified()).await;
         }
     }
 }
 
-/// Subscribes to an `all` cluster, and notifies `polls_news` when a poll of the room changes.
+/// Subscribes to an `all` cluster, and notifies `polls_changed` when a poll of the room changes.
 pub(super) async fn of_room(
     (cluster, nodes): (Cluster, Nodes),
-    polls_news: Arc<Notify>,
-    lines: Lines,
+    polls_changed: Arc<Notify>,
+    lines: LineCache,
 ) {
     let room = RoomClient::open(&cluster);
     nodes.end().await;
     let start = match room.0.within(START_TIMEOUT, newest(&room)).await.flatten() {
         Some(start) => start,
         // Without a majority, fall back to the subscription, which any node serves.
-        None => empty_at(last_slots(nodes.end().await, KEPT)),
+        None => empty_at(last_slots(nodes.end().await, CACHED_MAX)),
     };
     let (mut first, mut pause_ends) = (start.next, Instant::now());
-    lines.add(start, KEPT);
+    lines.add(start, CACHED_MAX);
     let Ok(mut pages) = room.0.subscribe(Slot(first)).await else { return };
     while let Some(mut page) = pages.recv().await {
         let (mut batch, mut hidden) = (VecDeque::<(Slot, all::Line)>::new(), Vec::new());
@@ -125,12 +127,12 @@ pub(super) async fn of_room(
                     Some(Event::Hidden { line, .. }) => hidden.push(line.0),
                     Some(Event::Revoked { claim, .. }) => drop(lines.revocations.send(claim)),
                     Some(Event::Opened(_) | Event::Voted { .. } | Event::Closed(_)) => {
-                        polls_news.notify_one();
+                        polls_changed.notify_one();
                     }
                     Some(Event::Line(_)) | None => {}
                 }
             }
-            batch.drain(..batch.len().saturating_sub(KEPT + 1));
+            batch.drain(..batch.len().saturating_sub(CACHED_MAX + 1));
             if Instant::now() >= pause_ends {
                 break page.next.0;
             }
@@ -139,12 +141,13 @@ pub(super) async fn of_room(
             };
             page = more;
         };
-        pause_ends = Instant::now() + if batch.len() > CALM { BUSY_PAUSE } else { PAUSE.0 };
+        pause_ends =
+            Instant::now() + if batch.len() > QUIET_LINES { BUSY_READ_DELAY } else { READ_DELAY.0 };
         if !batch.is_empty() {
-            let kept = if batch.len() > KEPT { FLOOD } else { KEPT };
-            let batch = batch.range(batch.len().saturating_sub(kept + 1)..);
+            let limit = if batch.len() > CACHED_MAX { OVERLOAD_LINES } else { CACHED_MAX };
+            let batch = batch.range(batch.len().saturating_sub(limit + 1)..);
             let shown = batch.filter_map(|(slot, line)| room_line(*slot, line)).collect();
-            lines.add(Span { first, next, lines: shown }, kept);
+            lines.add(Span { first, next, lines: shown }, limit);
             first = next;
         }
         if !hidden.is_empty() {

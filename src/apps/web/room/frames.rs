@@ -119,12 +119,8 @@ pub(super) struct Hello {
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum ToPage {
-    /// The gateway does not admit the page, and closes the connection.
-    Locked {
-        why: Locked,
-        /// The cause and the remedy, for the person.
-        text: String,
-    },
+    /// The gateway refuses the page and closes the connection. `text` explains the remedy.
+    Locked { why: Locked, text: String },
     /// The first message to an admitted page. It is sent again when the log id changes.
     Room(Greeting),
     /// The identity of the person: after `hello`, `name` and `moderate`, and when it changes.
@@ -141,12 +137,7 @@ pub(super) enum ToPage {
     Around(u64, u64, Vec<Line>),
     /// The answer to `search`, which echoes `text` and `before`. Lines come newest first, and may
     /// be absent. Unless `next` is null, the page continues the search with `next` as `before`.
-    Found {
-        text: String,
-        before: Option<u64>,
-        lines: Vec<Line>,
-        next: Option<u64>,
-    },
+    Found { text: String, before: Option<u64>, lines: Vec<Line>, next: Option<u64> },
     /// The lines in these slots are hidden. The page removes them and remembers the slots, since an
     /// answer in flight may contain them. After `hello`, all hidden slots from `first` on are sent.
     Hidden(Vec<u64>),
@@ -156,22 +147,18 @@ pub(super) enum ToPage {
     Refused(u64, String),
     /// The action with this id is done, or refused for this reason.
     Done(String, Option<String>),
+    /// The state of the nodes.
     State(State),
     /// The open polls, and the last closed ones with the newest first.
-    Polls {
-        open: Vec<OpenPoll>,
-        past: Vec<PastPoll>,
-    },
+    Polls { open: Vec<OpenPoll>, past: Vec<PastPoll> },
     /// The answer to `results`, with the newest poll first. `next` is null on the last page.
-    Results {
-        before: Option<u64>,
-        past: Vec<PastPoll>,
-        next: Option<u64>,
-    },
+    Results { before: Option<u64>, past: Vec<PastPoll>, next: Option<u64> },
+    /// The people in the room.
     People(People),
+    /// The held locks.
     Locks(Vec<HeldLock>),
     /// Which services are unreachable. Their panels may be out of date.
-    Silent(Silent),
+    Silent(Unreachable),
     /// Another window has taken over the user's name for voting. Never sent on an `all` cluster.
     Elsewhere,
     /// The other window has closed, and the person votes here again.
@@ -330,7 +317,7 @@ pub(super) struct HeldLock {
 
 /// Which services are unreachable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Silent {
+pub(super) struct Unreachable {
     pub(super) polls: bool,
     pub(super) locks: bool,
 }
@@ -339,8 +326,7 @@ pub(super) struct Silent {
 mod tests {
     use super::*;
 
-    /// Fails if a message of a released page cannot be understood, or if a line without a time has
-    /// a fourth element.
+    /// Fails if a released page's message is not parsed, or an untimed line has a fourth element.
     #[test]
     fn released_messages_keep_their_form() {
         let read = |text| serde_json::from_str::<FromPage>(text).expect("a message");

@@ -22,12 +22,11 @@ pub(super) const PAGE_LINES: u32 = 200;
 /// The maximum number of lines before a linked line, and in a page of search results.
 pub(super) const FEW_LINES: u32 = 40;
 
-/// The rate limit for a tab's history queries.
-const QUESTIONS_MAX: (u32, Duration) = (50, Duration::from_secs(5));
+const QUERIES_MAX: (u32, Duration) = (50, Duration::from_secs(5));
 
 /// A history query from a page: see [`FromPage`](super::frames::FromPage).
 #[derive(Debug)]
-pub(super) enum Question {
+pub(super) enum HistoryQuery {
     Older(u64),
     Newer(u64),
     Around(u64),
@@ -88,21 +87,21 @@ pub(super) fn room_line(slot: Slot, line: &all::Line) -> Option<Line> {
 }
 
 /// Answers a tab's history queries in order. Returns if the nodes refuse the gateway.
-pub(super) async fn answer(hub: &Hub, mut questions: mpsc::Receiver<Question>, out: &Out) {
-    let mut limit = RateLimit::new(QUESTIONS_MAX.0, QUESTIONS_MAX.1);
-    while let Some(question) = questions.recv().await {
+pub(super) async fn answer(hub: &Hub, mut queries: mpsc::Receiver<HistoryQuery>, out: &Out) {
+    let mut limit = RateLimit::new(QUERIES_MAX.0, QUERIES_MAX.1);
+    while let Some(query) = queries.recv().await {
         throttle(&mut limit).await;
-        if answer_one(hub, question, out).await.is_none() {
+        if answer_one(hub, query, out).await.is_none() {
             return;
         }
     }
 }
 
-async fn answer_one(hub: &Hub, question: Question, out: &Out) -> Option<()> {
+async fn answer_one(hub: &Hub, query: HistoryQuery, out: &Out) -> Option<()> {
     let older = |slot, count| limited(&hub.reads, hub.backend.older(slot, count));
     let newer = |slot| limited(&hub.reads, hub.backend.newer(slot));
-    let answer = match question {
-        Question::Older(slot) => {
+    let answer = match query {
+        HistoryQuery::Older(slot) => {
             let mut rest = older(slot, PAGE_LINES).await?;
             loop {
                 let Span { first, next, lines } = rest.split_last(PART_BYTES);
@@ -112,23 +111,23 @@ async fn answer_one(hub: &Hub, question: Question, out: &Out) -> Option<()> {
                 out.send(&ToPage::Older(first, next, lines)).await;
             }
         }
-        Question::Newer(slot) => {
+        HistoryQuery::Newer(slot) => {
             let Span { first, next, lines } = newer(slot).await?.truncated(PART_BYTES);
             ToPage::Newer(first, next, lines)
         }
-        Question::Around(slot) => {
+        HistoryQuery::Around(slot) => {
             let head = older(slot, FEW_LINES).await?.split_last(PART_BYTES / 2);
             let tail = newer(slot).await?.truncated(PART_BYTES / 2);
             ToPage::Around(head.first, tail.next, [head.lines, tail.lines].concat())
         }
-        Question::Search { text, before } => {
+        HistoryQuery::Search { text, before } => {
             let search = hub.backend.search(hub, &text, before);
             let mut found = limited(&hub.searches, search).await?.split_last(PART_BYTES);
             found.lines.reverse();
             let next = Some(found.first).filter(|first| *first > 0);
             ToPage::Found { text, before, lines: found.lines, next }
         }
-        Question::Results(before) => hub.polls.results(before).await,
+        HistoryQuery::Results(before) => hub.polls.results(before).await,
     };
     out.send(&answer).await;
     Some(())

@@ -14,7 +14,6 @@ use super::history::{PAGE_LINES, Span, fitting};
 use super::socket::Out;
 use crate::services::all::ClaimId;
 
-/// The maximum number of cached encoded messages.
 const MESSAGES_MAX: usize = 64;
 
 /// The maximum number of hide or revocation events by which a tab may lag.
@@ -56,15 +55,15 @@ impl Newest {
         self.lines.iter().rev().nth(count).map_or(self.first, |line| line.slot + 1)
     }
 
-    /// Appends lines, and evicts all but the last `kept`. A gap before the span clears the cache.
-    fn add(&mut self, Span { first, next, lines }: Span, kept: usize) {
+    /// Appends lines, and evicts all but the last `limit`. A gap before the span clears the cache.
+    fn add(&mut self, Span { first, next, lines }: Span, limit: usize) {
         if first != self.next {
             *self = Newest { first, ..Newest::default() };
         }
         self.messages = Mutex::default();
         self.lines.extend(lines);
         self.next = next;
-        if let Some(last) = self.lines.drain(..self.lines.len().saturating_sub(kept)).next_back() {
+        if let Some(last) = self.lines.drain(..self.lines.len().saturating_sub(limit)).next_back() {
             self.first = last.slot + 1;
         }
     }
@@ -77,7 +76,7 @@ impl Newest {
 
 /// The cached lines, and broadcasts of hidden lines and revoked names. Clones share the state.
 #[derive(Clone, Debug)]
-pub(super) struct Lines {
+pub(super) struct LineCache {
     /// `None` until the feed has reached a node.
     newest: watch::Sender<Option<Newest>>,
     hides: broadcast::Sender<Utf8Bytes>,
@@ -85,18 +84,18 @@ pub(super) struct Lines {
     pub(super) revocations: broadcast::Sender<Option<ClaimId>>,
 }
 
-impl Lines {
-    pub(super) fn new() -> Lines {
-        Lines {
+impl LineCache {
+    pub(super) fn new() -> LineCache {
+        LineCache {
             newest: watch::Sender::new(None),
             hides: broadcast::Sender::new(BACKLOG_MAX),
             revocations: broadcast::Sender::new(BACKLOG_MAX),
         }
     }
 
-    /// Appends lines, and evicts all but the last `kept`.
-    pub(super) fn add(&self, span: Span, kept: usize) {
-        self.newest.send_modify(|newest| newest.get_or_insert_default().add(span, kept));
+    /// Appends lines, and evicts all but the last `limit`.
+    pub(super) fn add(&self, span: Span, limit: usize) {
+        self.newest.send_modify(|newest| newest.get_or_insert_default().add(span, limit));
     }
 
     /// Removes hidden lines from the cache and from all open pages.
@@ -128,10 +127,10 @@ impl Lines {
     ) {
         let mut newest = self.newest.subscribe();
         loop {
-            let news = newest.borrow_and_update().as_ref().and_then(|newest| {
+            let update = newest.borrow_and_update().as_ref().and_then(|newest| {
                 newest.after(*shown.get_or_insert_with(|| newest.begin(bytes_max)))
             });
-            if let Some((next, text)) = news {
+            if let Some((next, text)) = update {
                 shown = Some(next);
                 out.send_text(text).await;
                 newest.mark_changed();

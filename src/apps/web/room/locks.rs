@@ -7,23 +7,22 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::board::Board;
-use super::frames::{HeldLock, Silent};
+use super::cached::Cached;
+use super::frames::{HeldLock, Unreachable};
 use super::text::shown;
 use crate::cluster::Cluster;
 use crate::services::lock::client::{LockClient, Terms};
 use crate::services::lock::{Answer, Question};
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum number of locks that pages show.
 const SHOWN_MAX: usize = 50;
 
 /// Publishes the list of held locks until all receivers are dropped.
 pub(super) async fn watch(
     cluster: Cluster,
-    publish: watch::Sender<Board<Vec<HeldLock>>>,
-    publish_silent: Arc<watch::Sender<Board<Silent>>>,
+    publish: watch::Sender<Cached<Vec<HeldLock>>>,
+    publish_unreachable: Arc<watch::Sender<Cached<Unreachable>>>,
 ) {
     // A read-only session needs no lease.
     let client = LockClient::open(&cluster, Terms { ttl: Duration::ZERO, ..Terms::default() });
@@ -31,7 +30,7 @@ pub(super) async fn watch(
     while !publish.is_closed() {
         let answer = client.question(&question).await;
         let locks = answer.is_err();
-        publish_silent.send_if_modified(|it| it.set(Silent { locks, ..**it }));
+        publish_unreachable.send_if_modified(|it| it.set(Unreachable { locks, ..**it }));
         if let Ok(Answer::List { locks, .. }) = answer {
             let held = locks.into_iter().take(SHOWN_MAX).map(|(name, hold, waiting)| HeldLock {
                 name: shown(&name),
@@ -43,6 +42,6 @@ pub(super) async fn watch(
             let held = held.collect();
             publish.send_if_modified(|shown| shown.set(held));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

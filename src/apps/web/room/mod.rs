@@ -6,7 +6,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `frames`, `text`, `files` | the WebSocket messages, rules for user text, the static files |
-//! | `entry` | admits pages and moderators |
+//! | `admission` | admits pages and moderators |
 //! | `tab`, `socket` | the task of an open tab, and its connection |
 //! | `session`, `person`, `voter`, `history` | a tab's lines, actions, votes and queries |
 //! | `feed`, `lines`, `nodes`, `polls`, `people`, `locks` | ask the clusters once for all tabs |
@@ -14,10 +14,9 @@
 //! | `backend` | the operations that differ between `chat` and `all` clusters |
 //! | `log_id` | detects that the cluster's log was replaced |
 
-mod asker;
+mod admission;
 mod backend;
-mod board;
-mod entry;
+mod cached;
 mod feed;
 mod files;
 mod frames;
@@ -29,6 +28,7 @@ mod nodes;
 mod people;
 mod person;
 mod polls;
+mod query_client;
 mod session;
 mod socket;
 mod tab;
@@ -50,16 +50,16 @@ use super::site;
 use crate::cluster::Cluster;
 use crate::net::dns::limit_unsent;
 use crate::services::all::client::RoomClient;
-use asker::Asker;
+use admission::Admission;
+pub(crate) use admission::{Rules, Secret};
 use backend::Backend;
-use board::Board;
-use entry::Entry;
-pub(crate) use entry::{Rules, Secret};
-use frames::{Greeting, HeldLock, People, Silent, ToPage, VERSION};
-use lines::Lines;
+use cached::Cached;
+use frames::{Greeting, HeldLock, People, ToPage, Unreachable, VERSION};
+use lines::LineCache;
 use nodes::Nodes;
-use people::Here;
+use people::Presence;
 use polls::Polls;
+use query_client::QueryClient;
 
 /// The maximum unsent bytes in a tab's socket. On a slow link, these bytes delay every answer.
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
@@ -103,8 +103,8 @@ pub(crate) struct Settings {
 struct Hub {
     clusters: Clusters,
     others: Vec<String>,
-    entry: Arc<Entry>,
-    asker: Asker,
+    admission: Arc<Admission>,
+    queries: QueryClient,
     backend: Box<dyn Backend>,
     /// The shared client for the features that only an `all` cluster has.
     room: Option<RoomClient>,
@@ -112,65 +112,66 @@ struct Hub {
     /// Limits concurrent history queries other than searches. No permit is held during a send.
     reads: Semaphore,
     /// Notified when a tab has sent a line.
-    said: Arc<Notify>,
+    line_sent: Arc<Notify>,
     nodes: Nodes,
-    lines: Lines,
+    lines: LineCache,
     polls: Arc<Polls>,
-    people: watch::Receiver<Board<People>>,
-    here: Arc<Here>,
-    locks: watch::Receiver<Board<Vec<HeldLock>>>,
-    silent: watch::Receiver<Board<Silent>>,
+    people: watch::Receiver<Cached<People>>,
+    presence: Arc<Presence>,
+    locks: watch::Receiver<Cached<Vec<HeldLock>>>,
+    unreachable: watch::Receiver<Cached<Unreachable>>,
     /// The background tasks that poll the clusters. Dropping the hub aborts them.
     _tasks: JoinSet<()>,
 }
 
 impl Hub {
-    fn open(mut clusters: Clusters, others: Vec<String>, entry: Arc<Entry>) -> Hub {
+    fn open(mut clusters: Clusters, others: Vec<String>, admission: Arc<Admission>) -> Hub {
         let (chat, mut tasks) = (clusters.chat.clone(), JoinSet::new());
-        let (asker, said, lines) = (Asker::open(&chat), Arc::new(Notify::new()), Lines::new());
-        let (nodes, news) = (Nodes::watch(&chat, &asker, &mut tasks), Arc::new(Notify::new()));
+        let (queries, line_sent, lines) =
+            (QueryClient::open(&chat), Arc::new(Notify::new()), LineCache::new());
+        let (nodes, changed) = (Nodes::watch(&chat, &queries, &mut tasks), Arc::new(Notify::new()));
         let (backend, room): (Box<dyn Backend>, _) = if chat.runs_all() {
             (clusters.polls, clusters.locks) = (Some(chat.clone()), Some(chat.clone()));
             let room = RoomClient::open(&chat);
-            tasks.spawn(feed::of_room((chat, nodes.clone()), news.clone(), lines.clone()));
+            tasks.spawn(feed::of_room((chat, nodes.clone()), changed.clone(), lines.clone()));
             (Box::new(room.clone()), Some(room))
         } else {
-            let sources = (chat, asker.clone(), nodes.clone());
-            tasks.spawn(feed::of_chat(sources, Arc::clone(&said), lines.clone()));
-            (Box::new(asker.clone()), None)
+            let sources = (chat, queries.clone(), nodes.clone());
+            tasks.spawn(feed::of_chat(sources, Arc::clone(&line_sent), lines.clone()));
+            (Box::new(queries.clone()), None)
         };
-        let (publish_people, people) = watch::channel(Board::default());
-        let (publish_locks, locks) = watch::channel(Board::default());
-        let (publish_silent, silent) = watch::channel(Board::default());
-        let (publish_people, publish_silent) = (Arc::new(publish_people), Arc::new(publish_silent));
-        let here = Here::new(Arc::clone(&publish_people));
-        let polls = Arc::new(Polls::new(clusters.polls.as_ref(), room.clone(), news));
-        tasks.spawn(Arc::clone(&polls).watch(publish_people, Arc::clone(&publish_silent)));
+        let (publish_people, people) = watch::channel(Cached::default());
+        let (publish_locks, locks) = watch::channel(Cached::default());
+        let (publish_unreachable, unreachable) = watch::channel(Cached::default());
+        let (publish_people, publish_unreachable) =
+            (Arc::new(publish_people), Arc::new(publish_unreachable));
+        let presence = Presence::new(Arc::clone(&publish_people));
+        let polls = Arc::new(Polls::new(clusters.polls.as_ref(), room.clone(), changed));
+        tasks.spawn(Arc::clone(&polls).watch(publish_people, Arc::clone(&publish_unreachable)));
         if let Some(cluster) = clusters.locks.clone() {
-            tasks.spawn(locks::watch(cluster, publish_locks, publish_silent));
+            tasks.spawn(locks::watch(cluster, publish_locks, publish_unreachable));
         }
         Hub {
             clusters,
             others,
-            entry,
-            asker,
+            admission,
+            queries,
             backend,
             room,
             searches: Semaphore::new(SEARCHES_MAX),
             reads: Semaphore::new(READS_MAX),
-            said,
+            line_sent,
             nodes,
             lines,
             polls,
             people,
-            here,
+            presence,
             locks,
-            silent,
+            unreachable,
             _tasks: tasks,
         }
     }
 
-    /// Returns the first message to each admitted page.
     fn greeting(&self) -> ToPage {
         ToPage::Room(Greeting {
             name: self.clusters.chat.short_name().to_owned(),
@@ -179,10 +180,10 @@ impl Hub {
             locks: self.clusters.locks.is_some(),
             others: self.others.clone(),
             all: self.room.is_some(),
-            moderation: self.entry.rules.moderator.is_some(),
-            login: self.entry.rules.user_header.is_some(),
+            moderation: self.admission.rules.moderator.is_some(),
+            login: self.admission.rules.user_header.is_some(),
             log: self.nodes.log.borrow().text(),
-            pass: self.entry.pass(),
+            pass: self.admission.pass(),
         })
     }
 }
@@ -217,8 +218,8 @@ pub(crate) async fn serve_with(
     limit_unsent(&listener, UNSENT_BYTES_MAX);
     let is_private = rules.join_code.is_some() || rules.user_header.is_some();
     let guard = Guard::for_gateways(&hosts, &others, is_private);
-    let entry = Arc::new(Entry::new(rules));
-    let open = || Arc::new(Hub::open(clusters.clone(), others.clone(), Arc::clone(&entry)));
+    let admission = Arc::new(Admission::new(rules));
+    let open = || Arc::new(Hub::open(clusters.clone(), others.clone(), Arc::clone(&admission)));
     let (publish, hub) = watch::channel(open());
     let following = async {
         loop {

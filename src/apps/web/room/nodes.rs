@@ -1,8 +1,7 @@
 //! Monitors the cluster for all tabs: which nodes run, which node leads, and whether it answers.
 //!
 //! The gateway queries the cluster several times a second. Only a leader with a majority answers,
-//! so a missing answer means that writes are stalled. Counting the running nodes would not detect a
-//! network partition.
+//! so a missing answer means that writes are stalled, even if all nodes run but are partitioned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,28 +13,30 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::asker::Asker;
-use super::board::Board;
+use super::cached::Cached;
 use super::log_id::LogId;
+use super::query_client::QueryClient;
 use crate::client::{self, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::NodeStatus;
 
 /// The interval between status requests to all nodes.
-const COUNT: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for connecting to a node and reading its status.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval between checks of when the cluster last answered.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time without an answer after which the gateway sends a health-check query.
-const ASK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The time that a health check may take before pages show that writes are stalled.
-const GRACE: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Publisher = Arc<watch::Sender<Cached<State>>>;
 
 /// The state of the nodes, as pages show it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -69,7 +70,7 @@ struct Change {
 /// The gateway's view of the nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Nodes {
-    pub(super) state: watch::Receiver<Board<State>>,
+    pub(super) state: watch::Receiver<Cached<State>>,
     /// The first slot that no node has applied.
     end: watch::Receiver<Option<Slot>>,
     pub(super) log: watch::Receiver<LogId>,
@@ -77,24 +78,24 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Spawns the tasks that monitor the nodes.
-    pub(super) fn watch(cluster: &Cluster, asker: &Asker, tasks: &mut JoinSet<()>) -> Nodes {
-        let (publish, state) = watch::channel(Board::default());
+    pub(super) fn watch(cluster: &Cluster, client: &QueryClient, tasks: &mut JoinSet<()>) -> Nodes {
+        let (publish, state) = watch::channel(Cached::default());
         let (publish_end, end) = watch::channel(None);
         let publish = Arc::new(publish);
         let (publish_log, log) = watch::channel(LogId::new(cluster));
-        let room = (cluster.clone(), asker.clone());
-        tasks.spawn(count(room, Arc::clone(&publish), publish_end, publish_log));
-        tasks.spawn(listen(cluster.clone(), asker.clone(), publish));
+        let room = (cluster.clone(), client.clone());
+        tasks.spawn(poll_statuses(room, Arc::clone(&publish), publish_end, publish_log));
+        tasks.spawn(watch_leader(cluster.clone(), client.clone(), publish));
         Nodes { state, end, log }
     }
 
     /// Waits for the first round of status requests, with a short timeout.
-    pub(super) async fn counted(&self) {
+    pub(super) async fn until_polled(&self) {
         let mut state = self.state.clone();
-        let _ = timeout(PATIENCE * 3 / 2, state.wait_for(|state| !state.nodes.is_empty())).await;
+        let _ =
+            timeout(PROBE_TIMEOUT * 3 / 2, state.wait_for(|state| !state.nodes.is_empty())).await;
     }
 
-    /// Waits until the id of the log meets a condition.
     pub(super) async fn until_log(&self, condition: impl FnMut(&LogId) -> bool) {
         let has_ended = self.log.clone().wait_for(condition).await.is_err();
         if has_ended {
@@ -119,10 +120,10 @@ impl Nodes {
     }
 
     /// Resolves only if the cluster's log provably ends before this slot.
-    pub(super) async fn ends_before(&self, asker: &Asker, slot: Slot) {
+    pub(super) async fn ends_before(&self, queries: &QueryClient, slot: Slot) {
         let mut end = self.end.clone();
         // The leader that answers has applied every slot that any page has seen.
-        while end.borrow().is_none_or(|end| end < slot) && asker.check().await {
+        while end.borrow().is_none_or(|end| end < slot) && queries.check().await {
             // Wait for two status rounds, since the current round may predate the answer.
             for _ in 0..2 {
                 end.mark_unchanged();
@@ -140,9 +141,9 @@ impl Nodes {
     }
 }
 
-async fn count(
-    (cluster, asker): (Cluster, Asker),
-    publish: Arc<watch::Sender<Board<State>>>,
+async fn poll_statuses(
+    (cluster, queries): (Cluster, QueryClient),
+    publish: Publisher,
     publish_end: watch::Sender<Option<Slot>>,
     publish_log: watch::Sender<LogId>,
 ) {
@@ -163,7 +164,7 @@ async fn count(
         for status in statuses() {
             publish_log.send_if_modified(|log| log.learn(status));
         }
-        let trouble = asker.refusal().filter(|_| running.is_empty()).map(|cause| {
+        let trouble = queries.refusal().filter(|_| running.is_empty()).map(|cause| {
             format!(
                 "The nodes refuse the gateway: {cause}. Start `web` again with the cluster's \
                  present file and certificate."
@@ -176,7 +177,7 @@ async fn count(
             state.set(State { nodes, running, trouble, ..State::clone(state) })
         });
         probes = answers.into_iter().flatten().map(|(probe, it)| (it.node, probe)).collect();
-        sleep(COUNT).await;
+        sleep(STATUS_INTERVAL).await;
     }
 }
 
@@ -184,26 +185,27 @@ async fn count(
 async fn status(
     cluster: &Cluster,
     member: Member,
-    kept: Option<Probe>,
+    previous: Option<Probe>,
 ) -> Option<(Probe, NodeStatus)> {
-    if let Some(probe) = kept
+    if let Some(probe) = previous
         && let Ok(answer) = admin::status(probe).await
     {
         return Some(answer);
     }
-    admin::status(Probe::find(cluster, &member, PATIENCE).await.ok()?).await.ok()
+    admin::status(Probe::find(cluster, &member, PROBE_TIMEOUT).await.ok()?).await.ok()
 }
 
-async fn listen(cluster: Cluster, asker: Asker, publish: Arc<watch::Sender<Board<State>>>) {
+async fn watch_leader(cluster: Cluster, queries: QueryClient, publish: Publisher) {
     let (mut leader, mut answered_at): (Option<NodeId>, _) = (None, Instant::now());
     loop {
-        sleep(LOOK).await;
-        if asker.answered_at().elapsed() >= ASK {
-            let mut check = std::pin::pin!(asker.check());
-            let is_open = match asker.client().within(GRACE, &mut check).await {
+        sleep(POLL_INTERVAL).await;
+        if queries.answered_at().elapsed() >= CHECK_INTERVAL {
+            let mut check = std::pin::pin!(queries.check());
+            let is_open = match queries.client().within(STALL_TIMEOUT, &mut check).await {
                 Some(is_open) => is_open,
                 None => {
-                    let waiting_since = Some(now_ms().saturating_sub(GRACE.as_millis() as u64));
+                    let waiting_since =
+                        Some(now_ms().saturating_sub(STALL_TIMEOUT.as_millis() as u64));
                     publish.send_if_modified(|state| {
                         state.set(State { waiting_since, ..State::clone(state) })
                     });
@@ -214,18 +216,18 @@ async fn listen(cluster: Cluster, asker: Asker, publish: Arc<watch::Sender<Board
                 return;
             }
         }
-        let newest = asker.answered_at();
+        let newest = queries.answered_at();
         if newest == answered_at {
             continue;
         }
         let pause = newest.duration_since(answered_at).as_millis() as u64;
         answered_at = newest;
-        let leads = asker.leader().or(leader);
+        let leads = queries.leader().or(leader);
         let change = match leader.filter(|before| Some(*before) != leads) {
             Some(before) => Some(Change {
                 at: now_ms(),
                 before: before.0,
-                is_gone: !runs(&cluster, before).await,
+                is_gone: !is_running(&cluster, before).await,
                 pause,
             }),
             None => None,
@@ -242,8 +244,8 @@ async fn listen(cluster: Cluster, asker: Asker, publish: Arc<watch::Sender<Board
     }
 }
 
-async fn runs(cluster: &Cluster, node: NodeId) -> bool {
-    Probe::find_node(cluster, node, PATIENCE).await.is_ok()
+async fn is_running(cluster: &Cluster, node: NodeId) -> bool {
+    Probe::find_node(cluster, node, PROBE_TIMEOUT).await.is_ok()
 }
 
 /// Returns the time in milliseconds since 1970.

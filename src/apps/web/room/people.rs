@@ -6,35 +6,33 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
-use super::board::Board;
+use super::cached::Cached;
 use super::frames::People;
 
-/// The maximum number of names that pages show.
 const SHOWN_MAX: usize = 30;
 
 /// The names of the open tabs, with the number of tabs of each.
 #[derive(Debug)]
-pub(super) struct Here {
+pub(super) struct Presence {
     tabs: Mutex<BTreeMap<String, usize>>,
-    publish: Arc<watch::Sender<Board<People>>>,
+    publish: Arc<watch::Sender<Cached<People>>>,
 }
 
 /// Keeps a tab's name in the list of people until dropped.
 #[derive(Debug)]
-pub(super) struct Place {
-    here: Arc<Here>,
+pub(super) struct PresenceGuard {
+    presence: Arc<Presence>,
     name: String,
 }
 
-impl Here {
-    pub(super) fn new(publish: Arc<watch::Sender<Board<People>>>) -> Arc<Here> {
-        Arc::new(Here { tabs: Mutex::default(), publish })
+impl Presence {
+    pub(super) fn new(publish: Arc<watch::Sender<Cached<People>>>) -> Arc<Presence> {
+        Arc::new(Presence { tabs: Mutex::default(), publish })
     }
 
-    /// Adds a tab.
-    pub(super) fn enter(self: &Arc<Here>, name: &str) -> Place {
+    pub(super) fn enter(self: &Arc<Presence>, name: &str) -> PresenceGuard {
         self.change(|tabs| *tabs.entry(name.to_owned()).or_default() += 1);
-        Place { here: Arc::clone(self), name: name.to_owned() }
+        PresenceGuard { presence: Arc::clone(self), name: name.to_owned() }
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<String, usize>)) {
@@ -44,9 +42,9 @@ impl Here {
     }
 }
 
-impl Drop for Place {
+impl Drop for PresenceGuard {
     fn drop(&mut self) {
-        self.here.change(|tabs| {
+        self.presence.change(|tabs| {
             if let Some(count) = tabs.get_mut(&self.name) {
                 *count -= 1;
             }
@@ -57,7 +55,7 @@ impl Drop for Place {
 
 /// Shows these names to all pages, if they have changed.
 pub(super) fn publish(
-    to: &watch::Sender<Board<People>>,
+    to: &watch::Sender<Cached<People>>,
     names: impl ExactSizeIterator<Item = String>,
 ) {
     let count = names.len();

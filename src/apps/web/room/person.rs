@@ -11,13 +11,13 @@ use bytes::Bytes;
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::Hub;
-use super::entry::Visitor;
+use super::admission::Visitor;
 use super::frames::{Action, ToPage, You};
-use super::people::Place;
+use super::people::PresenceGuard;
 use super::session;
 use super::socket::{ActionId, Out};
 use super::text::{check_name, shown};
-use super::voter::{HAS_VOTED, Order};
+use super::voter::{HAS_VOTED, VoterRequest};
 use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
 use crate::services::all::client::{self as room, RoomClient};
@@ -26,7 +26,7 @@ use crate::services::all::{self, Actor, ClaimId, Command, Name, Proof, Refusal, 
 use crate::services::poll::PollId;
 
 /// The rate limit per tab for name changes, and separately for new polls.
-const RARE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
+const RATE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
 
 const NEEDS_ALL: &str = "This needs a cluster with service = \"all\".";
 
@@ -58,7 +58,7 @@ pub(super) fn proof(visitor: &Visitor) -> Proof {
     }
 }
 
-/// Returns the reason for a refusal as a sentence.
+/// Capitalises an error message and appends a full stop.
 pub(super) fn sentence(why: impl ToString) -> String {
     let mut text = why.to_string() + ".";
     if let Some(first) = text.get_mut(..1) {
@@ -67,27 +67,27 @@ pub(super) fn sentence(why: impl ToString) -> String {
     text
 }
 
-pub(super) struct Agent<'a> {
+pub(super) struct UserActions<'a> {
     hub: &'a Hub,
     visitor: &'a Visitor,
     person: &'a watch::Sender<Person>,
     out: &'a Out,
-    orders: mpsc::Sender<Order>,
-    place: Option<Place>,
+    to_voter: mpsc::Sender<VoterRequest>,
+    presence: Option<PresenceGuard>,
     names: RateLimit,
     questions: RateLimit,
 }
 
-impl<'a> Agent<'a> {
+impl<'a> UserActions<'a> {
     pub(super) fn new(
         (hub, visitor): (&'a Hub, &'a Visitor),
         person: &'a watch::Sender<Person>,
         out: &'a Out,
-        orders: mpsc::Sender<Order>,
-    ) -> Agent<'a> {
-        let names = RateLimit::new(RARE_MAX.0, RARE_MAX.1);
+        to_voter: mpsc::Sender<VoterRequest>,
+    ) -> UserActions<'a> {
+        let names = RateLimit::new(RATE_MAX.0, RATE_MAX.1);
         let questions = names.clone();
-        Agent { hub, visitor, person, out, orders, place: None, names, questions }
+        UserActions { hub, visitor, person, out, to_voter, presence: None, names, questions }
     }
 
     /// Checks the name of the page's hello, and then carries out its requests.
@@ -126,7 +126,7 @@ impl<'a> Agent<'a> {
                 self.report(outcome, false).await;
             }
             Request::Moderate(secret) => {
-                let outcome = self.hub.entry.check_moderator(self.visitor, &secret).await;
+                let outcome = self.hub.admission.check_moderator(self.visitor, &secret).await;
                 self.person.send_modify(|person| person.is_moderator = outcome.is_ok());
                 self.report(outcome, true).await;
             }
@@ -155,7 +155,7 @@ impl<'a> Agent<'a> {
             self.person.send_modify(|person| {
                 (person.name, person.claim, person.votes) = (None, None, BTreeMap::new());
             });
-            self.order(Order::Name { name: None, takes_over: true }).await;
+            self.send_to_voter(VoterRequest::Name { name: None, takes_over: true }).await;
         }
         outcome
     }
@@ -186,9 +186,10 @@ impl<'a> Agent<'a> {
         self.identify(name, claims).await?;
         let name = self.person.borrow().name.clone();
         if self.hub.clusters.polls.is_some() {
-            self.order(Order::Name { name: name.map(Bytes::from), takes_over }).await;
+            self.send_to_voter(VoterRequest::Name { name: name.map(Bytes::from), takes_over })
+                .await;
         } else {
-            self.place = name.map(|name| self.hub.here.enter(&shown(name.as_bytes())));
+            self.presence = name.map(|name| self.hub.presence.enter(&shown(name.as_bytes())));
         }
         Ok(())
     }
@@ -208,9 +209,9 @@ impl<'a> Agent<'a> {
         Ok(())
     }
 
-    async fn order(&self, order: Order) {
+    async fn send_to_voter(&self, request: VoterRequest) {
         // The receiver lives as long as the tab.
-        let _ = self.orders.send(order).await;
+        let _ = self.to_voter.send(request).await;
     }
 
     /// Executes an action. Returns `None` if the voter takes it over and reports the outcome.
@@ -231,13 +232,13 @@ impl<'a> Agent<'a> {
         if matches!(action, Action::Free(_) | Action::Block(_)) && !is_moderator {
             return Err(sentence(Refusal::NotModerator));
         }
-        let order = match (action, in_service, &hub.room) {
+        let request = match (action, in_service, &hub.room) {
             (Action::Vote(_, choice @ (0 | 1)), Some(poll), _) => {
                 // Somebody may have claimed the name meanwhile.
                 if self.person.borrow().claim.is_none() {
                     self.check_name_again().await?;
                 }
-                Order::Vote { id: Arc::clone(id), poll, yes: choice == 0 }
+                VoterRequest::Vote { id: Arc::clone(id), poll, yes: choice == 0 }
             }
             (Action::Vote(..), Some(_), _) => return Err(sentence(Refusal::NoSuchChoice)),
             (Action::Close(_), Some(poll), Some(_)) if is_moderator => {
@@ -246,11 +247,11 @@ impl<'a> Agent<'a> {
             (Action::Close(_), Some(_), Some(_)) => return Err(sentence(Refusal::NotModerator)),
             (action, _, Some(room)) => return self.act_in_room(room, id, action).await.map(Some),
             (Action::Ask { question, seconds, choices }, ..) if choices.is_empty() => {
-                Order::Open { id: Arc::clone(id), question: question.into(), seconds }
+                VoterRequest::Open { id: Arc::clone(id), question: question.into(), seconds }
             }
             _ => return Err(NEEDS_ALL.to_owned()),
         };
-        self.order(order).await;
+        self.send_to_voter(request).await;
         Ok(None)
     }
 
@@ -294,7 +295,7 @@ impl<'a> Agent<'a> {
 
 fn limited(limit: &mut RateLimit, things: &str) -> Result<(), String> {
     limit.try_take().map_err(|wait| {
-        let (count, wait) = (RARE_MAX.0, wait.as_secs() + 1);
+        let (count, wait) = (RATE_MAX.0, wait.as_secs() + 1);
         format!("A tab may send {count} {things} a minute. Try again in {wait} s.")
     })
 }

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::board::Board;
-use super::frames::{OpenPoll, PastPoll, People, Silent, ToPage};
+use super::cached::Cached;
+use super::frames::{OpenPoll, PastPoll, People, ToPage, Unreachable};
 use super::nodes::now_ms;
 use super::people;
 use super::person::Person;
@@ -26,24 +26,24 @@ use crate::services::poll::messages::NAMES_MAX;
 use crate::services::poll::{Poll, PollId, Row, Tally};
 
 /// The minimum delay between refreshes, and the maximum further wait for a notification.
-const LOOK: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
+const REFRESH_DELAY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
 
 /// The number of closed polls of each kind that pages get unrequested.
-const PAST: usize = 3;
+const PAST_MAX: usize = 3;
 
 /// The number of polls of the poll service in one page of results.
-const RESULTS: u64 = 20;
+const RESULTS_MAX: u64 = 20;
 
 /// The offset of the poll service's ids on `all` clusters.
 const SERVICE_IDS: u64 = 1 << 40;
 
 /// The timeout of a query for the room's polls.
-const PATIENCE: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const LATE: &str = "This poll asks only those who were here when it began.";
 
 /// A vote in the poll service: the poll, the name, and the hash that identifies the browser.
-pub(super) type Ballot = (PollId, Bytes, [u8; 32]);
+pub(super) type CastVote = (PollId, Bytes, [u8; 32]);
 
 /// The state of the polls at one time.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -70,17 +70,17 @@ pub(super) struct Polls {
     /// The joined names, and the time just before they were queried.
     joined: watch::Sender<Option<(Instant, BTreeSet<Bytes>)>>,
     /// Notified when the polls may have changed.
-    pub(super) news: Arc<Notify>,
+    pub(super) changed: Arc<Notify>,
     /// The votes in open polls that came through this gateway. Anybody can join under any name in
     /// the poll service, so an answer is shown only to the browser that gave it.
-    ballots: Mutex<BTreeSet<Ballot>>,
+    cast_votes: Mutex<BTreeSet<CastVote>>,
 }
 
 impl Polls {
     pub(super) fn new(
         cluster: Option<&Cluster>,
         room: Option<RoomClient>,
-        news: Arc<Notify>,
+        changed: Arc<Notify>,
     ) -> Polls {
         let terms = Terms { ttl: Duration::ZERO, ..Terms::default() };
         Polls {
@@ -90,13 +90,13 @@ impl Polls {
             room,
             snapshot: watch::Sender::default(),
             joined: watch::Sender::default(),
-            news,
-            ballots: Mutex::default(),
+            changed,
+            cast_votes: Mutex::default(),
         }
     }
 
-    pub(super) fn ballots(&self) -> MutexGuard<'_, BTreeSet<Ballot>> {
-        self.ballots.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn cast_votes(&self) -> MutexGuard<'_, BTreeSet<CastVote>> {
+        self.cast_votes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the name is free to join, according to a list of names fetched after `since`.
@@ -137,7 +137,7 @@ impl Polls {
         });
         let of_service = snapshot.open.iter().map(|poll| {
             let own = poll.answers.get(&name);
-            let is_own = self.ballots().contains(&(poll.id, name.clone(), person.browser));
+            let is_own = self.cast_votes().contains(&(poll.id, name.clone(), person.browser));
             let answer = own.copied().flatten().filter(|_| is_own);
             OpenPoll {
                 id: poll.id.0 + self.offset,
@@ -160,32 +160,33 @@ impl Polls {
     /// Refreshes the polls and the people about once a second, and soon after each notification.
     pub(super) async fn watch(
         self: Arc<Polls>,
-        publish_people: Arc<watch::Sender<Board<People>>>,
-        publish_silent: Arc<watch::Sender<Board<Silent>>>,
+        publish_people: Arc<watch::Sender<Cached<People>>>,
+        publish_unreachable: Arc<watch::Sender<Cached<Unreachable>>>,
     ) {
         let Some(client) = &self.client else { return };
         let mut past = Past::default();
         loop {
             let asked_at = Instant::now();
             // If the refresh fails, pages keep their data and mark it as possibly stale.
-            let seen = self.look(client, &mut past).await;
-            publish_silent.send_if_modified(|it| it.set(Silent { polls: seen.is_none(), ..**it }));
+            let seen = self.fetch(client, &mut past).await;
+            publish_unreachable
+                .send_if_modified(|it| it.set(Unreachable { polls: seen.is_none(), ..**it }));
             if let Some((snapshot, joined)) = seen {
-                self.ballots().retain(|(poll, ..)| *poll > past.up_to);
+                self.cast_votes().retain(|(poll, ..)| *poll > past.up_to);
                 self.snapshot.send_if_modified(|shown| {
-                    let is_news = *shown != snapshot;
+                    let has_changed = *shown != snapshot;
                     *shown = snapshot;
-                    is_news
+                    has_changed
                 });
                 people::publish(&publish_people, joined.iter().map(|name| shown(name)));
                 self.joined.send_replace(Some((asked_at, joined)));
             }
-            sleep(LOOK.0).await;
-            let _ = timeout(LOOK.1, self.news.notified()).await;
+            sleep(REFRESH_DELAY.0).await;
+            let _ = timeout(REFRESH_DELAY.1, self.changed.notified()).await;
         }
     }
 
-    async fn look(
+    async fn fetch(
         &self,
         client: &PollClient,
         past: &mut Past,
@@ -205,7 +206,7 @@ impl Polls {
                 if seen.open.is_empty() {
                     past.up_to = row.poll;
                     past.last.append(&mut closed);
-                    past.last.drain(..past.last.len().saturating_sub(PAST));
+                    past.last.drain(..past.last.len().saturating_sub(PAST_MAX));
                 }
             }
             after = next;
@@ -218,14 +219,14 @@ impl Polls {
         let newest = self.of_room(&Query::Polls { before: None }).await?;
         seen.past = newest.iter().filter_map(room_result).collect();
         seen.past.sort_by_key(|poll| std::cmp::Reverse(poll.closed));
-        seen.past.truncate(PAST);
-        seen.past.extend(past.last.iter().cloned().chain(closed).rev().take(PAST));
+        seen.past.truncate(PAST_MAX);
+        seen.past.extend(past.last.iter().cloned().chain(closed).rev().take(PAST_MAX));
         Some((seen, joined.into_iter().map(|(name, _)| name).collect()))
     }
 
     async fn of_room(&self, query: &Query) -> Option<Vec<all::Poll>> {
         let Some(room) = &self.room else { return Some(Vec::new()) };
-        room.0.within(PATIENCE, room.polls(query)).await?.ok()
+        room.0.within(QUERY_TIMEOUT, room.polls(query)).await?.ok()
     }
 
     /// Returns a page of closed polls. The room's polls come before those of the poll service.
@@ -246,7 +247,7 @@ impl Polls {
             return Some((polls.iter().filter_map(room_result).collect(), next));
         }
         let before = before.map_or(end, |before| before - self.offset);
-        let first = before.saturating_sub(RESULTS).max(1);
+        let first = before.saturating_sub(RESULTS_MAX).max(1);
         let (mut past, mut after) = (Vec::new(), Some(PollId(first - 1)));
         while let Some(from) = after.filter(|after| after.0 + 1 < before) {
             let (rows, next) = client.list(from).await.ok()?;
@@ -269,7 +270,7 @@ impl Polls {
         let client = self.client.as_ref().ok_or("This room has no polls.")?;
         let unanswered = |_| "The polls do not answer. Try again later.";
         client.close(poll).await.map_err(unanswered)?.ok_or("No poll has this number.")?;
-        self.news.notify_one();
+        self.changed.notify_one();
         Ok(())
     }
 }

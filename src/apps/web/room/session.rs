@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 
+use super::admission::Secret;
 use super::backend::Backend;
-use super::entry::Secret;
 use crate::client::{self, Client, Options, Reply, Ticket};
 use crate::cluster::Cluster;
 use crate::paxos::ClientId;

@@ -17,16 +17,16 @@ use crate::net::limits::RateLimit;
 /// The keep-alive message, as JSON.
 pub(super) const ALIVE: &str = "\"alive\"";
 
-pub(super) const BEAT: Duration = Duration::from_secs(2);
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time without an incoming frame after which a tab is disconnected.
-pub(super) const SILENCE: Duration = Duration::from_secs(10);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time that a write may take. On a slow link, buffers drain in large steps.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time that a page has to read the last message.
-const LINGER: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of bytes sent between pings. The pongs prove that the page is alive while a large
 /// backlog crosses a slow link.
@@ -58,7 +58,6 @@ impl Out {
         }
     }
 
-    /// Reports the outcome of an action.
     pub(super) async fn done(&self, action: Arc<ActionId>, outcome: Result<(), String>) {
         if action.is_from_page {
             self.send(&ToPage::Done(action.text.clone(), outcome.err())).await;
@@ -124,7 +123,6 @@ pub(super) fn split(socket: WebSocket) -> (Outgoing, Incoming) {
 }
 
 impl Incoming {
-    /// Returns the next message of the page.
     pub(super) async fn next(&mut self) -> Result<FromPage, End> {
         // The JSON parser's error is not passed on, since it could quote a secret.
         let unreadable = || {
@@ -134,7 +132,7 @@ impl Incoming {
             ))
         };
         loop {
-            match timeout(SILENCE, self.frames.next()).await.ok().flatten().ok_or(End::Lost)? {
+            match timeout(IDLE_TIMEOUT, self.frames.next()).await.ok().flatten().ok_or(End::Lost)? {
                 Ok(Frame::Text(text)) => {
                     return serde_json::from_str(&text).map_err(|_| unreadable());
                 }
@@ -191,14 +189,13 @@ impl Outgoing {
     /// Sends keep-alives until the connection fails.
     pub(super) async fn keep_alive(&mut self) -> End {
         loop {
-            sleep(BEAT).await;
+            sleep(KEEP_ALIVE_INTERVAL).await;
             if let Err(end) = self.send(Utf8Bytes::from_static(ALIVE)).await {
                 return end;
             }
         }
     }
 
-    /// Sends a last message, and closes the connection.
     pub(super) async fn close_with(mut self, last: Utf8Bytes, mut incoming: Incoming) {
         let closing = async {
             let _ = self.sink.feed(Frame::Text(last)).await;
@@ -206,6 +203,6 @@ impl Outgoing {
             // Closing with unread input would reset the connection and lose the message.
             while let Some(Ok(_)) = incoming.frames.next().await {}
         };
-        let _ = timeout(LINGER, closing).await;
+        let _ = timeout(CLOSE_TIMEOUT, closing).await;
     }
 }

@@ -18,13 +18,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, timeout};
 
 use super::Hub;
-use super::entry::{Secret, Visitor};
+use super::admission::{Secret, Visitor};
 use super::frames::{Action, FromPage, Hello, ToPage, VERSION};
-use super::history::{self, Question};
+use super::history::{self, HistoryQuery};
 use super::log_id::LogId;
-use super::person::{Agent, Person, Request, proof, sentence};
+use super::person::{Person, Request, UserActions, proof, sentence};
 use super::session::Session;
-use super::socket::{self, ALIVE, ActionId, BEAT, End, Incoming, Out, Outgoing, SILENCE, throttle};
+use super::socket::{self, ALIVE, ActionId, End, Incoming, Out, Outgoing, throttle};
 use super::text::check_name;
 use super::voter::Voter;
 use crate::apps::web::site;
@@ -54,24 +54,25 @@ const BAD_SESSION: &str = "The session of this page is not valid. Load the page 
 pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab, headers: HeaderMap) {
     let (mut outgoing, mut incoming) = socket::split(tab.socket);
     let admitting = async {
-        let hello = timeout(SILENCE, incoming.next()).await.map_err(|_| End::Lost)??;
+        let hello =
+            timeout(socket::IDLE_TIMEOUT, incoming.next()).await.map_err(|_| End::Lost)??;
         let FromPage::Hello(mut hello) = hello else {
             return Err(End::sorry("The first message must be `hello`."));
         };
         let visitor = tokio::select! {
-            admitted = hub.entry.admit((tab.from.ip(), &headers), &hello) => {
+            admitted = hub.admission.admit((tab.from.ip(), &headers), &hello) => {
                 admitted.map_err(|(why, text)| End::With(ToPage::Locked { why, text }.text()))?
             }
             end = outgoing.keep_alive() => return Err(end),
         };
         (hello.code, hello.secret) = (None, None);
-        hub.nodes.counted().await;
+        hub.nodes.until_polled().await;
         Ok((hello, visitor))
     };
     let end = match tab.ending.run_until_cancelled(admitting).await.unwrap_or(Err(End::Lost)) {
         Ok((hello, visitor)) => {
             drop(headers);
-            let page = Page { hub: &hub, hello: &hello, visitor: &visitor };
+            let page = AdmittedPage { hub: &hub, hello: &hello, visitor: &visitor };
             page.serve(&mut outgoing, &mut incoming, tab.ending.cancelled()).await
         }
         Err(end) => end,
@@ -83,20 +84,20 @@ pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab, headers: HeaderMap) {
 
 /// An admitted page.
 #[derive(Clone, Copy)]
-struct Page<'a> {
+struct AdmittedPage<'a> {
     hub: &'a Hub,
     hello: &'a Hello,
     visitor: &'a Visitor,
 }
 
-impl Page<'_> {
+impl AdmittedPage<'_> {
     async fn serve(
         self,
         outgoing: &mut Outgoing,
         incoming: &mut Incoming,
         ending: impl Future<Output = ()>,
     ) -> End {
-        let Page { hub, hello, visitor } = self;
+        let AdmittedPage { hub, hello, visitor } = self;
         let is_sound = [hello.after, hello.next].into_iter().flatten().all(|it| it <= NUMBER_MAX);
         let session = Session::new(&*hub.backend, &hello.session, hello.after);
         let Some(session) = session.filter(|_| is_sound) else { return End::sorry(BAD_SESSION) };
@@ -111,12 +112,12 @@ impl Page<'_> {
         let (lines, queued_lines) = mpsc::channel(1);
         let (out, lines) = (Out(out), Out(lines));
         let (requests, requested) = mpsc::channel(OUT_MAX);
-        let (orders, ordered) = mpsc::channel(OUT_MAX);
+        let (to_voter, voter_requests) = mpsc::channel(OUT_MAX);
         let (tickets, answers) = mpsc::channel(OUT_MAX);
-        let (questions, asked) = mpsc::channel(4);
+        let (queries, asked) = mpsc::channel(4);
         let browser = visitor.key.unwrap_or_else(|| Secret::of("session", &hello.session)).0;
         let person = watch::Sender::new(Person { browser, ..Person::default() });
-        let agent = Agent::new((hub, visitor), &person, &out, orders);
+        let actions = UserActions::new((hub, visitor), &person, &out, to_voter);
         let polls = hub.clusters.polls.as_ref();
         let mut voter = polls.map(|cluster| Voter::new((cluster, &hub.polls), browser, &out));
         let limit = RateLimit::new(LINES_MAX.0, LINES_MAX.1);
@@ -127,13 +128,13 @@ impl Page<'_> {
             asked: (String::new(), Weak::new()),
             out: &out,
             tickets,
-            questions,
+            queries,
             requests,
         };
         let working = async {
             let voting = async {
                 match &mut voter {
-                    Some(voter) => voter.run(ordered).await,
+                    Some(voter) => voter.run(voter_requests).await,
                     None => pending().await,
                 }
             };
@@ -141,7 +142,7 @@ impl Page<'_> {
             tokio::select! {
                 () = self.send_lines(&lines) => {}
                 () = history::answer(hub, asked, &lines) => {}
-                () = agent.run((&hello.name, hello.elsewhere), requested) => {}
+                () = actions.run((&hello.name, hello.elsewhere), requested) => {}
                 () = voting => {}
             }
         };
@@ -181,17 +182,17 @@ impl Page<'_> {
     }
 
     async fn until_log_differs(self) {
-        let Page { hub, hello, .. } = self;
+        let AdmittedPage { hub, hello, .. } = self;
         tokio::select! {
             () = hub.nodes.until_log(|log| self.is_foreign(log)) => {}
-            () = hub.nodes.ends_before(&hub.asker, Slot(hello.next.unwrap_or(0))),
+            () = hub.nodes.ends_before(&hub.queries, Slot(hello.next.unwrap_or(0))),
                 if hello.next.is_some() => {}
         }
     }
 
     /// Streams the room's lines and hide events. Returns if the page must reconnect.
     async fn send_lines(self, out: &Out) {
-        let Page { hub, hello, visitor } = self;
+        let AdmittedPage { hub, hello, visitor } = self;
         // A page of an earlier release expects a fixed number of lines.
         let bytes_max = if visitor.key.is_some() { FIRST_BYTES_MAX } else { usize::MAX };
         let hides = hub.lines.hides();
@@ -208,9 +209,9 @@ impl Page<'_> {
         // Wait until the feed runs, since it delivers all later hide events.
         self.hub.lines.end().await;
         loop {
-            let turn = self.hub.reads.acquire().await;
+            let permit = self.hub.reads.acquire().await;
             let Ok(slots) = room.hidden(Slot(from)).await else { return Some(()) };
-            drop(turn);
+            drop(permit);
             from = slots.last()?.0 + 1;
             out.send(&ToPage::Hidden(slots.iter().map(|slot| slot.0).collect())).await;
         }
@@ -226,7 +227,7 @@ impl Page<'_> {
                 Err(client::Error::UnknownSession) => return End::anew(),
                 Err(_) => break,
             };
-            self.hub.said.notify_one();
+            self.hub.line_sent.notify_one();
             let refused = reply.body.as_deref().and_then(Refusal::of_reply);
             let Some(why) = refusal.or(refused.map(sentence)) else {
                 out.send(&ToPage::Taken(number, reply.body.map(|_| reply.slot.0))).await;
@@ -250,26 +251,26 @@ impl Page<'_> {
         let hub = self.hub;
         let (mut state, mut polls) = (hub.nodes.state.clone(), hub.polls.snapshot.subscribe());
         let (mut people, mut locks) = (hub.people.clone(), hub.locks.clone());
-        let mut silent = hub.silent.clone();
+        let mut down = hub.unreachable.clone();
         state.mark_changed();
         polls.mark_changed();
         people.mark_changed();
         locks.mark_changed();
-        silent.mark_changed();
-        let (mut beat, mut explained) = (interval(BEAT), 0);
+        down.mark_changed();
+        let (mut keep_alive, mut explained) = (interval(socket::KEEP_ALIVE_INTERVAL), 0);
         loop {
-            let news = tokio::select! {
+            let update = tokio::select! {
                 Ok(()) = log.changed() => Some(hub.greeting().text()),
                 Ok(()) = state.changed() => Some(state.borrow_and_update().text(ToPage::State)),
                 Ok(()) = people.changed() => Some(people.borrow_and_update().text(ToPage::People)),
                 Ok(()) = locks.changed() => Some(locks.borrow_and_update().text(ToPage::Locks)),
-                Ok(()) = silent.changed() => Some(silent.borrow_and_update().text(ToPage::Silent)),
-                _ = beat.tick() => Some(Utf8Bytes::from_static(ALIVE)),
+                Ok(()) = down.changed() => Some(down.borrow_and_update().text(ToPage::Silent)),
+                _ = keep_alive.tick() => Some(Utf8Bytes::from_static(ALIVE)),
                 Ok(()) = polls.changed() => None,
                 Ok(()) = person.changed() => None,
             };
-            if let Some(news) = news {
-                out.send_text(news).await;
+            if let Some(update) = update {
+                out.send_text(update).await;
                 continue;
             }
             let person = person.borrow_and_update().clone();
@@ -291,26 +292,26 @@ type Submitted = (Ticket, Option<String>);
 
 /// Reads a page's messages, and dispatches them to the tab's handlers.
 struct Reader<'a> {
-    page: Page<'a>,
+    page: AdmittedPage<'a>,
     session: Session,
     lines: RateLimit,
     /// The question and action id of the page's last `ask` message, to detect a duplicate.
     asked: (String, Weak<ActionId>),
     out: &'a Out,
     tickets: mpsc::Sender<Submitted>,
-    questions: mpsc::Sender<Question>,
+    queries: mpsc::Sender<HistoryQuery>,
     requests: mpsc::Sender<Request>,
 }
 
 impl Reader<'_> {
     async fn read(&mut self, incoming: &mut Incoming) -> End {
         let (count, period) = MESSAGES_MAX;
-        let (mut limit, mut told_at) = (RateLimit::new(count, period), None::<Instant>);
+        let (mut limit, mut warned_at) = (RateLimit::new(count, period), None::<Instant>);
         loop {
             let message = incoming.next().await;
             if limit.try_take().is_err() {
-                if told_at.is_none_or(|at| at.elapsed() > period) {
-                    told_at = Some(Instant::now());
+                if warned_at.is_none_or(|at| at.elapsed() > period) {
+                    warned_at = Some(Instant::now());
                     let seconds = period.as_secs();
                     let why = format!("A tab may send {count} messages in {seconds} s. More wait.");
                     self.out.send(&ToPage::Sorry(why)).await;
@@ -330,11 +331,13 @@ impl Reader<'_> {
     async fn on_message(&mut self, message: FromPage) -> Result<(), End> {
         match message {
             FromPage::Say(number, name, text) => self.on_line(number, name, text).await,
-            FromPage::Older(before) => self.ask(Question::Older(before)).await,
-            FromPage::Newer(from) => self.ask(Question::Newer(from)).await,
-            FromPage::Around(slot) => self.ask(Question::Around(slot)).await,
-            FromPage::Search { text, before } => self.ask(Question::Search { text, before }).await,
-            FromPage::Results(before) => self.ask(Question::Results(before)).await,
+            FromPage::Older(before) => self.ask(HistoryQuery::Older(before)).await,
+            FromPage::Newer(from) => self.ask(HistoryQuery::Newer(from)).await,
+            FromPage::Around(slot) => self.ask(HistoryQuery::Around(slot)).await,
+            FromPage::Search { text, before } => {
+                self.ask(HistoryQuery::Search { text, before }).await
+            }
+            FromPage::Results(before) => self.ask(HistoryQuery::Results(before)).await,
             FromPage::Name(name) => self.request(Request::Name(name)).await,
             FromPage::Moderate(secret) => self.request(Request::Moderate(secret)).await,
             FromPage::Do(id, action) => {
@@ -367,8 +370,8 @@ impl Reader<'_> {
         }
     }
 
-    async fn ask(&self, question: Question) -> Result<(), End> {
-        if self.questions.try_send(question).is_err() {
+    async fn ask(&self, query: HistoryQuery) -> Result<(), End> {
+        if self.queries.try_send(query).is_err() {
             let why = "Earlier requests for lines have no answer yet. Try again in a moment.";
             self.out.send(&ToPage::Sorry(why.to_owned())).await;
         }
@@ -380,7 +383,7 @@ impl Reader<'_> {
     }
 
     async fn on_line(&mut self, number: u64, name: String, text: String) -> Result<(), End> {
-        let Page { hub, visitor, .. } = self.page;
+        let AdmittedPage { hub, visitor, .. } = self.page;
         if number != self.session.last + 1 {
             return Err(End::sorry(BAD_SESSION));
         }

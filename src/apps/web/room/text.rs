@@ -2,7 +2,6 @@
 
 use crate::text::escape::{is_harmful, print};
 
-/// The maximum length of a line from a page, in bytes.
 const LINE_BYTES_MAX: usize = 4000;
 
 /// The maximum length of a name, in characters.
@@ -24,12 +23,12 @@ pub(super) fn shown_with_line_ends(bytes: &[u8]) -> String {
     show(bytes, &['\t', '\n'])
 }
 
-fn show(bytes: &[u8], kept: &[char]) -> String {
+fn show(bytes: &[u8], allowed: &[char]) -> String {
     let is_mark = |char| matches!(char, '\u{61c}' | '\u{200e}' | '\u{200f}');
     let reorders = |char| matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let mut text = String::new();
     print(&mut text, &bytes[..bytes.len().min(SHOWN_BYTES_MAX)], |char| {
-        is_harmful(char) && !kept.contains(&char) && !is_mark(char) && !reorders(char)
+        is_harmful(char) && !allowed.contains(&char) && !is_mark(char) && !reorders(char)
     });
     text.retain(|char| !reorders(char));
     if bytes.len() > SHOWN_BYTES_MAX {
@@ -38,7 +37,6 @@ fn show(bytes: &[u8], kept: &[char]) -> String {
     text
 }
 
-/// Checks that a person may have this name.
 pub(super) fn check_name(name: &str) -> Result<(), String> {
     let is_bad = |char: char| char == ':' || char.is_control();
     if (1..=NAME_MAX).contains(&name.chars().count()) && !name.contains(is_bad) {

@@ -21,34 +21,24 @@ use crate::services::poll::messages::{NAMES_MAX, ServiceMessage};
 use crate::services::poll::{Ask, PollId, Refusal, Said, Told};
 
 /// The interval between retries while no majority answers.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for ending the session. After a timeout, the session expires by itself.
-const LEAVE: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The maximum number of queued requests.
 const WAITING_MAX: usize = 64;
 
 pub(super) const HAS_VOTED: &str = "This name has voted already, and the first vote counts.";
 
 /// A user's request to the poll service.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum VoterRequest {
     /// Sets or clears the user's name. With `takes_over`, takes the name from any other window.
-    Name {
-        name: Option<Bytes>,
-        takes_over: bool,
-    },
-    Vote {
-        id: Arc<ActionId>,
-        poll: PollId,
-        yes: bool,
-    },
-    Open {
-        id: Arc<ActionId>,
-        question: Bytes,
-        seconds: u64,
-    },
+    Name { name: Option<Bytes>, takes_over: bool },
+    /// Votes in a yes/no poll.
+    Vote { id: Arc<ActionId>, poll: PollId, yes: bool },
+    /// Opens a yes/no poll.
+    Open { id: Arc<ActionId>, question: Bytes, seconds: u64 },
 }
 
 #[derive(Debug)]
@@ -67,7 +57,7 @@ pub(super) struct Voter<'a> {
     /// Whether the page knows that another window has the name.
     is_elsewhere: bool,
     /// The requests that the poll service has not answered yet.
-    waiting: VecDeque<Order>,
+    waiting: VecDeque<VoterRequest>,
     /// Whether the page has been notified that its requests are delayed.
     is_delayed: bool,
 }
@@ -93,30 +83,30 @@ impl<'a> Voter<'a> {
     }
 
     /// Executes the user's requests, and reports their outcomes and any name takeover to the page.
-    pub(super) async fn run(&mut self, mut orders: mpsc::Receiver<Order>) {
-        self.waiting.extend(orders.recv().await);
-        let mut again = interval(AGAIN);
-        again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pub(super) async fn run(&mut self, mut requests: mpsc::Receiver<VoterRequest>) {
+        self.waiting.extend(requests.recv().await);
+        let mut retry = interval(RETRY_INTERVAL);
+        retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.client.take_if(|client| client.is_over());
             let open = || PollClient::open(self.cluster, Terms::default());
             let client = self.client.get_or_insert_with(open);
-            let told = tokio::select! {
-                Some(order) = orders.recv(), if self.waiting.len() < WAITING_MAX => {
-                    self.waiting.push_back(order);
+            let notice = tokio::select! {
+                Some(request) = requests.recv(), if self.waiting.len() < WAITING_MAX => {
+                    self.waiting.push_back(request);
                     None
                 }
-                told = client.told() => Some(told),
-                _ = again.tick() => None,
+                notice = client.told() => Some(notice),
+                _ = retry.tick() => None,
             };
-            match told {
+            match notice {
                 Some(Told::TakenOver) => self.report_elsewhere(true).await,
                 Some(Told::Asked { .. } | Told::Voted { .. } | Told::Result(_)) => {
-                    self.polls.news.notify_one();
+                    self.polls.changed.notify_one();
                 }
                 Some(Told::Office(_)) | None => {}
             }
-            if self.work().await == Err(Error::Over) {
+            if self.execute_queued().await == Err(Error::Over) {
                 // The session has expired, so the next iteration opens a new one.
                 self.client = None;
             }
@@ -126,8 +116,8 @@ impl<'a> Voter<'a> {
     /// Ends the session, which frees the name at once.
     pub(super) async fn leave(self) {
         if let Some(client) = self.client {
-            let _ = timeout(LEAVE, client.end()).await;
-            self.polls.news.notify_one();
+            let _ = timeout(LEAVE_TIMEOUT, client.end()).await;
+            self.polls.changed.notify_one();
         }
     }
 
@@ -144,20 +134,20 @@ impl<'a> Voter<'a> {
     }
 
     /// Executes the queued requests in order, and stops at the first that gets no answer.
-    async fn work(&mut self) -> Result<(), Error> {
-        while let Some(order) = self.waiting.pop_front() {
-            match self.obey(&order).await {
+    async fn execute_queued(&mut self) -> Result<(), Error> {
+        while let Some(request) = self.waiting.pop_front() {
+            match self.execute(&request).await {
                 Ok(outcome) => {
-                    self.polls.news.notify_one();
-                    match order {
-                        Order::Vote { id, .. } | Order::Open { id, .. } => {
+                    self.polls.changed.notify_one();
+                    match request {
+                        VoterRequest::Vote { id, .. } | VoterRequest::Open { id, .. } => {
                             self.out.done(id, outcome).await;
                         }
-                        Order::Name { .. } => self.out.sorry(outcome).await,
+                        VoterRequest::Name { .. } => self.out.sorry(outcome).await,
                     }
                 }
                 Err(error) => {
-                    self.waiting.push_front(order);
+                    self.waiting.push_front(request);
                     if error != Error::Over {
                         self.report_delay().await;
                     }
@@ -174,9 +164,9 @@ impl<'a> Voter<'a> {
 
     /// Reports a delay to pages that do not display their pending actions themselves.
     async fn report_delay(&mut self) {
-        let is_unseen = |order: &Order| match order {
-            Order::Vote { id, .. } | Order::Open { id, .. } => !id.is_from_page,
-            Order::Name { .. } => false,
+        let is_unseen = |request: &VoterRequest| match request {
+            VoterRequest::Vote { id, .. } | VoterRequest::Open { id, .. } => !id.is_from_page,
+            VoterRequest::Name { .. } => false,
         };
         if !self.is_delayed && self.waiting.iter().any(is_unseen) {
             self.is_delayed = true;
@@ -191,7 +181,7 @@ impl<'a> Voter<'a> {
         let joined = self.client()?.joined().await?;
         if !joined.iter().any(|(name, _)| Some(name) == self.name.as_ref()) {
             self.join().await?.ok();
-            self.polls.news.notify_one();
+            self.polls.changed.notify_one();
         }
         Ok(())
     }
@@ -209,9 +199,9 @@ impl<'a> Voter<'a> {
     }
 
     /// Executes a request. The outer error means that the request must be retried.
-    async fn obey(&mut self, order: &Order) -> Result<Result<(), String>, Error> {
-        match order {
-            Order::Name { name, takes_over } => {
+    async fn execute(&mut self, request: &VoterRequest) -> Result<Result<(), String>, Error> {
+        match request {
+            VoterRequest::Name { name, takes_over } => {
                 self.name.clone_from(name);
                 self.is_elsewhere = !takes_over;
                 if name.is_none() {
@@ -222,14 +212,14 @@ impl<'a> Voter<'a> {
                 // Polls of the room need no joined name.
                 Ok(if self.polls.has_owned_names { Ok(()) } else { outcome })
             }
-            Order::Vote { poll, yes, .. } => self.vote(*poll, *yes).await,
-            Order::Open { id, question, seconds } => {
+            VoterRequest::Vote { poll, yes, .. } => self.vote(*poll, *yes).await,
+            VoterRequest::Open { id, question, seconds } => {
                 let for_ms = Some(seconds.saturating_mul(1000));
                 let open = Ask::Open { question: question.clone(), for_ms }.encode();
                 let opening = session::once((Service::Poll.name(), self.cluster), &id.text, open);
-                let patience = Terms::default().patience;
+                let time_limit = Terms::default().patience;
                 let reply =
-                    timeout(patience, opening).await.map_err(|_| Error::Silent(patience))?;
+                    timeout(time_limit, opening).await.map_err(|_| Error::Silent(time_limit))?;
                 let reply = match reply {
                     Ok(reply) => reply.body.as_deref().and_then(Said::decode),
                     Err(error) => return Ok(Err(format!("The poll was not opened: {error}."))),
@@ -243,22 +233,22 @@ impl<'a> Voter<'a> {
         let refuse = |why: &str| Ok(Err(why.to_owned()));
         let Some(name) = self.name.clone() else { return refuse("Choose a name to vote.") };
         let Some(poll) = self.client()?.show(id).await? else { return refuse(LATE) };
-        let ballot = (id, name.clone(), self.browser);
+        let cast = (id, name.clone(), self.browser);
         match poll.answers.get(&name) {
             None => return refuse(LATE),
-            Some(Some(_)) if self.polls.ballots().contains(&ballot) => return Ok(Ok(())),
+            Some(Some(_)) if self.polls.cast_votes().contains(&cast) => return Ok(Ok(())),
             // Refuse even an equal vote: accepting it would reveal the other browser's choice.
             Some(Some(_)) => return refuse(HAS_VOTED),
             Some(None) => {}
         }
         // Record the vote first, since it may be applied even if the reply is lost.
-        self.polls.ballots().insert(ballot.clone());
+        self.polls.cast_votes().insert(cast.clone());
         let mut vote = self.client()?.vote(id, yes).await?;
         if vote == Vote::NotJoined && !self.is_elsewhere && self.join().await?.is_ok() {
             vote = self.client()?.vote(id, yes).await?;
         }
         if vote != Vote::Recorded(yes) {
-            self.polls.ballots().remove(&ballot);
+            self.polls.cast_votes().remove(&cast);
         }
         match vote {
             Vote::Recorded(first) if first == yes => Ok(Ok(())),

@@ -13,14 +13,12 @@ use crate::paxos::Slot;
 use crate::rsm::Rolling;
 use crate::wire::codec;
 
-/// Returns the hash of bytes.
 pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hash = Rolling::default();
     hash.mix(bytes);
     hash.value()
 }
 
-/// Returns the hash of a value's encoding.
 pub(super) fn hash_of(value: &impl Serialize) -> u64 {
     // Mix the bits, since differences between plain FNV hashes cancel too easily in a sum.
     let hash = hash_bytes(&codec::encode(value));
@@ -84,5 +82,4 @@ where
     }
 }
 
-/// A set of slots with a hash.
 pub(super) type SlotSet = HashedMap<Slot, ()>;

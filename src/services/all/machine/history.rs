@@ -26,7 +26,7 @@ const ENTRY_BYTES: u64 = 32;
 /// The number of blocks that are read at once. The newest block may be almost empty.
 const BLOCKS_PER_READ: usize = 2;
 
-/// The maximum number of reads of one query.
+/// The maximum number of archive reads per query.
 const READS_MAX: usize = 2;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub(super) struct History {
 
 impl History {
     /// Adds a new archive entry of any service to the block index.
-    pub(super) fn note(&mut self, slot: Slot, body_bytes: u64) {
+    pub(super) fn index_entry(&mut self, slot: Slot, body_bytes: u64) {
         let bytes = body_bytes + ENTRY_BYTES;
         if self.blocks.is_empty() || self.block_bytes + bytes > BLOCK_BYTES {
             self.blocks.insert(slot, ());
@@ -72,7 +72,7 @@ impl History {
     ) -> Lines {
         let term = term.map(|term| fold_text(term.as_bytes()));
         let next = before.map_or(self.end, |before| before.min(self.end));
-        let (mut page, mut first) = (Page::new(limit), next);
+        let (mut page, mut first) = (PageBuilder::new(limit), next);
         'reads: for _ in 0..READS_MAX {
             let blocks = self.blocks.range(..first).rev().take(BLOCKS_PER_READ);
             let Some((&start, ())) = blocks.last() else { break };
@@ -94,7 +94,7 @@ impl History {
 
     /// Returns the first lines from a slot on.
     pub(super) fn from(&self, first: Slot, limit: u32, archive: &Archive) -> Lines {
-        let mut page = Page::new(limit);
+        let mut page = PageBuilder::new(limit);
         let (entries, mut next) = self.forward(first, archive);
         for (slot, entry) in entries {
             if self.line(slot, &entry).is_some_and(|line| !page.add(slot, line)) {
@@ -136,15 +136,15 @@ impl History {
 }
 
 /// Collects the lines of an answer, up to a count and a size limit.
-struct Page {
+struct PageBuilder {
     lines: Vec<(Slot, Line)>,
     limit: usize,
     bytes: usize,
 }
 
-impl Page {
-    fn new(limit: u32) -> Page {
-        Page { lines: Vec::new(), limit: (limit as usize).clamp(1, PAGE_ITEMS_MAX), bytes: 0 }
+impl PageBuilder {
+    fn new(limit: u32) -> Self {
+        Self { lines: Vec::new(), limit: (limit as usize).clamp(1, PAGE_ITEMS_MAX), bytes: 0 }
     }
 
     /// Adds a line, unless the page is full. The first line always fits.

@@ -12,7 +12,7 @@ use super::super::messages::{IdempotencyKey, KEY_TTL_MS, KEYS_MAX, KEYS_PER_NAME
 use super::hashed::{hash_bytes, hash_of};
 
 /// The maximum number of expired keys removed per command, which bounds a command's work.
-const EXPIRY_STEP: usize = 64;
+const EXPIRIES_MAX: usize = 64;
 
 /// An idempotency key, with the name and the content of the command that used it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -53,8 +53,7 @@ impl KeyUse {
 }
 
 impl Keys {
-    /// Returns the result of the first command with this key, or `None` if the key is new and the
-    /// table has room for it.
+    /// Returns the original result of a known key; `None` if the key is new and fits the table.
     pub(super) fn check(&mut self, key_use: KeyUse, now_ms: u64) -> Result<Option<u64>, Refusal> {
         loop {
             let found = self.look_up(key_use);
@@ -72,7 +71,7 @@ impl Keys {
 
     /// Removes some of the expired keys.
     pub(super) fn expire(&mut self, now_ms: u64) {
-        for _ in 0..EXPIRY_STEP {
+        for _ in 0..EXPIRIES_MAX {
             if !self.expire_one(now_ms) {
                 return;
             }

@@ -155,7 +155,7 @@ impl All {
         let Some(entry) = entry else { return };
         // The archive would drop a second entry silently.
         assert!(self.room.history.end() <= context.at, "a slot has one archive entry at most");
-        self.room.history.note(context.at, entry.len() as u64);
+        self.room.history.index_entry(context.at, entry.len() as u64);
         context.archive.append(context.at, entry);
     }
 }
@@ -174,7 +174,7 @@ pub(crate) struct ChatImport(All);
 impl ChatImport {
     /// Indexes the next entry of the converted archive.
     pub(crate) fn add(&mut self, slot: Slot, entry: &[u8]) {
-        self.0.room.history.note(slot, entry.len() as u64);
+        self.0.room.history.index_entry(slot, entry.len() as u64);
     }
 
     /// Returns the snapshot of the state. Call this after adding all entries.

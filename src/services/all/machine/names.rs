@@ -11,7 +11,7 @@ use super::hashed::HashedMap;
 use crate::paxos::Slot;
 
 /// The higher limit on the number of names, which applies to moderators and API tokens.
-const WITH_RESERVE: usize = NAMES_MAX + NAMES_MAX / 10;
+const PRIVILEGED_MAX: usize = NAMES_MAX + NAMES_MAX / 10;
 
 /// The claimed and the blocked names, by their folded form.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ impl Names {
         if by.proof == Proof::None {
             return Err(Refusal::NotClaimed);
         }
-        self.check_room(&by.name, by.is_moderator || by.proof == Proof::Token)?;
+        self.check_capacity(&by.name, by.is_moderator || by.proof == Proof::Token)?;
         Ok(ClaimId(at))
     }
 
@@ -91,7 +91,7 @@ impl Names {
     }
 
     pub(super) fn block(&mut self, name: &Name) -> Result<(), Refusal> {
-        self.check_room(name, true)?;
+        self.check_capacity(name, true)?;
         self.insert(name, None);
         Ok(())
     }
@@ -127,9 +127,9 @@ impl Names {
         self.0.hash()
     }
 
-    fn check_room(&self, name: &Name, has_reserve: bool) -> Result<(), Refusal> {
+    fn check_capacity(&self, name: &Name, has_reserve: bool) -> Result<(), Refusal> {
         name.check()?;
-        let limit = if has_reserve { WITH_RESERVE } else { NAMES_MAX };
+        let limit = if has_reserve { PRIVILEGED_MAX } else { NAMES_MAX };
         let has_room = self.0.len() < limit || self.0.contains_key(&name.folded);
         if has_room { Ok(()) } else { Err(Refusal::TooManyNames) }
     }

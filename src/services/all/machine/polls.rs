@@ -18,7 +18,7 @@ use crate::paxos::Slot;
 use crate::rsm::{Archive, Context};
 
 /// The higher limit on open polls, which applies to moderators.
-const WITH_RESERVE: usize = OPEN_POLLS_MAX + OPEN_POLLS_MAX / 4;
+const PRIVILEGED_MAX: usize = OPEN_POLLS_MAX + OPEN_POLLS_MAX / 4;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RoomPolls {
@@ -37,7 +37,6 @@ struct Vote {
 }
 
 impl RoomPolls {
-    /// Opens a poll, and returns it.
     pub(super) fn open(
         &mut self,
         context: &Context<'_>,
@@ -50,7 +49,7 @@ impl RoomPolls {
         if !by.is_moderator && own >= OPEN_POLLS_PER_NAME_MAX {
             return Err(Refusal::PollQuota);
         }
-        if self.open.len() >= if by.is_moderator { WITH_RESERVE } else { OPEN_POLLS_MAX } {
+        if self.open.len() >= if by.is_moderator { PRIVILEGED_MAX } else { OPEN_POLLS_MAX } {
             return Err(Refusal::TooManyPolls);
         }
         let poll = Poll {

@@ -22,7 +22,7 @@ use crate::wire::service_message::ServiceMessage;
 
 /// A machine with its archive, its next slot and its log time.
 #[derive(Clone)]
-struct Rig {
+struct AllHarness {
     all: All,
     archive: Archive,
     next: Slot,
@@ -54,9 +54,9 @@ fn new_poll(choices: &[&str], for_ms: Option<u64>) -> NewPoll {
     NewPoll { question: "Lunch?".to_owned(), choices, for_ms }
 }
 
-impl Rig {
-    fn new() -> Rig {
-        Rig { all: All::default(), archive: Archive::default(), next: Slot(0), time_ms: 1000 }
+impl AllHarness {
+    fn new() -> Self {
+        Self { all: All::default(), archive: Archive::default(), next: Slot(0), time_ms: 1000 }
     }
 
     /// Runs a step of the machine in the next slot, for session 1.

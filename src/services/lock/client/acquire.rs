@@ -47,10 +47,10 @@ pub enum Outcome {
 }
 
 /// The first and the largest upper bound of the random wait between requests.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
 /// The interval at which a queued session polls for its grant, in case the notice is lost.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LockClient {
     /// Acquires all of these locks or none, and returns the result. After a failure, or if the
@@ -80,24 +80,24 @@ impl LockClient {
         names: &[Bytes],
         until: Option<Instant>,
     ) -> Result<Outcome, Error> {
-        let mut bound = BACK_OFF.0;
+        let mut bound = BACKOFF_RANGE.0;
         loop {
             let (_, said) = self.ask_for(names, Mode::Retry).await?;
             let Said::Busy { name, by } = said else { return settled(said) };
             let again = Instant::now() + bound.mul_f64(fastrand::f64());
-            bound = (bound * 2).min(BACK_OFF.1);
+            bound = (bound * 2).min(BACKOFF_RANGE.1);
             if until.is_some_and(|until| until <= again) {
                 self.ask(&Ask::Cancel).await?;
                 return Ok(Outcome::Busy { name, by, timed_out: true });
             }
             // Without a notice in time, the request is simply repeated.
-            let _ = timeout_at(again, self.told_free(names)).await;
+            let _ = timeout_at(again, self.until_free(names)).await;
         }
     }
 
-    async fn told_free(&mut self, wanted: &[Bytes]) {
+    async fn until_free(&mut self, wanted: &[Bytes]) {
         loop {
-            match self.ear.told().await {
+            match self.notices.told().await {
                 Told::Free { names } if names.iter().any(|name| wanted.contains(name)) => return,
                 Told::Free { .. } | Told::Granted { .. } | Told::Broken { .. } => (),
             }
@@ -112,11 +112,11 @@ impl LockClient {
         let (asked, said) = self.ask_for(names, Mode::Queue).await?;
         let Said::Queued { .. } = said else { return settled(said) };
         loop {
-            let look = Instant::now() + LOOK;
-            let wake = until.map_or(look, |until| until.min(look));
+            let poll_at = Instant::now() + POLL_INTERVAL;
+            let wake = until.map_or(poll_at, |until| until.min(poll_at));
             tokio::select! {
-                told = self.ear.told() => {
-                    if let Told::Granted { tokens } = told && answers(&tokens, names, asked) {
+                notice = self.notices.told() => {
+                    if let Told::Granted { tokens } = notice && is_grant_for(&tokens, names, asked) {
                         return Ok(Outcome::Granted(tokens));
                     }
                 }
@@ -165,7 +165,7 @@ impl LockClient {
 /// Whether a grant notice answers the request for `names` that was applied in slot `asked`. The
 /// notice of an earlier grant can arrive late, after its locks were released. Such a stale notice
 /// has no token above `asked`.
-fn answers(tokens: &[(Bytes, Slot)], names: &[Bytes], asked: Slot) -> bool {
+fn is_grant_for(tokens: &[(Bytes, Slot)], names: &[Bytes], asked: Slot) -> bool {
     names.iter().all(|name| tokens.iter().any(|(held, _)| held == name))
         && tokens.iter().any(|(_, token)| *token > asked)
 }
@@ -191,10 +191,10 @@ mod tests {
     fn a_late_notice_grants_nothing() {
         let [a, b] = [Bytes::from_static(b"a"), Bytes::from_static(b"b")];
         let names = [a.clone(), b.clone()];
-        let told = |one, other| [(a.clone(), Slot(one)), (b.clone(), Slot(other))];
-        assert!(answers(&told(9, 9), &names, Slot(7)));
-        assert!(answers(&told(3, 9), &names, Slot(7)), "one was held already");
-        assert!(!answers(&told(3, 5), &names, Slot(7)), "granted before, and given back");
-        assert!(!answers(&told(9, 9)[..1], &names, Slot(7)));
+        let notice = |one, other| [(a.clone(), Slot(one)), (b.clone(), Slot(other))];
+        assert!(is_grant_for(&notice(9, 9), &names, Slot(7)));
+        assert!(is_grant_for(&notice(3, 9), &names, Slot(7)), "one was held already");
+        assert!(!is_grant_for(&notice(3, 5), &names, Slot(7)), "granted before, and given back");
+        assert!(!is_grant_for(&notice(9, 9)[..1], &names, Slot(7)));
     }
 }

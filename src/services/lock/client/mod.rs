@@ -63,7 +63,7 @@ impl Default for Terms {
 pub struct LockClient {
     session: Session,
     terms: Terms,
-    ear: Ear,
+    notices: Ear,
 }
 
 /// The notices of the lock service.
@@ -75,8 +75,8 @@ impl LockClient {
     pub fn open(cluster: &Cluster, terms: Terms) -> LockClient {
         let options = Options { ttl: terms.ttl, way: terms.way, loss: terms.loss };
         let session = Session::open(&cluster.for_client_of(Service::Lock), options, terms.patience);
-        let ear = Ear::of(&session);
-        LockClient { session, terms, ear }
+        let notices = Ear::of(&session);
+        LockClient { session, terms, notices }
     }
 
     /// Returns the session's id. Anyone who knows this id can act as the holder of the locks.

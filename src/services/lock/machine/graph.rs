@@ -114,7 +114,7 @@ impl<'a> Graph<'a> {
     /// Returns the shortest cycle of hard edges that this request would close. Ties go to the cycle
     /// through the request's earliest name.
     pub(super) fn cycle(&self, request: &'a LockRequest) -> Option<Vec<Edge>> {
-        let mut came: BTreeMap<ClientId, (&LockRequest, &Bytes)> = BTreeMap::new();
+        let mut parents: BTreeMap<ClientId, (&LockRequest, &Bytes)> = BTreeMap::new();
         let mut to_do = VecDeque::from([request]);
         while let Some(waits) = to_do.pop_front() {
             for name in &waits.names {
@@ -124,12 +124,12 @@ impl<'a> Graph<'a> {
                     continue;
                 }
                 if holder == request.session {
-                    return Some(self.path(&came, waits, name));
+                    return Some(self.path(&parents, waits, name));
                 }
                 if let Some(entry) = self.waiting.entry(holder)
-                    && !came.contains_key(&holder)
+                    && !parents.contains_key(&holder)
                 {
-                    came.insert(holder, (waits, name));
+                    parents.insert(holder, (waits, name));
                     to_do.push_back(&entry.request);
                 }
             }
@@ -140,12 +140,12 @@ impl<'a> Graph<'a> {
     /// Reconstructs the path of the breadth-first search that ends with the edge `waits` to `name`.
     fn path<'b>(
         &self,
-        came: &BTreeMap<ClientId, (&'b LockRequest, &'b Bytes)>,
+        parents: &BTreeMap<ClientId, (&'b LockRequest, &'b Bytes)>,
         waits: &'b LockRequest,
         name: &'b Bytes,
     ) -> Vec<Edge> {
         let before = std::iter::successors(Some((waits, name)), |(waits, _)| {
-            came.get(&waits.session).copied()
+            parents.get(&waits.session).copied()
         });
         let edges = before.filter_map(|(waits, name)| {
             self.table.hold(name).map(|hold| Edge {

@@ -211,9 +211,9 @@ impl Locks {
             other => return Said::NotOwner { holder: other.cloned() },
         };
         self.table.free(&name);
-        let told =
+        let notice =
             Told::Broken { name: name.clone(), token, by: by.clone(), reason: reason.clone() };
-        context.tell(holder.session, codec::encode(&told));
+        context.tell(holder.session, codec::encode(&notice));
         let touched = BTreeSet::from([name.clone()]);
         let (by_session, time_ms) = (context.session, context.time_ms);
         let record = Broken { name, holder, by, by_session, reason, time_ms };
@@ -276,8 +276,8 @@ impl Locks {
         let free =
             entries.filter(|entry| self.graph().blocker(&entry.request, LAST, false).is_none());
         for Entry { request, .. } in free.take(TOLD_MAX) {
-            let told = Told::Free { names: request.names.clone() };
-            context.tell(request.session, codec::encode(&told));
+            let notice = Told::Free { names: request.names.clone() };
+            context.tell(request.session, codec::encode(&notice));
         }
     }
 
@@ -302,8 +302,7 @@ fn refusal(names: &[Bytes], label: &[u8]) -> Option<Refusal> {
     cases.into_iter().find_map(|(is_so, refusal)| is_so.then_some(refusal))
 }
 
-/// The names that become available to other sessions when this request is withdrawn. A retrying
-/// request blocks nobody.
+/// Returns the locks that a withdrawn request had reserved. A retrying request reserves none.
 fn unblocked_names(entry: Entry) -> Vec<Bytes> {
     match entry.line {
         Line::Queued => entry.request.names,
@@ -311,7 +310,6 @@ fn unblocked_names(entry: Entry) -> Vec<Bytes> {
     }
 }
 
-/// Removes repeated names and keeps the order.
 fn deduplicate(names: Vec<Bytes>) -> Vec<Bytes> {
     let mut seen = BTreeSet::new();
     names.into_iter().filter(|name| seen.insert(name.clone())).collect()

@@ -16,32 +16,32 @@ use crate::services::lock::{Answer, Question};
 
 /// A lock service with its own archive. Each command takes one slot.
 #[derive(Default)]
-struct Room {
+struct LockHarness {
     locks: Locks,
     archive: Archive,
     next: Slot,
 }
 
 /// The result of a step: the reply, and the notices to sessions.
-type Came = (Said, Vec<(ClientId, Told)>);
+type Applied = (Said, Vec<(ClientId, Told)>);
 
-impl Room {
+impl LockHarness {
     /// Applies a command of a session. The session's time to live equals its id.
-    fn ask(&mut self, session: ClientId, ask: &Ask) -> Came {
-        let (reply, told) =
-            self.turn(session, |locks, context| Some(locks.apply(context, &ask.encode())));
-        (Said::decode(&reply.unwrap_or_default()).expect("a reply"), told)
+    fn ask(&mut self, session: ClientId, ask: &Ask) -> Applied {
+        let (reply, notices) =
+            self.in_next_slot(session, |locks, context| Some(locks.apply(context, &ask.encode())));
+        (Said::decode(&reply.unwrap_or_default()).expect("a reply"), notices)
     }
 
     fn end(&mut self, session: ClientId) -> Vec<(ClientId, Told)> {
-        self.turn(session, |locks, context| {
+        self.in_next_slot(session, |locks, context| {
             locks.end(context);
             None
         })
         .1
     }
 
-    fn turn(
+    fn in_next_slot(
         &mut self,
         session: ClientId,
         step: impl FnOnce(&mut Locks, &mut Context<'_>) -> Option<Vec<u8>>,
@@ -51,12 +51,12 @@ impl Room {
         context.ttl_ms = session.0 as u64;
         context.time_ms = time_ms(self.next);
         let reply = step(&mut self.locks, &mut context);
-        let notices = context.into_notices().into_iter();
-        let told = notices
+        let sent = context.into_notices().into_iter();
+        let notices = sent
             .map(|notice| (notice.session, Told::decode(&notice.body).expect("a notice")))
             .collect();
         self.next = self.next.next();
-        (reply, told)
+        (reply, notices)
     }
 
     fn question(&self, question: &Question) -> Answer {

@@ -39,8 +39,8 @@ pub struct Terms {
 
 impl Default for Terms {
     fn default() -> Terms {
-        let (ttl, patience) = (Duration::from_secs(10), Duration::from_secs(5));
-        Terms { ttl, patience, loss: Loss::default() }
+        let (ttl, timeout) = (Duration::from_secs(10), Duration::from_secs(5));
+        Terms { ttl, patience: timeout, loss: Loss::default() }
     }
 }
 
@@ -72,8 +72,7 @@ impl PollClient {
         PollClient { session, notices }
     }
 
-    /// Waits for the next notice of the service. Notices can be lost or arrive twice. This method
-    /// is cancel safe.
+    /// Waits for the service's next notice. Notices can be lost or repeated. Cancel safe.
     pub async fn told(&mut self) -> Told {
         self.notices.told().await
     }
@@ -106,8 +105,7 @@ impl PollClient {
     ///
     /// # Errors
     ///
-    /// Fails if no answer arrives in time, the session has ended, or the poll does not ask this
-    /// name.
+    /// Fails on a timeout, if the session has ended, or if the poll does not ask this name.
     pub async fn vote(&self, poll: PollId, yes: bool) -> Result<Vote, Error> {
         match self.ask(&Ask::Vote { poll, yes }).await? {
             Said::Recorded { yes, .. } => Ok(Vote::Recorded(yes)),
@@ -117,8 +115,7 @@ impl PollClient {
         }
     }
 
-    /// Confirms that the results up to this poll are on disk. Returns false if the session has lost
-    /// the name.
+    /// Confirms that the results up to this poll are on disk. Returns false if the name was lost.
     ///
     /// # Errors
     ///
@@ -131,9 +128,8 @@ impl PollClient {
         }
     }
 
-    /// Returns the results of the polls after `after` that asked this name, in order, up to the
-    /// first open poll. If there are too many for one answer, also returns the poll after which the
-    /// next call must continue.
+    /// Returns a page of results of the polls after `after` that asked this name, up to the first
+    /// open poll. If more pages follow, also returns the `after` for the next call.
     ///
     /// # Errors
     ///
@@ -234,14 +230,13 @@ impl PollClient {
     ///
     /// Fails if no answer arrives in time.
     pub async fn closed(&self, poll: PollId) -> Result<Option<Tally>, Error> {
-        /// The interval between two queries.
-        const LOOK: Duration = Duration::from_millis(250);
+        const POLL_INTERVAL: Duration = Duration::from_millis(250);
         loop {
             let Some(held) = self.show(poll).await? else { return Ok(None) };
             if let Some(tally) = held.tally() {
                 return Ok(Some(tally));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -252,7 +247,7 @@ impl PollClient {
     /// Fails if no answer arrives in time.
     pub async fn office(&self) -> Result<Office, Error> {
         match self.question(&Question::Office).await? {
-            Answer::Office(office) => Ok(office),
+            Answer::Office(roles) => Ok(roles),
             _ => Err(Error::Foreign),
         }
     }
@@ -262,8 +257,8 @@ impl PollClient {
     /// # Errors
     ///
     /// Fails if the session cannot be used.
-    pub async fn send_to(&self, office: &Office) -> Result<(), Error> {
-        Ok(self.session.client().copy_to(office.servers().map(NodeId).collect()).await?)
+    pub async fn send_to(&self, roles: &Office) -> Result<(), Error> {
+        Ok(self.session.client().copy_to(roles.servers().map(NodeId).collect()).await?)
     }
 
     async fn question(&self, question: &Question) -> Result<Answer, Error> {

@@ -8,8 +8,7 @@
 //! The client never writes to a file that does not hold results. The client accepts files that an
 //! editor has saved, with a byte order mark, CR LF, or without the last line end.
 //!
-//! Only one process can use a file. The process locks a second file, `NAME.lock`, which is never
-//! removed.
+//! A lock on a second file, `NAME.lock`, excludes other processes. That file is never removed.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -89,14 +88,13 @@ pub enum ResultError {
 }
 
 /// The number of last results that are compared with those of the cluster.
-const RECENT: usize = 64;
+const RECENT_MAX: usize = 64;
 
-/// An upper limit for the length of a line, which has three numbers. After a power cut it may have
-/// zeros instead.
+/// The maximum bytes in a line: three numbers, or the zeros that a power cut left in their place.
 const LINE_MAX: u64 = 80;
 
 /// The byte order mark that some editors write at the start of UTF-8 files.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Content {
@@ -146,7 +144,7 @@ impl Results {
     /// Returns the poll of the last complete line.
     #[must_use]
     pub fn last(&self) -> PollId {
-        self.content.recent.back().map_or(PollId(0), |kept| kept.poll)
+        self.content.recent.back().map_or(PollId(0), |result| result.poll)
     }
 
     /// Returns the results of the last lines, in order.
@@ -160,8 +158,7 @@ impl Results {
         ResultError::OtherCluster { path: self.path.clone(), poll }
     }
 
-    /// Adds a result, which is on the disk when this method returns. A result that the file already
-    /// has changes nothing.
+    /// Appends a result and syncs it to disk. A result that the file already has is ignored.
     ///
     /// # Errors
     ///
@@ -185,7 +182,7 @@ impl Results {
         };
         self.write(rest).map_err(|error| ResultError::Io { path: self.path.clone(), error })?;
         self.content.torn.clear();
-        self.content.keep(Kept { poll: tally.poll, yes: tally.yes, no: tally.no });
+        self.content.push_recent(Kept { poll: tally.poll, yes: tally.yes, no: tally.no });
         Ok(())
     }
 
@@ -203,9 +200,9 @@ impl Content {
     /// Reads a file of results. Returns the number of the first wrong line, if any, counted from 1.
     fn read(mut file: impl BufRead) -> io::Result<Result<Content, usize>> {
         let mut content = Content::default();
-        if file.fill_buf()?.starts_with(MARK) {
-            file.consume(MARK.len());
-            content.len = MARK.len() as u64;
+        if file.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
+            file.consume(BYTE_ORDER_MARK.len());
+            content.len = BYTE_ORDER_MARK.len() as u64;
         }
         for number in 1.. {
             let mut line = Vec::new();
@@ -213,9 +210,9 @@ impl Content {
             if read == 0 {
                 break;
             }
-            let last = content.recent.back().map_or(PollId(0), |kept| kept.poll);
-            if let Some(kept) = Kept::parse(&line).filter(|kept| kept.poll > last) {
-                content.keep(kept);
+            let last = content.recent.back().map_or(PollId(0), |result| result.poll);
+            if let Some(result) = Kept::parse(&line).filter(|result| result.poll > last) {
+                content.push_recent(result);
             } else if file.fill_buf()?.is_empty() {
                 let Some(torn) = torn(&line) else { return Ok(Err(number)) };
                 content.torn = torn.to_vec();
@@ -228,11 +225,11 @@ impl Content {
         Ok(Ok(content))
     }
 
-    fn keep(&mut self, kept: Kept) {
-        if self.recent.len() == RECENT {
+    fn push_recent(&mut self, result: Kept) {
+        if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
         }
-        self.recent.push_back(kept);
+        self.recent.push_back(result);
     }
 }
 
@@ -321,8 +318,7 @@ mod tests {
         String::from_utf8(std::fs::read(path).expect("it is there")).expect("text")
     }
 
-    /// Fails if a torn line counts or damages a complete one, if zeros stay in the file, or if a
-    /// line is written twice.
+    /// Fails if a torn line counts or damages another, if zeros remain, or if a line is doubled.
     #[test]
     fn a_torn_last_line_is_completed() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -1,8 +1,7 @@
 //! Answers to queries about polls, one page at a time.
 //!
-//! The archive holds each closed poll that has no open poll before it, in the order of ids. All
-//! other polls are in memory. The archive has no index by id, so a binary search over its slots
-//! finds a poll.
+//! The archive holds the closed polls that precede the first open poll, in order of their ids. All
+//! other polls are in memory. The archive has no index by id, so lookups use a binary search.
 
 use bytes::Bytes;
 

@@ -165,9 +165,9 @@ impl Polls {
         let closes_ms = for_ms.map(|for_ms| opened_ms.saturating_add(for_ms));
         let answers = self.joined.keys().map(|name| (name.clone(), None)).collect();
         let poll = Poll { id, question, opened_ms, closes_ms, answers, closed: None };
-        let told = poll.asked_of_all();
+        let notice = poll.asked_of_all();
         self.polls.insert(id, poll);
-        self.notify_all(context, &told);
+        self.notify_all(context, &notice);
         if asked == 0 {
             self.close(context, id, Why::Answered);
         }
@@ -186,9 +186,9 @@ impl Polls {
         }
         *answer = Some(yes);
         let (voted, asked) = (poll.voted(), poll.asked());
-        let told = Told::Voted { poll: id, voted, asked }.encode();
+        let notice = Told::Voted { poll: id, voted, asked }.encode();
         for member in poll.answers.keys().filter_map(|name| self.joined.get(name)) {
-            context.tell(member.session, told.to_vec());
+            context.tell(member.session, notice.to_vec());
         }
         if voted == asked {
             self.close(context, id, Why::Answered);
@@ -231,14 +231,14 @@ impl Polls {
     /// Repeats the notice of a poll. An open poll is announced to the names it asks; the result of
     /// a closed poll goes to all members that have not confirmed it.
     fn notify_again(&self, context: &mut Context<'_>, poll: &Poll) {
-        let told = poll.tally().map_or_else(|| poll.asked_of_all(), Told::Result).encode();
+        let notice = poll.tally().map_or_else(|| poll.asked_of_all(), Told::Result).encode();
         for (name, member) in &self.joined {
             let concerns = match poll.closed {
                 Some(_) => member.confirmed < poll.id,
                 None => poll.answers.contains_key(name),
             };
             if concerns {
-                context.tell(member.session, told.to_vec());
+                context.tell(member.session, notice.to_vec());
             }
         }
     }
@@ -282,13 +282,12 @@ impl Polls {
         self.polls.keys().next().map_or(self.last, |first| PollId(first.0 - 1))
     }
 
-    fn notify_all(&self, context: &mut Context<'_>, told: &Told) {
-        let told = told.encode();
-        self.joined.values().for_each(|member| context.tell(member.session, told.to_vec()));
+    fn notify_all(&self, context: &mut Context<'_>, notice: &Told) {
+        let notice = notice.encode();
+        self.joined.values().for_each(|member| context.tell(member.session, notice.to_vec()));
     }
 }
 
-/// Returns the first refusal whose condition holds.
 fn refusal(cases: &[(bool, Refusal)]) -> Option<Refusal> {
     cases.iter().find_map(|(is_so, refusal)| is_so.then_some(*refusal))
 }

@@ -13,7 +13,7 @@ use crate::services::poll::messages::{Answer, Question, ServiceMessage};
 
 /// A poll service with its own archive. Each command takes one slot.
 #[derive(Default)]
-struct Room {
+struct PollHarness {
     polls: Polls,
     archive: Archive,
     next: Slot,
@@ -21,26 +21,27 @@ struct Room {
 }
 
 /// The result of a step: the reply, and the notices to sessions.
-type Came = (Said, Vec<(ClientId, Told)>);
+type Applied = (Said, Vec<(ClientId, Told)>);
 
-impl Room {
-    fn ask(&mut self, session: ClientId, ask: &Ask) -> Came {
+impl PollHarness {
+    fn ask(&mut self, session: ClientId, ask: &Ask) -> Applied {
         let mut reply = Vec::new();
-        let told = self.turn(session, |polls, context| reply = polls.apply(context, &ask.encode()));
-        (Said::decode(&reply).expect("a reply"), told)
+        let notices = self
+            .in_next_slot(session, |polls, context| reply = polls.apply(context, &ask.encode()));
+        (Said::decode(&reply).expect("a reply"), notices)
     }
 
     fn end(&mut self, session: ClientId) -> Vec<(ClientId, Told)> {
-        self.turn(session, StateMachine::end)
+        self.in_next_slot(session, StateMachine::end)
     }
 
     /// Advances the log time by this number of milliseconds, and wakes the poll service.
     fn wake(&mut self, later_ms: u64) -> Vec<(ClientId, Told)> {
         self.time_ms += later_ms;
-        self.turn(ClientId(0), StateMachine::wake)
+        self.in_next_slot(ClientId(0), StateMachine::wake)
     }
 
-    fn turn(
+    fn in_next_slot(
         &mut self,
         session: ClientId,
         step: impl FnOnce(&mut Polls, &mut Context<'_>),

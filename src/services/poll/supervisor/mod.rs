@@ -173,10 +173,10 @@ impl Supervisor {
     }
 
     async fn own_status(&mut self) -> Option<NodeStatus> {
-        let patience = heartbeat(&self.cluster).max(Duration::from_secs(1));
+        let timeout = heartbeat(&self.cluster).max(Duration::from_secs(1));
         if self.own.is_none() {
             let name = self.cluster.identity();
-            self.own = Probe::dial(&self.options.address, &name, patience).await.ok();
+            self.own = Probe::dial(&self.options.address, &name, timeout).await.ok();
         }
         let status = self.own.as_mut()?.status().await.ok();
         if status.is_none() {
@@ -246,19 +246,18 @@ impl Supervisor {
         };
         let Some(of_primary) = self.status_of(NodeId(primary.id)).await else { return Ok(()) };
         let goal = *self.goal.get_or_insert(of_primary.decided);
-        let hears = |(node, ms): &(NodeId, u64)| {
+        let is_recent = |(node, ms): &(NodeId, u64)| {
             *node == self.options.node && Duration::from_millis(*ms) <= self.limit()
         };
-        let is_heard = of_primary.silences.iter().any(hears);
-        if is_heard && status.applied >= goal && !status.catching_up {
+        let reaches_primary = of_primary.silences.iter().any(is_recent);
+        if reaches_primary && status.applied >= goal && !status.catching_up {
             self.submit(Ask::Attend { server: Server { id, address }, view: roles.view }).await?;
         }
         Ok(())
     }
 
     async fn status_of(&self, node: NodeId) -> Option<NodeStatus> {
-        let patience = Duration::from_secs(1);
-        let mut probe = Probe::find_node(&self.cluster, node, patience).await.ok()?;
+        let mut probe = Probe::find_node(&self.cluster, node, Duration::from_secs(1)).await.ok()?;
         probe.status().await.ok()
     }
 
@@ -307,8 +306,9 @@ impl Supervisor {
             false => "backup",
         };
         let is_logged = |node: &&NodeId| self.logged.suspected.contains(node);
-        let news: Vec<NodeId> = suspected.iter().filter(|node| !is_logged(node)).copied().collect();
-        for node in &news {
+        let failed: Vec<NodeId> =
+            suspected.iter().filter(|node| !is_logged(node)).copied().collect();
+        for node in &failed {
             let (id, kind) = (node.0, kind(node));
             tracing::warn!(
                 target: LOG_TARGET,
@@ -324,13 +324,13 @@ impl Supervisor {
                 "the {}, node {}, answers again", kind(&node), node.0
             );
         }
-        self.logged.suspected.extend(news);
+        self.logged.suspected.extend(failed);
     }
 }
 
 fn terms(cluster: &Cluster) -> Terms {
-    let patience = cluster.election.max(Duration::from_secs(1));
-    Terms { ttl: patience * 10, patience, ..Terms::default() }
+    let timeout = cluster.election.max(Duration::from_secs(1));
+    Terms { ttl: timeout * 10, patience: timeout, ..Terms::default() }
 }
 
 /// Returns the time of day `ago` before now, like `22:07:04 UTC`.

@@ -53,7 +53,7 @@ pub struct Revival {
     missed: BTreeMap<NodeId, Instant>,
     children: BTreeMap<NodeId, Child>,
     /// The last message that was logged about each failed member.
-    told: BTreeMap<NodeId, String>,
+    logged: BTreeMap<NodeId, String>,
 }
 
 impl Revival {
@@ -90,7 +90,7 @@ impl Revival {
         failed: &[NodeId],
     ) {
         self.missed.retain(|node, _| failed.contains(node));
-        self.told.retain(|node, _| failed.contains(node));
+        self.logged.retain(|node, _| failed.contains(node));
         for node in failed {
             let Some(launch) = self.launches.get(node).cloned() else { continue };
             let since = *self.missed.entry(*node).or_insert_with(Instant::now);
@@ -120,7 +120,7 @@ impl Revival {
                     Err(error) => format!("cannot be restarted: {error}"),
                 },
             };
-            if self.told.insert(*node, done.clone()).as_ref() != Some(&done) {
+            if self.logged.insert(*node, done.clone()).as_ref() != Some(&done) {
                 tracing::warn!(target: LOG_TARGET, "the backup, node {}, {done}", node.0);
             }
         }

@@ -33,23 +33,23 @@ fn stored_bytes_never_change() {
         Command::Free { by: token("c"), name: Name::new("c") },
     ];
     let others = [take("door"), take_away(Slot(12)), ask_all(None)];
-    let (mut rig, mut found) = (Rig::new(), String::new());
-    let mut note = |what: &str, bytes: &[u8]| {
+    let (mut node, mut found) = (AllHarness::new(), String::new());
+    let mut record = |what: &str, bytes: &[u8]| {
         writeln!(found, "{}", format!("{what:8} {}", hex(bytes)).trim_end()).expect("a string");
     };
     for command in commands.iter().map(Command::encode).chain(others) {
-        let slot = rig.next;
-        note("command", &command);
-        note("reply", &rig.apply(&command));
-        rig.archive.page(slot, 0).iter().for_each(|(_, entry)| note("entry", entry));
+        let slot = node.next;
+        record("command", &command);
+        record("reply", &node.apply(&command));
+        node.archive.page(slot, 0).iter().for_each(|(_, entry)| record("entry", entry));
     }
-    let (_, line) = rig.archive.page(Slot(1), 0).remove(0);
-    note("shown", &rig.all.shown(Slot(1), line.clone()));
-    note("snapshot", &rig.all.snapshot());
-    note("hash", &rig.all.state_hash().expect("a hash").to_le_bytes());
+    let (_, line) = node.archive.page(Slot(1), 0).remove(0);
+    record("shown", &node.all.shown(Slot(1), line.clone()));
+    record("snapshot", &node.all.snapshot());
+    record("hash", &node.all.state_hash().expect("a hash").to_le_bytes());
     assert!(found == include_str!("formats.txt"), "the bytes are now:\n{found}");
 
-    let message = rig.line(Slot(1)).and_then(|line| line.message()).expect("a line").encode();
+    let message = node.line(Slot(1)).and_then(|line| line.message()).expect("a line").encode();
     assert_eq!(service_tag::split_line(&line), Some((1000, &message[..])));
 }
 

@@ -54,10 +54,13 @@ fn search(term: &str, before: Option<Slot>) -> Query {
 }
 
 /// Returns the lines of all pages backwards from the newest, ascending.
-pub(super) fn backwards(rig: &Rig, query: impl Fn(Option<Slot>) -> Query) -> Vec<(Slot, Line)> {
+pub(super) fn backwards(
+    node: &AllHarness,
+    query: impl Fn(Option<Slot>) -> Query,
+) -> Vec<(Slot, Line)> {
     let (mut lines, mut before) = (Vec::new(), None);
     while before != Some(Slot(0)) {
-        let page = rig.lines(&query(before));
+        let page = node.lines(&query(before));
         assert!(codec::encode(&page).len() < ANSWER_BYTES_MAX);
         assert!(before.is_none_or(|before| page.next == before && page.first < before));
         before = Some(page.first);
@@ -67,10 +70,10 @@ pub(super) fn backwards(rig: &Rig, query: impl Fn(Option<Slot>) -> Query) -> Vec
 }
 
 /// Returns the lines of all pages forwards from the oldest.
-pub(super) fn forwards(rig: &Rig, limit: u32) -> Vec<(Slot, Line)> {
+pub(super) fn forwards(node: &AllHarness, limit: u32) -> Vec<(Slot, Line)> {
     let (mut lines, mut from) = (Vec::new(), Slot(0));
     loop {
-        let page = rig.lines(&Query::From { from, limit });
+        let page = node.lines(&Query::From { from, limit });
         assert!(codec::encode(&page).len() < ANSWER_BYTES_MAX);
         lines.extend(page.lines);
         if page.next == page.end {
@@ -84,13 +87,13 @@ pub(super) fn forwards(rig: &Rig, limit: u32) -> Vec<(Slot, Line)> {
 /// Fails if a page counts slots: the newest lines would be none.
 #[test]
 fn the_newest_lines_are_found_behind_many_lock_commands() {
-    let mut rig = Rig::new();
-    let said: Vec<_> = (0..300).map(|_| rig.say(&guest("ann"), "hi").expect("said")).collect();
+    let mut node = AllHarness::new();
+    let said: Vec<_> = (0..300).map(|_| node.say(&guest("ann"), "hi").expect("said")).collect();
     let cancel = tagged(LOCK, &lock::Ask::Cancel.encode());
-    (0..100_000).for_each(|_| drop(rig.apply(&cancel)));
-    let page = rig.lines(&Query::Before { before: None, limit: 200 });
+    (0..100_000).for_each(|_| drop(node.apply(&cancel)));
+    let page = node.lines(&Query::Before { before: None, limit: 200 });
     assert_eq!((slots(&page), page.first, page.next), (said[100..].to_vec(), said[100], page.end));
-    let page = rig.lines(&Query::Before { before: Some(page.first), limit: 100 });
+    let page = node.lines(&Query::Before { before: Some(page.first), limit: 100 });
     assert_eq!((slots(&page), page.first), (said[..100].to_vec(), Slot(0)));
 }
 
@@ -99,18 +102,19 @@ fn the_newest_lines_are_found_behind_many_lock_commands() {
 #[test]
 fn a_query_reads_a_bounded_part_of_a_long_room() {
     let (store, mut import) = (Metered::default(), ChatImport::default());
-    let mut rig = Rig { archive: Archive::on(Box::new(store.clone())), ..Rig::new() };
+    let mut node =
+        AllHarness { archive: Archive::on(Box::new(store.clone())), ..AllHarness::new() };
     let total = count(30_000, 1_000_000);
     for at in 0..total {
         let text = if at == 5 { "needle" } else { "a line of the usual length, more or less" };
         let entry =
             service_tag::line(0, &Message { sender: "a".into(), text: text.into() }.encode());
         import.add(Slot(at * 1000), &entry);
-        rig.archive.append(Slot(at * 1000), entry);
+        node.archive.append(Slot(at * 1000), entry);
     }
-    rig.archive.flush().expect("memory takes all");
+    node.archive.flush().expect("memory takes all");
     assert!((import.snapshot().len() as u64) < 200 + total / 50);
-    rig.all.restore(&import.snapshot());
+    node.all.restore(&import.snapshot());
     let middle = Slot(total / 2 * 1000);
     let cases = [
         (Query::Before { before: None, limit: 200 }, 200),
@@ -120,32 +124,32 @@ fn a_query_reads_a_bounded_part_of_a_long_room() {
     ];
     for (query, lines) in cases {
         store.1.store(0, Ordering::Relaxed);
-        assert_eq!(rig.lines(&query).lines.len(), lines, "{query:?}");
+        assert_eq!(node.lines(&query).lines.len(), lines, "{query:?}");
         assert!(store.1.load(Ordering::Relaxed) <= 512 << 10, "{query:?}");
     }
     let line = Line { time_ms: None, claim: None, sender: "a".into(), text: Some("needle".into()) };
-    assert_eq!(backwards(&rig, |before| search("NEEDLE", before)), [(Slot(5000), line)]);
+    assert_eq!(backwards(&node, |before| search("NEEDLE", before)), [(Slot(5000), line)]);
 }
 
 /// Fails if a page drops or repeats a line at its edge, or outgrows a frame.
 #[test]
 fn long_lines_come_in_pages_that_fit_a_frame() {
-    let mut rig = Rig::new();
+    let mut node = AllHarness::new();
     let lengths = [190_000, 1, 60_000, 190_000, 190_000, 0, 65_000, 65_500, 190_000, 190_000, 7];
-    let mut said = |length| rig.say(&guest("ann"), &"x".repeat(length)).expect("said");
-    let said = lengths.map(&mut said).map(|slot| (slot, rig.line(slot).expect("a line")));
-    assert!(backwards(&rig, |before| Query::Before { before, limit: 100 }) == said);
-    assert!(forwards(&rig, 100) == said);
+    let mut said = |length| node.say(&guest("ann"), &"x".repeat(length)).expect("said");
+    let said = lengths.map(&mut said).map(|slot| (slot, node.line(slot).expect("a line")));
+    assert!(backwards(&node, |before| Query::Before { before, limit: 100 }) == said);
+    assert!(forwards(&node, 100) == said);
 }
 
 /// Fails if a search depends on case or composition, or ignores the sender.
 #[test]
 fn a_search_ignores_case_and_composition() {
-    let mut rig = Rig::new();
+    let mut node = AllHarness::new();
     for (name, text) in [("ann", "Caf\u{e9} at 9"), ("bob", "two\nCAFE\u{301}S"), ("Cafe", "tea")] {
-        rig.say(&guest(name), text).expect("said");
+        node.say(&guest(name), text).expect("said");
     }
-    let found = |term| slots(&rig.lines(&search(term, None)));
+    let found = |term| slots(&node.lines(&search(term, None)));
     assert_eq!(found("cafe\u{301}"), [Slot(0), Slot(1)]);
     assert_eq!((found("CAFE"), found("coffee")), (vec![Slot(2)], vec![]));
 }
@@ -153,35 +157,35 @@ fn a_search_ignores_case_and_composition() {
 /// Fails if one way of reading forgets the filter, or if hiding changes the archive.
 #[test]
 fn hidden_text_reaches_no_reader() {
-    let mut rig = Rig::new();
-    let [secret, _] = ["hunter2", "hi"].map(|text| rig.say(&token("ann"), text).expect("said"));
-    let raw = rig.archive.page(Slot(0), usize::MAX);
+    let mut node = AllHarness::new();
+    let [secret, _] = ["hunter2", "hi"].map(|text| node.say(&token("ann"), text).expect("said"));
+    let raw = node.archive.page(Slot(0), usize::MAX);
     let history = tagged(CHAT, &codec::encode(&HistoryAsk { from: Slot(0) }));
-    let leaks = |rig: &Rig| {
+    let leaks = |node: &AllHarness| {
         let queries = [
             Query::Before { before: None, limit: 9 }.encode(),
             Query::From { from: Slot(0), limit: 9 }.encode(),
             search("ann", None).encode(),
             history.clone(),
         ];
-        let mut served = queries.map(|query| rig.all.query(&query, &rig.archive)).to_vec();
-        served.push(rig.all.shown(secret, raw[0].1.clone()).into());
+        let mut served = queries.map(|query| node.all.query(&query, &node.archive)).to_vec();
+        served.push(node.all.shown(secret, raw[0].1.clone()).into());
         served.iter().filter(|bytes| bytes.windows(7).any(|text| text == b"hunter2")).count()
     };
-    assert_eq!(leaks(&rig), 5);
-    rig.hide(&token("ann"), secret).expect("her own");
-    rig.restart();
-    assert_eq!(leaks(&rig), 0);
-    assert_eq!(rig.lines(&search("hunter", None)).lines, [], "a match would confirm a guess");
-    assert_eq!(rig.archive.page(Slot(0), usize::MAX)[..2], raw);
+    assert_eq!(leaks(&node), 5);
+    node.hide(&token("ann"), secret).expect("her own");
+    node.restart();
+    assert_eq!(leaks(&node), 0);
+    assert_eq!(node.lines(&search("hunter", None)).lines, [], "a match would confirm a guess");
+    assert_eq!(node.archive.page(Slot(0), usize::MAX)[..2], raw);
 
-    let shown = rig.all.shown(secret, raw[0].1.clone());
-    let blank = Line { text: None, ..rig.line(secret).expect("a line") };
+    let shown = node.all.shown(secret, raw[0].1.clone());
+    let blank = Line { text: None, ..node.line(secret).expect("a line") };
     assert_eq!(Event::decode(&shown), Some(Event::Line(blank)));
     assert_eq!(service_tag::untagged(CHAT, &shown), None);
-    assert_eq!(rig.all.shown(raw[1].0, raw[1].1.clone()), raw[1].1);
+    assert_eq!(node.all.shown(raw[1].0, raw[1].1.clone()), raw[1].1);
     let History { entries, next } =
-        codec::decode(&rig.all.query(&history, &rig.archive)).expect("a history");
+        codec::decode(&node.all.query(&history, &node.archive)).expect("a history");
     let message = Message { sender: "ann".into(), text: "hi".into() };
     assert_eq!((entries.len(), Message::decode(&entries[0].body), next), (1, Some(message), None));
 }

@@ -12,29 +12,29 @@ use crate::wire::codec;
 /// key, or if a key expires early or never.
 #[test]
 fn a_key_adds_its_line_once() {
-    let (mut rig, ci) = (Rig::new(), token("ci"));
+    let (mut node, ci) = (AllHarness::new(), token("ci"));
     let said = |slot, is_repeat| Ok(Reply::Said { slot: Slot(slot), is_repeat });
-    assert_eq!(rig.send(&say(&ci, Some(7), "built")), said(0, false));
-    rig.restart();
-    rig.time_ms += KEY_TTL_MS - 1;
-    assert_eq!(rig.send(&say(&ci, Some(7), "built")), said(0, true));
-    assert_eq!(rig.send(&say(&ci, Some(7), "failed")), Err(Refusal::KeyReused));
-    assert_eq!(rig.archive.extent().entries, 1);
-    assert_eq!(rig.send(&say(&token("cron"), Some(7), "built")), said(3, false));
+    assert_eq!(node.send(&say(&ci, Some(7), "built")), said(0, false));
+    node.restart();
+    node.time_ms += KEY_TTL_MS - 1;
+    assert_eq!(node.send(&say(&ci, Some(7), "built")), said(0, true));
+    assert_eq!(node.send(&say(&ci, Some(7), "failed")), Err(Refusal::KeyReused));
+    assert_eq!(node.archive.extent().entries, 1);
+    assert_eq!(node.send(&say(&token("cron"), Some(7), "built")), said(3, false));
 
-    rig.block(&moderator(), "ci").expect("blocked");
-    assert_eq!(rig.send(&say(&ci, Some(7), "built")), said(0, true));
-    assert_eq!(rig.send(&say(&ci, Some(8), "built")), Err(Refusal::NameBlocked));
-    rig.free(&moderator(), "ci").expect("unblocked");
-    assert_eq!(rig.send(&say(&ci, Some(8), "built")), said(8, false));
-    rig.time_ms += 1;
-    assert_eq!(rig.send(&say(&ci, Some(7), "failed")), said(9, false));
+    node.block(&moderator(), "ci").expect("blocked");
+    assert_eq!(node.send(&say(&ci, Some(7), "built")), said(0, true));
+    assert_eq!(node.send(&say(&ci, Some(8), "built")), Err(Refusal::NameBlocked));
+    node.free(&moderator(), "ci").expect("unblocked");
+    assert_eq!(node.send(&say(&ci, Some(8), "built")), said(8, false));
+    node.time_ms += 1;
+    assert_eq!(node.send(&say(&ci, Some(7), "failed")), said(9, false));
 
     let open = |key| Command::Open { by: ci.clone(), key, poll: new_poll(&[], None) };
-    assert_eq!(rig.send(&open(Some(IdempotencyKey(8)))), Err(Refusal::KeyReused));
+    assert_eq!(node.send(&open(Some(IdempotencyKey(8)))), Err(Refusal::KeyReused));
     for is_repeat in [false, true] {
         let opened = Reply::Opened { poll: PollId(1), is_repeat };
-        assert_eq!(rig.send(&open(Some(IdempotencyKey(9)))), Ok(opened));
+        assert_eq!(node.send(&open(Some(IdempotencyKey(9)))), Ok(opened));
     }
 }
 
@@ -65,49 +65,49 @@ fn a_full_table_of_keys_refuses_and_never_evicts() {
 /// Fails if a full room takes another name, drops one, or locks its moderators out.
 #[test]
 fn names_have_a_limit_and_a_reserve() {
-    let mut rig = Rig::new();
+    let mut node = AllHarness::new();
     for at in 0..NAMES_MAX {
-        rig.claim(&browser(&at.to_string(), 1)).expect("room");
+        node.claim(&browser(&at.to_string(), 1)).expect("room");
     }
-    assert_eq!(rig.claim(&browser("new", 1)), Err(Refusal::TooManyNames));
-    rig.claim(&browser("0", 1)).expect("still its own");
-    rig.claim(&Actor { is_moderator: true, ..browser("teacher", 2) }).expect("the reserve");
+    assert_eq!(node.claim(&browser("new", 1)), Err(Refusal::TooManyNames));
+    node.claim(&browser("0", 1)).expect("still its own");
+    node.claim(&Actor { is_moderator: true, ..browser("teacher", 2) }).expect("the reserve");
     for at in 1..NAMES_MAX / 10 {
-        rig.block(&moderator(), &format!("troll {at}")).expect("the reserve");
+        node.block(&moderator(), &format!("troll {at}")).expect("the reserve");
     }
-    assert_eq!(rig.block(&moderator(), "new"), Err(Refusal::TooManyNames));
-    rig.block(&moderator(), "0").expect("needs no room");
+    assert_eq!(node.block(&moderator(), "new"), Err(Refusal::TooManyNames));
+    node.block(&moderator(), "0").expect("needs no room");
 }
 
 /// Fails if one author can use up the limit, or if authors can use up the moderators' reserve.
 #[test]
 fn hidden_lines_have_a_quota_a_limit_and_a_reserve() {
-    let (mut rig, ann, bob) = (Rig::new(), token("ann"), token("bob"));
+    let (mut node, ann, bob) = (AllHarness::new(), token("ann"), token("bob"));
     for at in 0..=HIDDEN_PER_CLAIM_MAX {
-        let line = rig.say(&ann, "oops").expect("said");
+        let line = node.say(&ann, "oops").expect("said");
         let refusal = (at == HIDDEN_PER_CLAIM_MAX).then_some(Refusal::HiddenQuota);
-        assert_eq!(rig.hide(&ann, line).err(), refusal);
+        assert_eq!(node.hide(&ann, line).err(), refusal);
     }
-    let fill = |rig: &mut Rig, count| {
-        let hidden = &mut rig.all.room.history.hidden;
+    let fill = |node: &mut AllHarness, count| {
+        let hidden = &mut node.all.room.history.hidden;
         (hidden.len()..count).for_each(|at| hidden.insert(Slot(u64::MAX - at as u64), ()));
     };
-    let [first, second, third] = [(); 3].map(|()| rig.say(&bob, "oops").expect("said"));
-    fill(&mut rig, HIDDEN_MAX - 1);
+    let [first, second, third] = [(); 3].map(|()| node.say(&bob, "oops").expect("said"));
+    fill(&mut node, HIDDEN_MAX - 1);
     assert_eq!(
-        (rig.hide(&bob, first), rig.hide(&bob, second)),
+        (node.hide(&bob, first), node.hide(&bob, second)),
         (Ok(()), Err(Refusal::TooManyHidden))
     );
-    fill(&mut rig, 2 * HIDDEN_MAX - 1);
-    rig.hide(&moderator(), second).expect("the reserve");
-    assert_eq!(rig.hide(&moderator(), third), Err(Refusal::HiddenReserveUsed));
+    fill(&mut node, 2 * HIDDEN_MAX - 1);
+    node.hide(&moderator(), second).expect("the reserve");
+    assert_eq!(node.hide(&moderator(), third), Err(Refusal::HiddenReserveUsed));
 }
 
 /// Fails if one name can use up the limit of polls, or if a closed poll keeps its votes.
 #[test]
 fn polls_and_votes_have_limits() {
-    let mut rig = Rig::new();
-    let mut open = |by: &Actor| rig.open(by, new_poll(&[], None)).err();
+    let mut node = AllHarness::new();
+    let mut open = |by: &Actor| node.open(by, new_poll(&[], None)).err();
     for at in 0..OPEN_POLLS_MAX {
         if at == OPEN_POLLS_PER_NAME_MAX {
             assert_eq!(open(&guest("0")), Some(Refusal::PollQuota));
@@ -121,11 +121,11 @@ fn polls_and_votes_have_limits() {
 
     for at in 0..VOTES_MAX {
         let name = Name::new(at.to_string());
-        rig.all.room.polls.vote(0, (&name, None), PollId(1), (at % 4 == 0).into()).expect("room");
+        node.all.room.polls.vote(0, (&name, None), PollId(1), (at % 4 == 0).into()).expect("room");
     }
-    assert_eq!(rig.vote(&guest("new"), PollId(2), 0), Err(Refusal::TooManyVotes));
-    rig.close(&moderator(), PollId(1)).expect("closed");
-    let outcome = rig.polls(&Query::Poll(PollId(1))).remove(0).outcome.expect("closed");
+    assert_eq!(node.vote(&guest("new"), PollId(2), 0), Err(Refusal::TooManyVotes));
+    node.close(&moderator(), PollId(1)).expect("closed");
+    let outcome = node.polls(&Query::Poll(PollId(1))).remove(0).outcome.expect("closed");
     assert_eq!(outcome.counts, [37_500, 12_500]);
-    assert_eq!(rig.vote(&guest("new"), PollId(2), 0), Ok(0));
+    assert_eq!(node.vote(&guest("new"), PollId(2), 0), Ok(0));
 }

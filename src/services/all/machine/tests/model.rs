@@ -32,7 +32,7 @@ fn lower(name: &Name) -> Vec<u8> {
 
 impl Model {
     /// Returns the actor's claim, or `None` if the actor may not use the name.
-    fn standing(&self, by: &Actor) -> Option<Option<ClaimId>> {
+    fn permitted_claim(&self, by: &Actor) -> Option<Option<ClaimId>> {
         match self.names.get(&lower(&by.name)) {
             None => (by.proof == Proof::None).then_some(None),
             Some(owner) => owner.filter(|(proof, _)| *proof == by.proof).map(|(_, id)| Some(id)),
@@ -47,7 +47,7 @@ impl Model {
                 if let Some(first) = key.as_ref().and_then(|key| self.keys.get(key)) {
                     return (*first == text).then_some(());
                 }
-                let (claim, time_ms) = (self.standing(&by)?, Some(time_ms));
+                let (claim, time_ms) = (self.permitted_claim(&by)?, Some(time_ms));
                 self.keys.extend(key.map(|key| (key, text.clone())));
                 self.lines
                     .insert(at, Line { time_ms, claim, sender: by.name.shown, text: Some(text) });
@@ -55,11 +55,11 @@ impl Model {
             Command::Claim { by } => {
                 (by.proof != Proof::None).then_some(())?;
                 self.names.entry(lower(&by.name)).or_insert(Some((by.proof, ClaimId(at))));
-                self.standing(&by)?;
+                self.permitted_claim(&by)?;
             }
-            Command::Identify { by } => drop(self.standing(&by)??),
+            Command::Identify { by } => drop(self.permitted_claim(&by)??),
             Command::Free { by, name } => {
-                let is_own = lower(&by.name) == lower(&name) && self.standing(&by).is_some();
+                let is_own = lower(&by.name) == lower(&name) && self.permitted_claim(&by).is_some();
                 let is_free = !self.names.contains_key(&lower(&name));
                 (by.is_moderator || is_own || is_free).then(|| self.names.remove(&lower(&name)))?;
             }
@@ -67,17 +67,17 @@ impl Model {
                 by.is_moderator.then(|| self.names.insert(lower(&name), None))?;
             }
             Command::Hide { by, line, .. } => {
-                let own = self.standing(&by).flatten();
+                let own = self.permitted_claim(&by).flatten();
                 let line = self.lines.get_mut(&line)?;
                 (by.is_moderator || own.is_some() && own == line.claim)
                     .then(|| line.text = None)?;
             }
             Command::Open { by, .. } => {
-                let asker = (lower(&by.name), self.standing(&by)?);
+                let asker = (lower(&by.name), self.permitted_claim(&by)?);
                 self.polls.push(ModelPoll { asker, votes: BTreeMap::new(), is_open: true });
             }
             Command::Vote { by, poll, choice } => {
-                let claim = self.standing(&by)?;
+                let claim = self.permitted_claim(&by)?;
                 let poll = self.polls.get_mut(poll.0 as usize - 1).filter(|poll| poll.is_open)?;
                 match poll.votes.get(&lower(&by.name)) {
                     Some((voter, _)) => (claim.is_some() && *voter == claim).then_some(())?,
@@ -85,7 +85,7 @@ impl Model {
                 }
             }
             Command::Close { by, poll } => {
-                let own = self.standing(&by).map(|claim| (lower(&by.name), claim));
+                let own = self.permitted_claim(&by).map(|claim| (lower(&by.name), claim));
                 let poll = self.polls.get_mut(poll.0 as usize - 1)?;
                 let may = !poll.is_open || by.is_moderator || own.as_ref() == Some(&poll.asker);
                 may.then(|| poll.is_open = false)?;
@@ -121,30 +121,31 @@ impl Model {
 #[test]
 fn the_room_follows_its_model() {
     for seed in 0..count(8, 200) {
-        let (mut rng, mut rig, mut model) = (Rng::with_seed(seed), Rig::new(), Model::default());
+        let (mut rng, mut node, mut model) =
+            (Rng::with_seed(seed), AllHarness::new(), Model::default());
         for _ in 0..600 {
-            let (command, hash) = (model.draw(&mut rng), rig.all.state_hash());
-            let expected = model.apply(rig.next, rig.time_ms, command.clone());
-            let reply = rig.send(&command);
+            let (command, hash) = (model.draw(&mut rng), node.all.state_hash());
+            let expected = model.apply(node.next, node.time_ms, command.clone());
+            let reply = node.send(&command);
             assert_eq!(reply.is_ok(), expected.is_some(), "seed {seed}: {command:?}: {reply:?}");
-            assert!(reply.is_ok() || rig.all.state_hash() == hash, "seed {seed}: {command:?}");
-            rig.time_ms += rng.u64(..3);
+            assert!(reply.is_ok() || node.all.state_hash() == hash, "seed {seed}: {command:?}");
+            node.time_ms += rng.u64(..3);
             match rng.u8(..40) {
-                0 => rig.restart(),
-                1 => drop(rig.apply(&ask_all(None))),
-                2 => rig.next = Slot(rig.next.0 + rng.u64(..1 << 40)),
+                0 => node.restart(),
+                1 => drop(node.apply(&ask_all(None))),
+                2 => node.next = Slot(node.next.0 + rng.u64(..1 << 40)),
                 _ => (),
             }
         }
         let (lines, limit): (Vec<_>, _) = (model.lines.into_iter().collect(), rng.u32(1..200));
-        assert!(forwards(&rig, limit) == lines, "seed {seed}");
-        assert!(backwards(&rig, |before| Query::Before { before, limit }) == lines, "seed {seed}");
-        let found = backwards(&rig, |before| Query::Search { term: "nA".into(), before, limit });
+        assert!(forwards(&node, limit) == lines, "seed {seed}");
+        assert!(backwards(&node, |before| Query::Before { before, limit }) == lines, "seed {seed}");
+        let found = backwards(&node, |before| Query::Search { term: "nA".into(), before, limit });
         let has_term = |text: &Bytes| text.len() > 3 && text[..3].eq_ignore_ascii_case(b"ann");
         let matching = lines.iter().filter(|(_, line)| line.text.as_ref().is_some_and(has_term));
         assert!(found.iter().eq(matching), "seed {seed}");
         for (id, expected) in (1..).zip(model.polls) {
-            let poll = rig.polls(&Query::Poll(PollId(id))).remove(0);
+            let poll = node.polls(&Query::Poll(PollId(id))).remove(0);
             let count = |choice| expected.votes.values().filter(|it| it.1 == choice).count() as u64;
             let counts = (!expected.is_open).then(|| vec![count(0), count(1)]);
             let found = (poll.voted, poll.outcome.map(|outcome| outcome.counts));

@@ -27,8 +27,7 @@ fn names_that_look_the_same_are_the_same() {
     }
 }
 
-/// Fails if a proof passes for another, if a secret claims a name by writing, or if a login takes
-/// the name of a token.
+/// Fails if a wrong proof is accepted, writing claims a name, or a login takes a token's name.
 #[test]
 fn a_name_needs_the_proof_of_its_owner() {
     use Refusal::{NameOfToken, NameTaken, NotClaimed};
@@ -42,103 +41,103 @@ fn a_name_needs_the_proof_of_its_owner() {
         (Some(token("Ann")), [of_token, of_token, of_token, of_token, ok]),
     ];
     for (owner, expected) in cases {
-        let mut rig = Rig::new();
-        owner.iter().for_each(|owner| drop(rig.claim(owner).expect("free")));
-        rig.restart();
-        assert_eq!(writers.each_ref().map(|by| rig.clone().say(by, "hi").err()), expected);
-        let claimed = rig.clone().claim(&browser("ann", 2)).err();
+        let mut node = AllHarness::new();
+        owner.iter().for_each(|owner| drop(node.claim(owner).expect("free")));
+        node.restart();
+        assert_eq!(writers.each_ref().map(|by| node.clone().say(by, "hi").err()), expected);
+        let claimed = node.clone().claim(&browser("ann", 2)).err();
         assert_eq!(claimed, expected[2].filter(|_| owner.is_some()), "{owner:?}");
     }
-    let mut rig = Rig::new();
-    rig.say(&token("ci"), "the first use claims").expect("free");
-    assert_eq!(rig.claim(&browser("CI", 1)), Err(NameOfToken));
+    let mut node = AllHarness::new();
+    node.say(&token("ci"), "the first use claims").expect("free");
+    assert_eq!(node.claim(&browser("CI", 1)), Err(NameOfToken));
 }
 
 /// Fails if `admit` trusts the client's folded name, or if `apply` folds by itself: replicas with
 /// other Unicode tables would diverge.
 #[test]
 fn the_admitting_node_folds_names() {
-    let mut rig = Rig::new();
-    rig.claim(&browser("ann", 1)).expect("free");
+    let mut node = AllHarness::new();
+    node.claim(&browser("ann", 1)).expect("free");
     let name = Name { folded: "bob".into(), ..Name::new("Ann") };
     let forged = say(&Actor { name, ..guest("") }, None, "hi");
-    assert_eq!(rig.send(&forged), Err(Refusal::NameTaken));
-    assert_eq!(rig.step(|all, context| all.apply(context, &forged.encode())), b"");
+    assert_eq!(node.send(&forged), Err(Refusal::NameTaken));
+    assert_eq!(node.step(|all, context| all.apply(context, &forged.encode())), b"");
 
     let mut chat = |sender: &'static str| {
         let message = Message { sender: sender.into(), text: "two\nlines".into() };
-        Refusal::of_reply(&rig.apply(&tagged(CHAT, &message.encode())))
+        Refusal::of_reply(&node.apply(&tagged(CHAT, &message.encode())))
     };
     assert_eq!((chat(" aNN\n"), chat("b\nob")), (Some(Refusal::NameTaken), None));
     let (sender, text) = ("b ob".into(), Some("two\nlines".into()));
     let line = Line { time_ms: Some(1000), claim: None, sender, text };
-    assert_eq!(rig.last_event(), Some(Event::Line(line)));
+    assert_eq!(node.last_event(), Some(Event::Line(line)));
 }
 
 /// Fails if an invisible or long name can be claimed, or if a long name counts as its beginning.
 #[test]
 fn a_claimed_name_is_visible_and_short() {
-    let mut rig = Rig::new();
+    let mut node = AllHarness::new();
     let longest = "x".repeat(NAME_BYTES_MAX);
-    assert_eq!(rig.claim(&browser("\u{200b} ", 1)), Err(Refusal::EmptyName));
-    assert_eq!(rig.claim(&browser(&format!("{longest} "), 1)), Err(Refusal::LongName));
-    assert_eq!(rig.claim(&guest("ann")), Err(Refusal::NotClaimed));
-    rig.claim(&browser(&longest, 1)).expect("short enough");
+    assert_eq!(node.claim(&browser("\u{200b} ", 1)), Err(Refusal::EmptyName));
+    assert_eq!(node.claim(&browser(&format!("{longest} "), 1)), Err(Refusal::LongName));
+    assert_eq!(node.claim(&guest("ann")), Err(Refusal::NotClaimed));
+    node.claim(&browser(&longest, 1)).expect("short enough");
     for name in [String::new(), format!("{longest}x"), format!("{longest}\u{e9}")] {
-        rig.say(&guest(&name), "as in the chat service").expect("another name");
+        node.say(&guest(&name), "as in the chat service").expect("another name");
     }
 }
 
-/// Fails if anybody may free or block, if a blocked name can be used, or if a page that reconnects
-/// takes a freed name back.
+/// Fails if anybody may free or block, a blocked name works, or a reconnect reclaims a freed name.
 #[test]
 fn a_moderator_frees_and_blocks_names() {
-    let (mut rig, ann, bob) = (Rig::new(), browser("Ann", 1), browser("bob", 2));
-    let claim = Some(rig.claim(&ann).expect("free").claim);
-    rig.claim(&bob).expect("free");
-    assert_eq!(rig.free(&bob, "ann"), Err(Refusal::NotModerator));
-    assert_eq!(rig.block(&ann, "ann"), Err(Refusal::NotModerator));
-    rig.free(&moderator(), "ANN").expect("freed");
+    let (mut node, ann, bob) = (AllHarness::new(), browser("Ann", 1), browser("bob", 2));
+    let claim = Some(node.claim(&ann).expect("free").claim);
+    node.claim(&bob).expect("free");
+    assert_eq!(node.free(&bob, "ann"), Err(Refusal::NotModerator));
+    assert_eq!(node.block(&ann, "ann"), Err(Refusal::NotModerator));
+    node.free(&moderator(), "ANN").expect("freed");
     let revoked = Event::Revoked { name: "Ann".into(), claim, is_blocked: false };
-    assert_eq!(rig.last_event(), Some(revoked));
-    assert_eq!(rig.send(&Command::Identify { by: ann.clone() }), Err(Refusal::NotClaimed));
+    assert_eq!(node.last_event(), Some(revoked));
+    assert_eq!(node.send(&Command::Identify { by: ann.clone() }), Err(Refusal::NotClaimed));
 
-    rig.block(&moderator(), "ann").expect("blocked");
+    node.block(&moderator(), "ann").expect("blocked");
     for by in [&ann, &guest("ann"), &token("ann"), &Actor::new("ann", Proof::Login)] {
-        assert_eq!(rig.say(by, "hi"), Err(Refusal::NameBlocked));
-        assert_eq!(rig.claim(by), Err(Refusal::NameBlocked));
-        assert_eq!(rig.free(by, "ann"), Err(Refusal::NotModerator));
+        assert_eq!(node.say(by, "hi"), Err(Refusal::NameBlocked));
+        assert_eq!(node.claim(by), Err(Refusal::NameBlocked));
+        assert_eq!(node.free(by, "ann"), Err(Refusal::NotModerator));
     }
-    let names = |rig: &Rig, after: &'static str| rig.ask(&Query::Names { after: after.into() });
+    let names =
+        |node: &AllHarness, after: &'static str| node.ask(&Query::Names { after: after.into() });
     let rows = [(Name::new("ann"), Holder::Blocked), (Name::new("bob"), Holder::Browser)];
-    assert_eq!(names(&rig, ""), Answer::Names(rows.to_vec()));
-    assert_eq!(names(&rig, "ann"), Answer::Names(rows[1..].to_vec()));
-    rig.free(&moderator(), "ann").expect("unblocked");
-    rig.free(&bob, "bob").expect("his own");
-    assert_eq!(names(&rig, ""), Answer::Names(Vec::new()));
+    assert_eq!(names(&node, ""), Answer::Names(rows.to_vec()));
+    assert_eq!(names(&node, "ann"), Answer::Names(rows[1..].to_vec()));
+    node.free(&moderator(), "ann").expect("unblocked");
+    node.free(&bob, "bob").expect("his own");
+    assert_eq!(names(&node, ""), Answer::Names(Vec::new()));
 }
 
 /// Fails if authorship depends on the name and not on the claim.
 #[test]
 fn only_the_author_or_a_moderator_hides_a_line() {
-    let (mut rig, ann, heir) = (Rig::new(), browser("ann", 1), browser("ann", 2));
-    let unclaimed = rig.say(&guest("ann"), "before the claim").expect("said");
-    assert_eq!(rig.hide(&guest("ann"), unclaimed), Err(Refusal::NotAuthor));
-    rig.claim(&ann).expect("free");
-    let [first, second] = ["one", "two"].map(|text| rig.say(&ann, text).expect("said"));
-    assert_eq!(rig.hide(&ann, unclaimed), Err(Refusal::NotAuthor));
-    assert_eq!(rig.hide(&heir, first), Err(Refusal::NotAuthor));
-    rig.hide(&ann, first).expect("her own");
-    assert_eq!(rig.last_event(), Some(Event::Hidden { line: first, by_moderator: false }));
-    rig.hide(&ann, first).expect("again");
-    assert_eq!(rig.last_event(), None);
+    let (mut node, ann, heir) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
+    let unclaimed = node.say(&guest("ann"), "before the claim").expect("said");
+    assert_eq!(node.hide(&guest("ann"), unclaimed), Err(Refusal::NotAuthor));
+    node.claim(&ann).expect("free");
+    let [first, second] = ["one", "two"].map(|text| node.say(&ann, text).expect("said"));
+    assert_eq!(node.hide(&ann, unclaimed), Err(Refusal::NotAuthor));
+    assert_eq!(node.hide(&heir, first), Err(Refusal::NotAuthor));
+    node.hide(&ann, first).expect("her own");
+    assert_eq!(node.last_event(), Some(Event::Hidden { line: first, by_moderator: false }));
+    node.hide(&ann, first).expect("again");
+    assert_eq!(node.last_event(), None);
 
-    rig.free(&moderator(), "ann").expect("freed");
-    rig.claim(&heir).expect("free");
+    node.free(&moderator(), "ann").expect("freed");
+    node.claim(&heir).expect("free");
     for by in [&ann, &heir] {
-        assert_eq!(rig.hide(by, second), Err(Refusal::NotAuthor));
+        assert_eq!(node.hide(by, second), Err(Refusal::NotAuthor));
     }
-    rig.hide(&moderator(), second).expect("any line");
-    assert_eq!(rig.hide(&moderator(), rig.next.next()), Err(Refusal::NoSuchLine));
-    assert_eq!(rig.ask(&Query::Hidden { from: Slot(0) }), Answer::Hidden(vec![first, second]));
+    node.hide(&moderator(), second).expect("any line");
+    assert_eq!(node.hide(&moderator(), node.next.next()), Err(Refusal::NoSuchLine));
+    assert_eq!(node.ask(&Query::Hidden { from: Slot(0) }), Answer::Hidden(vec![first, second]));
 }

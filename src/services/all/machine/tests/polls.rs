@@ -3,73 +3,72 @@
 use super::*;
 use crate::services::all::messages::{ClosedBy, FOR_MS_MAX, Outcome, PAGE_POLLS_MAX};
 
-fn outcome(rig: &Rig, poll: PollId) -> Option<Outcome> {
-    rig.polls(&Query::Poll(poll)).pop().expect("a poll").outcome
+fn outcome(node: &AllHarness, poll: PollId) -> Option<Outcome> {
+    node.polls(&Query::Poll(poll)).pop().expect("a poll").outcome
 }
 
 /// Fails if a latecomer is refused, if a name counts twice, or if a vote counts after the deadline
 /// because the wake-up is late.
 #[test]
 fn each_name_votes_once_until_the_time_ends() {
-    let (mut rig, late) = (Rig::new(), browser("late", 1));
-    let poll = rig.open(&guest("ann"), new_poll(&["a", "b", "c"], Some(500))).expect("opened");
-    assert_eq!(rig.all.deadline(), Some(1500));
-    rig.time_ms = 1499;
-    rig.claim(&late).expect("free");
-    assert_eq!(rig.vote(&late, poll, 3), Err(Refusal::NoSuchChoice));
-    assert_eq!(rig.vote(&late, poll, 2), Ok(2));
-    assert_eq!(rig.last_event(), Some(Event::Voted { poll, voted: 1 }));
-    assert_eq!(rig.vote(&browser("LATE", 1), poll, 0), Ok(2));
-    assert_eq!(rig.vote(&token("bot"), poll, 0), Ok(0));
-    rig.step(All::wake);
-    assert_eq!(outcome(&rig, poll), None);
-    rig.restart();
-    rig.time_ms = 1500;
-    assert_eq!(rig.vote(&guest("later"), poll, 1), Err(Refusal::PollClosed));
-    rig.step(All::wake);
+    let (mut node, late) = (AllHarness::new(), browser("late", 1));
+    let poll = node.open(&guest("ann"), new_poll(&["a", "b", "c"], Some(500))).expect("opened");
+    assert_eq!(node.all.deadline(), Some(1500));
+    node.time_ms = 1499;
+    node.claim(&late).expect("free");
+    assert_eq!(node.vote(&late, poll, 3), Err(Refusal::NoSuchChoice));
+    assert_eq!(node.vote(&late, poll, 2), Ok(2));
+    assert_eq!(node.last_event(), Some(Event::Voted { poll, voted: 1 }));
+    assert_eq!(node.vote(&browser("LATE", 1), poll, 0), Ok(2));
+    assert_eq!(node.vote(&token("bot"), poll, 0), Ok(0));
+    node.step(All::wake);
+    assert_eq!(outcome(&node, poll), None);
+    node.restart();
+    node.time_ms = 1500;
+    assert_eq!(node.vote(&guest("later"), poll, 1), Err(Refusal::PollClosed));
+    node.step(All::wake);
     let result = Outcome { closed_ms: 1500, closed_by: ClosedBy::Deadline, counts: vec![1, 0, 1] };
-    assert_eq!((outcome(&rig, poll), rig.all.deadline()), (Some(result), None));
-    assert_eq!(rig.last_event(), Some(Event::Closed(rig.polls(&Query::Poll(poll)))));
-    assert_eq!(rig.vote(&late, PollId(2), 0), Err(Refusal::NoSuchPoll));
+    assert_eq!((outcome(&node, poll), node.all.deadline()), (Some(result), None));
+    assert_eq!(node.last_event(), Some(Event::Closed(node.polls(&Query::Poll(poll)))));
+    assert_eq!(node.vote(&late, PollId(2), 0), Err(Refusal::NoSuchPoll));
 }
 
-/// Fails if a reply shows a vote to anybody who uses the voter's name, or if freeing a name gives
-/// it a second vote.
+/// Fails if others can read a vote by using the voter's name, or if a freed name can vote twice.
 #[test]
 fn only_the_voter_learns_a_vote() {
-    let (mut rig, ann, heir) = (Rig::new(), browser("ann", 1), browser("ann", 2));
-    let poll = rig.open(&guest("bob"), new_poll(&[], None)).expect("opened");
-    rig.claim(&ann).expect("free");
-    rig.vote(&ann, poll, 1).expect("voted");
-    rig.vote(&guest("bob"), poll, 1).expect("voted");
-    assert_eq!(rig.claim(&ann).expect("her own").votes, [(poll, 1)]);
-    assert_eq!(rig.vote(&guest("bob"), poll, 0), Err(Refusal::NameHasVoted));
-    assert_eq!(rig.vote(&heir, poll, 0), Err(Refusal::NameTaken));
-    rig.free(&moderator(), "ann").expect("freed");
-    assert_eq!(rig.claim(&heir).expect("free").votes, []);
-    assert_eq!(rig.vote(&heir, poll, 0), Err(Refusal::NameHasVoted));
+    let (mut node, ann, heir) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
+    let poll = node.open(&guest("bob"), new_poll(&[], None)).expect("opened");
+    node.claim(&ann).expect("free");
+    node.vote(&ann, poll, 1).expect("voted");
+    node.vote(&guest("bob"), poll, 1).expect("voted");
+    assert_eq!(node.claim(&ann).expect("her own").votes, [(poll, 1)]);
+    assert_eq!(node.vote(&guest("bob"), poll, 0), Err(Refusal::NameHasVoted));
+    assert_eq!(node.vote(&heir, poll, 0), Err(Refusal::NameTaken));
+    node.free(&moderator(), "ann").expect("freed");
+    assert_eq!(node.claim(&heir).expect("free").votes, []);
+    assert_eq!(node.vote(&heir, poll, 0), Err(Refusal::NameHasVoted));
 }
 
 /// Fails if anybody may close a poll, also a later owner of the asker's name.
 #[test]
 fn the_asker_or_a_moderator_closes_a_poll() {
-    let (mut rig, ann, heir) = (Rig::new(), browser("ann", 1), browser("ann", 2));
-    rig.claim(&ann).expect("free");
-    let [first, second] = [(); 2].map(|()| rig.open(&ann, new_poll(&[], None)).expect("opened"));
+    let (mut node, ann, heir) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
+    node.claim(&ann).expect("free");
+    let [first, second] = [(); 2].map(|()| node.open(&ann, new_poll(&[], None)).expect("opened"));
     for by in [&guest("ann"), &guest("bob"), &heir] {
-        assert_eq!(rig.close(by, first), Err(Refusal::NotAsker));
+        assert_eq!(node.close(by, first), Err(Refusal::NotAsker));
     }
-    rig.close(&ann, first).expect("her own");
-    rig.free(&moderator(), "ann").expect("freed");
-    assert_eq!(rig.close(&guest("ann"), second), Err(Refusal::NotAsker));
-    rig.claim(&heir).expect("free");
-    assert_eq!(rig.close(&heir, second), Err(Refusal::NotAsker));
+    node.close(&ann, first).expect("her own");
+    node.free(&moderator(), "ann").expect("freed");
+    assert_eq!(node.close(&guest("ann"), second), Err(Refusal::NotAsker));
+    node.claim(&heir).expect("free");
+    assert_eq!(node.close(&heir, second), Err(Refusal::NotAsker));
     for poll in [first, second] {
-        rig.close(&moderator(), poll).expect("closed, now or before");
+        node.close(&moderator(), poll).expect("closed, now or before");
     }
-    let closed_by = [first, second].map(|poll| outcome(&rig, poll).expect("closed").closed_by);
+    let closed_by = [first, second].map(|poll| outcome(&node, poll).expect("closed").closed_by);
     assert_eq!(closed_by, [ClosedBy::Asker, ClosedBy::Moderator]);
-    assert_eq!(rig.close(&moderator(), PollId(0)), Err(Refusal::NoSuchPoll));
+    assert_eq!(node.close(&moderator(), PollId(0)), Err(Refusal::NoSuchPoll));
 }
 
 /// Fails if one of these rules is missing, or if a refused poll claims a name or uses up an id.
@@ -88,35 +87,35 @@ fn a_malformed_poll_is_refused() {
         (new_poll(&[], Some(0)), Refusal::BadDuration),
         (new_poll(&[], Some(FOR_MS_MAX + 1)), Refusal::BadDuration),
     ];
-    let mut rig = Rig::new();
+    let mut node = AllHarness::new();
     for (poll, refusal) in cases {
-        assert_eq!(rig.open(&token("ci"), poll), Err(refusal));
+        assert_eq!(node.open(&token("ci"), poll), Err(refusal));
     }
-    assert_eq!(rig.all.snapshot(), All::default().snapshot());
-    assert_eq!(rig.open(&token("ci"), new_poll(&nine[..8], Some(FOR_MS_MAX))), Ok(PollId(1)));
+    assert_eq!(node.all.snapshot(), All::default().snapshot());
+    assert_eq!(node.open(&token("ci"), new_poll(&nine[..8], Some(FOR_MS_MAX))), Ok(PollId(1)));
 }
 
 /// Fails if a poll is lost that closed out of order, or in one slot with others.
 #[test]
 fn all_polls_are_listed_in_pages() {
-    let mut rig = Rig::new();
+    let mut node = AllHarness::new();
     for at in 0..45 {
         let by = guest(&format!("name {at}"));
-        let poll = rig.open(&by, new_poll(&[], (at % 3 == 0).then_some(5))).expect("opened");
-        rig.say(&by, "between").expect("said");
+        let poll = node.open(&by, new_poll(&[], (at % 3 == 0).then_some(5))).expect("opened");
+        node.say(&by, "between").expect("said");
         if at % 3 == 1 {
-            rig.close(&by, poll).expect("closed");
+            node.close(&by, poll).expect("closed");
         }
     }
-    rig.time_ms += 5;
-    rig.step(All::wake);
+    node.time_ms += 5;
+    node.step(All::wake);
     let (mut listed, mut before) = (Vec::new(), None);
     while before != Some(PollId(1)) {
-        let page = rig.polls(&Query::Polls { before });
+        let page = node.polls(&Query::Polls { before });
         assert!((1..=PAGE_POLLS_MAX).contains(&page.len()));
         before = page.last().map(|poll| poll.id);
         listed.extend(page.iter().map(|poll| (poll.id.0, poll.outcome.is_none())));
     }
     assert_eq!(listed, (1..=45).rev().map(|id| (id, id % 3 == 0)).collect::<Vec<_>>());
-    assert_eq!(rig.polls(&Query::OpenPolls).len(), 15);
+    assert_eq!(node.polls(&Query::OpenPolls).len(), 15);
 }

@@ -28,34 +28,34 @@ pub(super) fn ask_all(for_ms: Option<u64>) -> Bytes {
     tagged(POLL, &poll::Ask::Open { question: "?".into(), for_ms }.encode())
 }
 
-fn ask<A: ServiceMessage>(rig: &Rig, tag: u8, question: &impl ServiceMessage) -> A {
-    A::decode(&rig.all.query(&tagged(tag, &question.encode()), &rig.archive)).expect("an answer")
+fn ask<A: ServiceMessage>(node: &AllHarness, tag: u8, question: &impl ServiceMessage) -> A {
+    A::decode(&node.all.query(&tagged(tag, &question.encode()), &node.archive)).expect("an answer")
 }
 
 /// Fails if a service reads the shared archive directly: the binary search for a poll would meet
 /// lines, and miss results. Also fails if the lock service does not admit its commands.
 #[test]
 fn locks_and_polls_find_their_entries_among_lines() {
-    let (mut rig, mut breaks) = (Rig::new(), Vec::new());
+    let (mut node, mut breaks) = (AllHarness::new(), Vec::new());
     for _ in 0..40 {
         // A poll that asks nobody is archived at once.
-        rig.apply(&ask_all(None));
-        let token = rig.next;
-        rig.apply(&take(" door "));
-        breaks.push(rig.next);
-        rig.apply(&take_away(token));
+        node.apply(&ask_all(None));
+        let token = node.next;
+        node.apply(&take(" door "));
+        breaks.push(node.next);
+        node.apply(&take_away(token));
         for _ in 0..5 {
-            rig.say(&guest("ann"), "between").expect("said");
+            node.say(&guest("ann"), "between").expect("said");
         }
     }
-    rig.restart();
+    node.restart();
     for id in (1..=40).map(PollId) {
-        let shown = ask(&rig, POLL, &poll::Question::Show { poll: id });
+        let shown = ask(&node, POLL, &poll::Question::Show { poll: id });
         assert!(matches!(shown, poll::Answer::Show(Some(poll)) if poll.id == id), "poll {id}");
     }
     let (mut listed, mut after) = (Vec::new(), Some(PollId(0)));
     while let Some(id) = after {
-        let page = ask(&rig, POLL, &poll::Question::List { after: id });
+        let page = ask(&node, POLL, &poll::Question::List { after: id });
         let poll::Answer::Page { rows, next } = page else { panic!("no page") };
         listed.extend(rows.iter().map(|row| row.poll.0));
         after = next;
@@ -63,13 +63,13 @@ fn locks_and_polls_find_their_entries_among_lines() {
     assert_eq!(listed, (1..=40).collect::<Vec<_>>());
     let (mut found, mut from) = (Vec::new(), Some(Slot(0)));
     while let Some(slot) = from {
-        let page = ask(&rig, LOCK, &lock::Question::Breaks { from: slot });
+        let page = ask(&node, LOCK, &lock::Question::Breaks { from: slot });
         let lock::Answer::Breaks { records, next } = page else { panic!("no page") };
         found.extend(records.iter().map(|(slot, _)| *slot));
         from = next;
     }
     assert_eq!(found, breaks);
-    let entries = rig.archive.page(Slot(0), usize::MAX).into_iter();
+    let entries = node.archive.page(Slot(0), usize::MAX).into_iter();
     let log: Vec<_> = entries.filter_map(|(slot, body)| logged(&Entry { slot, body })).collect();
     assert_eq!((log.len(), &log[2][..]), (40 * 7, "3 ann: between"));
 }
@@ -78,20 +78,20 @@ fn locks_and_polls_find_their_entries_among_lines() {
 /// leader has proposed its one wake-up.
 #[test]
 fn polls_of_both_kinds_close_at_the_same_time() {
-    let mut rig = Rig::new();
-    rig.apply(&join("ann"));
-    rig.apply(&ask_all(Some(50)));
-    let id = rig.open(&guest("ann"), new_poll(&[], Some(50))).expect("opened");
+    let mut node = AllHarness::new();
+    node.apply(&join("ann"));
+    node.apply(&ask_all(Some(50)));
+    let id = node.open(&guest("ann"), new_poll(&[], Some(50))).expect("opened");
     let mut deadlines = Vec::new();
-    while let Some(deadline) = rig.all.deadline().filter(|it| !deadlines.contains(it)) {
+    while let Some(deadline) = node.all.deadline().filter(|it| !deadlines.contains(it)) {
         deadlines.push(deadline);
-        rig.time_ms = deadline;
-        rig.step(All::wake);
-        rig.restart();
+        node.time_ms = deadline;
+        node.step(All::wake);
+        node.restart();
     }
-    assert_eq!((deadlines, rig.all.deadline()), (vec![1050, 1051], None));
-    assert!(rig.polls(&Query::Poll(id))[0].outcome.is_some());
-    let shown = ask(&rig, POLL, &poll::Question::Show { poll: PollId(1) });
+    assert_eq!((deadlines, node.all.deadline()), (vec![1050, 1051], None));
+    assert!(node.polls(&Query::Poll(id))[0].outcome.is_some());
+    let shown = ask(&node, POLL, &poll::Question::Show { poll: PollId(1) });
     assert!(matches!(shown, poll::Answer::Show(Some(poll)) if poll.closed.is_some()));
 }
 
@@ -99,17 +99,16 @@ fn polls_of_both_kinds_close_at_the_same_time() {
 #[test]
 fn the_end_of_a_session_frees_its_locks_and_its_name() {
     for command in [take("door"), join("ann")] {
-        let mut rig = Rig::new();
-        let empty = rig.all.state_hash();
-        rig.apply(&command);
-        assert_ne!(rig.all.state_hash(), empty);
-        rig.step(All::end);
-        assert_eq!(rig.all.state_hash(), empty);
+        let mut node = AllHarness::new();
+        let empty = node.all.state_hash();
+        node.apply(&command);
+        assert_ne!(node.all.state_hash(), empty);
+        node.step(All::end);
+        assert_eq!(node.all.state_hash(), empty);
     }
 }
 
-/// Fails if a tag bypasses the rule of its service, or if a client can claim what only gateways
-/// check.
+/// Fails if a tag bypasses its service's rights check, or if a client can pose as a gateway.
 #[test]
 fn rights_depend_on_the_name_in_the_certificate() {
     let chat = |name: &'static str| {

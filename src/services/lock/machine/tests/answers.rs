@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Room, lock, session, time_ms};
+use super::{LockHarness, lock, session, time_ms};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
 use crate::services::lock::messages::PAGE_BYTES_MAX;
@@ -25,21 +25,20 @@ fn waiter(letter: char, line: Line, since: u64) -> Waiter {
     Waiter { session: session(letter), label: bytes("label"), line, since: Slot(since) }
 }
 
-/// Fails if a lock is shown with its waiting sessions in the wrong order or incomplete, if `Check`
-/// ignores the token, or if a hold has the time of its request or the time to live of another
-/// session.
+/// Fails if a lock's waiters are incomplete or out of order, if `Check` ignores the token, or if a
+/// hold has the time of its request or another session's time to live.
 #[test]
 fn a_lock_is_shown_with_all_who_wait() {
-    let mut room = Room::default();
-    room.ask(session('A'), &lock(&["a", "b"], Mode::Now));
-    room.ask(session('D'), &lock(&["a"], Mode::Retry));
-    room.ask(session('C'), &lock(&["b", "a"], Mode::Queue));
-    room.ask(session('B'), &lock(&["a"], Mode::Queue));
-    let show = |room: &Room| room.question(&Question::Show { name: bytes("a") });
+    let mut service = LockHarness::default();
+    service.ask(session('A'), &lock(&["a", "b"], Mode::Now));
+    service.ask(session('D'), &lock(&["a"], Mode::Retry));
+    service.ask(session('C'), &lock(&["b", "a"], Mode::Queue));
+    service.ask(session('B'), &lock(&["a"], Mode::Queue));
+    let show = |service: &LockHarness| service.question(&Question::Show { name: bytes("a") });
     let [b, c, d] =
         [waiter('B', Line::Queued, 3), waiter('C', Line::Queued, 2), waiter('D', Line::Trying, 1)];
     assert_eq!(
-        show(&room),
+        show(&service),
         Answer::Show {
             holder: Some(hold('A', 0)),
             waiting: vec![c, b.clone(), d.clone()],
@@ -48,37 +47,37 @@ fn a_lock_is_shown_with_all_who_wait() {
     );
     let waits = Wait { names: vec![bytes("a")], line: Line::Queued, since: Slot(3), ahead: 1 };
     assert_eq!(
-        room.question(&Question::Mine { session: session('B'), after: None }),
+        service.question(&Question::Mine { session: session('B'), after: None }),
         Answer::Mine { held: vec![], next: None, waits: Some(waits) }
     );
-    room.end(session('A'));
+    service.end(session('A'));
     let holder = Some(Hold { ttl_ms: 'C' as u64, ..hold('C', 4) });
     assert_eq!(
-        show(&room),
+        show(&service),
         Answer::Show { holder: holder.clone(), waiting: vec![b, d], left_out: 0 }
     );
     for (token, current) in [(4, true), (0, false), (5, false)] {
         let check = Question::Check { name: bytes("a"), token: Slot(token) };
-        assert_eq!(room.question(&check), Answer::Check { current, holder: holder.clone() });
+        assert_eq!(service.question(&check), Answer::Check { current, holder: holder.clone() });
     }
     let check = Question::Check { name: bytes("free"), token: Slot(4) };
-    assert_eq!(room.question(&check), Answer::Check { current: false, holder: None });
+    assert_eq!(service.question(&check), Answer::Check { current: false, holder: None });
 }
 
 /// Fails if a page is too long for a frame or empty, or if pages repeat or omit a name. Also fails
 /// if a prefix matches other names, or matches nothing because the previous page ended before it.
 #[test]
 fn lists_come_in_pages_without_gap_or_repeat() {
-    let mut room = Room::default();
+    let mut service = LockHarness::default();
     let name = |at: usize| format!("{at:04}{}", "x".repeat(1020));
     for at in 0..600 {
-        room.ask(session(if at % 3 == 0 { 'B' } else { 'A' }), &lock(&[&name(at)], Mode::Now));
+        service.ask(session(if at % 3 == 0 { 'B' } else { 'A' }), &lock(&[&name(at)], Mode::Now));
     }
-    room.ask(session('C'), &lock(&[&name(7)], Mode::Queue));
+    service.ask(session('C'), &lock(&[&name(7)], Mode::Queue));
     let (mut after, mut names, mut waiting, mut pages) = (None, Vec::new(), 0, 0);
     loop {
         let list = Question::List { after, prefix: Bytes::new() };
-        let Answer::List { locks, next } = room.question(&list) else { panic!("a list") };
+        let Answer::List { locks, next } = service.question(&list) else { panic!("a list") };
         assert!(locks.len() < PAGE_BYTES_MAX / 1024);
         waiting += locks.iter().map(|(.., waiting)| waiting).sum::<u64>();
         names.extend(locks.into_iter().map(|(name, ..)| name));
@@ -92,7 +91,7 @@ fn lists_come_in_pages_without_gap_or_repeat() {
     let mut mine = 0;
     loop {
         let ask = Question::Mine { session: session('A'), after };
-        let Answer::Mine { held, next, waits: None } = room.question(&ask) else { panic!() };
+        let Answer::Mine { held, next, waits: None } = service.question(&ask) else { panic!() };
         mine += held.len();
         after = next;
         if after.is_none() {
@@ -104,7 +103,7 @@ fn lists_come_in_pages_without_gap_or_repeat() {
         [(None, "01", 100), (Some("0"), "01", 100), (Some("0198"), "01", 2), (Some("02"), "01", 0)]
     {
         let list = Question::List { after: after.map(bytes), prefix: bytes(prefix) };
-        let Answer::List { locks, next: None } = room.question(&list) else { panic!() };
+        let Answer::List { locks, next: None } = service.question(&list) else { panic!() };
         assert_eq!(locks.len(), count, "{prefix} after {after:?}");
     }
 }
@@ -112,11 +111,12 @@ fn lists_come_in_pages_without_gap_or_repeat() {
 /// Fails if one answer lists all waiting sessions of a lock, however many there are.
 #[test]
 fn a_crowd_is_shown_in_part() {
-    let mut room = Room::default();
+    let mut service = LockHarness::default();
     for at in 0..3000 {
-        room.ask(ClientId(at), &lock(&["a"], Mode::Queue));
+        service.ask(ClientId(at), &lock(&["a"], Mode::Queue));
     }
-    let answer = room.locks.query(&Question::Show { name: bytes("a") }.encode(), &room.archive);
+    let answer =
+        service.locks.query(&Question::Show { name: bytes("a") }.encode(), &service.archive);
     assert!(answer.len() < ANSWER_BYTES_MAX);
     let Some(Answer::Show { waiting, left_out, .. }) = Answer::decode(&answer) else { panic!() };
     assert!(left_out > 0);
@@ -126,17 +126,17 @@ fn a_crowd_is_shown_in_part() {
 /// Fails if a broken lock is not recorded in its slot, or if a page repeats a record.
 #[test]
 fn breaks_stay_on_record() {
-    let mut room = Room::default();
+    let mut service = LockHarness::default();
     let reason = Bytes::from(vec![b'r'; 1024]);
     for round in 0..600 {
-        room.ask(session('A'), &lock(&["a"], Mode::Now));
+        service.ask(session('A'), &lock(&["a"], Mode::Now));
         let (name, token, label) = (bytes("a"), Slot(2 * round), bytes("op"));
-        room.ask(session('O'), &Ask::Break { name, token, reason: reason.clone(), label });
+        service.ask(session('O'), &Ask::Break { name, token, reason: reason.clone(), label });
     }
     let (mut from, mut slots, mut pages) = (Slot(0), Vec::new(), 0);
     loop {
         let breaks = Question::Breaks { from };
-        let Answer::Breaks { records, next } = room.question(&breaks) else { panic!() };
+        let Answer::Breaks { records, next } = service.question(&breaks) else { panic!() };
         for (slot, record) in records {
             let expected = Broken {
                 name: bytes("a"),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::{Room, lock};
+use super::{LockHarness, lock};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
 use crate::services::lock::{
@@ -30,9 +30,9 @@ fn no_format_has_changed() {
     let holder = Hold { session, label: label(), token, since_ms: 7, ttl_ms: 8 };
     let (by, by_session, reason) = (label(), ClientId(9), name());
     let broken = Broken { name: name(), holder, by, by_session, reason, time_ms: 10 };
-    let mut room = Room::default();
-    room.ask(ClientId(1), &lock(&["n"], Mode::Now));
-    room.ask(ClientId(2), &lock(&["n"], Mode::Queue));
+    let mut service = LockHarness::default();
+    service.ask(ClientId(1), &lock(&["n"], Mode::Now));
+    service.ask(ClientId(2), &lock(&["n"], Mode::Queue));
     let cases = [
         (
             hex(&ask.encode()),
@@ -59,7 +59,7 @@ fn no_format_has_changed() {
              0100000000000000 6e 0a00000000000000",
         ),
         (
-            hex(&room.locks.snapshot()),
+            hex(&service.locks.snapshot()),
             "0100000000000000 0100000000000000 6e \
              01000000000000000000000000000000 0500000000000000 6c6162656c \
              0000000000000000 40420f0000000000 0100000000000000 \

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Room, lock, session};
+use super::{LockHarness, lock, session};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
 use crate::services::lock::{Ask, Locks, Mode, Refusal, Said, ServiceMessage, TOLD_MAX, Told};
@@ -33,35 +33,35 @@ fn what_breaks_a_rule_changes_nothing() {
         (break_off(&reason, 256), None),
         (of(64, 1024, 256), None),
     ];
-    let mut room = Room::default();
+    let mut service = LockHarness::default();
     for (ask, refusal) in cases {
-        assert_eq!(room.locks, Locks::default(), "nothing has changed");
-        let (said, _) = room.ask(session('A'), &ask);
+        assert_eq!(service.locks, Locks::default(), "nothing has changed");
+        let (said, _) = service.ask(session('A'), &ask);
         match refusal {
             Some(refusal) => assert_eq!(said, Said::Refused(refusal)),
             None => assert!(!matches!(said, Said::Refused(_)), "{said:?}"),
         }
     }
-    assert_eq!(room.locks.table.holds().len(), 64);
-    let before = room.locks.clone();
-    let (reply, told) =
-        room.turn(session('A'), |locks, context| Some(locks.apply(context, b"no command")));
+    assert_eq!(service.locks.table.holds().len(), 64);
+    let before = service.locks.clone();
+    let (reply, told) = service
+        .in_next_slot(session('A'), |locks, context| Some(locks.apply(context, b"no command")));
     assert_eq!(reply.as_deref(), Some(&Said::Unreadable.encode()[..]));
-    assert_eq!((told, room.locks), (Vec::new(), before));
+    assert_eq!((told, service.locks), (Vec::new(), before));
 }
 
 /// Fails if the report of a long cycle lacks its first or last edge, or does not fit into a reply.
 #[test]
 fn of_a_long_cycle_the_middle_is_left_out() {
-    let mut room = Room::default();
+    let mut service = LockHarness::default();
     let name = |at: u128| format!("lock {at}");
     (0..40).for_each(|at| {
-        room.ask(ClientId(at), &lock(&[&name(at)], Mode::Now));
+        service.ask(ClientId(at), &lock(&[&name(at)], Mode::Now));
     });
     (0..39).for_each(|at| {
-        room.ask(ClientId(at), &lock(&[&name(at + 1)], Mode::Queue));
+        service.ask(ClientId(at), &lock(&[&name(at + 1)], Mode::Queue));
     });
-    let (said, _) = room.ask(ClientId(39), &lock(&[&name(0)], Mode::Queue));
+    let (said, _) = service.ask(ClientId(39), &lock(&[&name(0)], Mode::Queue));
     let Said::Deadlock { cycle, left_out } = said else { panic!("{said:?}") };
     let waits: Vec<u128> = cycle.iter().map(|edge| edge.session.0).collect();
     let shown: Vec<u128> = std::iter::once(39).chain(0..30).chain([38]).collect();
@@ -69,15 +69,14 @@ fn of_a_long_cycle_the_middle_is_left_out() {
     assert_eq!(cycle.last().map(|edge| edge.holder), Some(ClientId(39)));
 }
 
-/// Fails if a free lock notifies all sessions of a crowd at once, or prefers the sessions that
-/// asked most recently.
+/// Fails if a freed lock notifies all retrying sessions at once, or prefers the newest.
 #[test]
-fn of_a_crowd_that_tries_some_are_told() {
-    let mut room = Room::default();
+fn only_the_oldest_retrying_sessions_are_notified() {
+    let mut service = LockHarness::default();
     let crowd = || (1000..1000 + TOLD_MAX as u128 + 9).map(ClientId);
-    room.ask(session('A'), &lock(&["a"], Mode::Now));
-    crowd().rev().for_each(|who| drop(room.ask(who, &lock(&["a"], Mode::Retry))));
-    let (_, told) = room.ask(
+    service.ask(session('A'), &lock(&["a"], Mode::Now));
+    crowd().rev().for_each(|who| drop(service.ask(who, &lock(&["a"], Mode::Retry))));
+    let (_, told) = service.ask(
         session('A'),
         &Ask::Unlock { name: Bytes::from_static(b"a"), token: Some(Slot(0)), session: None },
     );

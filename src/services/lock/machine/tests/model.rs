@@ -21,8 +21,7 @@ pub(super) struct Model {
 
 #[derive(Debug)]
 pub(super) struct Due {
-    /// The expected reply; `None` if the step ends a session. For a deadlock, only the number of
-    /// edges.
+    /// The expected reply, or a deadlock's number of edges; `None` if the step ends a session.
     pub(super) said: Option<Result<Said, usize>>,
     /// The expected notices in order: grants from the queue, and broken locks.
     pub(super) told: Vec<(ClientId, Told)>,

@@ -1,5 +1,4 @@
-//! Random histories: applies the same steps to the lock service and its model, and checks
-//! invariants.
+//! Applies random histories to the lock service and its model, and checks invariants.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::model::{Due, Model};
-use super::{Came, Room, lock};
+use super::{Applied, LockHarness, lock};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
 use crate::services::lock::machine::table::Table;
@@ -48,10 +47,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// The lock service and its model, with the history that the invariants need.
 #[derive(Default)]
 struct Pair {
-    room: Room,
+    service: LockHarness,
     model: Model,
-    /// The number of times that each session has ended. A new session in the same place gets a new
-    /// id.
+    /// How often each session has ended. Its replacement gets a new id.
     ended: [u128; SESSIONS],
     /// All tokens of each name, in the order of their grants.
     tokens: BTreeMap<Bytes, Vec<Slot>>,
@@ -63,21 +61,21 @@ impl Pair {
     }
 
     fn step(&mut self, step: &Step) {
-        let (at, before) = (self.room.next, self.model.clone());
-        let (came, due): ((Option<Said>, Vec<_>), Due) = match self.command(step) {
+        let (at, before) = (self.service.next, self.model.clone());
+        let (actual, due): ((Option<Said>, Vec<_>), Due) = match self.command(step) {
             Ok((session, ask)) => {
-                let (said, told): Came = self.room.ask(session, &ask);
+                let (said, told): Applied = self.service.ask(session, &ask);
                 ((Some(said), told), self.model.ask(at, session, &ask))
             }
             Err(who) => {
                 let session = self.id(who);
                 self.ended[who] += 1;
-                ((None, self.room.end(session)), self.model.end(at, session))
+                ((None, self.service.end(session)), self.model.end(at, session))
             }
         };
-        self.compare(&before, &came.0, &came.1, &due);
-        self.note_tokens();
-        check_state(&self.room.locks, &self.model);
+        self.compare(&before, &actual.0, &actual.1, &due);
+        self.record_tokens();
+        check_state(&self.service.locks, &self.model);
         check_nobody_is_stuck(&self.model);
     }
 
@@ -125,7 +123,7 @@ impl Pair {
         let whom: BTreeSet<ClientId> = told.iter().filter(is_free).map(|told| told.0).collect();
         for entry in self.model.entries.iter().filter(|entry| entry.line == Line::Trying) {
             let session = entry.request.session;
-            let is_new = self.room.next == entry.since.next();
+            let is_new = self.service.next == entry.since.next();
             let was_free = before.entry(session).is_some_and(|entry| is_free_for(before, entry));
             let is_free = is_free_for(&self.model, entry);
             assert!(whom.contains(&session) || !is_free || was_free || is_new, "{session} is told");
@@ -140,8 +138,8 @@ impl Pair {
     }
 
     /// Checks that the tokens of each name strictly increase.
-    fn note_tokens(&mut self) {
-        for (name, hold) in self.room.locks.table.holds() {
+    fn record_tokens(&mut self) {
+        for (name, hold) in self.service.locks.table.holds() {
             let tokens = self.tokens.entry(name.clone()).or_default();
             match tokens.last() {
                 Some(last) if *last == hold.token => {}
@@ -171,8 +169,7 @@ fn check_state(locks: &Locks, model: &Model) {
     assert_eq!(restored.snapshot(), locks.snapshot());
 }
 
-/// Checks that each queued request has an obstacle, and that no set of queued sessions is blocked
-/// only by its own members.
+/// Checks that each queued request is blocked, and that no queued sessions are deadlocked.
 fn check_nobody_is_stuck(model: &Model) {
     let queued = model.entries.iter().filter(|entry| entry.line == Line::Queued);
     let kept_back_by: BTreeMap<ClientId, BTreeSet<ClientId>> = queued
@@ -217,7 +214,7 @@ proptest! {
         let mut pair = Pair::default();
         steps.iter().for_each(|step| pair.step(step));
         (0..SESSIONS).for_each(|who| pair.step(&Step::End(who)));
-        prop_assert_eq!(&pair.room.locks, &Locks::default(), "ended sessions hold nothing");
+        prop_assert_eq!(&pair.service.locks, &Locks::default(), "ended sessions hold nothing");
     }
 
     /// Fails if a later request for a lock is granted before an earlier request.
@@ -225,22 +222,22 @@ proptest! {
     fn one_lock_goes_from_hand_to_hand_in_order(
         steps in prop::collection::vec((0..6u128, 0..3), 1..60)
     ) {
-        let (mut room, mut order) = (Room::default(), VecDeque::<ClientId>::new());
+        let (mut service, mut order) = (LockHarness::default(), VecDeque::<ClientId>::new());
         for (session, step) in steps {
             let (session, head) = (ClientId(session), order.front().copied());
             let told = match step {
                 0 | 1 if !order.contains(&session) => {
                     order.push_back(session);
-                    room.ask(session, &lock(&["a"], Mode::Queue)).1
+                    service.ask(session, &lock(&["a"], Mode::Queue)).1
                 }
                 _ => {
                     order.retain(|other| *other != session);
-                    room.end(session)
+                    service.end(session)
                 }
             };
             let next = order.front().copied().filter(|next| head.is_some() && head != Some(*next));
             prop_assert_eq!(told.first().map(|told| told.0), next);
-            let holder = room.locks.table.hold(b"a").map(|hold| hold.session);
+            let holder = service.locks.table.hold(b"a").map(|hold| hold.session);
             prop_assert_eq!(holder, order.front().copied());
         }
     }
@@ -248,14 +245,14 @@ proptest! {
     /// Fails if any bytes cause a panic, or if bytes that are not a message change the state.
     #[test]
     fn any_bytes_do_as_command_query_and_snapshot(bytes: Vec<u8>) {
-        let mut room = Room::default();
-        room.ask(ClientId(1), &lock(&["a"], Mode::Now));
-        let before = room.locks.clone();
-        room.turn(ClientId(1), |locks, context| Some(locks.apply(context, &bytes)));
-        prop_assert!(Ask::decode(&bytes).is_some() || room.locks == before);
-        room.locks.query(&bytes, &room.archive);
-        prop_assert!(Question::decode(&bytes).is_some() || room.locks == before);
-        let before = room.locks.clone();
-        prop_assert!(room.locks.try_restore(&bytes).is_ok() || room.locks == before);
+        let mut service = LockHarness::default();
+        service.ask(ClientId(1), &lock(&["a"], Mode::Now));
+        let before = service.locks.clone();
+        service.in_next_slot(ClientId(1), |locks, context| Some(locks.apply(context, &bytes)));
+        prop_assert!(Ask::decode(&bytes).is_some() || service.locks == before);
+        service.locks.query(&bytes, &service.archive);
+        prop_assert!(Question::decode(&bytes).is_some() || service.locks == before);
+        let before = service.locks.clone();
+        prop_assert!(service.locks.try_restore(&bytes).is_ok() || service.locks == before);
     }
 }

@@ -5,20 +5,20 @@
 
 use bytes::Bytes;
 
-use super::{Came, Room, lock, session};
+use super::{Applied, LockHarness, lock, session};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::{Ask, By, Mode, Said, Told};
 
 /// Plays a story. Each line is `STEP = EXPECTED RESULT`.
 fn play(story: &str) {
-    let mut room = Room::default();
+    let mut service = LockHarness::default();
     for line in story.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (step, expected) = line.split_once('=').expect("STEP = WHAT CAME");
-        assert_eq!(came(&mut room, step.trim()), expected.trim(), "{step} in {story}");
+        assert_eq!(run_step(&mut service, step.trim()), expected.trim(), "{step} in {story}");
     }
 }
 
-fn came(room: &mut Room, step: &str) -> String {
+fn run_step(service: &mut LockHarness, step: &str) -> String {
     let words: Vec<&str> = step.split_whitespace().collect();
     let who = session(words[0].chars().next().expect("a session"));
     let rest = &words[2..];
@@ -37,11 +37,11 @@ fn came(room: &mut Room, step: &str) -> String {
             let (reason, label) = (Bytes::from_static(b"why"), Bytes::from_static(b"who"));
             Ask::Break { name, token, reason, label }
         }
-        "end" => return told_line(String::from("over"), room.end(who)),
+        "end" => return with_notices(String::from("over"), service.end(who)),
         other => panic!("no step: {other}"),
     };
-    let (said, told): Came = room.ask(who, &asked);
-    told_line(said_line(&said), told)
+    let (said, told): Applied = service.ask(who, &asked);
+    with_notices(said_line(&said), told)
 }
 
 /// Parses a lock and its token, such as `a@3`.
@@ -50,7 +50,7 @@ fn held(text: &str) -> (Bytes, Slot) {
     (Bytes::copy_from_slice(name.as_bytes()), Slot(token.parse().expect("a slot")))
 }
 
-fn told_line(mut line: String, told: Vec<(ClientId, Told)>) -> String {
+fn with_notices(mut line: String, told: Vec<(ClientId, Told)>) -> String {
     for (whom, told) in told {
         line += &match told {
             Told::Granted { tokens } => format!("; {} has {}", letter(whom), all(&tokens)),
@@ -239,11 +239,10 @@ fn two_that_try_for_each_others_lock() {
     }
 }
 
-/// Fails if a retrying session's former request remains in the graph, or is not removed by a grant.
-/// Also fails if a session is not notified, or is notified before all its locks are free and the
-/// queue was served.
+/// Fails if a retrying request stays in the graph after its replacement or grant. Also fails if a
+/// session is not notified, or is notified before its locks are free and the queue was served.
 #[test]
-fn who_tries_is_told_when_all_is_free() {
+fn a_retrying_session_is_notified_when_its_locks_are_free() {
     play(
         "A now a b = has a@0 b@0
          B retry a b = busy a@0 of A

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::{Room, join, open};
+use super::{PollHarness, join, open};
 use crate::paxos::ClientId;
 use crate::rsm::StateMachine;
 use crate::services::poll::messages::ServiceMessage;
@@ -36,10 +36,10 @@ fn no_format_has_changed() {
         answers: [(name.clone(), Some(true)), (Bytes::from_static(b"o"), None)].into(),
         closed: Some(Closed { at_ms: 8, why: Why::Deadline }),
     }]);
-    let mut room = Room { time_ms: 9, ..Room::default() };
-    room.ask(ClientId(1), &join("n"));
-    room.ask(ClientId(1), &open(None));
-    room.ask(ClientId(2), &Ask::Preside { server: server(), view: 0 });
+    let mut service = PollHarness { time_ms: 9, ..PollHarness::default() };
+    service.ask(ClientId(1), &join("n"));
+    service.ask(ClientId(1), &open(None));
+    service.ask(ClientId(2), &Ask::Preside { server: server(), view: 0 });
     let cases = [
         (hex(&Ask::Join { name: name.clone() }.encode()), "00000000 0100000000000000 6e"),
         (hex(&Ask::Leave.encode()), "01000000"),
@@ -61,7 +61,7 @@ fn no_format_has_changed() {
              01 0800000000000000 01000000",
         ),
         (
-            hex(&room.polls.snapshot()),
+            hex(&service.polls.snapshot()),
             "0100000000000000 0100000000000000 6e \
              01000000000000000000000000000000 0000000000000000 \
              0100000000000000 0100000000000000 \

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{Came, Room, bytes, join, open, session, vote};
+use super::{Applied, PollHarness, bytes, join, open, session, vote};
 use crate::paxos::ClientId;
 use crate::rsm::StateMachine;
 use crate::services::poll::messages::ServiceMessage;
@@ -87,7 +87,7 @@ impl Model {
     }
 
     /// Records an answer, and returns the expected reply and notices.
-    fn vote(&mut self, who: ClientId, poll: u64, yes: bool) -> Came {
+    fn vote(&mut self, who: ClientId, poll: u64, yes: bool) -> Applied {
         let id = PollId(poll);
         let Some(name) = self.name(who).cloned() else { return (Said::NotJoined, Vec::new()) };
         let Some(at) = self.at(poll) else { return (Said::NoSuchPoll, Vec::new()) };
@@ -113,7 +113,7 @@ impl Model {
         }
     }
 
-    fn close_by_hand(&mut self, poll: u64) -> Came {
+    fn close_by_hand(&mut self, poll: u64) -> Applied {
         let Some(at) = self.at(poll) else { return (Said::NoSuchPoll, Vec::new()) };
         let told = if self.polls[at].is_open { self.close(at) } else { Vec::new() };
         (Said::Closed { poll: PollId(poll), tally: Some(self.tally(at)) }, told)
@@ -133,10 +133,9 @@ impl Model {
 
 #[derive(Default)]
 struct Pair {
-    room: Room,
+    service: PollHarness,
     model: Model,
-    /// The number of times that each session has ended. A new session in the same place gets a new
-    /// id.
+    /// How often each session has ended. Its replacement gets a new id.
     ended: [u128; SESSIONS],
 }
 
@@ -151,40 +150,40 @@ impl Pair {
             Step::Join(who, name) => self.join(self.id(who), NAMES[name]),
             Step::Leave(who) => {
                 let session = self.id(who);
-                assert_eq!(self.room.ask(session, &Ask::Leave), (Said::Left, Vec::new()));
+                assert_eq!(self.service.ask(session, &Ask::Leave), (Said::Left, Vec::new()));
                 self.model.leave(session);
             }
             Step::End(who) => {
-                assert_eq!(self.room.end(self.id(who)), []);
+                assert_eq!(self.service.end(self.id(who)), []);
                 self.model.leave(self.id(who));
                 self.ended[who] += 1;
             }
             Step::Open(for_ms) => self.open(for_ms),
             Step::Vote(who, back, yes) => {
                 let (who, poll) = (self.id(who), next.saturating_sub(back));
-                let came = self.room.ask(who, &vote(poll, yes));
+                let actual = self.service.ask(who, &vote(poll, yes));
                 let (settled, due) = (self.model.settled(), self.model.vote(who, poll, yes));
-                compare(came, due, settled);
+                compare(actual, due, settled);
             }
             Step::Close(back) => {
                 let poll = next.saturating_sub(back);
-                let came = self.room.ask(session('x'), &Ask::Close { poll: PollId(poll) });
+                let actual = self.service.ask(session('x'), &Ask::Close { poll: PollId(poll) });
                 let (settled, due) = (self.model.settled(), self.model.close_by_hand(poll));
-                compare(came, due, settled);
+                compare(actual, due, settled);
             }
-            Step::Time(later, false) => self.room.time_ms += later,
+            Step::Time(later, false) => self.service.time_ms += later,
             Step::Time(later, true) => self.wake(later),
             Step::Restart => {
                 let mut polls = Polls::default();
-                polls.restore(&self.room.polls.snapshot());
-                assert_eq!(polls, self.room.polls);
-                self.room.polls = polls;
+                polls.restore(&self.service.polls.snapshot());
+                assert_eq!(polls, self.service.polls);
+                self.service.polls = polls;
             }
         }
     }
 
     fn join(&mut self, session: ClientId, name: &str) {
-        let (said, told) = self.room.ask(session, &join(name));
+        let (said, told) = self.service.ask(session, &join(name));
         assert_eq!(said, Said::Joined);
         let former = self.model.joined.get(&bytes(name)).copied();
         let former = former.filter(|former| *former != session);
@@ -195,10 +194,10 @@ impl Pair {
     }
 
     fn open(&mut self, for_ms: Option<u64>) {
-        let (said, told) = self.room.ask(session('x'), &open(for_ms));
+        let (said, told) = self.service.ask(session('x'), &open(for_ms));
         let names = self.model.joined.keys();
         let answers: BTreeMap<Bytes, _> = names.map(|name| (name.clone(), None)).collect();
-        let closes_ms = for_ms.map(|for_ms| self.room.time_ms + for_ms);
+        let closes_ms = for_ms.map(|for_ms| self.service.time_ms + for_ms);
         let (is_open, asked) = (!answers.is_empty(), answers.len() as u64);
         self.model.polls.push(Held { answers, closes: closes_ms, is_open });
         let poll = PollId(self.model.polls.len() as u64);
@@ -209,8 +208,8 @@ impl Pair {
     }
 
     fn wake(&mut self, later: u64) {
-        let told = self.room.wake(later);
-        let (now, mut due) = (self.room.time_ms, Vec::new());
+        let told = self.service.wake(later);
+        let (now, mut due) = (self.service.time_ms, Vec::new());
         for at in 0..self.model.polls.len() {
             let Held { closes, is_open, .. } = self.model.polls[at];
             if is_open && closes.is_some_and(|closes| closes <= now) {
@@ -218,7 +217,7 @@ impl Pair {
             }
         }
         assert_eq!(told, due);
-        assert!(self.room.polls.deadline().is_none_or(|deadline| deadline > now));
+        assert!(self.service.polls.deadline().is_none_or(|deadline| deadline > now));
     }
 
     fn check(&self) {
@@ -226,36 +225,36 @@ impl Pair {
         for name in NAMES.map(bytes) {
             let due = self.model.results(&name);
             for after in 0..=count {
-                let rows = self.room.results(&name, PollId(after));
-                let came: Vec<Tally> = rows.into_iter().filter_map(|row| row.tally).collect();
+                let rows = self.service.results(&name, PollId(after));
+                let actual: Vec<Tally> = rows.into_iter().filter_map(|row| row.tally).collect();
                 let due = due.iter().filter(|tally| tally.poll.0 > after);
-                assert_eq!(came, due.copied().collect::<Vec<_>>(), "{name:?} after {after}");
+                assert_eq!(actual, due.copied().collect::<Vec<_>>(), "{name:?} after {after}");
             }
         }
         for (at, held) in self.model.polls.iter().enumerate() {
-            let shown = self.room.show(PollId(at as u64 + 1)).expect("it is there");
+            let shown = self.service.show(PollId(at as u64 + 1)).expect("it is there");
             let tally = self.model.tally(at);
             assert_eq!((&shown.answers, tally.asked()), (&held.answers, shown.asked()));
             assert_eq!(shown.tally(), (!held.is_open).then_some(tally));
         }
-        let (rows, _) = self.room.pages(|after| Question::List { after }, PollId(0));
+        let (rows, _) = self.service.pages(|after| Question::List { after }, PollId(0));
         assert!(rows.iter().map(|row| row.poll.0).eq(1..=count));
         let settled = self.model.settled() as u64;
-        let entries = self.room.entries();
+        let entries = self.service.entries();
         assert!(entries.iter().flatten().map(|poll| poll.id.0).eq(1..=settled));
-        assert_eq!(self.room.polls.settled(), PollId(settled));
+        assert_eq!(self.service.polls.settled(), PollId(settled));
     }
 }
 
 /// Compares a reply with the expected one, which has no tally if the poll was archived before the
 /// command: commands do not read the archive.
-fn compare(came: Came, mut due: Came, settled: usize) {
+fn compare(actual: Applied, mut due: Applied, settled: usize) {
     if let Said::Closed { poll, tally } = &mut due.0
         && poll.0 <= settled as u64
     {
         *tally = None;
     }
-    assert_eq!(came, due);
+    assert_eq!(actual, due);
 }
 
 proptest! {
@@ -273,14 +272,14 @@ proptest! {
     /// Fails if any bytes cause a panic, or if bytes that are not a message change the state.
     #[test]
     fn any_bytes_do_as_command_query_and_snapshot(bytes: Vec<u8>) {
-        let mut room = Room::default();
-        room.ask(ClientId(1), &join("ann"));
-        room.ask(ClientId(1), &open(None));
-        let before = room.polls.clone();
-        room.turn(ClientId(1), |polls, context| drop(polls.apply(context, &bytes)));
-        prop_assert!(Ask::decode(&bytes).is_some() || room.polls == before);
-        room.polls.query(&bytes, &room.archive);
-        let before = room.polls.clone();
-        prop_assert!(room.polls.try_restore(&bytes).is_ok() || room.polls == before);
+        let mut service = PollHarness::default();
+        service.ask(ClientId(1), &join("ann"));
+        service.ask(ClientId(1), &open(None));
+        let before = service.polls.clone();
+        service.in_next_slot(ClientId(1), |polls, context| drop(polls.apply(context, &bytes)));
+        prop_assert!(Ask::decode(&bytes).is_some() || service.polls == before);
+        service.polls.query(&bytes, &service.archive);
+        let before = service.polls.clone();
+        prop_assert!(service.polls.try_restore(&bytes).is_ok() || service.polls == before);
     }
 }

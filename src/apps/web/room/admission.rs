@@ -22,13 +22,13 @@ use super::text::check_name;
 use crate::apps::web::guard::Warnings;
 
 /// The time between a wrong secret and the next check.
-const PENALTY: Duration = Duration::from_millis(200);
+const WRONG_GUESS_DELAY: Duration = Duration::from_millis(200);
 
 /// The maximum number of queued checks per address: enough for a classroom behind one NAT, but far
 /// below the gateway's limit of tabs.
 const WAITING_MAX: usize = 300;
 
-const BUSY: &str = "Too many attempts from your network wait for their check. Try again soon.";
+const BUSY_TEXT: &str = "Too many attempts from your network wait for their check. Try again soon.";
 
 /// The hash of a secret. Each kind of secret has its own prefix, so kinds are not interchangeable.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub(super) struct Visitor {
 }
 
 /// The admission rules, and the rate limiters for their secrets.
-pub(super) struct Entry {
+pub(super) struct Admission {
     pub(super) rules: Rules,
     /// A random token of this process. If the pass were derived from the join code, a guesser could
     /// test codes without queueing.
@@ -87,11 +87,12 @@ pub(super) struct Entry {
     warnings: Warnings,
 }
 
-impl Entry {
-    pub(super) fn new(rules: Rules) -> Entry {
+impl Admission {
+    pub(super) fn new(rules: Rules) -> Admission {
         let pass = uuid::Uuid::new_v4().simple().to_string();
-        let (codes, moderators) = (Throttle::new(PENALTY), Throttle::new(PENALTY));
-        Entry { rules, pass, codes, moderators, warnings: Warnings::default() }
+        let (codes, moderators) =
+            (Throttle::new(WRONG_GUESS_DELAY), Throttle::new(WRONG_GUESS_DELAY));
+        Admission { rules, pass, codes, moderators, warnings: Warnings::default() }
     }
 
     /// Returns the pass for admitted pages, if the room has a join code.
@@ -125,7 +126,7 @@ impl Entry {
                     self.warnings.log(&format!("a wrong join code came from {address}"));
                     return refuse(Locked::Wrong, "This is not the join code of this room.");
                 }
-                None => return refuse(Locked::Busy, BUSY),
+                None => return refuse(Locked::Busy, BUSY_TEXT),
             }
         }
         let key = match &login {
@@ -135,7 +136,6 @@ impl Entry {
         Ok(Visitor { address, login, key })
     }
 
-    /// Checks a moderator secret.
     pub(super) async fn check_moderator(&self, who: &Visitor, given: &str) -> Result<(), String> {
         let none = "This room has no moderators. `web --moderator-secret` sets their secret.";
         let secret = self.rules.moderator.ok_or(none)?;
@@ -143,7 +143,7 @@ impl Entry {
             .moderators
             .check(who.address, Secret::moderator(given) == secret)
             .await
-            .ok_or(BUSY)?
+            .ok_or(BUSY_TEXT)?
         {
             return Ok(());
         }
@@ -269,20 +269,20 @@ mod tests {
     /// Fails if a header is believed that a trusted proxy did not set itself.
     #[test]
     fn only_trusted_proxies_report_names_and_addresses() {
-        let entry = Entry::new(Rules {
+        let admission = Admission::new(Rules {
             user_header: Some(HeaderName::from_static("x-user")),
             trusted_proxies: vec!["10.0.0.0/24".parse().expect("a network")],
             ..Rules::default()
         });
         let (proxy, stranger, mut headers) = (ip("10.0.0.1"), ip("10.0.1.1"), HeaderMap::new());
-        assert!(entry.login(proxy, &headers).is_err());
+        assert!(admission.login(proxy, &headers).is_err());
         headers.append("x-user", "ann".parse().expect("a value"));
         headers.append("x-forwarded-for", "10.9.9.9, 10.2.2.2, 10.0.0.7".parse().expect("a value"));
-        assert_eq!(entry.login(proxy, &headers), Ok(Some("ann".to_owned())));
-        assert!(entry.login(stranger, &headers).is_err());
-        assert_eq!(entry.address(proxy, &headers), ip("10.2.2.2"));
-        assert_eq!(entry.address(stranger, &headers), stranger);
+        assert_eq!(admission.login(proxy, &headers), Ok(Some("ann".to_owned())));
+        assert!(admission.login(stranger, &headers).is_err());
+        assert_eq!(admission.address(proxy, &headers), ip("10.2.2.2"));
+        assert_eq!(admission.address(stranger, &headers), stranger);
         headers.append("x-user", "bob".parse().expect("a value"));
-        assert!(entry.login(proxy, &headers).is_err());
+        assert!(admission.login(proxy, &headers).is_err());
     }
 }

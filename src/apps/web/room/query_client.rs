@@ -15,7 +15,7 @@ use crate::wire::codec;
 
 /// A client for queries. Clones share the session.
 #[derive(Clone, Debug)]
-pub(super) struct Asker {
+pub(super) struct QueryClient {
     client: Client,
     /// The time of the last answer.
     answered: Arc<watch::Sender<Instant>>,
@@ -26,9 +26,9 @@ pub(super) fn open(room: &Cluster) -> Client {
     Client::open_service(Service::Chat.name(), room, client::new_id(), Options::default())
 }
 
-impl Asker {
-    pub(super) fn open(room: &Cluster) -> Asker {
-        Asker { client: open(room), answered: Arc::new(watch::Sender::new(Instant::now())) }
+impl QueryClient {
+    pub(super) fn open(room: &Cluster) -> QueryClient {
+        QueryClient { client: open(room), answered: Arc::new(watch::Sender::new(Instant::now())) }
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -37,8 +37,8 @@ impl Asker {
 
     /// Returns lines from this slot on; `None` if the nodes refuse this client.
     pub(super) async fn history(&self, from: Slot) -> Option<History> {
-        let question = codec::encode(&HistoryAsk { from });
-        let answer = self.client.query(question.into()).await.ok()?;
+        let query = codec::encode(&HistoryAsk { from });
+        let answer = self.client.query(query.into()).await.ok()?;
         self.answered.send_replace(Instant::now());
         Some(codec::decode(&answer).unwrap_or_default())
     }
@@ -49,7 +49,6 @@ impl Asker {
         self.history(Slot(u64::MAX)).await.is_some()
     }
 
-    /// Returns the time of the last answer.
     pub(super) fn answered_at(&self) -> Instant {
         *self.answered.borrow()
     }
@@ -59,7 +58,6 @@ impl Asker {
         self.client.refusal().filter(|refused| refused.is_final).map(|refused| refused.cause)
     }
 
-    /// Returns the leader, if it is known.
     pub(super) fn leader(&self) -> Option<NodeId> {
         self.client.standing().borrow().leader
     }

@@ -9,28 +9,27 @@ use super::frames::ToPage;
 
 /// A value and its message, which is encoded on first use.
 #[derive(Debug, Default)]
-pub(super) struct Board<T> {
+pub(super) struct Cached<T> {
     value: T,
     text: OnceLock<Utf8Bytes>,
 }
 
-impl<T: Clone + PartialEq> Board<T> {
+impl<T: Clone + PartialEq> Cached<T> {
     /// Replaces the value. Returns whether it has changed.
     pub(super) fn set(&mut self, value: T) -> bool {
-        let is_news = self.value != value;
-        if is_news {
-            *self = Board { value, text: OnceLock::new() };
+        let has_changed = self.value != value;
+        if has_changed {
+            *self = Cached { value, text: OnceLock::new() };
         }
-        is_news
+        has_changed
     }
 
-    /// Returns the text of the message with this value.
     pub(super) fn text(&self, message: fn(T) -> ToPage) -> Utf8Bytes {
         self.text.get_or_init(|| message(self.value.clone()).text()).clone()
     }
 }
 
-impl<T> Deref for Board<T> {
+impl<T> Deref for Cached<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
