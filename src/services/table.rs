@@ -89,7 +89,7 @@ static SERVICES: [ServiceSpec; 4] = [
         service: Service::Chat,
         machine: || Box::new(All::default()),
         line_of: all::logged,
-        message_of_entry: |entry| Message::decode(service_tag::split_line(entry)?.1),
+        message_of_entry: |entry| Message::decode(service_tag::split_line(entry)?.2),
         message_of_command: all::message_of_command,
         archives_commands: false,
         has_fencing_tokens: true,

@@ -25,27 +25,25 @@ pub(crate) const POLL: u8 = b'p';
 /// The tag of the room: its names, its moderation and its polls.
 pub(crate) const ROOM: u8 = b'r';
 
-/// The size of the field that identifies the registration of a chat sender's name.
-const CLAIM_BYTES: usize = 8;
-
 /// Puts a tag in front of a body.
 pub(crate) fn tagged(tag: u8, body: &[u8]) -> Bytes {
     [&[tag], body].concat().into()
 }
 
-/// Encodes a chat message as an archive entry whose sender has no registered name.
-pub(crate) fn line(time_ms: u64, message: &[u8]) -> Bytes {
-    [&[CHAT][..], &time_ms.to_le_bytes(), &[0; CLAIM_BYTES], message].concat().into()
+/// Encodes a chat archive entry. `claim` identifies the registration of the sender's name, or is 0.
+pub(crate) fn line(time_ms: u64, claim: u64, message: &[u8]) -> Bytes {
+    [&[CHAT][..], &time_ms.to_le_bytes(), &claim.to_le_bytes(), message].concat().into()
 }
 
-/// Splits a chat archive entry into its log time and its message; `None` for other entries.
-pub(crate) fn split_line(entry: &[u8]) -> Option<(u64, &[u8])> {
+/// Splits a chat line's archive entry into log time, claim and message; `None` for other entries.
+pub(crate) fn split_line(entry: &[u8]) -> Option<(u64, u64, &[u8])> {
     let (time, rest) = entry.strip_prefix(&[CHAT])?.split_first_chunk()?;
-    Some((u64::from_le_bytes(*time), rest.get(CLAIM_BYTES..)?))
+    let (claim, message) = rest.split_first_chunk()?;
+    Some((u64::from_le_bytes(*time), u64::from_le_bytes(*claim), message))
 }
 
 /// Converts an entry to its single-service format, without copying; `None` if the tag differs.
 pub(crate) fn untagged(tag: u8, entry: &Bytes) -> Option<Bytes> {
-    let own = if tag == CHAT { split_line(entry)?.1 } else { entry.strip_prefix(&[tag])? };
+    let own = if tag == CHAT { split_line(entry)?.2 } else { entry.strip_prefix(&[tag])? };
     Some(entry.slice_ref(own))
 }

@@ -40,10 +40,10 @@ impl Format {
         let mut lines = String::new();
         for entry in &page.entries {
             let line = match self {
-                Format::Plain => Some((0, &entry.body[..])),
+                Format::Plain => Some((0, 0, &entry.body[..])),
                 Format::Timed => service_tag::split_line(&entry.body),
             };
-            let Some((time_ms, message)) = line else { continue };
+            let Some((time_ms, _, message)) = line else { continue };
             let Some(message) = Message::decode(message) else { continue };
             if self == Format::Timed {
                 // Writing to a string cannot fail.

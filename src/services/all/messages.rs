@@ -406,13 +406,16 @@ impl Event {
             return encode(self);
         };
         let claim = claim.map_or(0, |ClaimId(slot)| slot.0 + 1);
-        Bytes::from(codec::encode(&(service_tag::CHAT, time_ms.unwrap_or(0), claim, sender, text)))
+        let message = Message { sender: sender.clone(), text: text.clone() };
+        service_tag::line(time_ms.unwrap_or(0), claim, &message.encode())
     }
 
     /// Decodes an archive entry. Returns `None` for entries of locks and of the poll service.
     pub(crate) fn decode(entry: &[u8]) -> Option<Event> {
-        let Some(line) = entry.strip_prefix(&[service_tag::CHAT]) else { return decode(entry) };
-        let (time_ms, claim, Message { sender, text }): (u64, u64, _) = codec::decode(line).ok()?;
+        let Some((time_ms, claim, message)) = service_tag::split_line(entry) else {
+            return decode(entry);
+        };
+        let Message { sender, text } = Message::decode(message)?;
         let claim = claim.checked_sub(1).map(|slot| ClaimId(Slot(slot)));
         let time_ms = (time_ms > 0).then_some(time_ms);
         Some(Event::Line(Line { time_ms, claim, sender, text: Some(text) }))

@@ -30,7 +30,7 @@ impl Conversion {
     pub(super) fn page(&mut self, page: ArchivePage) -> Result<ArchivePage, Error> {
         let convert = |(slot, body): (_, Bytes)| {
             Message::decode(&body).ok_or_else(foreign)?;
-            let entry = service_tag::line(0, &body);
+            let entry = service_tag::line(0, 0, &body);
             self.import.add(slot, &entry);
             self.archive = self.archive.then(slot, &entry);
             Ok((slot, entry))

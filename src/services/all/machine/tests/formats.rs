@@ -50,7 +50,7 @@ fn stored_bytes_never_change() {
     assert!(found == include_str!("formats.txt"), "the bytes are now:\n{found}");
 
     let message = node.line(Slot(1)).and_then(|line| line.message()).expect("a line").encode();
-    assert_eq!(service_tag::split_line(&line), Some((1000, &message[..])));
+    assert_eq!(service_tag::split_line(&line), Some((1000, 1, &message[..])));
 }
 
 /// Fails if a later version, or the state of another service, is taken for an empty room.
