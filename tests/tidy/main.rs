@@ -3,13 +3,14 @@
 //! The rules state which modules may import each other, and which may use the disk, the clock or a
 //! certain crate. Otherwise a reviewer would have to check this each time. `rules` defines the
 //! rules, and `planted` proves that each of them can fail. `planted_bugs` checks the bugs that
-//! are planted for the simulator.
+//! are planted for the simulator, and `vocabulary` the words in identifiers.
 
 mod lexer;
 mod paths;
 mod planted;
 mod planted_bugs;
 mod rules;
+mod vocabulary;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
