@@ -21,7 +21,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use indelible::paxos::{NodeId, Slot};
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use support::{Outcome, TIMEOUT};
 
 /// The program's allocator, so that these clients cost as much as those of `chat --batch`.
@@ -114,7 +114,7 @@ async fn measure(size: u64) -> Outcome<Costs> {
 
 /// Returns the median time of several restarts. Each restart is at another distance from the last
 /// snapshot, because a node applies the slots above its snapshot again.
-async fn restart(cluster: &mut Rig) -> Outcome<Duration> {
+async fn restart(cluster: &mut LocalCluster) -> Outcome<Duration> {
     let mut took = Vec::new();
     for _ in 0..RESTARTS {
         send(cluster, BETWEEN_RESTARTS).await?;
@@ -128,18 +128,18 @@ async fn restart(cluster: &mut Rig) -> Outcome<Duration> {
 }
 
 /// Sends this number of messages, and returns the number of acknowledgements per second.
-async fn send(cluster: &Rig, count: u64) -> Outcome<f64> {
+async fn send(cluster: &LocalCluster, count: u64) -> Outcome<f64> {
     support::send(cluster, CLIENTS, MESSAGE_BYTES, count).await
 }
 
-async fn follower(cluster: &mut Rig) -> Outcome<NodeId> {
+async fn follower(cluster: &mut LocalCluster) -> Outcome<NodeId> {
     let leader = cluster.leader().await.ok_or("nobody leads")?;
     let alive = cluster.alive();
     alive.into_iter().find(|node| *node != leader).ok_or_else(|| "no follower is alive".into())
 }
 
 /// Starts a node, and returns the time until it has applied as much as the others.
-async fn comes_back(cluster: &mut Rig, node: NodeId) -> Outcome<Duration> {
+async fn comes_back(cluster: &mut LocalCluster, node: NodeId) -> Outcome<Duration> {
     let others = cluster.statuses().await;
     let end = others.into_iter().flatten().map(|status| status.end).max().unwrap_or(Slot(0));
     let started = Instant::now();
@@ -154,7 +154,7 @@ async fn comes_back(cluster: &mut Rig, node: NodeId) -> Outcome<Duration> {
 }
 
 /// Returns the resident memory of a node, as counted by the kernel.
-fn resident_bytes(cluster: &Rig, node: NodeId) -> Outcome<u64> {
+fn resident_bytes(cluster: &LocalCluster, node: NodeId) -> Outcome<u64> {
     let id = cluster.process_id(node).ok_or("it never ran")?;
     let status = fs::read_to_string(format!("/proc/{id}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;

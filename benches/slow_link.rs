@@ -27,7 +27,7 @@ use indelible::client::{Client, Probe};
 use indelible::paxos::NodeId;
 use indelible::services::chat::Message;
 use indelible::tools::backup;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use indelible::tools::local::ports::Ports;
 use support::{Outcome, TIMEOUT};
 use throttle::Throttle;
@@ -141,7 +141,7 @@ async fn write(client: &Client) -> Outcome<()> {
 }
 
 /// Returns the number of slots that the node at this address has applied, if it answers.
-async fn applied(cluster: &Rig, address: &str) -> Option<u64> {
+async fn applied(cluster: &LocalCluster, address: &str) -> Option<u64> {
     let mut probe = Probe::dial(address, &cluster.cluster().identity(), TIMEOUT).await.ok()?;
     Some(probe.status().await.ok()?.applied.0)
 }

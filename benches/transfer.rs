@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use indelible::client::Client;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use indelible::wire::client::NodeStatus;
 use support::{Outcome, TIMEOUT};
 
@@ -75,7 +75,7 @@ struct Round {
 }
 
 struct Bench {
-    cluster: Rig,
+    cluster: LocalCluster,
     acknowledged: Arc<AtomicU64>,
 }
 
@@ -151,7 +151,7 @@ impl Bench {
         self.cluster.start(receiver)?;
         self.wait("a transfer", async |bench: &mut Bench| {
             let status = bench.status(receiver).await?;
-            Ok(status.is_doneme_and(|status| status.transfer.is_doneme()))
+            Ok(status.is_some_and(|status| status.transfer.is_some()))
         })
         .await?;
         let (first, mut entries) = (self.sample(nodes)?, 0);
@@ -165,7 +165,7 @@ impl Bench {
         self.wait("the rest", async |bench: &mut Bench| {
             let status = bench.status(receiver).await?;
             let ahead = bench.status(leader).await?.ok_or("the leader is silent")?;
-            Ok(status.is_doneme_and(|status| status.applied.0 + 1000 > ahead.applied.0))
+            Ok(status.is_some_and(|status| status.applied.0 + 1000 > ahead.applied.0))
         })
         .await?;
         let first = self.sample(nodes)?;

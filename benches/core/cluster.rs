@@ -89,7 +89,7 @@ impl Cluster {
             let own = released.take_loopback(at);
             black_box(released.take_notices());
             self.flying.extend(released.into_messages());
-            replica.note_applied(replica.decided(), None);
+            replica.record_applied(replica.decided(), None);
             if own.is_empty() {
                 return;
             }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use indelible::client::Client;
 use indelible::tools::load::{Amount, Load, Work};
-use indelible::tools::local::{Options, Rig};
+use indelible::tools::local::{LocalCluster, Options};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -37,8 +37,8 @@ pub(crate) fn conditions() -> Outcome<String> {
 }
 
 /// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
-pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<Rig> {
-    let mut cluster = Rig::format(Options {
+pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
+    let mut cluster = LocalCluster::format(Options {
         nodes,
         data: data(),
         keep: false,
@@ -58,7 +58,12 @@ pub(crate) fn load(clients: usize, bytes: usize, count: u64) -> Load {
 }
 
 /// Sends these messages, and returns the number of acknowledgements per second.
-pub(crate) async fn send(cluster: &Rig, clients: usize, bytes: usize, count: u64) -> Outcome<f64> {
+pub(crate) async fn send(
+    cluster: &LocalCluster,
+    clients: usize,
+    bytes: usize,
+    count: u64,
+) -> Outcome<f64> {
     let tally =
         load(clients, bytes, count).run(|| Client::connect(cluster.cluster()), || ()).await?;
     if tally.acknowledged < count {

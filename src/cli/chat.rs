@@ -124,7 +124,7 @@ pub(super) fn run(mut args: ChatArgs) -> Result<(), Failure> {
     if args.times && !cluster.runs_all() {
         let line = format!(
             "cluster \"{}\" records no times: leave out --times. A cluster with service = \"all\" \
-             does, and docs/room.md shows how to move the room to one",
+             does, and docs/chat.md shows how to move the room to one",
             cluster.name
         );
         return Err(Failure::new(Status::Config, line));

@@ -41,7 +41,7 @@ pub(crate) fn current(cluster: &Cluster) -> Cluster {
 /// Keeps the cluster's directory entry alive until the process ends. Clients that reach no member
 /// reload the members from `file`.
 #[cfg(feature = "cli")]
-pub(crate) fn keep_members(cluster: &Cluster, file: Option<&std::path::Path>) {
+pub(crate) fn pin_members(cluster: &Cluster, file: Option<&std::path::Path>) {
     let directory = Directory::of(cluster);
     // A pipe can be read only once.
     lock(&directory.0).file = file.filter(|file| file.is_file()).map(PathBuf::from);

@@ -147,8 +147,8 @@ async fn answer(
 }
 
 /// Returns the members that a node has reported in its introduction.
-pub(super) fn introduced(configuration: &Configuration) -> Vec<paxos::Seat> {
-    let member = |(id, place): (&NodeId, &Place)| paxos::Seat {
+pub(super) fn introduced(configuration: &Configuration) -> Vec<paxos::MemberEntry> {
+    let member = |(id, place): (&NodeId, &Place)| paxos::MemberEntry {
         id: *id,
         address: Bytes::copy_from_slice(place.address.as_bytes()),
         is_witness: place.is_witness,
@@ -164,7 +164,7 @@ pub(super) fn introduced(configuration: &Configuration) -> Vec<paxos::Seat> {
 pub(super) fn with_members(
     cluster: &Cluster,
     configuration: u32,
-    members: &[paxos::Seat],
+    members: &[paxos::MemberEntry],
     found: &BTreeMap<NodeId, String>,
 ) -> (Cluster, Vec<Member>) {
     if configuration == 0 {
@@ -228,7 +228,7 @@ mod tests {
     use crate::paxos::{AcceptorState, Record, Timing};
 
     fn members(number: u32, nodes: &[(u16, &str, bool)]) -> Members {
-        let member = |(id, address, votes): &(u16, &str, bool)| paxos::Seat {
+        let member = |(id, address, votes): &(u16, &str, bool)| paxos::MemberEntry {
             id: NodeId(*id),
             address: Bytes::copy_from_slice(address.as_bytes()),
             is_witness: false,

@@ -21,8 +21,8 @@ use super::relay::Relay;
 use super::retry::{RETRY_TIMEOUT, backoff};
 use super::route::Route;
 use super::router::{CONNECT_TIMEOUT, Dial, Hint, Router};
-use super::session::{Advice, Awaited, Session, Unanswered};
-use super::{Lease, Notice, Options, Page, Refused, Standing};
+use super::session::{Action, Awaited, Session, Unanswered};
+use super::{ClientStatus, Lease, Notice, Options, Page, Refused};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{self, ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{FromNode, NodeStatus, Refusal, ToNode};
@@ -101,7 +101,7 @@ pub(super) struct Driver {
     /// The leader hint that this client last shared with the other clients of its process.
     hint: Option<Hint>,
     requests: mpsc::Receiver<DriverRequest>,
-    publish: watch::Sender<Standing>,
+    publish: watch::Sender<ClientStatus>,
     /// The reason of each member that refused the last connection attempt.
     refusals: BTreeMap<NodeId, String>,
     publish_refusal: watch::Sender<Option<Refused>>,
@@ -168,7 +168,7 @@ impl Driver {
         options: Options,
         known: ClusterIdentity,
         requests: mpsc::Receiver<DriverRequest>,
-        (publish, publish_refusal): (watch::Sender<Standing>, watch::Sender<Option<Refused>>),
+        (publish, publish_refusal): (watch::Sender<ClientStatus>, watch::Sender<Option<Refused>>),
         notices: broadcast::Sender<Notice>,
     ) -> Driver {
         let dropper = options.loss.dropper((id.0 >> 64) as u64, id.0 as u64);
@@ -342,7 +342,7 @@ impl Driver {
     }
 
     /// Adopts a reported configuration, unless the client already knows a newer one.
-    fn adopt_members(&mut self, configuration: u32, members: &[paxos::Seat]) {
+    fn adopt_members(&mut self, configuration: u32, members: &[paxos::MemberEntry]) {
         if configuration > self.configuration {
             let (cluster, _) = with_members(&self.cluster, configuration, members, &self.found);
             self.directory.report(configuration, &cluster.nodes);
@@ -361,7 +361,7 @@ impl Driver {
     }
 
     /// Passes a node's message to the session, and cancels the retries that the message answers.
-    fn on_session_message(&mut self, message: FromNode, now: Instant) -> Advice {
+    fn on_session_message(&mut self, message: FromNode, now: Instant) -> Action {
         self.holdback.on_message(&message);
         let advice = self.session.on_message(message, now);
         if self.session.lease() == Lease::Over {
@@ -374,7 +374,7 @@ impl Driver {
         let (connected, leader) = (self.router.connected(), self.router.leader());
         let retried = self.session.retried().saturating_sub(self.holdback.spared());
         let (unanswered, lease) = (self.session.unanswered(), self.session.lease());
-        let status = Standing { connected, leader, unanswered, retried, lease };
+        let status = ClientStatus { connected, leader, unanswered, retried, lease };
         self.publish.send_if_modified(|held| {
             let changed = *held != status;
             *held = status;
@@ -518,7 +518,7 @@ impl<'d> Connection<'d> {
             return Some(End::Denied(format!("{} refuses: {why}", self.link.address())));
         }
         let now = Instant::now();
-        self.driver.router.on_heard(now);
+        self.driver.router.on_received(now);
         if let FromNode::Members { result, .. } = &message {
             if let Ok((_, members)) = result {
                 self.driver.adopt_members(members.number, &members.seats);
@@ -533,20 +533,20 @@ impl<'d> Connection<'d> {
             return None;
         }
         match self.driver.on_session_message(message, now) {
-            Advice::Stay => (),
-            Advice::Onward => {
+            Action::Continue => (),
+            Action::Answered => {
                 (self.resends, self.answered_at) = (0, now);
                 self.driver.router.on_progress(Awaited::Answers, now);
             }
-            Advice::Advanced => self.driver.router.on_progress(Awaited::Entries, now),
-            Advice::Leader(leader) => self.on_leader(leader, now),
-            Advice::Refused(leader) => {
+            Action::Advanced => self.driver.router.on_progress(Awaited::Entries, now),
+            Action::Leader(leader) => self.on_leader(leader, now),
+            Action::Refused(leader) => {
                 // The node may have become leader since, and would not announce that again.
                 self.schedule_resend(now);
                 self.on_leader(leader, now);
             }
-            Advice::Again => self.schedule_resend(now),
-            Advice::Leave(reason) => return Some(End::Failed(reason.to_owned())),
+            Action::Resend => self.schedule_resend(now),
+            Action::Leave(reason) => return Some(End::Failed(reason.to_owned())),
         }
         None
     }
@@ -654,7 +654,7 @@ impl<'d> Connection<'d> {
     }
 
     fn on_tick(&mut self, now: Instant) -> Option<End> {
-        self.driver.router.on_heard(self.link.reader.part_at());
+        self.driver.router.on_received(self.link.reader.part_at());
         if self.driver.router.is_silent(now) {
             return Some(End::Failed("it has fallen silent".to_owned()));
         }

@@ -141,7 +141,7 @@ impl<T: ServiceMessage> Notices<T> {
     }
 
     /// Waits for the next notice. This method is cancel safe.
-    pub async fn told(&mut self) -> T {
+    pub async fn recv(&mut self) -> T {
         loop {
             match self.notices.recv().await {
                 Ok(notice) => {

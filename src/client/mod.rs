@@ -62,7 +62,7 @@ use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
 
 #[cfg(feature = "cli")]
-pub(crate) use directory::{current, keep_members};
+pub(crate) use directory::{current, pin_members};
 pub(crate) use discovery::MemberAnswer;
 pub use discovery::{Present, View};
 pub use lease::Lease;
@@ -79,6 +79,9 @@ use questions::PendingQuery;
 use session::Unanswered;
 use tagging::Tagging;
 
+#[doc(hidden)]
+pub use crate::compat::client::*;
+
 /// The maximum number of unanswered requests of a client. Further requests wait.
 pub const IN_FLIGHT_MAX: usize = 256;
 
@@ -92,7 +95,7 @@ pub struct Client {
     requests: mpsc::Sender<DriverRequest>,
     window: Arc<Semaphore>,
     last: Arc<Mutex<u64>>,
-    status: watch::Receiver<Standing>,
+    status: watch::Receiver<ClientStatus>,
     refusal: watch::Receiver<Option<Refused>>,
     notices: broadcast::Sender<Notice>,
     is_backlogged: Arc<AtomicBool>,
@@ -189,7 +192,7 @@ pub struct Ticket {
 
 /// The status of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct ClientStatus {
     /// The node to which the client is connected.
     pub connected: Option<NodeId>,
     /// The leader, as the connected node reports it.
@@ -287,7 +290,7 @@ impl Client {
         options: Options,
     ) -> Client {
         let (requests, receiver) = mpsc::channel(IN_FLIGHT_MAX);
-        let (publish, status) = watch::channel(Standing::default());
+        let (publish, status) = watch::channel(ClientStatus::default());
         let (refuse, refusal) = watch::channel(None);
         let (notices, cluster) = (broadcast::Sender::new(NOTICES_MAX), cluster.clone());
         let (tagging, service) = Tagging::of(service, &cluster);
@@ -468,7 +471,7 @@ impl Client {
 
     /// Returns the status of the client, which the receiver can watch for changes.
     #[must_use]
-    pub fn standing(&self) -> watch::Receiver<Standing> {
+    pub fn status(&self) -> watch::Receiver<ClientStatus> {
         self.status.clone()
     }
 

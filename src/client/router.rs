@@ -217,7 +217,7 @@ impl Router {
     }
 
     /// Records that bytes have arrived from the node at this time.
-    pub(crate) fn on_heard(&mut self, at: Instant) {
+    pub(crate) fn on_received(&mut self, at: Instant) {
         if let Some(peer) = &mut self.peer {
             peer.received_at = peer.received_at.max(at);
         }

@@ -77,11 +77,11 @@ pub(crate) enum Awaited {
 
 /// The action that the driver must take after the session has handled a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Advice {
+pub(crate) enum Action {
     /// Do nothing.
-    Stay,
+    Continue,
     /// An expected answer has arrived, which counts as progress.
-    Onward,
+    Answered,
     /// The subscription has received a new page, which counts as progress.
     Advanced,
     /// The node reports the leader, or that it knows none.
@@ -89,7 +89,7 @@ pub(crate) enum Advice {
     /// The node rejected a message because it is not the leader. The value is the leader, if known.
     Refused(Option<NodeId>),
     /// The node rejected a message for now: resend all unanswered messages after a delay.
-    Again,
+    Resend,
     /// Disconnect from the node, because its messages are invalid.
     Leave(&'static str),
 }
@@ -299,9 +299,9 @@ impl Session {
         self.retried
     }
 
-    pub(super) fn on_message(&mut self, message: FromNode, now: Instant) -> Advice {
+    pub(super) fn on_message(&mut self, message: FromNode, now: Instant) -> Action {
         match message {
-            FromNode::Leader(leader) => Advice::Leader(leader),
+            FromNode::Leader(leader) => Action::Leader(leader),
             FromNode::Queued(number) => self.on_queued(number),
             FromNode::Reply { number, slot, outcome } => match outcome {
                 Outcome::Applied(body) => self.on_reply(number, slot, Ok(Some(body)), now),
@@ -313,7 +313,7 @@ impl Session {
             }
             FromNode::Rejected { number: RequestNumber(0), why: Refusal::Busy } => {
                 self.lease_state.on_busy(now);
-                Advice::Stay
+                Action::Continue
             }
             FromNode::Rejected { why, .. } => self.on_refusal(&why),
             FromNode::Entries { first, next, entries } => {
@@ -322,26 +322,26 @@ impl Session {
             FromNode::EntryTooLong { slot } => {
                 // If the page before the entry was lost, the feed asks for it again.
                 self.feed.take_if(|feed| feed.cursor() == slot);
-                Advice::Stay
+                Action::Continue
             }
             FromNode::Answer { id, result: Ok(body) } => self.on_answer(id, Ok(body), now),
             FromNode::Answer { result: Err(why), .. } => on_query_rejected(&why),
             FromNode::AnswerTooLong { id } => self.on_answer(id, Err(Error::REPLY_TOO_LONG), now),
-            FromNode::Pulse => Advice::Stay,
-            FromNode::Alive { id } if self.lease_state.on_alive(id) => Advice::Onward,
-            FromNode::Alive { .. } => Advice::Stay,
+            FromNode::Pulse => Action::Continue,
+            FromNode::Alive { id } if self.lease_state.on_alive(id) => Action::Answered,
+            FromNode::Alive { .. } => Action::Continue,
             FromNode::Ended => self.on_session_ended(),
             FromNode::Notice { slot, body } => {
                 // There may be no subscriber.
                 let _ = self.notices.send(Notice { slot, body });
-                Advice::Stay
+                Action::Continue
             }
             FromNode::Left { id, result } => self.on_left(id, result, now),
             FromNode::Status { .. }
             | FromNode::Done { .. }
             | FromNode::Guests { .. }
             | FromNode::Snapshot { .. }
-            | FromNode::Members { .. } => Advice::Leave("it answers what was not asked"),
+            | FromNode::Members { .. } => Action::Leave("it answers what was not asked"),
         }
     }
 
@@ -362,13 +362,13 @@ impl Session {
         }))
     }
 
-    fn on_queued(&mut self, number: RequestNumber) -> Advice {
+    fn on_queued(&mut self, number: RequestNumber) -> Action {
         match self.requests.get_mut(&number) {
             Some((unanswered, _)) if unanswered.on_queued.is_some() => {
                 notify_queued(&mut unanswered.on_queued);
-                Advice::Onward
+                Action::Answered
             }
-            Some(_) | None => Advice::Stay,
+            Some(_) | None => Action::Continue,
         }
     }
 
@@ -379,9 +379,9 @@ impl Session {
         slot: Slot,
         body: Result<Option<Bytes>, Error>,
         now: Instant,
-    ) -> Advice {
+    ) -> Action {
         let Some((mut unanswered, timer)) = self.requests.remove(&number) else {
-            return Advice::Stay;
+            return Action::Continue;
         };
         self.latency.on_answer(&timer, now);
         self.lease_state.on_applied(timer.first_sent_at());
@@ -392,22 +392,22 @@ impl Session {
         drop(unanswered.permit);
         // The caller may have stopped waiting.
         let _ = unanswered.on_reply.send(body.map(|body| Reply { slot, body }));
-        Advice::Onward
+        Action::Answered
     }
 
-    fn on_refusal(&mut self, why: &Refusal) -> Advice {
+    fn on_refusal(&mut self, why: &Refusal) -> Action {
         match why {
-            Refusal::NotLeader(leader) => Advice::Refused(*leader),
-            Refusal::Gap(_) if self.may_reorder => Advice::Stay,
-            Refusal::Busy | Refusal::Gap(_) => Advice::Again,
+            Refusal::NotLeader(leader) => Action::Refused(*leader),
+            Refusal::Gap(_) if self.may_reorder => Action::Continue,
+            Refusal::Busy | Refusal::Gap(_) => Action::Resend,
             Refusal::UnknownSession => self.on_session_ended(),
             // The driver handles a denial before the session sees it.
-            Refusal::Denied(_) => Advice::Stay,
+            Refusal::Denied(_) => Action::Continue,
         }
     }
 
     /// Fails all unanswered requests, because the session has ended and they will never be applied.
-    fn on_session_ended(&mut self) -> Advice {
+    fn on_session_ended(&mut self) -> Action {
         self.lost = true;
         self.lease_state.on_ended();
         for on_ended in self.on_ended.drain(..) {
@@ -416,26 +416,26 @@ impl Session {
         for (unanswered, _) in std::mem::take(&mut self.requests).into_values() {
             let _ = unanswered.on_reply.send(Err(Error::UnknownSession));
         }
-        Advice::Stay
+        Action::Continue
     }
 
-    fn on_answer(&mut self, id: u64, result: Result<Bytes, Error>, now: Instant) -> Advice {
-        let Some(query) = self.answered(id, now) else { return Advice::Stay };
+    fn on_answer(&mut self, id: u64, result: Result<Bytes, Error>, now: Instant) -> Action {
+        let Some(query) = self.answered(id, now) else { return Action::Continue };
         if let PendingQuery::Machine(_, on_answer) = query {
             // The caller may have stopped waiting.
             let _ = on_answer.send(result);
         }
-        Advice::Onward
+        Action::Answered
     }
 
-    fn on_left(&mut self, id: u64, result: Result<Option<u64>, Refusal>, now: Instant) -> Advice {
+    fn on_left(&mut self, id: u64, result: Result<Option<u64>, Refusal>, now: Instant) -> Action {
         match result {
             Ok(left) => {
-                let Some(query) = self.answered(id, now) else { return Advice::Stay };
+                let Some(query) = self.answered(id, now) else { return Action::Continue };
                 if let PendingQuery::Lease(_, on_answer) = query {
                     let _ = on_answer.send(left);
                 }
-                Advice::Onward
+                Action::Answered
             }
             Err(why) => on_query_rejected(&why),
         }
@@ -448,25 +448,25 @@ impl Session {
         Some(query)
     }
 
-    fn on_entries(&mut self, first: Slot, next: Slot, entries: Vec<Entry>, now: Instant) -> Advice {
-        let Some(feed) = &mut self.feed else { return Advice::Stay };
+    fn on_entries(&mut self, first: Slot, next: Slot, entries: Vec<Entry>, now: Instant) -> Action {
+        let Some(feed) = &mut self.feed else { return Action::Continue };
         let cursor = feed.cursor();
         match feed.take(first, next, entries, now) {
-            PageOutcome::Invalid => return Advice::Leave("its entries are out of order"),
-            PageOutcome::Handled if feed.cursor() > cursor => return Advice::Advanced,
+            PageOutcome::Invalid => return Action::Leave("its entries are out of order"),
+            PageOutcome::Handled if feed.cursor() > cursor => return Action::Advanced,
             PageOutcome::Handled => (),
             PageOutcome::Unsubscribed => self.feed = None,
         }
-        Advice::Stay
+        Action::Continue
     }
 }
 
 /// Returns the driver's next action after a node has rejected a query.
-fn on_query_rejected(why: &Refusal) -> Advice {
+fn on_query_rejected(why: &Refusal) -> Action {
     match why {
-        Refusal::NotLeader(leader) => Advice::Refused(*leader),
+        Refusal::NotLeader(leader) => Action::Refused(*leader),
         Refusal::Busy | Refusal::Gap(_) | Refusal::UnknownSession | Refusal::Denied(_) => {
-            Advice::Again
+            Action::Resend
         }
     }
 }

@@ -13,7 +13,7 @@ use super::router::LEADERLESS_TIMEOUT;
 use super::*;
 use crate::cluster::{ELECTION_DEFAULT, Member, Service};
 use crate::paxos::{self, Config, Incarnation, Timing};
-use crate::wire::client::{FromNode, NodeStatus, Outcome, Refusal, Role, ToNode};
+use crate::wire::client::{FromNode, NodeStatus, Outcome, Refusal, ToNode};
 use crate::wire::frame;
 use crate::wire::hello::{Greeting, Hello};
 use crate::wire::introduction::{Introduction, Members};
@@ -123,28 +123,7 @@ impl MockConnection {
 
 /// Returns the status of a leader with a long log.
 fn status() -> NodeStatus {
-    let end = Slot(1 << 20);
-    NodeStatus {
-        node: NodeId(0),
-        incarnation: Incarnation(1),
-        members: 1,
-        role: Role::Leader,
-        ballot: None,
-        leader: Some(NodeId(0)),
-        decided: end,
-        applied: end,
-        end,
-        holes: Vec::new(),
-        catching_up: false,
-        outstanding: 0,
-        digest: paxos::Digest { slot: end, hash: 0 },
-        trimmed: Slot(0),
-        transfer: None,
-        votes: true,
-        stores: Vec::new(),
-        silences: Vec::new(),
-        leaderless: None,
-    }
+    NodeStatus::idle(0, 1, Some(0), Slot(1 << 20))
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> T {
@@ -195,7 +174,7 @@ async fn a_resumed_session_goes_on_with_its_numbers() {
 async fn the_client_goes_to_the_leader_whoever_names_it() {
     let (cluster, mocks) = mocks(3).await;
     let client = Client::open(&cluster, ClientId(1));
-    let mut status = client.standing();
+    let mut status = client.status();
     let ticket = client.submit(body("a")).await.expect("taken");
     // The first node that the client reaches names node 2 in its greeting.
     let (zero, one, two) = (&mocks[0], &mocks[1], &mocks[2]);
@@ -262,7 +241,7 @@ async fn refusals_of_earlier_copies_cause_no_further_copy() {
 async fn the_client_goes_to_a_leader_that_has_joined() {
     let (cluster, mocks) = mocks(4).await;
     let address = |id: usize| Bytes::from(cluster.nodes[id].address.clone());
-    let member = |id: u16| paxos::Seat {
+    let member = |id: u16| paxos::MemberEntry {
         id: NodeId(id),
         address: address(usize::from(id)),
         is_witness: false,
@@ -373,7 +352,7 @@ async fn a_new_session_starts_at_the_known_leader() {
         conn = mocks[1].open(Some(1)) => (conn, &mocks[1], &mocks[0]),
     };
     let _living = tokio::spawn(conn.send_pings());
-    within(first.standing().wait_for(|it| it.connected.is_some())).await.expect("lives");
+    within(first.status().wait_for(|it| it.connected.is_some())).await.expect("lives");
     for id in 2..20 {
         let client = Client::open(&cluster, ClientId(id));
         let _conn = tokio::select! {
@@ -381,7 +360,7 @@ async fn a_new_session_starts_at_the_known_leader() {
             _ = other.listener.accept() => panic!("session {id} dials a follower"),
         };
         // A connection that breaks would make the process forget the leader.
-        let mut status = client.standing();
+        let mut status = client.status();
         drop(client);
         while within(status.changed()).await.is_ok() {}
     }

@@ -61,8 +61,8 @@ pub enum Event {
     Speaks(NodeId, u16),
     /// A client closes its session. All its requests are answered, and no retry is in flight.
     Leave(ClientId),
-    /// Asks the leader to transfer its leadership to this member. [`Node::heir`](super::Node::heir)
-    /// chooses a suitable one.
+    /// Asks the leader to transfer its leadership to this member.
+    /// [`Node::successor`](super::Node::successor) chooses a suitable one.
     Handover(NodeId),
     /// Asks the leader to propose this new configuration.
     /// [`Node::members_after`](super::Node::members_after) builds and validates it.

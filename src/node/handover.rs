@@ -12,7 +12,7 @@ use crate::wire::protocol::HANDOVER;
 
 /// The reason why a leadership transfer is not possible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoHeir {
+pub enum NoSuccessor {
     /// This node does not lead.
     #[error("node {} does not lead", .0.0)]
     NotLeading(NodeId),
@@ -46,19 +46,19 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// # Errors
     ///
     /// Fails if this node is not the leader, or if the target is not eligible.
-    pub fn heir(&self, to: Option<NodeId>) -> Result<NodeId, NoHeir> {
+    pub fn successor(&self, to: Option<NodeId>) -> Result<NodeId, NoSuccessor> {
         let me = self.replica.config().node;
         if !self.replica.is_leading() {
-            return Err(NoHeir::NotLeading(me));
+            return Err(NoSuccessor::NotLeading(me));
         }
         if let Some(to) = to {
-            return self.obstacle(to).map_or(Ok(to), |why| Err(NoHeir::Unfit(to, why)));
+            return self.obstacle(to).map_or(Ok(to), |why| Err(NoSuccessor::Unfit(to, why)));
         }
         self.next_in_ring(self.replica.config().peers().collect())
     }
 
     /// Returns the first of `peers` that can lead, in id order after this node and wrapping around.
-    pub(super) fn next_in_ring(&self, mut peers: Vec<NodeId>) -> Result<NodeId, NoHeir> {
+    pub(super) fn next_in_ring(&self, mut peers: Vec<NodeId>) -> Result<NodeId, NoSuccessor> {
         let (me, mut unfit) = (self.replica.config().node, Vec::new());
         peers.sort_by_key(|node| (*node < me, *node));
         for node in peers {
@@ -67,7 +67,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 None => return Ok(node),
             }
         }
-        Err(NoHeir::Nobody(unfit))
+        Err(NoSuccessor::Nobody(unfit))
     }
 
     fn obstacle(&self, node: NodeId) -> Option<Obstacle> {
@@ -123,8 +123,8 @@ mod tests {
     use super::super::{Event, RecoveredFiles};
     use super::*;
     use crate::paxos::{
-        CanvassAnswer, CatchUpAsk, Change, Command, Config, Echo, Envelope, Incarnation, Message,
-        Promise, Record, Rejoin, Request, Seal, Seat, Slot, Timing,
+        CatchUpAsk, Change, Command, Config, Echo, Envelope, Incarnation, MemberEntry, Message,
+        PreVoteAnswer, Promise, Record, Rejoin, Request, Seal, Slot, Timing,
     };
     use crate::rsm::machine::Stateless;
     use crate::storage::wal::MemoryWal;
@@ -159,7 +159,7 @@ mod tests {
         handle(&mut node, Event::Tick { elapsed: 2000 });
         let (yes, decided) = (true, DECIDED);
         for peer in &peers {
-            let answer = CanvassAnswer { round: 1, yes, promised: None, decided, seal: seal() };
+            let answer = PreVoteAnswer { round: 1, yes, promised: None, decided, seal: seal() };
             send(&mut node, *peer, answer);
         }
         for peer in &peers {
@@ -202,20 +202,20 @@ mod tests {
         echo(&mut node, 3, NEWEST, 5000);
         echo(&mut node, 4, OLDEST, 5000);
         echo(&mut node, 0, NEWEST, 904);
-        let none = node.heir(None).expect_err("nobody can").to_string();
+        let none = node.successor(None).expect_err("nobody can").to_string();
         let expected = "no other member can lead: node 3 is a witness, node 4 runs an earlier \
                         release, node 5 does not answer, node 0 lags by 4,096 slots, node 1 does \
                         not answer";
         assert_eq!(none, expected);
-        let unfit = node.heir(Some(NodeId(0))).expect_err("it lags").to_string();
+        let unfit = node.successor(Some(NodeId(0))).expect_err("it lags").to_string();
         assert_eq!(unfit, "node 0 cannot lead: it lags by 4,096 slots");
         echo(&mut node, 1, NEWEST, 905);
-        assert_eq!(node.heir(None), Ok(NodeId(1)));
+        assert_eq!(node.successor(None), Ok(NodeId(1)));
         echo(&mut node, 5, NEWEST, 5000);
-        assert_eq!(node.heir(None), Ok(NodeId(5)));
-        assert_eq!(node.heir(Some(NodeId(1))), Ok(NodeId(1)));
+        assert_eq!(node.successor(None), Ok(NodeId(5)));
+        assert_eq!(node.successor(Some(NodeId(1))), Ok(NodeId(1)));
         handle(&mut node, Event::Tick { elapsed: 2000 });
-        assert_eq!(node.heir(None), Err(NoHeir::NotLeading(NodeId(2))));
+        assert_eq!(node.successor(None), Err(NoSuccessor::NotLeading(NodeId(2))));
     }
 
     /// Fails if the members can change although an earlier release could not follow, or although no
@@ -290,8 +290,8 @@ mod tests {
     #[test]
     fn few_long_commands_are_a_lag() {
         let (learner, store) = (NodeId(6), Incarnation(1));
-        let added =
-            Seat { id: learner, address: "a:1".into(), is_witness: false, votes: false, store };
+        let (id, address) = (learner, "a:1".into());
+        let added = MemberEntry { id, address, is_witness: false, votes: false, store };
         let members =
             leading().replica().members_after(&Change::Learn(added)).expect("the next id");
         let request = crate::paxos::testing::command(1).request().cloned().expect("a request");
@@ -307,7 +307,8 @@ mod tests {
             echo(&mut node, peer, NEWEST, DECIDED.0 - lag);
         }
         assert_eq!(refusal(&node, Change::Remove(NodeId(0))), lags(4, 20));
-        assert_eq!(node.heir(Some(NodeId(4))), Err(NoHeir::Unfit(NodeId(4), Obstacle::Lags(20))));
+        let lagging = NoSuccessor::Unfit(NodeId(4), Obstacle::Lags(20));
+        assert_eq!(node.successor(Some(NodeId(4))), Err(lagging));
         echo(&mut node, 4, NEWEST, DECIDED.0 - 5);
         assert_eq!(refusal(&node, Change::Remove(NodeId(0))), None);
         for (lag, expected) in [(20, lags(6, 20)), (2, lags(6, 2)), (0, None)] {

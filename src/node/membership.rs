@@ -141,7 +141,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
         let all = able.len() + unable.len();
         let is_witness =
-            |node: &NodeId| members.seat(*node).is_some_and(|member| member.is_witness);
+            |node: &NodeId| members.member(*node).is_some_and(|member| member.is_witness);
         let copies = able.iter().filter(|node| !is_witness(node)).count();
         let has_witness = members.voters().any(|node| is_witness(&node));
         let may_fail = (all - 1) / 2;

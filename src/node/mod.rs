@@ -69,16 +69,16 @@ use witness::recover_copy;
 
 pub(crate) use handover::grouped;
 #[cfg(feature = "sim")]
-pub(crate) use {node_message::parcel_in, transfer::Parcel};
+pub(crate) use {node_message::decode_transfer, transfer::TransferMessage};
 
 pub use event::{Event, Output};
 #[doc(hidden)]
-pub use handover::{NoHeir, Obstacle};
+pub use handover::{NoSuccessor, Obstacle};
 pub use log_limit::LOG_BYTES;
 #[doc(hidden)]
 pub use membership::Unchanged;
 pub use recovery::{Error, RecoveredFiles, replay};
-pub use snapshots::{Pace, PendingSnapshot, PendingSnapshot as Draft};
+pub use snapshots::{Pace, PendingSnapshot};
 pub use storage::Storage;
 #[doc(hidden)]
 pub use witness::copied;
@@ -158,7 +158,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if wal.is_founding() {
             replica.begin_founding();
         }
-        replica.note_applied(executor.applied(), executor.take_checkpoints());
+        replica.record_applied(executor.applied(), executor.take_checkpoints());
         let schedule = SnapshotSchedule::new(pace, newest);
         let mut node = Node {
             disk_watch: DiskWatch::new(replica.config().timing.election_ticks),
@@ -317,7 +317,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 Notice::Stranded(peer) if self.is_witness() => self.on_witness_stranded(peer),
                 Notice::Stranded(peer) => self.on_stranded(peer),
                 Notice::Transfer(from, body) => match NodeMessage::decode(&body) {
-                    Some(NodeMessage::Parcel(message)) => {
+                    Some(NodeMessage::TransferMessage(message)) => {
                         inputs.extend(self.on_transfer_message(from, message, outputs)?);
                     }
                     Some(NodeMessage::Post(request)) => posted.push(request),
@@ -347,7 +347,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
         }
         let passed = self.executor.take_checkpoints();
-        self.replica.note_applied(self.executor.applied(), passed);
+        self.replica.record_applied(self.executor.applied(), passed);
         inputs.extend(self.expire_leases());
         inputs.extend(self.propose_due_wakeup());
         // Forwarded requests come last, because the commands applied above may include them.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::forwarding::{ForwardedQuery, QueryId, Response};
-use super::transfer::Parcel;
+use super::transfer::TransferMessage;
 use super::{Node, Output};
 use crate::paxos::{ClientId, Input, Request, Wal};
 use crate::rsm::{Outcome, StateMachine};
@@ -14,7 +14,7 @@ use crate::wire::codec;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum NodeMessage {
     /// A message of a snapshot transfer.
-    Parcel(Parcel),
+    TransferMessage(TransferMessage),
     /// A client's request, forwarded to the leader.
     Post(Request),
     /// A follower's forwarded query. This variant and the next two are sent only to nodes that
@@ -38,9 +38,9 @@ impl NodeMessage {
 
 /// Decodes the body of a message, if it belongs to a snapshot transfer.
 #[cfg(feature = "sim")]
-pub(crate) fn parcel_in(body: &[u8]) -> Option<Parcel> {
+pub(crate) fn decode_transfer(body: &[u8]) -> Option<TransferMessage> {
     match NodeMessage::decode(body)? {
-        NodeMessage::Parcel(message) => Some(message),
+        NodeMessage::TransferMessage(message) => Some(message),
         NodeMessage::Post(_)
         | NodeMessage::ForwardedQuery(..)
         | NodeMessage::Response(..)

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::log_limit::{LOG_BYTES, LogLimit, weigh};
 use super::node_message::NodeMessage;
 use super::transfer::receivers::Receivers;
-use super::transfer::{self, Offered, Parcel, ReceivedSnapshot, Transfer};
+use super::transfer::{self, Offered, ReceivedSnapshot, Transfer, TransferMessage};
 use super::witness::WitnessLog;
 use super::{Node, Output};
 use crate::paxos::{Command, Envelope, Input, Message, NodeId, Observed, Observer, Slot, Wal};
@@ -231,7 +231,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             if !self.is_witness() {
                 self.executor.try_restore(&snapshot)?;
                 self.schedule.log_limit.restart();
-                self.replica.note_replaced();
+                self.replica.on_state_replaced();
             }
             self.first.push(Input::Install(snapshot.applied));
             let deferred = std::mem::take(&mut self.schedule.deferred);
@@ -263,9 +263,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Restarts the timeouts for a peer, because a part of a long message from it has arrived.
-    pub(crate) fn note_receiving(&mut self, from: NodeId) {
+    pub(crate) fn on_partial_message(&mut self, from: NodeId) {
         self.last_contact.on_message(from);
-        self.replica.note_receiving(from);
+        self.replica.on_partial_message(from);
         if let Some(transfer) = &mut self.schedule.transfer {
             transfer.on_partial_message(from, self.schedule.now);
         }
@@ -298,7 +298,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         let asked = transfer.ask(self.executor.archive(), *now, timing.heartbeat_ticks);
         Ok(asked.map(|message| {
-            Input::Transfer(transfer.source(), NodeMessage::Parcel(message).encode())
+            Input::Transfer(transfer.source(), NodeMessage::TransferMessage(message).encode())
         }))
     }
 
@@ -328,7 +328,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub(super) fn on_transfer_message(
         &mut self,
         from: NodeId,
-        message: Parcel,
+        message: TransferMessage,
         outputs: &mut Vec<Output>,
     ) -> Result<Option<Input>, Arc<ArchiveError>> {
         // A witness must not offer a snapshot if it has trimmed the slots that follow it.
@@ -341,7 +341,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 transfer::serve(&message, &offered, self.executor.archive(), pace.chunk_bytes)
         {
             let answer = answer.among(self.replica.state().members_at(offered.slot()));
-            return Ok(Some(Input::Transfer(from, NodeMessage::Parcel(answer).encode())));
+            return Ok(Some(Input::Transfer(from, NodeMessage::TransferMessage(answer).encode())));
         }
         let SnapshotSchedule { now, transfer, arrived, .. } = &mut self.schedule;
         let is_asked = arrived.is_none() && !self.executor.archive().regains();

@@ -105,7 +105,7 @@ fn role(replica: &Replica) -> Role {
         Role::Leader
     } else if replica.is_campaigning() {
         Role::Campaigning
-    } else if replica.is_canvassing() {
+    } else if replica.is_in_pre_vote() {
         Role::Canvassing
     } else {
         Role::Follower

@@ -8,6 +8,9 @@ use crate::paxos::{
     Ballot, Chain, Claim, Envelope, Ground, Incarnation, Message, NodeId, Observed, Record, Slot,
 };
 
+#[doc(hidden)]
+pub use crate::compat::node_trace::*;
+
 /// The maximum length of a line that readers accept.
 #[cfg(feature = "cli")]
 pub(crate) const LINE_BYTES_MAX: usize = 1 << 20;
@@ -153,11 +156,11 @@ pub struct Sent {
 
 /// Converts observed events into trace lines. Numbers the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Teller {
+pub struct LineEncoder {
     next: u64,
 }
 
-impl Teller {
+impl LineEncoder {
     /// Converts an event into a line.
     pub fn line(&mut self, observed: Observed<'_>) -> Line {
         match observed {

@@ -28,7 +28,7 @@ use crate::wire::{client, codec};
 
 /// A message of a transfer between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Parcel {
+pub(crate) enum TransferMessage {
     /// Requests an offer of the newest snapshot.
     WantOffer,
     /// Offers the newest snapshot of this node.
@@ -126,22 +126,22 @@ impl Offered {
     }
 }
 
-impl Parcel {
+impl TransferMessage {
     /// Attaches the configuration, if any, to an offer. Other messages are unchanged.
-    pub(super) fn among(self, members: Option<(Slot, &Members)>) -> Parcel {
+    pub(super) fn among(self, members: Option<(Slot, &Members)>) -> TransferMessage {
         match (self, members) {
-            (Parcel::Offer(offer), Some((since, members))) => {
-                Parcel::OfferAmong(offer, since, members.clone())
+            (TransferMessage::Offer(offer), Some((since, members))) => {
+                TransferMessage::OfferAmong(offer, since, members.clone())
             }
             (message, _) => message,
         }
     }
 
     /// Splits an offer into a plain offer and its configuration, if any.
-    pub(super) fn without_members(self) -> (Parcel, Option<(Slot, Members)>) {
+    pub(super) fn without_members(self) -> (TransferMessage, Option<(Slot, Members)>) {
         match self {
-            Parcel::OfferAmong(offer, since, members) => {
-                (Parcel::Offer(offer), Some((since, members)))
+            TransferMessage::OfferAmong(offer, since, members) => {
+                (TransferMessage::Offer(offer), Some((since, members)))
             }
             message => (message, None),
         }
@@ -150,33 +150,33 @@ impl Parcel {
 
 /// Answers a request of another node from the newest snapshot and the archive.
 pub(super) fn serve(
-    asked: &Parcel,
+    asked: &TransferMessage,
     newest: &Offered,
     archive: &Archive,
     chunk_bytes: usize,
-) -> Option<Parcel> {
+) -> Option<TransferMessage> {
     match asked {
-        Parcel::WantOffer => Some(Parcel::Offer(newest.offer)),
-        Parcel::WantSnapshot(slot, from) if *slot == newest.offer.slot => {
+        TransferMessage::WantOffer => Some(TransferMessage::Offer(newest.offer)),
+        TransferMessage::WantSnapshot(slot, from) if *slot == newest.offer.slot => {
             let from = (*from).min(newest.offer.bytes) as usize;
             let end = newest.bytes.len().min(from + chunk_bytes);
-            Some(Parcel::SnapshotChunk(*slot, from as u64, newest.bytes.slice(from..end)))
+            Some(TransferMessage::SnapshotChunk(*slot, from as u64, newest.bytes.slice(from..end)))
         }
         // A newer snapshot has replaced the requested one.
-        Parcel::WantSnapshot(..) => Some(Parcel::Offer(newest.offer)),
-        Parcel::WantArchive(from) => {
+        TransferMessage::WantSnapshot(..) => Some(TransferMessage::Offer(newest.offer)),
+        TransferMessage::WantArchive(from) => {
             // Add one more entry to a page of large entries, since each chunk costs a round trip.
             let mut entries = archive.page(*from, chunk_bytes);
             let is_large = |body: &Bytes| (chunk_bytes / 4..chunk_bytes).contains(&body.len());
             if let Some((last, _)) = entries.last().filter(|(_, body)| is_large(body)) {
                 entries.extend(archive.page(last.next(), 0));
             }
-            Some(Parcel::ArchiveChunk(*from, entries))
+            Some(TransferMessage::ArchiveChunk(*from, entries))
         }
-        Parcel::Offer(_)
-        | Parcel::SnapshotChunk(..)
-        | Parcel::ArchiveChunk(..)
-        | Parcel::OfferAmong(..) => None,
+        TransferMessage::Offer(_)
+        | TransferMessage::SnapshotChunk(..)
+        | TransferMessage::ArchiveChunk(..)
+        | TransferMessage::OfferAmong(..) => None,
     }
 }
 
@@ -263,9 +263,14 @@ impl Transfer {
     }
 
     /// Returns the next request if due, or a loss probe per `interval` while one is in flight.
-    pub(super) fn ask(&mut self, archive: &Archive, now: u64, interval: u64) -> Option<Parcel> {
+    pub(super) fn ask(
+        &mut self,
+        archive: &Archive,
+        now: u64,
+        interval: u64,
+    ) -> Option<TransferMessage> {
         if let Some(pending) = &mut self.pending {
-            return pending.probe(now, interval).map(Parcel::WantArchive);
+            return pending.probe(now, interval).map(TransferMessage::WantArchive);
         }
         if now < self.next_at {
             return None;
@@ -273,11 +278,11 @@ impl Transfer {
         self.pending = Some(Pending::new(now));
         self.next_at = now + interval.min(REQUEST_INTERVAL_TICKS);
         Some(match self.offer {
-            None => Parcel::WantOffer,
+            None => TransferMessage::WantOffer,
             Some(offer) if (self.snapshot.len() as u64) < offer.bytes => {
-                Parcel::WantSnapshot(offer.slot, self.snapshot.len() as u64)
+                TransferMessage::WantSnapshot(offer.slot, self.snapshot.len() as u64)
             }
-            Some(_) => Parcel::WantArchive(archive.extent().end),
+            Some(_) => TransferMessage::WantArchive(archive.extent().end),
         })
     }
 
@@ -289,18 +294,20 @@ impl Transfer {
     /// The caller must then discard all received data.
     pub(super) fn take(
         &mut self,
-        answer: Parcel,
+        answer: TransferMessage,
         archive: &mut Archive,
         now: u64,
     ) -> Result<Option<ReceivedSnapshot>, TransferFailed> {
         match answer {
-            Parcel::ArchiveChunk(from, _) if self.pending.is_some_and(|it| it.is_lost(from)) => {
+            TransferMessage::ArchiveChunk(from, _)
+                if self.pending.is_some_and(|it| it.is_lost(from)) =>
+            {
                 self.pending = None;
                 return Ok(None);
             }
-            Parcel::Offer(offer) if self.offer == Some(offer) => return Ok(None),
-            Parcel::Offer(offer) => self.take_offer(offer, archive)?,
-            Parcel::SnapshotChunk(slot, from, bytes) => {
+            TransferMessage::Offer(offer) if self.offer == Some(offer) => return Ok(None),
+            TransferMessage::Offer(offer) => self.take_offer(offer, archive)?,
+            TransferMessage::SnapshotChunk(slot, from, bytes) => {
                 let wanted = self.offer.is_some_and(|offer| offer.slot == slot)
                     && from == self.snapshot.len() as u64;
                 if !wanted {
@@ -308,7 +315,7 @@ impl Transfer {
                 }
                 self.snapshot.extend_from_slice(&bytes);
             }
-            Parcel::ArchiveChunk(from, mut entries) => {
+            TransferMessage::ArchiveChunk(from, mut entries) => {
                 let (end, Some(offer)) = (archive.extent().end, self.offer) else {
                     return Ok(None);
                 };
@@ -320,10 +327,10 @@ impl Transfer {
                 }
                 entries.into_iter().for_each(|(slot, body)| archive.append(slot, body));
             }
-            Parcel::WantOffer
-            | Parcel::WantSnapshot(..)
-            | Parcel::WantArchive(_)
-            | Parcel::OfferAmong(..) => return Ok(None),
+            TransferMessage::WantOffer
+            | TransferMessage::WantSnapshot(..)
+            | TransferMessage::WantArchive(_)
+            | TransferMessage::OfferAmong(..) => return Ok(None),
         }
         (self.received_at, self.pending) = (now, None);
         self.silent.clear();
@@ -464,16 +471,16 @@ mod tests {
     fn a_request_is_repeated_only_if_it_was_lost() {
         let (mut transfer, mut archive) = begun();
         let (offered, theirs) = source(200);
-        assert_eq!(transfer.ask(&archive, 5, 10), Some(Parcel::WantOffer));
+        assert_eq!(transfer.ask(&archive, 5, 10), Some(TransferMessage::WantOffer));
         assert_eq!(transfer.ask(&archive, 14, 10), None);
         let probe = transfer.ask(&archive, 15, 10).expect("a probe");
         assert_eq!(transfer.ask(&archive, 25, 10).as_ref(), Some(&probe));
         let answer = serve(&probe, &offered, &theirs, CHUNK_BYTES).expect("an answer");
-        assert!(matches!(&answer, Parcel::ArchiveChunk(_, entries) if entries.is_empty()));
+        assert!(matches!(&answer, TransferMessage::ArchiveChunk(_, entries) if entries.is_empty()));
         assert!(transfer.take(answer.clone(), &mut archive, 26).is_ok());
-        assert_eq!(transfer.ask(&archive, 26, 10), Some(Parcel::WantOffer));
+        assert_eq!(transfer.ask(&archive, 26, 10), Some(TransferMessage::WantOffer));
         assert!(transfer.take(answer, &mut archive, 27).is_ok());
-        assert!(matches!(transfer.ask(&archive, 36, 10), Some(Parcel::WantArchive(_))));
+        assert!(matches!(transfer.ask(&archive, 36, 10), Some(TransferMessage::WantArchive(_))));
     }
 
     /// Fails if the peers that come first take turns among themselves, although they never answer.
@@ -496,7 +503,7 @@ mod tests {
     #[test]
     fn it_rests_from_a_question_to_the_next() {
         let (mut transfer, mut archive) = begun();
-        let answer = |asked: Option<Parcel>| {
+        let answer = |asked: Option<TransferMessage>| {
             let (offered, theirs) = source(200);
             serve(&asked?, &offered, &theirs, CHUNK_BYTES)
         };

@@ -83,7 +83,7 @@ impl Fuzzer {
         if self.rng.u8(0..64) > 0 {
             return Command::Request(self.request());
         }
-        let member = |id| Seat {
+        let member = |id| MemberEntry {
             id: NodeId(id),
             address: bytes::Bytes::new(),
             is_witness: id == 2,
@@ -128,8 +128,8 @@ impl Fuzzer {
                 Heartbeat { ballot, round, watermark: slot, decided, digests }.into()
             }
             8 => Echo { ballot, round, decided, seal, digest: Some(self.digest()) }.into(),
-            9 => Canvass { round, decided }.into(),
-            10 => CanvassAnswer { round, yes, promised, decided, seal }.into(),
+            9 => PreVote { round, decided }.into(),
+            10 => PreVoteAnswer { round, yes, promised, decided, seal }.into(),
             11 => CatchUpAsk { from: slot }.into(),
             12 => {
                 let (commands, trimmed) = (self.commands(), self.slot());
@@ -137,20 +137,21 @@ impl Fuzzer {
             }
             13 => {
                 let others = vec![(ME, incarnation, pledges % 2), (from, incarnation, pledges)];
-                Pledged { incarnation, pledges, others }.into()
+                CommitmentReport { incarnation, pledges, others }.into()
             }
             14 => Recall { incarnation, life: round, address: None }.into(),
             15 => {
                 // More promises and votes than the replica has made would rightly stop it.
                 let of = self.incarnation();
                 let (life, pledges) = (u64::from(ME.0), self.rng.u64(0..2));
-                Recollection { of, life, pledges, seal }.into()
+                RollbackReport { of, life, pledges, seal }.into()
             }
             16 => Rejoin { incarnation, address: Some(bytes::Bytes::from_static(b"there")) }.into(),
             17 => {
                 let (accepted, chain, remembered) = (self.pvalues(from), None, self.rng.u64(0..2));
                 let (to, mark) = (self.incarnation(), slot);
-                Testimony { to, promised, mark, chain, accepted, remembered, pledges, seal }.into()
+                RecoveryResponse { to, promised, mark, chain, accepted, remembered, pledges, seal }
+                    .into()
             }
             18 => Holds { below: slot, seal }.into(),
             19 => Handover { ballot }.into(),
@@ -165,7 +166,7 @@ impl Fuzzer {
         let answer: Option<Message> = match &sent.message {
             Message::Canvass(m) => {
                 let (round, decided) = (m.round, self.slot());
-                Some(CanvassAnswer { round, yes: true, promised: None, decided, seal }.into())
+                Some(PreVoteAnswer { round, yes: true, promised: None, decided, seal }.into())
             }
             Message::Prepare(m) => {
                 let (mark, accepted, ballot) = (self.slot(), self.pvalues(from), m.ballot);
@@ -187,14 +188,23 @@ impl Fuzzer {
             }
             Message::Recall(m) => {
                 let (of, life, pledges) = (m.incarnation, m.life, self.rng.u64(0..2));
-                Some(Recollection { of, life, pledges, seal }.into())
+                Some(RollbackReport { of, life, pledges, seal }.into())
             }
             Message::Rejoin(m) => {
                 let (to, mark, accepted) = (m.incarnation, self.slot(), self.pvalues(from));
                 let (promised, chain, remembered) = (Some(self.ballot(from)), None, 0);
                 Some(
-                    Testimony { to, promised, mark, chain, accepted, remembered, pledges, seal }
-                        .into(),
+                    RecoveryResponse {
+                        to,
+                        promised,
+                        mark,
+                        chain,
+                        accepted,
+                        remembered,
+                        pledges,
+                        seal,
+                    }
+                    .into(),
                 )
             }
             Message::Promise(_)
@@ -275,7 +285,7 @@ fn fuzz(seed: u64) -> bool {
             released.messages().iter().for_each(|sent| fuzzer.queue_answer(sent));
             inputs = own.into_iter().map(Input::Message).collect();
             let decided = replica.decided();
-            replica.note_applied(decided, Some(Digest { slot: decided, hash: 0 }));
+            replica.record_applied(decided, Some(Digest { slot: decided, hash: 0 }));
             led |= replica.is_leading();
         }
     }

@@ -123,7 +123,7 @@ impl Ground for AcceptorState {
     }
 
     fn pledges(&self) -> u64 {
-        AcceptorState::pledges(self)
+        AcceptorState::commitments(self)
     }
 
     fn incarnation(&self, node: NodeId) -> Option<Incarnation> {

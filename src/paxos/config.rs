@@ -149,7 +149,7 @@ impl Config {
         }
         let voters: Vec<NodeId> = members.voters().collect();
         // A removed witness remains a witness, although the list no longer names it.
-        let is_witness = |node| match members.seat(node) {
+        let is_witness = |node| match members.member(node) {
             Some(member) => member.is_witness,
             None => node == self.node && self.is_witness(),
         };
@@ -196,14 +196,14 @@ impl Config {
     /// Whether this node joined the cluster with its current store. Such a store has no predecessor
     /// whose votes it must recover.
     pub(super) fn is_first_store(&self) -> bool {
-        let member = self.changed.as_ref().and_then(|changed| changed.members.seat(self.node));
+        let member = self.changed.as_ref().and_then(|changed| changed.members.member(self.node));
         member.is_some_and(|member| member.store == self.incarnation)
     }
 
     /// Whether a node follows the log without a vote, until it becomes a member.
     #[must_use]
     pub fn is_learner(&self, node: NodeId) -> bool {
-        let member = self.changed.as_ref().and_then(|changed| changed.members.seat(node));
+        let member = self.changed.as_ref().and_then(|changed| changed.members.member(node));
         member.is_some_and(|member| !member.votes)
     }
 
@@ -239,7 +239,7 @@ impl Config {
     }
 
     /// The number of recovery responses that a replacement store needs before it votes: a quorum.
-    pub(crate) fn testimonies(&self) -> usize {
+    pub(crate) fn recovery_quorum(&self) -> usize {
         self.quorum()
     }
 
@@ -308,16 +308,16 @@ fn member_at(changed: Option<&Changed>, place: u16) -> NodeId {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::members::Seat;
+    use crate::paxos::members::MemberEntry;
 
-    /// Fails if `testimonies` returns n - q + 1, which is less than a quorum for even n.
+    /// Fails if `recovery_quorum` returns n - q + 1, which is less than a quorum for even n.
     #[test]
     fn two_recovery_quorums_share_an_unreplaced_member() {
         for members in 2..=9u16 {
             let timing = Timing::from_election(80);
             let config = Config::new(NodeId(0), Incarnation(1), members, timing);
             // Neither replaced node answers its own request, and one counts the other's lost store.
-            let (knowing, asked) = (config.testimonies(), config.testimonies() - 1);
+            let (knowing, asked) = (config.recovery_quorum(), config.recovery_quorum() - 1);
             let others = usize::from(members) - 2;
             let meets = knowing - 1 + asked > others;
             assert!(meets, "{members} members: {knowing} and {asked} of {others} need not meet");
@@ -355,7 +355,7 @@ mod tests {
         let timing = Timing::from_election(400);
         let config = |node| {
             let mut config = Config::new(NodeId(node), Incarnation(1), 3, timing);
-            let member = |id| Seat {
+            let member = |id| MemberEntry {
                 id: NodeId(id),
                 address: Bytes::new(),
                 is_witness: false,

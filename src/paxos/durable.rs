@@ -96,8 +96,8 @@ use bytes::Bytes;
 use super::ballot::NodeId;
 use super::config::Config;
 use super::message::{
-    Accept, Canvass, CanvassAnswer, CatchUp, CatchUpAsk, Decide, Echo, Envelope, ForkCheck,
-    Handover, Heartbeat, LinkProbe, Message, Recall, Recollection, Rejoin, Removed, Resend,
+    Accept, CatchUp, CatchUpAsk, Decide, Echo, Envelope, ForkCheck, Handover, Heartbeat, LinkProbe,
+    Message, PreVote, PreVoteAnswer, Recall, Rejoin, Removed, Resend, RollbackReport,
 };
 use super::notice::Notice;
 
@@ -131,12 +131,12 @@ claims_nothing!(
     Heartbeat,
     Handover,
     Echo,
-    Canvass,
-    CanvassAnswer,
+    PreVote,
+    PreVoteAnswer,
     CatchUpAsk,
     CatchUp,
     Recall,
-    Recollection,
+    RollbackReport,
     Rejoin,
     Removed,
     ForkCheck,

@@ -22,7 +22,7 @@ use super::config::Config;
 use super::durable::Effects;
 use super::leader::intake::Intake;
 use super::leader::{Campaign, Leadership};
-use super::message::{Canvass, CanvassAnswer, Handover, Preempted, Prepare, Promise};
+use super::message::{Handover, PreVote, PreVoteAnswer, Preempted, Prepare, Promise};
 use super::replica::Replica;
 use super::stores::voting::{Admission, VotingState};
 use scout::Scout;
@@ -279,12 +279,12 @@ impl Replica {
         let round = self.election.begin_pre_vote(&self.config, self.now);
         let decided = self.learner.decided();
         for peer in self.config.peers() {
-            fx.send_early(peer, Canvass { round, decided });
+            fx.send_early(peer, PreVote { round, decided });
         }
         self.count_pre_vote(self.config.node, round, self.acceptor.promised(), fx);
     }
 
-    pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: &Canvass, fx: &mut Effects) {
+    pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: &PreVote, fx: &mut Effects) {
         self.learner.on_hint(from, request.decided);
         let leads = match &self.leadership {
             // A candidate's own promise counts as leader contact, which is checked below.
@@ -298,7 +298,7 @@ impl Replica {
         let is_current_member =
             self.config.is_member(from) && self.config.since() <= request.decided;
         let yes = is_free && is_current_member && self.may_vote();
-        let answer = CanvassAnswer {
+        let answer = PreVoteAnswer {
             round: request.round,
             yes,
             promised: self.acceptor.promised(),
@@ -311,7 +311,7 @@ impl Replica {
     pub(crate) fn on_pre_vote_answer(
         &mut self,
         from: NodeId,
-        answer: &CanvassAnswer,
+        answer: &PreVoteAnswer,
         fx: &mut Effects,
     ) {
         self.learner.on_hint(from, answer.decided);
@@ -375,7 +375,7 @@ impl Replica {
         if let Leadership::Campaign(Campaign { scout, .. }) = &self.leadership
             && !scout.has_promise_of(peer)
         {
-            let pledges = self.acceptor.state.pledges();
+            let pledges = self.acceptor.state.commitments();
             fx.send(peer, Prepare { ballot: scout.ballot, pledges });
         }
     }
@@ -433,7 +433,7 @@ impl Replica {
     }
 
     /// Records that part of a peer's message has arrived. The next tick resets its timeouts.
-    pub(crate) fn note_receiving(&mut self, from: NodeId) {
+    pub(crate) fn on_partial_message(&mut self, from: NodeId) {
         self.receiving.insert(from);
     }
 

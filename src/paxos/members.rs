@@ -26,6 +26,9 @@ use serde::{Deserialize, Serialize};
 use super::ballot::{Incarnation, NodeId};
 use super::config::Config;
 
+#[doc(hidden)]
+pub use crate::compat::members::*;
+
 /// The members of one configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
@@ -34,14 +37,14 @@ pub struct Members {
     /// The next unused node id.
     pub next_id: NodeId,
     /// The members and learners, in ascending order of their ids.
-    pub seats: Vec<Seat>,
+    pub seats: Vec<MemberEntry>,
     /// The newest store of each member that the leader knew when it changed the members.
     pub stores: Vec<(NodeId, Incarnation)>,
 }
 
 /// A member, or a learner that becomes one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct MemberEntry {
     /// The id of the node.
     pub id: NodeId,
     /// The address of the node, encoded by the `Node`. Empty if the cluster file has the address.
@@ -58,7 +61,7 @@ pub struct Seat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Adds a node as a learner, which follows the log but does not vote.
-    Learn(Seat),
+    Learn(MemberEntry),
     /// A learner becomes a member.
     Vote(NodeId),
     /// Removes a member or a learner permanently.
@@ -103,7 +106,7 @@ impl Members {
     /// The members with which a node starts, before any change.
     #[must_use]
     pub fn first(config: &Config) -> Members {
-        let member = |id| Seat {
+        let member = |id| MemberEntry {
             id,
             address: Bytes::new(),
             is_witness: config.witnesses.contains(&id),
@@ -117,7 +120,7 @@ impl Members {
 
     /// The entry of a member or learner, if the list has one.
     #[must_use]
-    pub fn seat(&self, node: NodeId) -> Option<&Seat> {
+    pub fn member(&self, node: NodeId) -> Option<&MemberEntry> {
         self.seats.iter().find(|member| member.id == node)
     }
 
@@ -129,7 +132,7 @@ impl Members {
     /// Whether a node was a member or a learner and has been removed.
     #[must_use]
     pub fn has_removed(&self, node: NodeId) -> bool {
-        node < self.next_id && self.seat(node).is_none()
+        node < self.next_id && self.member(node).is_none()
     }
 
     /// Returns the members that result from `change`.
@@ -140,7 +143,7 @@ impl Members {
     pub fn after(&self, change: &Change) -> Result<Members, Impossible> {
         let mut next = Members { number: self.number + 1, ..self.clone() };
         match change {
-            Change::Learn(member) => match self.seat(member.id) {
+            Change::Learn(member) => match self.member(member.id) {
                 Some(known) if known.votes => return Err(Impossible::Member(member.id)),
                 Some(known) if known.is_witness != member.is_witness => {
                     return Err(Impossible::OtherKind(member.id, known.is_witness));
@@ -152,7 +155,7 @@ impl Members {
                 }
                 None => next.next_id = NodeId(self.next_id.0 + 1),
             },
-            Change::Vote(node) | Change::Remove(node) if self.seat(*node).is_none() => {
+            Change::Vote(node) | Change::Remove(node) if self.member(*node).is_none() => {
                 return Err(Impossible::NoMember(*node, self.voters().collect()));
             }
             Change::Vote(node) => {
@@ -164,10 +167,10 @@ impl Members {
             Change::Remove(node) => next.seats.retain(|member| member.id != *node),
         }
         if let Change::Learn(member) = change {
-            next.seats.push(Seat { votes: false, ..member.clone() });
+            next.seats.push(MemberEntry { votes: false, ..member.clone() });
             next.seats.sort_by_key(|member| member.id);
         }
-        let is_witness = |node| self.seat(node).is_some_and(|member| member.is_witness);
+        let is_witness = |node| self.member(node).is_some_and(|member| member.is_witness);
         match change {
             Change::Vote(node) if is_witness(*node) => next.check(*node)?,
             Change::Remove(node) if !is_witness(*node) => next.check(*node)?,
@@ -243,7 +246,7 @@ mod tests {
 
     fn learner(id: u16, is_witness: bool) -> Change {
         let (id, store) = (NodeId(id), Incarnation(9));
-        Change::Learn(Seat { id, address: "a:1".into(), is_witness, votes: true, store })
+        Change::Learn(MemberEntry { id, address: "a:1".into(), is_witness, votes: true, store })
     }
 
     fn after(members: &Members, changes: &[Change]) -> Result<Members, Impossible> {

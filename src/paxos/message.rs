@@ -11,6 +11,9 @@ use super::ballot::{Ballot, Incarnation, NodeId, Slot};
 use super::command::{ClientId, Command, RequestNumber};
 use super::durable::Chain;
 
+#[doc(hidden)]
+pub use crate::compat::message::*;
+
 /// A message with its sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
@@ -176,7 +179,7 @@ pub struct Echo {
 
 /// A pre-vote request: asks whether a peer would support the sender as leader (Ongaro 9.6).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Canvass {
+pub struct PreVote {
     /// The round number of this pre-vote, counted by the sender.
     pub round: u64,
     /// The sender's first undecided slot, so that nodes can catch up without a leader.
@@ -185,7 +188,7 @@ pub struct Canvass {
 
 /// Answers a pre-vote request. The answer is not a promise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CanvassAnswer {
+pub struct PreVoteAnswer {
     /// The round number of the pre-vote.
     pub round: u64,
     /// Whether the sender grants the pre-vote.
@@ -228,7 +231,7 @@ pub struct Transfer {
 /// Reports how many promises and votes each store has made, as far as the leader knows. The leader
 /// sends it with each heartbeat. A node that restarts with a lower count has lost records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pledged {
+pub struct CommitmentReport {
     /// The sender's own store.
     pub incarnation: Incarnation,
     /// The sender's store has made at least this number of promises and votes.
@@ -250,7 +253,7 @@ pub struct Recall {
 
 /// Answers a Recall: the number of promises and votes that the sender remembers of a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recollection {
+pub struct RollbackReport {
     /// The store whose count was requested.
     pub of: Incarnation,
     /// The identifier of the requester's process run, copied from the Recall.
@@ -274,7 +277,7 @@ pub struct Rejoin {
 /// Answers a Rejoin with the acceptor state that a replacement store must recover. From now on, no
 /// vote of the sender forms a quorum with a vote of the lost store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Testimony {
+pub struct RecoveryResponse {
     /// The replacement store that asked.
     pub to: Incarnation,
     /// The highest ballot that the sender has promised.
@@ -384,10 +387,10 @@ macro_rules! messages {
 
 messages! {
     Prepare(Prepare), Promise(Promise), Preempted(Preempted), Accept(Accept), Accepted(Accepted),
-    Resend(Resend), Decide(Decide), Heartbeat(Heartbeat), Echo(Echo), Canvass(Canvass),
-    CanvassAnswer(CanvassAnswer), CatchUpAsk(CatchUpAsk), CatchUp(CatchUp), Transfer(Transfer),
-    Pledged(Pledged), Recall(Recall), Recollection(Recollection), Rejoin(Rejoin),
-    Testimony(Testimony), Holds(Holds), Handover(Handover), HoldsAmong(HoldsAmong),
+    Resend(Resend), Decide(Decide), Heartbeat(Heartbeat), Echo(Echo), Canvass(PreVote),
+    CanvassAnswer(PreVoteAnswer), CatchUpAsk(CatchUpAsk), CatchUp(CatchUp), Transfer(Transfer),
+    Pledged(CommitmentReport), Recall(Recall), Recollection(RollbackReport), Rejoin(Rejoin),
+    Testimony(RecoveryResponse), Holds(Holds), Handover(Handover), HoldsAmong(HoldsAmong),
     Removed(Removed), ForkCheck(ForkCheck), LinkProbe(LinkProbe),
 }
 

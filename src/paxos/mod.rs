@@ -147,7 +147,7 @@
 //!   (`replica/trimming.rs`).
 //! - **Elections use pre-vote** (Ongaro 9.6). After an election timeout without a heartbeat, the
 //!   nodes take turns in the order of their ids. A node starts phase 1 only if a quorum grants its
-//!   pre-vote request ([`Canvass`]). A partitioned node therefore cannot depose a working leader
+//!   pre-vote request ([`PreVote`]). A partitioned node therefore cannot depose a working leader
 //!   when it returns. Timeouts affect only liveness (`election.rs`).
 //! - **Reads bypass the log** (Ongaro 6.4). The leader answers a read once a quorum has
 //!   acknowledged ([`Echo`]) a heartbeat that was sent after the read arrived. Such a read is
@@ -203,7 +203,7 @@ pub use config::{Config, Limits, Timing};
 pub use durable::{AcceptorState, Chain, Effects, Network, Persister, Record, Released, Wal};
 pub(crate) use durable::{Commit, Committed};
 pub(crate) use election::scout::Scout;
-pub use members::{Change, Members, Seat};
+pub use members::{Change, MemberEntry, Members};
 pub use message::Message;
 #[doc(hidden)]
 pub use message::*;

@@ -191,7 +191,7 @@ impl Replica {
     }
 
     /// Records that the `Node` has applied all slots below `applied`, with these state hashes.
-    pub fn note_applied(&mut self, applied: Slot, passed: impl IntoIterator<Item = Digest>) {
+    pub fn record_applied(&mut self, applied: Slot, passed: impl IntoIterator<Item = Digest>) {
         self.applied = applied;
         passed.into_iter().for_each(|digest| self.state_check.record_own(digest));
         if let Some(intake) = self.leadership.intake_mut() {
@@ -200,7 +200,7 @@ impl Replica {
     }
 
     /// Discards this node's state hashes, because a peer's snapshot has replaced its state.
-    pub fn note_replaced(&mut self) {
+    pub fn on_state_replaced(&mut self) {
         self.state_check.restart();
     }
 

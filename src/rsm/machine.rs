@@ -136,7 +136,7 @@ impl<'a> Context<'a> {
 
     /// Sends a notice to a session. Every node to which the client is connected delivers the
     /// notice, so it may arrive twice or never. A notice of 1 MiB or more never arrives.
-    pub fn tell(&mut self, session: ClientId, body: Vec<u8>) {
+    pub fn notify(&mut self, session: ClientId, body: Vec<u8>) {
         self.notices.push(Notice { session, body: Bytes::from(body) });
     }
 

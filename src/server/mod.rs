@@ -233,7 +233,7 @@ where
     let mut node = starting(|| Node::open(config, wal, files, machine))??;
     node.time_snapshots(Arc::new(SlowSnapshots::new(cluster.election)));
     let config = node.replica().config().clone();
-    if config.present().seat(config.node).is_none() && !config.has_removed(config.node) {
+    if config.present().member(config.node).is_none() && !config.has_removed(config.node) {
         return Err(Error::Stranger(config.node.0));
     }
     if let Some(log_bytes) = log_bytes {
@@ -362,12 +362,12 @@ fn open_book<W: Wal, M: StateMachine>(
     if let Some((_, members)) = state.members() {
         book.enter(members);
     }
-    book.hear(me.node, me.incarnation, &me.address);
+    book.record_own_address(me.node, me.incarnation, &me.address);
     for (peer, store) in state.incarnations() {
         book.record(peer, store);
     }
     for (peer, address) in state.moved() {
-        book.hear_of(peer, &String::from_utf8_lossy(address));
+        book.record_address(peer, &String::from_utf8_lossy(address));
     }
     book
 }

@@ -60,6 +60,9 @@ use std::fmt;
 use self::search::Search;
 use crate::paxos::invariants::Broken;
 
+#[doc(hidden)]
+pub use crate::compat::explore::*;
+
 const NODES_MAX: usize = 5;
 
 /// The number of nodes in a world, and its budget of events.
@@ -154,7 +157,7 @@ pub struct Counterexample {
 ///
 /// Panics if the world has fewer than 2 or more than 5 nodes.
 pub fn run(world: &World) -> Result<Counts, Box<Counterexample>> {
-    run_telling(world, |_| ())
+    run_with_progress(world, |_| ())
 }
 
 /// Like [`run`], and regularly passes the counts to `on_progress`.
@@ -166,7 +169,7 @@ pub fn run(world: &World) -> Result<Counts, Box<Counterexample>> {
 /// # Panics
 ///
 /// Panics like [`run`].
-pub fn run_telling(
+pub fn run_with_progress(
     world: &World,
     mut on_progress: impl FnMut(&Counts),
 ) -> Result<Counts, Box<Counterexample>> {
@@ -174,8 +177,8 @@ pub fn run_telling(
     search(options, &mut on_progress)
 }
 
-/// Like [`run_telling`], in a world of three nodes of which one leaves: any leader may remove node
-/// 2 at any time, but only once.
+/// Like [`run_with_progress`], in a world of three nodes of which one leaves: any leader may remove
+/// node 2 at any time, but only once.
 ///
 /// # Errors
 ///
@@ -321,7 +324,7 @@ mod tests {
 
     fn search_and_print(world: World) {
         println!("{world:?}");
-        let counts = run_telling(&world, |counts| println!("{counts}"));
+        let counts = run_with_progress(&world, |counts| println!("{counts}"));
         let counts = counts.unwrap_or_else(|found| panic!("{found}"));
         assert_eq!(counts.decided, u64::from(world.commands));
     }

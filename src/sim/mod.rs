@@ -36,9 +36,9 @@ mod world;
 
 pub use faults::scenario::Scenario;
 pub use report::Report;
-pub use report::observer::{Camera, Shot};
+pub use report::observer::{Observation, ObservationSink};
 pub use report::trace::{HEADING, Line, Sink, Sinks, Tracer};
-pub use run::{Findings, Total, run, run_filmed, run_in, run_many, run_told};
+pub use run::{Findings, Total, run, run_in, run_many, run_observed, run_traced};
 
 #[doc(hidden)]
 pub use crate::compat::sim::*;

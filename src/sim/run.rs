@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::faults::scenario::Scenario;
 use super::report::Report;
-use super::report::observer::Camera;
+use super::report::observer::ObservationSink;
 use super::report::trace::Sinks;
 use super::world::World;
 
@@ -34,7 +34,7 @@ pub fn run_in(seed: u64, scenario: Scenario) -> Report {
 ///
 /// Panics like [`run`].
 #[must_use]
-pub fn run_told(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
+pub fn run_traced(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
     run_world(World::new(seed, scenario, sinks))
 }
 
@@ -44,7 +44,11 @@ pub fn run_told(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
 /// # Errors
 ///
 /// If an invariant breaks, or if the cluster does not recover after the faults stop.
-pub fn run_filmed(seed: u64, scenario: Scenario, sink: Camera) -> Result<Report, String> {
+pub fn run_observed(
+    seed: u64,
+    scenario: Scenario,
+    sink: ObservationSink,
+) -> Result<Report, String> {
     catch_panic(|| run_world(World::new(seed, scenario, sink)))
 }
 
@@ -183,7 +187,7 @@ mod tests {
         let seen = Rc::clone(&counts);
         let sink: Sink =
             Box::new(move |line| *seen.borrow_mut().entry(line.what).or_default() += 1);
-        let report = run_told(1, scenario, Sinks { sink: Some(sink), tracer: None });
+        let report = run_traced(1, scenario, Sinks { sink: Some(sink), tracer: None });
         let count = |what| counts.borrow().get(what).copied().unwrap_or_default();
         assert!(report.answered > 50, "{report:?}");
         assert!(count("Handover") > 10 && count("Prepare") > 10, "{counts:?}");

@@ -363,6 +363,34 @@ pub struct NodeStatus {
     pub leaderless: Option<u64>,
 }
 
+#[cfg(test)]
+impl NodeStatus {
+    /// Returns the status of a voter that has applied all slots below `end`, and knows no ballot.
+    pub(crate) fn idle(node: u16, members: u16, leader: Option<u16>, end: Slot) -> NodeStatus {
+        NodeStatus {
+            node: NodeId(node),
+            incarnation: Incarnation(1),
+            members,
+            role: if leader == Some(node) { Role::Leader } else { Role::Follower },
+            ballot: None,
+            leader: leader.map(NodeId),
+            decided: end,
+            applied: end,
+            end,
+            holes: Vec::new(),
+            catching_up: false,
+            outstanding: 0,
+            digest: Digest { slot: end, hash: 0 },
+            trimmed: Slot(0),
+            transfer: None,
+            votes: true,
+            stores: Vec::new(),
+            silences: Vec::new(),
+            leaderless: None,
+        }
+    }
+}
+
 /// A running transfer of a snapshot and an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {

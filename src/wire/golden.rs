@@ -113,7 +113,7 @@ fn messages(examples: &mut Examples) {
     let commands = vec![Command::Noop, Command::Request(request())];
     let pledges = 33;
     let chain = Some(Chain { ballot, from: Slot(2), end: Slot(10) });
-    let response = Testimony {
+    let response = RecoveryResponse {
         to: STORE,
         promised: Some(ballot),
         mark,
@@ -135,14 +135,14 @@ fn messages(examples: &mut Examples) {
         Decide { ballot, watermark }.into(),
         Heartbeat { ballot, round, watermark, decided, digests: vec![(NODE, DIGEST)] }.into(),
         Echo { ballot, round, decided, seal: seal(), digest: Some(DIGEST) }.into(),
-        Canvass { round, decided }.into(),
-        CanvassAnswer { round, yes: true, promised: None, decided, seal: seal() }.into(),
+        PreVote { round, decided }.into(),
+        PreVoteAnswer { round, yes: true, promised: None, decided, seal: seal() }.into(),
         CatchUpAsk { from: Slot(9) }.into(),
         CatchUp { first: Slot(9), commands, decided, trimmed: Slot(2) }.into(),
         Transfer { body: Bytes::from_static(b"of nodes") }.into(),
-        Pledged { incarnation: STORE, pledges, others: vec![(NODE, STORE, 32)] }.into(),
+        CommitmentReport { incarnation: STORE, pledges, others: vec![(NODE, STORE, 32)] }.into(),
         Recall { incarnation: STORE, life: 13, address: None }.into(),
-        Recollection { of: STORE, life: 13, pledges, seal: seal() }.into(),
+        RollbackReport { of: STORE, life: 13, pledges, seal: seal() }.into(),
         Rejoin { incarnation: STORE, address: Some(Bytes::from_static(b"there:1")) }.into(),
         response.into(),
         Holds { below: Slot(9), seal: seal() }.into(),
@@ -250,7 +250,7 @@ fn records(examples: &mut Examples) {
 }
 
 fn members() -> crate::paxos::Members {
-    let member = Seat {
+    let member = MemberEntry {
         id: NODE,
         address: Bytes::from_static(b"there:1"),
         is_witness: true,

@@ -7,7 +7,7 @@ use std::thread;
 use indelible::apps::replay::from_sim::SimRecorder;
 use indelible::apps::replay::{Cell, Contents};
 use indelible::paxos::NodeId;
-use indelible::sim::{self, Scenario, Shot};
+use indelible::sim::{self, Observation, Scenario};
 
 use crate::grid::Grid;
 
@@ -30,12 +30,12 @@ fn compare(seeds: impl Iterator<Item = u64>) {
         let recorder = SimRecorder::of_run(&scenario, seed % 2 * 150);
         let shown = Arc::new(Mutex::new((recorder, BTreeMap::new())));
         let seen = Arc::clone(&shown);
-        let see = move |observation: Shot<'_>| {
+        let see = move |observation: Observation<'_>| {
             let (recorder, disks) = &mut *seen.lock().expect("nobody panicked");
             recorder.see(&observation);
             let held = match &observation {
-                Shot::Done(node, Some(_), disk) => Some((*node, disk)),
-                Shot::Note(line, disk) => line.node.map(|node| (node, disk)),
+                Observation::Done(node, Some(_), disk) => Some((*node, disk)),
+                Observation::Note(line, disk) => line.node.map(|node| (node, disk)),
                 _ => None,
             };
             disks.extend(
@@ -43,7 +43,7 @@ fn compare(seeds: impl Iterator<Item = u64>) {
             );
         };
         let sink = Arc::new(Mutex::new(see));
-        sim::run_filmed(seed, scenario, sink).expect("the run keeps all rules");
+        sim::run_observed(seed, scenario, sink).expect("the run keeps all rules");
         let (recorder, disks) = &mut *shown.lock().expect("nobody panicked");
         let grid = Grid::after(&recorder.finish());
         for (id, node) in grid.nodes.iter().enumerate().filter(|(_, node)| node.role != "down") {

@@ -110,7 +110,7 @@ impl ServiceClient {
     pub(super) async fn end_of_log(&self) -> Result<Slot, Error> {
         let client = self.client(&self.reader, Duration::ZERO);
         let ask = async || {
-            let node = client.standing().borrow().connected?;
+            let node = client.status().borrow().connected?;
             let mut probe = Probe::find_node(&self.cluster, node, PROBE_TIMEOUT).await.ok()?;
             Some(probe.status_after_read().await.ok()??.applied)
         };
@@ -128,7 +128,7 @@ impl ServiceClient {
     fn client(&self, shared: &Shared, ttl: Duration) -> Arc<Client> {
         let mut shared = lock(shared);
         shared.take_if(|client| {
-            client.standing().borrow().lease == Lease::Over
+            client.status().borrow().lease == Lease::Over
                 || client.refusal().is_some_and(|refusal| refusal.is_final)
         });
         Arc::clone(shared.get_or_insert_with(|| Arc::new(self.open(client::new_id(), ttl))))

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::{Error, refuted};
 use crate::paxos::NodeId;
 use crate::tools::load::storm::{Acknowledgement, Storm};
-use crate::tools::local::Rig;
+use crate::tools::local::LocalCluster;
 use crate::wire::drop::Loss;
 
 /// Maximum wait for a cluster to start, or to recover from a fault.
@@ -20,7 +20,7 @@ pub(super) const CLIENTS: usize = 4;
 
 /// A running cluster with its clients.
 pub(super) struct DemoHarness<'o> {
-    pub(super) cluster: Rig,
+    pub(super) cluster: LocalCluster,
     pub(super) storm: Storm,
     pub(super) out: &'o mut dyn Write,
     flags: Vec<String>,
@@ -30,7 +30,7 @@ impl<'o> DemoHarness<'o> {
     /// Starts all replicas with `flags`, waits until they are ready, and starts the clients. Each
     /// client drops the share `loss` of its outgoing messages.
     pub(super) async fn open(
-        mut cluster: Rig,
+        mut cluster: LocalCluster,
         flags: Vec<String>,
         loss: Loss,
         out: &'o mut dyn Write,
@@ -127,7 +127,9 @@ impl<'o> DemoHarness<'o> {
     }
 
     /// Stops the clients, and waits until all their messages are answered.
-    pub(super) async fn end(self) -> Result<(Rig, Vec<Acknowledgement>, &'o mut dyn Write), Error> {
+    pub(super) async fn end(
+        self,
+    ) -> Result<(LocalCluster, Vec<Acknowledgement>, &'o mut dyn Write), Error> {
         let acknowledged = self.storm.end(WAIT_TIMEOUT).await;
         let acknowledged =
             acknowledged.map_err(|open| refuted(format!("{open} messages had no answer")))?;
@@ -136,7 +138,7 @@ impl<'o> DemoHarness<'o> {
 }
 
 /// Returns all replicas, dead or alive.
-pub(super) fn replicas(cluster: &Rig) -> Vec<NodeId> {
+pub(super) fn replicas(cluster: &LocalCluster) -> Vec<NodeId> {
     cluster.cluster().nodes.iter().map(|member| member.id).collect()
 }
 
@@ -151,13 +153,13 @@ pub(super) fn names(nodes: &[NodeId]) -> String {
     format!("replica{} {}", if nodes.len() == 1 { "" } else { "s" }, names.join(", "))
 }
 
-fn start(cluster: &mut Rig, node: NodeId, flags: &[String]) -> Result<(), Error> {
+fn start(cluster: &mut LocalCluster, node: NodeId, flags: &[String]) -> Result<(), Error> {
     set_flags(cluster, node, flags);
     Ok(cluster.start(node)?)
 }
 
 /// Sets the flags for the next replica that is started.
-fn set_flags(cluster: &mut Rig, node: NodeId, flags: &[String]) {
+fn set_flags(cluster: &mut LocalCluster, node: NodeId, flags: &[String]) {
     let file = format!("--log-file={}", cluster.folder().join(executed(node)).display());
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain([file.as_str()]).collect();
     cluster.set_flags(&flags);

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::harness::{CLIENTS, DemoHarness, print_command};
 use super::{Error, proof, refuted};
 use crate::paxos::NodeId;
-use crate::tools::local::{self, Rig};
+use crate::tools::local::{self, LocalCluster};
 use crate::wire::drop::Loss;
 
 /// The options of the kill demo.
@@ -37,7 +37,7 @@ const LATE_REPLY_GRACE: Duration = Duration::from_millis(400);
 ///
 /// If the cluster cannot be created or does not recover, or if the final audit fails.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
-    let cluster = Rig::format(local::Options {
+    let cluster = LocalCluster::format(local::Options {
         nodes: NODES,
         data: options.data.clone(),
         keep: options.keep,

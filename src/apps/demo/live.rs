@@ -28,7 +28,7 @@ use crate::apps::web::site;
 use crate::node::trace::{Line, Written};
 use crate::paxos::{NodeId, Slot};
 use crate::tools::load::storm::Storm;
-use crate::tools::local::{self, Rig};
+use crate::tools::local::{self, LocalCluster};
 use crate::wire::client::Order;
 use links::Links;
 
@@ -63,7 +63,7 @@ enum Button {
 /// The running cluster, and the state that the page displays.
 struct Live<'o> {
     options: &'o Options,
-    cluster: Rig,
+    cluster: LocalCluster,
     storm: Storm,
     feed: Arc<Feed>,
     recorder: Recorder,
@@ -161,7 +161,8 @@ fn serve(
 
 impl<'o> Live<'o> {
     fn open(options: &'o Options, feed: Arc<Feed>) -> Result<Live<'o>, Error> {
-        let cluster = Rig::format(local::Options { allow_faults: true, ..options.local(NODES) })?;
+        let cluster =
+            LocalCluster::format(local::Options { allow_faults: true, ..options.local(NODES) })?;
         let storm = Storm::start(cluster.cluster(), CLIENTS);
         let rate = 1;
         storm.set_rate(rate);
@@ -190,14 +191,14 @@ impl<'o> Live<'o> {
     fn start_all(&mut self) -> Result<(), Error> {
         harness::replicas(&self.cluster)
             .into_iter()
-            .try_for_each(|node| self.start(node, Rig::start))
+            .try_for_each(|node| self.start(node, LocalCluster::start))
     }
 
     /// Starts a node that is down, with a new trace.
     fn start(
         &mut self,
         node: NodeId,
-        start: impl FnOnce(&mut Rig, NodeId) -> Result<(), local::Error>,
+        start: impl FnOnce(&mut LocalCluster, NodeId) -> Result<(), local::Error>,
     ) -> Result<(), Error> {
         if self.up.contains(&node) {
             return Ok(());
@@ -229,7 +230,7 @@ impl<'o> Live<'o> {
             Press::KillAll => self.kill(&all, "You kill"),
             Press::Start(id) => {
                 if let Some(node) = node(id) {
-                    self.start(node, Rig::start)?;
+                    self.start(node, LocalCluster::start)?;
                 }
             }
             Press::StartAll => self.start_all()?,
@@ -242,7 +243,7 @@ impl<'o> Live<'o> {
                     self.kill(&[node], "You wipe the disk of");
                     self.cluster.wipe(node)?;
                     self.wiped.insert(node);
-                    self.start(node, Rig::replace)?;
+                    self.start(node, LocalCluster::replace)?;
                 }
             }
             Press::KillInMidWrite => {
@@ -352,7 +353,7 @@ impl<'o> Live<'o> {
 
     fn caption(&mut self, sentence: String) {
         self.read_traces(now_us());
-        self.recorder.note(now_us(), sentence);
+        self.recorder.add_sentence(now_us(), sentence);
     }
 
     /// Passes the trace events of all nodes up to `until_us` to the recorder, in time order.
@@ -375,7 +376,7 @@ impl<'o> Live<'o> {
             if let Line::Recorded(_, Written::Imported { .. }) = line {
                 self.wiped.remove(&node);
             }
-            self.recorder.hear(us, node, &line);
+            self.recorder.record_line(us, node, &line);
         }
     }
 

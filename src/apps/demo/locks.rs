@@ -15,7 +15,7 @@ use super::{Error, Options, program, proof, refuted};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
 use crate::services::lock::client::{self, LockClient, Outcome, Terms, Want};
-use crate::tools::local::Rig;
+use crate::tools::local::LocalCluster;
 
 const NODES: u16 = 3;
 
@@ -31,8 +31,9 @@ const TTL: Duration = Duration::from_secs(2);
 ///
 /// If the cluster cannot be created, or a step has an unexpected result.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
-    let mut cluster =
-        Rig::format_as(options.local(NODES), |cluster| cluster.with_service(Service::Lock))?;
+    let mut cluster = LocalCluster::format_as(options.local(NODES), |cluster| {
+        cluster.with_service(Service::Lock)
+    })?;
     writeln!(out, "{NODES} replicas start, each a process with a ledger of its own.")?;
     cluster.start_all()?;
     cluster.ready(WAIT_TIMEOUT).await?;
@@ -45,7 +46,7 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
 }
 
 struct LockDemo<'o, W> {
-    cluster: Rig,
+    cluster: LocalCluster,
     program: PathBuf,
     out: &'o mut W,
 }

@@ -10,7 +10,7 @@ use super::harness::{CLIENTS, DemoHarness, WAIT_TIMEOUT};
 use super::kill::prove;
 use super::{Error, Options, refuted};
 use crate::paxos::NodeId;
-use crate::tools::local::Rig;
+use crate::tools::local::LocalCluster;
 use crate::wire::drop::Loss;
 
 /// The number of replicas. With one of three dead, a quorum needs both remaining replicas.
@@ -25,7 +25,7 @@ const STEP_INTERVAL: Duration = Duration::from_millis(1000);
 ///
 /// If the cluster cannot be created or does not recover, or if the final audit fails.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
-    let cluster = Rig::format(options.local(NODES))?;
+    let cluster = LocalCluster::format(options.local(NODES))?;
     writeln!(out, "{NODES} replicas start, each a process with a ledger of its own.")?;
     writeln!(out, "{CLIENTS} clients send messages; each waits for its answer.\n")?;
     let mut harness = DemoHarness::open(cluster, Vec::new(), Loss::default(), out).await?;

@@ -15,7 +15,7 @@ use super::harness::{WAIT_TIMEOUT, print_command, replicas};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::Service;
 use crate::paxos::NodeId;
-use crate::tools::local::Rig;
+use crate::tools::local::LocalCluster;
 
 /// The number of nodes: two replicas and a witness.
 const NODES: u16 = 3;
@@ -35,7 +35,7 @@ const RESTART_DELAY: &str = "3s";
 ///
 /// If the cluster cannot be created, or a step has an unexpected result.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
-    let mut cluster = Rig::format_as(options.local(NODES), |mut cluster| {
+    let mut cluster = LocalCluster::format_as(options.local(NODES), |mut cluster| {
         cluster.nodes[2].witness = true;
         cluster.election = ELECTION_TIMEOUT;
         cluster.with_service(Service::Poll)
@@ -55,7 +55,7 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
 }
 
 struct PollDemo<'o, W> {
-    cluster: Rig,
+    cluster: LocalCluster,
     program: PathBuf,
     out: &'o mut W,
     clients: Vec<ClientProcess>,
@@ -278,7 +278,7 @@ impl Drop for ClientProcess {
 
 impl Revived {
     /// Finds the process that holds a replica's store.
-    fn on(cluster: &Rig, node: NodeId) -> Result<Revived, Error> {
+    fn on(cluster: &LocalCluster, node: NodeId) -> Result<Revived, Error> {
         let holder = fs::read_to_string(cluster.store(node).join("lock"))?;
         let pid = holder.trim().parse().ok().and_then(Pid::from_raw);
         pid.map(Revived).ok_or_else(|| refuted("a store says who holds it"))
@@ -292,7 +292,7 @@ impl Drop for Revived {
 }
 
 /// Starts a member. The two replicas are configured to restart each other.
-fn start(cluster: &mut Rig, node: NodeId) -> Result<(), Error> {
+fn start(cluster: &mut LocalCluster, node: NodeId) -> Result<(), Error> {
     let mut flags = Vec::new();
     if node.0 < 2 {
         let other = NodeId(1 - node.0);

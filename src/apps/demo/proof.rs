@@ -11,7 +11,7 @@ use std::path::Path;
 use super::{Error, harness, program, refuted};
 use crate::paxos::NodeId;
 use crate::tools::load::storm::Acknowledgement;
-use crate::tools::local::Rig;
+use crate::tools::local::LocalCluster;
 
 /// The file in the run's folder that lists the acknowledged messages for the audit.
 const ACKNOWLEDGED: &str = "acknowledged.log";
@@ -32,7 +32,7 @@ pub struct Audited {
 /// A description of the first violation; or an error if a store cannot be read.
 pub fn prove(
     program: &Path,
-    cluster: &Rig,
+    cluster: &LocalCluster,
     acknowledged: &[Acknowledgement],
 ) -> Result<Audited, Error> {
     check_order(acknowledged).map_err(Error::Refuted)?;
@@ -57,7 +57,7 @@ pub fn prove(
 }
 
 /// Returns the name of a store in the run's folder.
-pub(super) fn store(cluster: &Rig, node: NodeId) -> String {
+pub(super) fn store(cluster: &LocalCluster, node: NodeId) -> String {
     let path = cluster.store(node);
     path.strip_prefix(cluster.folder()).unwrap_or(&path).display().to_string()
 }

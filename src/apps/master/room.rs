@@ -16,7 +16,7 @@ use super::{Options, streams};
 use crate::cluster::{Cluster, ELECTION_DEFAULT, MEMBERS_MAX};
 use crate::paxos::NodeId;
 use crate::tools::local::driven::{self, Driven};
-use crate::tools::local::{self, Pause, Rig, Verdict};
+use crate::tools::local::{self, LocalCluster, Pause, Verdict};
 use crate::wire::client::Order;
 
 /// The time limit for a message to reach the leader's queue, and for a command to find a leader.
@@ -45,7 +45,7 @@ pub(super) struct Room {
     clients: Vec<Driven>,
     /// The client whose last message may not be in the leader's queue yet.
     handing_over: Option<usize>,
-    cluster: Rig,
+    cluster: LocalCluster,
 }
 
 /// A fatal error of the master.
@@ -85,7 +85,8 @@ impl Room {
             log: options.log.clone(),
         };
         let election = ELECTION_DEFAULT * u32::from((nodes / SERVERS_PER_TIMEOUT).max(1));
-        let mut cluster = Rig::format_as(options, |cluster| Cluster { election, ..cluster })?;
+        let mut cluster =
+            LocalCluster::format_as(options, |cluster| Cluster { election, ..cluster })?;
         cluster.start_all()?;
         let driven = (0..clients).map(|client| cluster.start_client(&client.to_string()));
         let clients = driven.collect::<Result<Vec<_>, _>>()?;
@@ -206,7 +207,7 @@ impl Room {
         loop {
             let states = self.client_states().await?;
             let has_majority = self.cluster.has_majority();
-            match self.cluster.judge().await {
+            match self.cluster.check_idle().await {
                 Verdict::Idle(applied) => {
                     let is_clear = |client: &driven::State| {
                         client.seen >= applied && (client.pending == 0 || !has_majority)

@@ -147,7 +147,7 @@ impl SceneCluster {
             let disk = self.disks[index].clone();
             let before = disk.records.borrow().len();
             let outcome =
-                live.persister.persist_heard(effects, &mut AtNode(&mut self.timeline, node));
+                live.persister.persist_observed(effects, &mut AtNode(&mut self.timeline, node));
             out += &show::records(&disk.records.borrow()[before..]);
             let Ok(mut released) = outcome else {
                 self.transmit(early);
@@ -176,7 +176,7 @@ impl SceneCluster {
     /// Reports a hash of the applied state to a node.
     pub(super) fn checkpoint(&mut self, node: NodeId, digest: Digest) {
         if let Some(live) = self.live[usize::from(node.0)].as_mut() {
-            live.replica.note_applied(live.replica.decided(), [digest]);
+            live.replica.record_applied(live.replica.decided(), [digest]);
             let reached = format!("slot {} with the state {:x}", digest.slot, digest.hash);
             self.timeline.does(node, vec![Phrase("reach", reached)]);
         }
@@ -353,7 +353,7 @@ impl RunningNode {
                 record_applied(&mut self.applied, command);
             }
         }
-        self.replica.note_applied(self.replica.decided(), None);
+        self.replica.record_applied(self.replica.decided(), None);
     }
 }
 

@@ -16,7 +16,7 @@ use crate::paxos::{
     AcceptorState, ClientId, Envelope, Input, NodeId, Notice, Observed, Observer, Record, Replica,
     RequestNumber,
 };
-use crate::sim::{Line, Scenario, Shot};
+use crate::sim::{Line, Observation, Scenario};
 
 /// The recording ends after this number of steps.
 pub const STEPS: u64 = 300;
@@ -93,21 +93,21 @@ impl SimRecorder {
     }
 
     /// Records an observation.
-    pub fn see(&mut self, observation: &Shot<'_>) {
+    pub fn see(&mut self, observation: &Observation<'_>) {
         match observation {
-            Shot::Note(line, disk) => self.record_line(line, disk),
-            Shot::Turn(at_ms, node, events) => {
+            Observation::Note(line, disk) => self.record_line(line, disk),
+            Observation::Turn(at_ms, node, events) => {
                 let inputs = events.iter().filter_map(input).collect();
                 let (at_ms, node) = (*at_ms, *node);
                 self.turn = Some(Turn { at_ms, node, inputs, effects: Vec::new() });
             }
-            Shot::Observed(observed) => {
+            Observation::Observed(observed) => {
                 if let Some(turn) = &mut self.turn {
                     turn.effects.extend(effect(turn.node, *observed));
                 }
             }
-            Shot::Done(_, replica, _) => self.play(*replica),
-            Shot::Lost(envelope) => {
+            Observation::Done(_, replica, _) => self.play(*replica),
+            Observation::Lost(envelope) => {
                 if let Some(packet) = self.take(envelope) {
                     self.timeline.stay();
                     self.timeline.lose(&packet);

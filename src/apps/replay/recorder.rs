@@ -85,7 +85,7 @@ impl Recorder {
     }
 
     /// Records a line of a node's trace, with its time in microseconds.
-    pub fn hear(&mut self, us: u64, node: NodeId, line: &Line) {
+    pub fn record_line(&mut self, us: u64, node: NodeId, line: &Line) {
         if usize::from(node.0) >= self.nodes.len() {
             return;
         }
@@ -157,7 +157,7 @@ impl Recorder {
     }
 
     /// Adds a step that consists only of this sentence.
-    pub fn note(&mut self, us: u64, sentence: String) {
+    pub fn add_sentence(&mut self, us: u64, sentence: String) {
         self.begin_step(us);
         self.steps.add_sentence(sentence);
     }

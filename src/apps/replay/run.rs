@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::from_sim::{STEP_MS, STEPS, SimRecorder};
 use super::moment::{Moment, What};
-use crate::sim::{self, Scenario, Shot};
+use crate::sim::{self, Observation, Scenario};
 
 /// Runs the simulator with this seed, and returns what happens as JSON, one object a line.
 ///
@@ -58,11 +58,11 @@ pub fn moments(seed: u64, scenario: &Scenario) -> Vec<Moment> {
 fn record(seed: u64, scenario: &Scenario, skips: u64) -> (Vec<Moment>, u64, Option<String>) {
     let recorder = Arc::new(Mutex::new(SimRecorder::of_run(scenario, skips)));
     let seen = Arc::clone(&recorder);
-    let see = move |observation: Shot<'_>| {
+    let see = move |observation: Observation<'_>| {
         seen.lock().unwrap_or_else(PoisonError::into_inner).see(&observation);
     };
     let sink = Arc::new(Mutex::new(see));
-    let failed = sim::run_filmed(seed, scenario.clone(), sink).err();
+    let failed = sim::run_observed(seed, scenario.clone(), sink).err();
     let mut recorder = recorder.lock().unwrap_or_else(PoisonError::into_inner);
     (recorder.finish(), recorder.steps(), failed)
 }

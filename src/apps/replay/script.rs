@@ -10,7 +10,7 @@ use super::cluster::SceneCluster;
 use super::moment::Moment;
 use super::show;
 use crate::paxos::{
-    Change, Digest, Envelope, Incarnation, Input, Message, NodeId, ReadId, Seat, Slot,
+    Change, Digest, Envelope, Incarnation, Input, MemberEntry, Message, NodeId, ReadId, Slot,
 };
 
 /// The maximum number of nodes. The page shows a row for each.
@@ -251,7 +251,7 @@ impl Script {
         let (at, id) = (self.node(at)?, self.node(other)?);
         let member = || {
             let (address, store) = (bytes::Bytes::new(), Incarnation(1));
-            Seat { id, address, is_witness: false, votes: false, store }
+            MemberEntry { id, address, is_witness: false, votes: false, store }
         };
         let change = match *what {
             "learn" => Change::Learn(member()),

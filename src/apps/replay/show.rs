@@ -292,7 +292,7 @@ pub(super) fn role(replica: &Replica) -> &'static str {
         "leads"
     } else if replica.is_campaigning() {
         "campaigns"
-    } else if replica.is_canvassing() {
+    } else if replica.is_in_pre_vote() {
         "canvasses"
     } else {
         "follows"

@@ -90,7 +90,7 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     while let Some(trace) = traces.iter_mut().filter(is_next).min_by_key(|trace| trace.us) {
         let (us, node) = (trace.us, trace.node);
         if let Some(line) = trace.next.take() {
-            recorder.hear(us, node, &line);
+            recorder.record_line(us, node, &line);
         }
         trace.advance()?;
         if let Some(Line::Started(_)) = trace.next {

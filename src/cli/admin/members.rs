@@ -139,7 +139,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::paxos::{Config, Incarnation, NodeId, Seat, Slot, Timing};
+    use crate::paxos::{Config, Incarnation, MemberEntry, NodeId, Slot, Timing};
 
     /// A cluster whose file lists nodes 0 to 2, after node 0 has left and two have joined.
     fn present(file: &Path) -> Present {
@@ -152,7 +152,7 @@ mod tests {
             witness,
         };
         let nodes = vec![member(1, "b:1", false), member(2, "c:1", false), member(3, "d:1", true)];
-        let logged = |id| Seat {
+        let logged = |id| MemberEntry {
             id: NodeId(id),
             address: "a:1".into(),
             is_witness: id == 3,

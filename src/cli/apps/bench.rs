@@ -14,7 +14,7 @@ use crate::client::{self, Client, IN_FLIGHT_MAX, Options};
 use crate::cluster::{ALL, Cluster, MEMBERS_MAX, Service};
 use crate::net::tls;
 use crate::tools::load::{Amount, Load, Tally, Work};
-use crate::tools::local::{self, Rig};
+use crate::tools::local::{self, LocalCluster};
 
 /// Measure the throughput and latency of a cluster.
 ///
@@ -109,7 +109,7 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
         log: "warn".to_owned(),
     };
     let runs_all = args.cluster.offline().service().is_some_and(|spec| spec.name == ALL);
-    let mut cluster = Rig::format_as(options, |cluster| {
+    let mut cluster = LocalCluster::format_as(options, |cluster| {
         if runs_all { cluster.with_all_services() } else { cluster }.with_service(args.service())
     })?;
     cluster.start_all()?;

@@ -106,7 +106,7 @@ fn explore(args: &SimArgs, small: SmallWorld) -> Result<(), Failure> {
     let counts = match small {
         SmallWorld::Leaving => explore::run_leaving(&world, on_progress),
         SmallWorld::Small | SmallWorld::Full | SmallWorld::Duel => {
-            explore::run_telling(&world, on_progress)
+            explore::run_with_progress(&world, on_progress)
         }
     };
     let counts = counts.map_err(|found| Failure::new(Status::Internal, found.to_string()))?;
@@ -139,7 +139,7 @@ fn run_one(args: &SimArgs) -> Result<(), Failure> {
     });
     let tracer = args.trace.as_deref().map(|folder| tracer(folder)).transpose()?;
     let sinks = sim::Sinks { sink: Some(sink), tracer };
-    let run = std::panic::AssertUnwindSafe(|| sim::run_told(args.seed, scenario, sinks));
+    let run = std::panic::AssertUnwindSafe(|| sim::run_traced(args.seed, scenario, sinks));
     let report = std::panic::catch_unwind(run);
     let report = report.map_err(|_| {
         Failure::new(Status::Internal, format!("seed {} fails: the lines above say why", args.seed))

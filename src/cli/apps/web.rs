@@ -112,7 +112,7 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
             let first = files[first].display();
             return Err(usage(format!("{first} and {path} are both {service} clusters: give one")));
         }
-        client::keep_members(&cluster, Some(file));
+        client::pin_members(&cluster, Some(file));
         if let Some(folder) = args.certs.get(at).or(args.certs.first()) {
             install(folder, &cluster, file)?;
         }

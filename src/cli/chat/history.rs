@@ -42,7 +42,7 @@ pub(super) async fn last(client: &Client, cluster: &Cluster, lines: usize) -> Re
 
 /// Returns the applied slot of the connected member, or slot 0 if that member does not answer.
 async fn applied_slot(client: &Client, cluster: &Cluster) -> Slot {
-    let mut connection = client.standing();
+    let mut connection = client.status();
     let connected = connection.wait_for(|connection| connection.connected.is_some()).await;
     let node = connected.ok().and_then(|connection| connection.connected);
     let Some(node) = node else { return Slot(0) };

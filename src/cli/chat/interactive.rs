@@ -20,7 +20,7 @@ use super::{ChatArgs, Start};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::row::fit;
 use crate::cli::common::unanswered;
-use crate::client::{Client, Error, Page, Reply, Standing};
+use crate::client::{Client, ClientStatus, Error, Page, Reply};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::text::terminal::harmless;
@@ -41,7 +41,7 @@ pub(super) async fn run(
     // Install the signal handlers first, so that no signal leaves the terminal in raw mode.
     let interrupted = signal(SignalKind::interrupt()).map_err(system)?;
     let terminated = signal(SignalKind::terminate()).map_err(system)?;
-    let connection = client.standing();
+    let connection = client.status();
     let (publish, view) = watch::channel(None);
     tokio::spawn(views::watch(cluster, connection.clone(), publish));
     let terminal =
@@ -69,7 +69,7 @@ pub(super) async fn run(
 /// The event sources other than the terminal.
 struct Sources {
     pages: mpsc::Receiver<Page>,
-    connection: watch::Receiver<Standing>,
+    connection: watch::Receiver<ClientStatus>,
     view: watch::Receiver<View>,
     interrupted: Signal,
     terminated: Signal,

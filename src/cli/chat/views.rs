@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::client::{self, Probe, Standing};
+use crate::client::{self, ClientStatus, Probe};
 use crate::cluster::Cluster;
 use crate::paxos::NodeId;
 
@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Polls the view and publishes it, until the receiver is dropped.
 pub(super) async fn watch(
     cluster: Cluster,
-    mut connection: watch::Receiver<Standing>,
+    mut connection: watch::Receiver<ClientStatus>,
     publish: watch::Sender<View>,
 ) {
     let mut probe = None;

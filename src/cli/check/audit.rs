@@ -20,7 +20,7 @@ use crate::rsm::ArchiveStore;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
 use crate::storage::wal::{self, Contents};
-use crate::tools::audit::{self, Acknowledged, Book, Failed, Ledger, Proof, Refuted};
+use crate::tools::audit::{self, Acknowledged, Book, Failed, Proof, Refuted, StoreLog};
 use report::Row;
 
 /// Check the invariants of Paxos on the stores of a stopped cluster.
@@ -127,16 +127,16 @@ fn audit(
     for Opened { name, storage } in opened {
         let identity = storage.wal.identity();
         let store = (identity.node, identity.incarnation);
-        let log = Ledger::read(name, store, storage.wal.records())?;
+        let log = StoreLog::read(name, store, storage.wal.records())?;
         rows.push(Row::of(&log));
         logs.push(log);
     }
-    let logged_members = logs.iter().map(Ledger::members).max().unwrap_or_default();
+    let logged_members = logs.iter().map(StoreLog::members).max().unwrap_or_default();
     let mut books = Vec::new();
     for ((log, Opened { storage, .. }), row) in logs.into_iter().zip(opened).zip(rows) {
         let beside = storage.found::<wal::Error>(Pace::NEVER)?;
         let snapshots = beside.snapshots.clone();
-        let member = log.state().members().and_then(|(_, members)| members.seat(log.node()));
+        let member = log.state().members().and_then(|(_, members)| members.member(log.node()));
         let is_witness = named.as_ref().is_some_and(|it| it.witnesses().contains(&log.node()));
         let is_witness = member.map_or(is_witness, |member| member.is_witness);
         let service = service(opened);

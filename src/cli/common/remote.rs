@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::args::ClusterArgs;
 use super::exit::{Failure, Status};
 use crate::cli::node::revive::{absolute, flag};
-use crate::client::keep_members;
+use crate::client::pin_members;
 use crate::cluster::{Cluster, Service};
 use crate::net::tls::{self, Mode, Tls};
 use crate::paxos::NodeId;
@@ -72,7 +72,7 @@ impl RemoteArgs {
     }
 
     fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
-        keep_members(&cluster, self.cluster.file());
+        pin_members(&cluster, self.cluster.file());
         let mode = match self.tls {
             Some(Allowed::Off) => return Ok(cluster),
             Some(Allowed::Prefer) => Mode::Prefer,

@@ -185,7 +185,7 @@ impl Supervisor<'_> {
     async fn until_it_ends(&mut self, mut signals: Signals) -> Result<WaitStatus, Failure> {
         let system = |error: std::io::Error| Failure::system(&error);
         let mut ended = signal(SignalKind::child()).map_err(system)?;
-        let (mut changes, mut notifications) = (self.client.standing(), self.client.ear());
+        let (mut changes, mut notifications) = (self.client.status(), self.client.notices());
         let check_interval = self.client.terms().ttl / CHECKS_PER_TTL;
         let mut check_at = Instant::now() + check_interval;
         loop {
@@ -202,7 +202,7 @@ impl Supervisor<'_> {
             tokio::select! {
                 _ = ended.recv() => (),
                 number = signals.next() => self.forward_signal(number),
-                notification = notifications.told() => self.on_notification(notification),
+                notification = notifications.recv() => self.on_notification(notification),
                 // `changed` cannot fail while the session exists.
                 _ = changes.changed() => (),
                 () = sleep_until(wake) => (),

@@ -12,7 +12,7 @@ use crate::cli::common::unanswered;
 use crate::cli::write_line;
 use crate::client::{MemberAnswer, Present, Probe, admin};
 use crate::cluster::{Cluster, Member};
-use crate::paxos::{Change, Incarnation, NodeId, Seat, Slot};
+use crate::paxos::{Change, Incarnation, MemberEntry, NodeId, Slot};
 use crate::server::membership::joining::callback;
 use crate::server::{self, Newcomer};
 use crate::storage::wal::Store;
@@ -91,7 +91,7 @@ async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failur
     let present = admin::discover(cluster).await.map_err(unanswered::by_link)?;
     let Some((_, members)) = &present.log else { return Err(reconfiguration::no_answer(cluster)) };
     let Newcomer { node, address, is_witness } = newcomer;
-    let member = Seat {
+    let member = MemberEntry {
         id: *node,
         address: address.clone().into(),
         is_witness: *is_witness,

@@ -118,7 +118,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         if is_new {
             create(args, &cluster, &file)?;
         }
-        client::keep_members(&cluster, Some(&file));
+        client::pin_members(&cluster, Some(&file));
         let interrupted = args.gateway.interrupted()?;
         let mut nodes = start_all(args, &cluster, &file)?;
         introduce(args, &cluster, &file, &gateway)?;

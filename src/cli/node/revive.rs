@@ -109,12 +109,12 @@ impl ReviveArgs {
 impl Own<'_> {
     /// Records that this member has started, so that another member may restart it after a failure.
     pub(crate) fn record_start(&self) {
-        self.record(supervisor::note_start);
+        self.record(supervisor::clear_stop_marker);
     }
 
     /// Records that this member was stopped on purpose, so that no other member restarts it.
     pub(crate) fn record_stop(&self) {
-        self.record(supervisor::note_stop);
+        self.record(supervisor::write_stop_marker);
     }
 
     fn record(&self, record: fn(&Path) -> std::io::Result<()>) {

@@ -25,7 +25,9 @@ use super::status::no_quorum;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::lock::interrupted;
 use crate::cluster::Cluster;
-use crate::services::poll::client::{Error, Kept, PollClient, ResultError, Results, Terms, Vote};
+use crate::services::poll::client::{
+    Error, PollClient, ResultError, Results, StoredResult, Terms, Vote,
+};
 use crate::services::poll::{Office, PollId, Row, Told};
 use crate::text::terminal::harmless;
 
@@ -166,7 +168,7 @@ impl Voter {
             // Piped lines wait for the next poll, but terminal input cannot answer in advance.
             let reads = is_typing && (self.screen.is_terminal() || self.waiting().is_some());
             tokio::select! {
-                notification = self.poll_client.told() => self.on_notification(notification)?,
+                notification = self.poll_client.recv() => self.on_notification(notification)?,
                 line = typed.next(), if reads => match line {
                     Some(line) => self.on_typed(&line)?,
                     None => is_typing = false,
@@ -275,7 +277,7 @@ impl Voter {
             let (rows, next) = self.poll_client.list(after).await?;
             let tallies: BTreeMap<_, _> =
                 rows.iter().filter_map(|row| Some((row.poll, row.tally.as_ref()?))).collect();
-            let is_same = |saved: &Kept| {
+            let is_same = |saved: &StoredResult| {
                 let tally = tallies.get(&saved.poll);
                 tally.is_some_and(|tally| (tally.yes, tally.no) == (saved.yes, saved.no))
             };

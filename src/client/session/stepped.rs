@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot};
 use tokio::time::Instant;
 
-pub(crate) use super::{Advice, Awaited};
+pub(crate) use super::{Action, Awaited};
 use super::{Session, Unanswered};
 use crate::client::questions::PendingQuery;
 pub(crate) use crate::client::route::Route;
@@ -131,12 +131,12 @@ impl Stepped {
     }
 
     /// Returns the messages for a new connection.
-    pub(crate) fn introduction(&mut self, now_ms: u64) -> Vec<ToNode> {
+    pub(crate) fn on_connected(&mut self, now_ms: u64) -> Vec<ToNode> {
         self.session.on_connected(self.at(now_ms))
     }
 
     /// Returns all unanswered requests and queries.
-    pub(crate) fn everything(&mut self, now_ms: u64) -> Vec<ToNode> {
+    pub(crate) fn resend_all(&mut self, now_ms: u64) -> Vec<ToNode> {
         self.session.resend_all(self.at(now_ms))
     }
 
@@ -146,7 +146,7 @@ impl Stepped {
     }
 
     /// Handles a node's message. Returns the driver's next action, and the results for callers.
-    pub(crate) fn hear(&mut self, message: FromNode, now_ms: u64) -> (Advice, Vec<Delivery>) {
+    pub(crate) fn on_message(&mut self, message: FromNode, now_ms: u64) -> (Action, Vec<Delivery>) {
         let was_over = self.is_over();
         let advice = self.session.on_message(message, self.at(now_ms));
         let mut results = Vec::new();

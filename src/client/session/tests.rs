@@ -41,13 +41,13 @@ impl SessionHarness {
         (queued, reply)
     }
 
-    fn reply(&mut self, number: u64, slot: u64) -> Advice {
+    fn reply(&mut self, number: u64, slot: u64) -> Action {
         let outcome = Outcome::Applied(Bytes::from_static(b"done"));
         let number = RequestNumber(number);
         self.on_message(FromNode::Reply { number, slot: Slot(slot), outcome })
     }
 
-    fn on_message(&mut self, message: FromNode) -> Advice {
+    fn on_message(&mut self, message: FromNode) -> Action {
         self.session.on_message(message, self.now)
     }
 
@@ -70,14 +70,14 @@ fn unanswered_requests_are_resent_in_order() {
     let _third = it.submit(3);
     assert_eq!(it.session.retried(), 0);
     assert_eq!(it.again(), [(1, 1), (2, 1), (3, 1)]);
-    assert_eq!(it.reply(2, 40), Advice::Onward);
+    assert_eq!(it.reply(2, 40), Action::Answered);
     assert_eq!(second.try_recv().expect("a reply").expect("applied").slot, Slot(40));
     assert_eq!(it.again(), [(1, 1), (3, 1)], "1 is still the low-water mark");
-    assert_eq!(it.reply(1, 41), Advice::Onward);
+    assert_eq!(it.reply(1, 41), Action::Answered);
     assert_eq!(it.again(), [(3, 3)]);
     assert_eq!(it.session.retried(), 3, "each is counted once, however often it is said");
     assert_eq!(it.window.available_permits(), 7, "answered requests leave the window");
-    assert_eq!(it.reply(1, 41), Advice::Stay, "a reply twice is no news");
+    assert_eq!(it.reply(1, 41), Action::Continue, "a reply twice is no news");
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn refusals_say_where_to_go_or_to_try_again() {
     let number = RequestNumber(1);
     let mut refused = |why| it.on_message(FromNode::Rejected { number, why });
     let leader = Some(NodeId(2));
-    assert_eq!(refused(Refusal::NotLeader(leader)), Advice::Refused(leader));
-    assert_eq!(refused(Refusal::Busy), Advice::Again);
-    assert_eq!(refused(Refusal::Gap(number)), Advice::Again);
+    assert_eq!(refused(Refusal::NotLeader(leader)), Action::Refused(leader));
+    assert_eq!(refused(Refusal::Busy), Action::Resend);
+    assert_eq!(refused(Refusal::Gap(number)), Action::Resend);
     assert_eq!(it.again(), [(1, 1)], "nothing was lost by it");
 }
 
@@ -142,9 +142,9 @@ fn duplicate_answers_are_no_progress() {
     let mut it = SessionHarness::new();
     let (_queued, _reply) = it.submit(1);
     let queued = FromNode::Queued(RequestNumber(1));
-    assert_eq!(it.on_message(queued.clone()), Advice::Onward);
-    assert_eq!(it.on_message(queued), Advice::Stay);
-    assert_eq!((it.reply(1, 4), it.reply(1, 4)), (Advice::Onward, Advice::Stay));
+    assert_eq!(it.on_message(queued.clone()), Action::Answered);
+    assert_eq!(it.on_message(queued), Action::Continue);
+    assert_eq!((it.reply(1, 4), it.reply(1, 4)), (Action::Answered, Action::Continue));
 }
 
 /// Fails if the end can overtake the request that begins the session, or if the end then waits

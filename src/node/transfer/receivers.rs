@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Offered, Parcel};
+use super::{Offered, TransferMessage};
 use crate::paxos::probe::is_probe;
 use crate::paxos::{NodeId, Slot};
 
@@ -29,7 +29,7 @@ impl Receivers {
     pub(in crate::node) fn on_request(
         &mut self,
         from: NodeId,
-        request: &Parcel,
+        request: &TransferMessage,
         newest: &Offered,
         now: u64,
     ) -> Offered {
@@ -38,8 +38,8 @@ impl Receivers {
             receiver.snapshot.clone()
         });
         match (request, pinned) {
-            (Parcel::WantSnapshot(slot, _), Some(it)) if it.slot() == *slot => return it,
-            (Parcel::WantOffer | Parcel::WantSnapshot(..), _) => {
+            (TransferMessage::WantSnapshot(slot, _), Some(it)) if it.slot() == *slot => return it,
+            (TransferMessage::WantOffer | TransferMessage::WantSnapshot(..), _) => {
                 let (snapshot, needs) = (Some(newest.clone()), newest.slot());
                 self.0.insert(from, Receiver { snapshot, needs, received_at: now });
             }

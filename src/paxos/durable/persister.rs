@@ -120,7 +120,7 @@ impl<W: Wal> Persister<W> {
     ///
     /// If a step was dropped, repeated or reordered, or if an earlier commit failed.
     pub fn persist(&mut self, effects: Effects) -> Result<Released, W::Error> {
-        self.persist_heard(effects, &mut ())
+        self.persist_observed(effects, &mut ())
     }
 
     /// Like [`persist`](Persister::persist), and reports the records and their sync to an observer.
@@ -132,7 +132,7 @@ impl<W: Wal> Persister<W> {
     /// # Panics
     ///
     /// In the same cases as [`persist`](Persister::persist).
-    pub fn persist_heard(
+    pub fn persist_observed(
         &mut self,
         effects: Effects,
         observer: &mut impl Observer,

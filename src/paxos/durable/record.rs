@@ -166,7 +166,7 @@ impl Record {
 
     /// The total number of promises and votes that this record states, if any.
     #[must_use]
-    pub fn pledges(&self) -> Option<u64> {
+    pub fn commitments(&self) -> Option<u64> {
         if let Record::Standing { pledges, .. } | Record::Lost { pledges, .. } = self {
             Some(*pledges)
         } else {

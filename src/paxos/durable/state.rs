@@ -140,7 +140,7 @@ impl AcceptorState {
     /// only decided values and reports from peers.
     #[cfg(feature = "sim")]
     #[must_use]
-    pub(crate) fn is_mended(&self, whole: &AcceptorState) -> bool {
+    pub(crate) fn is_repair_of(&self, whole: &AcceptorState) -> bool {
         let plain = |state: &AcceptorState| AcceptorState {
             votes: state.votes.range(state.mark..).map(|(s, vote)| (*s, vote.clone())).collect(),
             peers: state
@@ -202,7 +202,7 @@ impl AcceptorState {
     /// The number of *commitments* that this store has made: promises, accepted runs, recovery
     /// responses, and its own recovery. The number only grows, so a lower one reveals lost records.
     #[must_use]
-    pub fn pledges(&self) -> u64 {
+    pub fn commitments(&self) -> u64 {
         self.commitments
     }
 

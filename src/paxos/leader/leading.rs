@@ -314,7 +314,7 @@ impl Replica {
 mod tests {
     use super::*;
     use crate::paxos::durable::{AcceptorState, Record};
-    use crate::paxos::message::{CanvassAnswer, Envelope, Message, PValue, Promise, Seal};
+    use crate::paxos::message::{Envelope, Message, PValue, PreVoteAnswer, Promise, Seal};
     use crate::paxos::{Ballot, Config, Incarnation, Input, Timing};
 
     /// Fails if a new leader refuses requests that arrive in the same batch as the last promise.
@@ -332,7 +332,7 @@ mod tests {
         let seal = || Seal { incarnation: Incarnation(1), known: Vec::new() };
         drop(replica.step(Input::Tick { elapsed: 1000 }));
         let (yes, promised, decided) = (true, None, Slot(0));
-        let answer = CanvassAnswer { round: 1, yes, promised, decided, seal: seal() };
+        let answer = PreVoteAnswer { round: 1, yes, promised, decided, seal: seal() };
         deliver(&mut replica, 1, answer.into());
         let ballot = replica.view().expect("it campaigns");
         for from in [0, 1] {
@@ -360,7 +360,7 @@ mod tests {
         let seal = || Seal { incarnation: Incarnation(1), known: Vec::new() };
         drop(replica.step(Input::Tick { elapsed: 1000 }));
         let (yes, promised, decided) = (true, None, Slot(0));
-        let answer = CanvassAnswer { round: 1, yes, promised, decided, seal: seal() };
+        let answer = PreVoteAnswer { round: 1, yes, promised, decided, seal: seal() };
         deliver(&mut replica, 2, answer.into());
         let ballot = replica.view().expect("it campaigns");
         let first = Ballot { round: 0, node: NodeId(0), incarnation: Incarnation(1) };

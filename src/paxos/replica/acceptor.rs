@@ -47,7 +47,7 @@ impl Acceptor {
             mark: self.state.mark(),
             accepted_in: self.state.present_chain().map(|chain| chain.ballot),
             accepted: self.state.accepted(),
-            pledges: self.state.pledges(),
+            pledges: self.state.commitments(),
             seal: self.seal(config),
         };
         fx.send(from, promise);
@@ -95,7 +95,7 @@ impl Acceptor {
         fx: &mut Effects,
     ) {
         if let Some(Chain { from, end, .. }) = chain {
-            let (pledges, seal) = (self.state.pledges(), self.seal(config));
+            let (pledges, seal) = (self.state.commitments(), self.seal(config));
             fx.send(to, Accepted { ballot, from, up_to: end, pledges, seal });
         }
     }
@@ -118,7 +118,7 @@ impl Acceptor {
         self.raise_mark(decided, fx);
         let (from, up_to) = (run.first, run.end());
         assert!(up_to <= self.state.mark(), "a vote that is not stored lies below the mark");
-        let (pledges, seal) = (self.state.pledges(), self.seal(config));
+        let (pledges, seal) = (self.state.commitments(), self.seal(config));
         fx.send(to, Accepted { ballot, from, up_to, pledges, seal });
     }
 

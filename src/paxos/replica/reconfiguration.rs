@@ -23,7 +23,7 @@ use crate::paxos::election::Election;
 use crate::paxos::leader::intake::Intake;
 use crate::paxos::leader::{Closing, Leadership};
 use crate::paxos::members::{Change, Impossible, Members};
-use crate::paxos::message::{Canvass, Decide, Handover, Message, Removed};
+use crate::paxos::message::{Decide, Handover, Message, PreVote, Removed};
 use crate::paxos::notice::Notice;
 use crate::paxos::stores::voting::VotingState;
 
@@ -51,7 +51,7 @@ impl Replica {
         let mut members = self.config.present().after(change)?;
         let known = self.acceptor.state.incarnations().into_iter();
         let known = known.chain([(self.config.node, self.config.incarnation)]);
-        members.stores = known.filter(|(node, _)| members.seat(*node).is_some()).collect();
+        members.stores = known.filter(|(node, _)| members.member(*node).is_some()).collect();
         members.stores.sort_unstable();
         Ok(members)
     }
@@ -169,7 +169,7 @@ impl Replica {
     pub(crate) fn finish_joining(&mut self, fx: &mut Effects) {
         if self.is_rejoining() && self.config.is_first_store() && self.has_entered() {
             let state = &mut self.acceptor.state;
-            let pledges = state.pledges();
+            let pledges = state.commitments();
             fx.record(state, Record::Standing { pledges, votes: true });
             self.voting = VotingState::asking(&self.config, self.config.incarnation);
             self.election = Election::new(&self.config, self.acceptor.promised(), self.now);
@@ -182,7 +182,7 @@ impl Replica {
     pub(super) fn on_pre_vote_as_non_voter(
         &mut self,
         from: NodeId,
-        request: &Canvass,
+        request: &PreVote,
         fx: &mut Effects,
     ) {
         self.learner.on_hint(from, request.decided);
@@ -294,7 +294,9 @@ mod tests {
     use super::*;
     use crate::paxos::doubles::NullWal;
     use crate::paxos::durable::AcceptorState;
-    use crate::paxos::{CatchUpAsk, Config, Envelope, Incarnation, Input, Persister, Seat, Timing};
+    use crate::paxos::{
+        CatchUpAsk, Config, Envelope, Incarnation, Input, MemberEntry, Persister, Timing,
+    };
 
     /// Starts node 2 on these records, delivers a message from node 3, and returns the replies.
     fn answers(records: Vec<Record>, message: Message) -> Vec<Message> {
@@ -312,7 +314,7 @@ mod tests {
     #[test]
     fn a_starting_member_catches_up_from_a_node_that_it_does_not_know() {
         let decided = Slot(9);
-        for report in [Canvass { round: 1, decided }.into(), CatchUpAsk { from: decided }.into()] {
+        for report in [PreVote { round: 1, decided }.into(), CatchUpAsk { from: decided }.into()] {
             let sent = answers(Vec::new(), report);
             assert!(sent.contains(&CatchUpAsk { from: Slot(0) }.into()), "{sent:?}");
         }
@@ -323,7 +325,7 @@ mod tests {
     fn an_unconfirmed_store_does_not_name_itself_after_a_change() {
         let config = Config::new(NodeId(2), Incarnation(1), 5, Timing::from_election(400));
         let members = Members::first(&config).after(&Change::Remove(NodeId(0))).expect("a member");
-        let request = Canvass { round: 1, decided: Slot(9) };
+        let request = PreVote { round: 1, decided: Slot(9) };
         let sent = answers(vec![Record::Members { at: Slot(5), members }], request.into());
         let store = |message: &Message| {
             if let Message::CanvassAnswer(it) = message { Some(it.seal.incarnation) } else { None }
@@ -344,7 +346,7 @@ mod tests {
         let (one, newer) = (NodeId(1), Incarnation(2));
         let leader = node(0, &[Record::Incarnation { node: one, incarnation: newer }]);
         let (address, store) = (bytes::Bytes::new(), Incarnation(1));
-        let member = Seat { id: NodeId(3), address, is_witness: false, votes: false, store };
+        let member = MemberEntry { id: NodeId(3), address, is_witness: false, votes: false, store };
         let members = leader.members_after(&Change::Learn(member)).expect("the next id");
         let (mut joined, mut old) = (node(3, &[]), node(1, &[]));
         drop(joined.step(Input::Members(Slot(5), members.clone())));

@@ -90,7 +90,7 @@ impl Replica {
 
     /// Whether this node is running a pre-vote.
     #[must_use]
-    pub fn is_canvassing(&self) -> bool {
+    pub fn is_in_pre_vote(&self) -> bool {
         matches!(self.leadership, Leadership::None) && self.election.is_in_pre_vote()
     }
 

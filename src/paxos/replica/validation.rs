@@ -6,7 +6,7 @@
 //! growth. Byzantine faults are out of scope: peers may have bugs, but are trusted not to lie.
 
 use crate::paxos::ballot::{Ballot, Slot};
-use crate::paxos::message::{Message, PValue, Promise, Run, Testimony};
+use crate::paxos::message::{Message, PValue, Promise, RecoveryResponse, Run};
 
 /// The highest valid round: a hundred thousand years of one campaign per microsecond.
 const ROUND_MAX: u64 = 1 << 62;
@@ -81,7 +81,7 @@ fn is_valid_promise(promise: &Promise) -> bool {
 }
 
 /// Whether no vote lies above the promise, and the chain of accepted commands has a valid range.
-fn is_valid_recovery_response(response: &Testimony) -> bool {
+fn is_valid_recovery_response(response: &RecoveryResponse) -> bool {
     let chain = response.chain.is_none_or(|chain| chain.from <= chain.end && chain.end <= SLOT_MAX);
     let accepted_in = response.chain.map(|chain| chain.ballot);
     let promised =

@@ -19,7 +19,7 @@ use super::voting::VotingState;
 use crate::paxos::ballot::{NodeId, Slot};
 use crate::paxos::command::{ClientId, Command, RequestNumber};
 use crate::paxos::durable::Effects;
-use crate::paxos::message::{CanvassAnswer, CatchUpAsk, ForkCheck, Message};
+use crate::paxos::message::{CatchUpAsk, ForkCheck, Message, PreVoteAnswer};
 use crate::paxos::notice::Notice;
 use crate::paxos::probe::is_probe;
 use crate::paxos::replica::Replica;
@@ -31,7 +31,7 @@ impl Replica {
     /// Sends a fork check in reply to a catch-up request or a pre-vote answer. Pre-vote answers are
     /// included because a fork of exactly this node's length never takes part in catch-up.
     pub(crate) fn send_fork_check_if_due(&self, from: NodeId, message: &Message, fx: &mut Effects) {
-        if let Message::CanvassAnswer(CanvassAnswer { decided, .. })
+        if let Message::CanvassAnswer(PreVoteAnswer { decided, .. })
         | Message::CatchUpAsk(CatchUpAsk { from: decided }) = message
             && !is_probe(*decided)
         {
@@ -66,7 +66,7 @@ impl Replica {
         };
         if is_outdated && (check.since <= decided || check.requests.iter().any(differs)) {
             self.voting = VotingState::Stopped;
-            fx.notify(Notice::Forgot { by: from, told: 0, held: state.pledges() });
+            fx.notify(Notice::Forgot { by: from, told: 0, held: state.commitments() });
         } else if let Some((store, pledges)) = check.pledges
             && store == self.config.incarnation
         {
@@ -87,8 +87,8 @@ mod tests {
     use crate::paxos::doubles::NullWal;
     use crate::paxos::testing::command;
     use crate::paxos::{
-        AcceptorState, Ballot, Change, Config, Envelope, Heartbeat, Incarnation, Input, Members,
-        Persister, Record, Seat, Timing,
+        AcceptorState, Ballot, Change, Config, Envelope, Heartbeat, Incarnation, Input,
+        MemberEntry, Members, Persister, Record, Timing,
     };
 
     const STORE: Incarnation = Incarnation(1);
@@ -107,7 +107,8 @@ mod tests {
     /// commitments of node 1.
     fn current() -> Replica {
         let address = bytes::Bytes::new();
-        let member = Seat { id: NEW, address, is_witness: false, votes: false, store: STORE };
+        let member =
+            MemberEntry { id: NEW, address, is_witness: false, votes: false, store: STORE };
         let mut members = Members::first(&config(NEW));
         let mut records = vec![learned(0, 0..10)];
         for (slot, change) in [(10, Change::Learn(member)), (11, Change::Vote(NEW))] {

@@ -30,7 +30,7 @@ use super::voting::VotingState;
 use crate::paxos::ballot::{Incarnation, NodeId};
 use crate::paxos::durable::Effects;
 use crate::paxos::election::Election;
-use crate::paxos::message::{Message, Recall, Recollection};
+use crate::paxos::message::{Message, Recall, RollbackReport};
 use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
 
@@ -105,7 +105,7 @@ impl Replica {
         }
     }
 
-    fn on_founders_answer(&mut self, from: NodeId, answer: &Recollection, fx: &mut Effects) {
+    fn on_founders_answer(&mut self, from: NodeId, answer: &RollbackReport, fx: &mut Effects) {
         let VotingState::Founding(Founding { of, .. }) = self.voting else { return };
         if let Some(earlier) = self.other_store(&answer.seal) {
             self.voting = VotingState::Stopped;
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
     use crate::paxos::doubles::NullWal;
     use crate::paxos::{
-        AcceptorState, Canvass, Change, Config, Envelope, Input, Members, Persister, Record, Slot,
+        AcceptorState, Change, Config, Envelope, Input, Members, Persister, PreVote, Record, Slot,
         Timing,
     };
 
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn a_message_from_a_later_member_stops_a_founding_store() {
         let mut replica = founding(0, NEW);
-        let message = Canvass { round: 1, decided: Slot(9) }.into();
+        let message = PreVote { round: 1, decided: Slot(9) }.into();
         drop(replica.step(Input::Message(Envelope { from: NodeId(3), to: NodeId(0), message })));
         assert!(replica.is_stopped());
     }

@@ -62,7 +62,7 @@ use super::voting::{Admission, Rejoining, VotingState};
 use crate::paxos::ballot::{Ballot, NodeId, Slot};
 use crate::paxos::durable::{Effects, Record};
 use crate::paxos::election::Election;
-use crate::paxos::message::{PValue, Recollection, Rejoin, Testimony};
+use crate::paxos::message::{PValue, RecoveryResponse, Rejoin, RollbackReport};
 use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
 
@@ -90,7 +90,7 @@ impl Replica {
         if self.record_store(from, to, fx) == Admission::Replaced {
             let mut seal = self.acceptor.seal(&self.config);
             seal.known.retain(|(node, _)| *node == from);
-            fx.send_early(from, Recollection { of: to, life: 0, pledges: 0, seal });
+            fx.send_early(from, RollbackReport { of: to, life: 0, pledges: 0, seal });
             return;
         }
         self.record_address(from, to, rejoin.address.as_ref(), fx);
@@ -100,14 +100,14 @@ impl Replica {
         }
         self.acceptor.raise_mark(self.learner.decided(), fx);
         let state = &self.acceptor.state;
-        let response = Testimony {
+        let response = RecoveryResponse {
             to,
             promised: state.promised(),
             mark: state.mark(),
             chain: state.present_chain(),
             accepted: state.accepted(),
             remembered: self.remembered(from, to),
-            pledges: state.pledges(),
+            pledges: state.commitments(),
             seal: self.acceptor.seal(&self.config),
         };
         fx.send(from, response);
@@ -116,7 +116,7 @@ impl Replica {
     pub(crate) fn on_recovery_response(
         &mut self,
         from: NodeId,
-        response: Testimony,
+        response: RecoveryResponse,
         fx: &mut Effects,
     ) {
         if response.to != self.config.incarnation
@@ -142,7 +142,7 @@ impl Replica {
     /// caught up to the highest decided mark in the responses.
     fn import(&mut self, fx: &mut Effects) {
         let VotingState::Rejoining(rejoining) = &self.voting else { return };
-        let needed = self.config.testimonies();
+        let needed = self.config.recovery_quorum();
         if rejoining.responses.len() < needed || self.learner.decided() < rejoining.mark() {
             return;
         }

@@ -37,7 +37,7 @@ use super::voting::{RollbackCheck, VotingState};
 use crate::paxos::ballot::{Incarnation, NodeId};
 use crate::paxos::durable::{Effects, Record};
 use crate::paxos::leader::Leadership;
-use crate::paxos::message::{Pledged, Recall, Recollection, Seal};
+use crate::paxos::message::{CommitmentReport, Recall, RollbackReport, Seal};
 use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
 
@@ -92,9 +92,9 @@ impl Replica {
             let pledges = self.remembered(node, store);
             (pledges > 0).then_some((node, store, pledges))
         };
-        let report = Pledged {
+        let report = CommitmentReport {
             incarnation: self.config.incarnation,
-            pledges: state.pledges(),
+            pledges: state.commitments(),
             others: self.config.peers().filter_map(known).collect(),
         };
         // Learners need the counts too, because they answer rollback checks once they are promoted.
@@ -106,7 +106,7 @@ impl Replica {
     pub(crate) fn on_commitment_report(
         &mut self,
         from: NodeId,
-        report: &Pledged,
+        report: &CommitmentReport,
         fx: &mut Effects,
     ) {
         self.record_store(from, report.incarnation, fx);
@@ -184,9 +184,9 @@ impl Replica {
             if self.is_founding() {
                 // A founding store may not know earlier stores, so it must not spread its list.
                 seal.known.retain(|(node, _)| *node == from);
-                return fx.send(from, Recollection { of, life, pledges, seal });
+                return fx.send(from, RollbackReport { of, life, pledges, seal });
             }
-            fx.send_early(from, Recollection { of, life, pledges, seal });
+            fx.send_early(from, RollbackReport { of, life, pledges, seal });
             // The peer may have ignored an earlier Prepare, because it could not vote yet.
             self.send_prepare(from, fx);
         }
@@ -206,7 +206,7 @@ impl Replica {
     pub(crate) fn on_rollback_report(
         &mut self,
         from: NodeId,
-        report: &Recollection,
+        report: &RollbackReport,
         fx: &mut Effects,
     ) {
         let (mine, of) = (self.config.incarnation, report.of);
@@ -233,7 +233,7 @@ impl Replica {
 
     /// Returns a different store of this node that `seal` names, if this store has never voted.
     pub(super) fn other_store(&self, seal: &Seal) -> Option<Incarnation> {
-        let is_new = self.acceptor.state.pledges() == 0 && self.acceptor.state.is_fit();
+        let is_new = self.acceptor.state.commitments() == 0 && self.acceptor.state.is_fit();
         let mut own = seal.known.iter().filter(|(node, _)| *node == self.config.node);
         let (_, known) = own.next().filter(|_| is_new)?;
         let is_other = *known != Incarnation::NONE && *known != self.config.incarnation;
@@ -242,7 +242,7 @@ impl Replica {
 
     /// Stops this node for good if a peer remembers more promises and votes than this store holds.
     pub(crate) fn check_commitments(&mut self, by: NodeId, told: u64, fx: &mut Effects) {
-        let held = self.acceptor.state.pledges();
+        let held = self.acceptor.state.commitments();
         if told > held {
             self.voting = VotingState::Stopped;
             fx.notify(Notice::Forgot { by, told, held });
@@ -344,7 +344,8 @@ mod tests {
         ] {
             let mut five = Five::start();
             assert!(five.asks(me.0, &[1, 2]));
-            let message = Pledged { incarnation: STORE, pledges: 1, others: vec![report] }.into();
+            let message =
+                CommitmentReport { incarnation: STORE, pledges: 1, others: vec![report] }.into();
             five.step(me, Input::Message(Envelope { from: leader, to: me, message }));
             assert_eq!(five.asks(me.0, &[]), votes, "{report:?}");
         }

@@ -16,7 +16,7 @@ use crate::paxos::config::Config;
 use crate::paxos::durable::{AcceptorState, Effects, Record};
 use crate::paxos::leader::Leadership;
 use crate::paxos::members::Members;
-use crate::paxos::message::{Message, Seal, Testimony};
+use crate::paxos::message::{Message, RecoveryResponse, Seal};
 use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
 
@@ -59,7 +59,7 @@ pub(crate) struct RollbackCheck {
 /// The recovery responses that a replacement store has collected.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rejoining {
-    pub(crate) responses: BTreeMap<NodeId, Testimony>,
+    pub(crate) responses: BTreeMap<NodeId, RecoveryResponse>,
     /// The time at which silent nodes are asked again.
     pub(crate) due: u64,
 }
@@ -84,7 +84,7 @@ impl VotingState {
         if !state.is_fit() {
             VotingState::Rejoining(Rejoining::default())
         } else {
-            let has_voted = state.pledges() > 0;
+            let has_voted = state.commitments() > 0;
             let of = if has_voted { config.incarnation } else { Incarnation::NONE };
             VotingState::asking(config, of)
         }
@@ -118,7 +118,7 @@ impl VotingState {
                 check.answers.retain(|from, store| *from != node || *store >= older_than);
             }
             VotingState::Rejoining(rejoining) => {
-                let holds = |from: &NodeId, response: &mut Testimony| {
+                let holds = |from: &NodeId, response: &mut RecoveryResponse| {
                     *from != node || response.seal.incarnation >= older_than
                 };
                 rejoining.responses.retain(holds);

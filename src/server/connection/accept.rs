@@ -14,8 +14,8 @@ use super::client;
 use super::limits::Permit;
 use crate::node::Event;
 use crate::server::Shared;
-use crate::server::transport::incoming::{Incoming, Refused, Sink, hear_peer, meet};
-use crate::server::transport::{HELLO_PATIENCE, prepare};
+use crate::server::transport::incoming::{Incoming, Refused, Sink, meet, read_peer};
+use crate::server::transport::{HELLO_TIMEOUT, prepare};
 use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting};
 
@@ -76,7 +76,7 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pe
     let refusals = shared.refusals.clone();
     let is_member_host = shared.book.has_member_on(address);
     let taking = authentication::take(stream, shared.book.tls(), is_member_host);
-    let stream = match timeout(HELLO_PATIENCE, taking).await {
+    let stream = match timeout(HELLO_TIMEOUT, taking).await {
         Ok(Ok(Some(stream))) => stream,
         Ok(Ok(None)) | Err(_) => return,
         Ok(Err(reason)) => {
@@ -111,7 +111,7 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pe
                     why = Principal::denied(principal) => revoked = Some(why),
                 }
             };
-            let reading = hear_peer(
+            let reading = read_peer(
                 from,
                 &shared.identity,
                 frames,

@@ -272,7 +272,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                     self.recovery_log.record_response(&event, self.node.replica().config());
                     events.push(event);
                 }
-                Job::Receiving(from) => self.node.note_receiving(from),
+                Job::Receiving(from) => self.node.on_partial_message(from),
                 Job::Client(event, reply) => {
                     let event = self.route(event, reply);
                     self.batcher.add(event, waiting.bytes);
@@ -452,7 +452,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 }
                 Output::Moved(node, address) => {
                     let address = String::from_utf8_lossy(&address);
-                    self.book.hear_of(node, &address);
+                    self.book.record_address(node, &address);
                     tracing::info!(
                         target: LOG_TARGET,
                         peer = node.0, "node {} has moved to {address}", node.0

@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(present(), None, "and connects again");
         drop(second);
         assert_eq!(present(), Some(vec![1]));
-        book.hear(NodeId(7), incarnation, "127.0.0.1:1");
+        book.record_own_address(NodeId(7), incarnation, "127.0.0.1:1");
         let later = peers.register_inbound(NodeId(7));
         assert_eq!(present(), Some(vec![1, 7]));
         drop((later, peers.register_inbound(NodeId(1))));

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::jobs::{Job, JobQueue};
-use crate::node::{Draft, Event};
+use crate::node::{Event, PendingSnapshot};
 use crate::rsm::SnapshotStore;
 
 const LOG_TARGET: &str = "indelible::server::snapshot_writer";
 
 /// The handle through which pending snapshots are sent to the writer thread.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotWriter(Sender<Draft>);
+pub(crate) struct SnapshotWriter(Sender<PendingSnapshot>);
 
 impl SnapshotWriter {
     /// Queues a snapshot. If the writer has failed, it has already reported that to the event loop.
-    pub(crate) fn submit(&self, snapshot: Draft) {
+    pub(crate) fn submit(&self, snapshot: PendingSnapshot) {
         let _ = self.0.send(snapshot);
     }
 }
@@ -36,8 +36,8 @@ pub(crate) fn start<K: SnapshotStore + Send + 'static>(
     Ok(SnapshotWriter(snapshots))
 }
 
-fn write_all(mut store: impl SnapshotStore, snapshots: &Receiver<Draft>, jobs: &JobQueue) {
-    for Draft { slot, archive, bytes } in snapshots {
+fn write_all(mut store: impl SnapshotStore, queue: &Receiver<PendingSnapshot>, jobs: &JobQueue) {
+    for PendingSnapshot { slot, archive, bytes } in queue {
         let job = match store.keep(slot, archive, &bytes) {
             Ok(older) => {
                 tracing::debug!(target: LOG_TARGET, %slot, %archive, "snapshot");

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::replacement::above;
 use crate::client::{MemberAnswer, Present, Probe};
 use crate::cluster::Cluster;
-use crate::paxos::{Change, Incarnation, Members, NodeId, Seat, Slot};
+use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
@@ -123,8 +123,10 @@ pub async fn change_members(
 /// Whether `change` is already in effect in these members.
 fn is_in_effect(members: &Members, change: &Change) -> bool {
     match change {
-        Change::Learn(new) => members.seat(new.id).is_some_and(|member| member.store == new.store),
-        Change::Vote(node) => members.seat(*node).is_some_and(|member| member.votes),
+        Change::Learn(new) => {
+            members.member(new.id).is_some_and(|member| member.store == new.store)
+        }
+        Change::Vote(node) => members.member(*node).is_some_and(|member| member.votes),
         Change::Remove(node) => members.has_removed(*node),
     }
 }
@@ -161,10 +163,10 @@ pub async fn join(
     check_address(&newcomer.address).map_err(ChangeError::Refused)?;
     folder::check(path, options)?;
     let mut facts = facts(cluster, JOIN_TIMEOUT).await?;
-    let earlier = facts.present.as_ref().and_then(|(_, members)| members.seat(id));
+    let earlier = facts.present.as_ref().and_then(|(_, members)| members.member(id));
     let first = Identity::of_first_store(&name, id).incarnation;
     let incarnation = first.max(above(earlier.map_or(Incarnation::NONE, |member| member.store)));
-    let member = Seat {
+    let member = MemberEntry {
         id,
         address: newcomer.address.clone().into(),
         is_witness: newcomer.is_witness,
@@ -266,7 +268,7 @@ pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
     let me = shared.identity.node;
     let (mut pause, mut logged) = (RETRY_DELAY.0, None);
     while let Some((since, members)) = shared.members().await {
-        if members.seat(me).is_none_or(|member| member.votes) {
+        if members.member(me).is_none_or(|member| member.votes) {
             return;
         }
         let cluster = Present::in_log(&cluster, Some((since, members))).cluster;
@@ -302,7 +304,7 @@ mod tests {
     /// Fails if a repeated request is refused, or if a new store passes for a lost one.
     #[test]
     fn a_change_that_was_made_is_known_again() {
-        let member = |id, votes, store| Seat {
+        let member = |id, votes, store| MemberEntry {
             id: NodeId(id),
             address: "a:1".into(),
             is_witness: false,

@@ -35,7 +35,7 @@ impl LeadershipTransfers {
         to: Option<NodeId>,
         done: Done,
     ) -> Option<Event> {
-        match node.heir(to) {
+        match node.successor(to) {
             Ok(target) => {
                 self.0.push((target, done));
                 Some(Event::Handover(target))

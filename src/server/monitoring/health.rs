@@ -90,35 +90,14 @@ pub(super) mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::paxos::{Digest, Incarnation, NodeId, Slot};
+    use crate::paxos::Slot;
     use crate::server::{Commits, Counts};
-    use crate::wire::client::{NodeStatus, Role};
+    use crate::wire::client::NodeStatus;
 
     pub(in crate::server::monitoring) fn stats() -> Stats {
-        let status = NodeStatus {
-            node: NodeId(0),
-            incarnation: Incarnation(1),
-            members: 3,
-            role: Role::Follower,
-            ballot: None,
-            leader: Some(NodeId(1)),
-            decided: Slot(9),
-            applied: Slot(9),
-            end: Slot(9),
-            holes: Vec::new(),
-            catching_up: false,
-            outstanding: 0,
-            digest: Digest { slot: Slot(9), hash: 0 },
-            trimmed: Slot(0),
-            transfer: None,
-            votes: true,
-            stores: Vec::new(),
-            silences: Vec::new(),
-            leaderless: None,
-        };
         Stats {
             at: Instant::now(),
-            status,
+            status: NodeStatus::idle(0, 3, Some(1), Slot(9)),
             view: None,
             missing_slots: 0,
             snapshot: Slot(0),

@@ -120,7 +120,7 @@ impl RecoveryLog {
                  {decided}"
             );
         }
-        let needed = config.testimonies();
+        let needed = config.recovery_quorum();
         let no_vote = "this store replaces a lost one and does not vote yet";
         let has = match self.responders.len() {
             0 => "none has reported yet".to_owned(),

@@ -119,7 +119,7 @@ pub struct Histogram {
 impl Meter {
     /// Returns the newest statistics, or `None` while the node reads its log.
     #[must_use]
-    pub fn figures(&self) -> Option<Arc<Stats>> {
+    pub fn stats(&self) -> Option<Arc<Stats>> {
         self.stats.borrow().clone()
     }
 
@@ -152,7 +152,7 @@ impl Meter {
     /// thus detect a blocked runtime as well as a blocked event loop.
     #[cfg(feature = "cli")]
     pub(super) fn observed_stats(&self) -> Option<Stats> {
-        let stats = Stats::clone(&*self.figures()?);
+        let stats = Stats::clone(&*self.stats()?);
         let at = self.noticed.borrow().map_or(stats.at, |noticed| noticed.min(stats.at));
         Some(Stats { at, ..stats })
     }

@@ -299,7 +299,7 @@ async fn clients_leave_a_leader_whose_disk_has_stalled() {
         timeout(TEST_TIMEOUT, ticket.reply()).await.expect("in time").expect("applied").slot
     };
     assert_eq!(send("a").await, Slot(0));
-    let mut status = client.standing();
+    let mut status = client.status();
     let leads = status.wait_for(|status| status.connected == status.leader).await;
     let leader = leads.expect("lives").leader.expect("somebody leads");
     assert_eq!(servers.probe(leader).await.status().await.expect("answers").role, Role::Leader);

@@ -26,7 +26,7 @@ impl StateMachine for Inflating {
         let (kind, size) = str::from_utf8(command).expect("text").split_once(' ').expect("a size");
         let bytes = vec![self.0; size.parse().expect("a number")];
         match kind {
-            "notice" => context.tell(context.session, bytes),
+            "notice" => context.notify(context.session, bytes),
             "entry" => context.archive.append(context.at, bytes.into()),
             _ => return bytes,
         }

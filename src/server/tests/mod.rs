@@ -212,7 +212,7 @@ async fn a_leader_that_stops_hands_over_first() {
     send().await;
     // By then all have answered a heartbeat.
     tokio::time::sleep(Duration::from_millis(150)).await;
-    let leader = client.standing().borrow().leader.expect("it has answered");
+    let leader = client.status().borrow().leader.expect("it has answered");
     let before =
         running.probe(leader).await.status().await.expect("answers").ballot.expect("leads");
     let at = usize::from(leader.0);

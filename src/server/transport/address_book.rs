@@ -178,7 +178,7 @@ impl AddressBook {
     #[must_use]
     pub fn is_listed(&self, node: NodeId) -> bool {
         match &*self.present() {
-            Some(members) => members.seat(node).is_some(),
+            Some(members) => members.member(node).is_some(),
             None => self.entries.borrow().get(&node).is_some_and(|entry| entry.listed.is_some()),
         }
     }
@@ -188,7 +188,7 @@ impl AddressBook {
     }
 
     /// Records the address that a node has reported itself.
-    pub fn hear(&self, node: NodeId, store: Incarnation, address: &str) {
+    pub fn record_own_address(&self, node: NodeId, store: Incarnation, address: &str) {
         self.entries.send_if_modified(|entries| {
             let entry = entries.entry(node).or_insert_with(|| Entry::new(None, address.to_owned()));
             let before = entry.clone();
@@ -201,7 +201,7 @@ impl AddressBook {
     }
 
     /// Records a member's address from a peer or the disk, unless the member has reported its own.
-    pub fn hear_of(&self, node: NodeId, address: &str) {
+    pub fn record_address(&self, node: NodeId, address: &str) {
         self.change(node, |entry| {
             if entry.reported_by.is_none() {
                 address.clone_into(&mut entry.address);
@@ -245,7 +245,7 @@ impl AddressBook {
 
     /// Records the IP address of a connected member, whose listed address may be a host name. Also
     /// sets the connection's TCP user timeout.
-    pub fn note_connection(&self, node: NodeId, stream: &TcpStream) {
+    pub fn record_connection(&self, node: NodeId, stream: &TcpStream) {
         // If the connection is already over, its next use shows the error.
         let _ = self.silence.map(|silence| super::give_up_after(stream, silence));
         if let Ok(machine) = stream.peer_addr() {
@@ -333,13 +333,13 @@ impl AddressBook {
     }
 
     /// Records the protocol of a member that has answered a call.
-    pub fn note_protocol(&self, node: NodeId, protocol: u16) {
+    pub fn set_protocol(&self, node: NodeId, protocol: u16) {
         self.change(node, |entry| entry.protocol = protocol.min(NEWEST));
     }
 
     /// Records the protocol version in a member's hello, but never lowers the known version. The
     /// member may only use an old version because this node refused a newer one before its upgrade.
-    pub fn hear_protocol(&self, node: NodeId, protocol: u16) {
+    pub fn raise_protocol(&self, node: NodeId, protocol: u16) {
         self.change(node, |entry| entry.protocol = entry.protocol.max(protocol.min(NEWEST)));
     }
 
@@ -380,7 +380,7 @@ impl AddressBook {
     }
 
     /// Records that another member knows a newer store of this node.
-    pub fn note_replaced(&self, by: Incarnation) {
+    pub fn record_replaced(&self, by: Incarnation) {
         self.replaced.send_replace(Some(by));
     }
 
@@ -420,14 +420,14 @@ mod tests {
     fn a_member_is_where_its_newest_store_says() {
         let book = book();
         assert_eq!(address(&book), "a:1");
-        book.hear_of(NODE, "b:1");
+        book.record_address(NODE, "b:1");
         assert_eq!((address(&book), book.found()), ("b:1".into(), vec![(NODE, "b:1".into())]));
-        book.hear(NODE, Incarnation(5), "c:1");
-        book.hear_of(NODE, "b:1");
+        book.record_own_address(NODE, Incarnation(5), "c:1");
+        book.record_address(NODE, "b:1");
         assert_eq!(address(&book), "c:1");
-        book.hear(NODE, Incarnation(4), "a:1");
+        book.record_own_address(NODE, Incarnation(4), "a:1");
         assert_eq!(address(&book), "c:1", "an older store");
-        book.hear(NODE, Incarnation(5), "a:1");
+        book.record_own_address(NODE, Incarnation(5), "a:1");
         assert_eq!((address(&book), book.found()), ("a:1".into(), vec![(NODE, "a:1".into())]));
     }
 
@@ -436,12 +436,12 @@ mod tests {
     #[tokio::test]
     async fn a_member_is_called_with_its_protocol_until_it_shows_a_newer_one() {
         let book = book();
-        book.hear_protocol(NODE, 3);
+        book.raise_protocol(NODE, 3);
         assert_eq!(book.protocol(NODE), NEWEST, "it may mean us");
-        book.note_protocol(NODE, 3);
-        book.hear_protocol(NODE, 3);
+        book.set_protocol(NODE, 3);
+        book.raise_protocol(NODE, 3);
         assert_eq!((book.protocol(NODE), book.protocol(NodeId(0))), (3, NEWEST));
-        book.hear_protocol(NODE, NEWEST + 1);
+        book.raise_protocol(NODE, NEWEST + 1);
         assert_eq!(book.protocol(NODE), NEWEST);
         book.outgrows(NODE, 3).await;
     }
@@ -461,7 +461,7 @@ mod tests {
         assert!(!book.has_member_on(machine("10.0.0.2")));
         book.record_machine(NODE, machine("::ffff:10.0.0.2"));
         assert!(book.has_member_on(machine("10.0.0.2")));
-        book.hear(NODE, Incarnation(1), "10.0.0.3:7000");
+        book.record_own_address(NODE, Incarnation(1), "10.0.0.3:7000");
         assert!(book.has_member_on(machine("10.0.0.3")));
     }
 

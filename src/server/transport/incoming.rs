@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use super::address_book::AddressBook;
-use super::{Frames, HELLO_PATIENCE};
+use super::{Frames, HELLO_TIMEOUT};
 use crate::cluster::describe_identity;
 use crate::cluster::is_address;
 use crate::node::Event;
@@ -65,7 +65,7 @@ pub trait Sink: Send + Sync {
 
     /// Reports that a peer's message is still arriving, as happens on a slow link. Failure
     /// detectors should count the report as a sign that the peer is alive.
-    fn note_receiving(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
+    fn on_partial_message(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
         async {}
     }
 }
@@ -159,7 +159,7 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
         SinkExt::<Bytes>::flush(&mut frames).await
     };
     // A refused caller may have gone already, so an error while sending does not matter yet.
-    let sent = timeout(HELLO_PATIENCE, answering).await;
+    let sent = timeout(HELLO_TIMEOUT, answering).await;
     let admitted = admitted.map_err(Refused::Unwelcome)?;
     sent.map_err(|_| Refused::Silent)?.map_err(|_| Refused::Silent)?;
     let introduction = if is_introduced {
@@ -176,8 +176,8 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
             if !book.is_listed(from) && !introduction.explains(from, &mine) {
                 return Err(Refused::Unwelcome(is_no_member(from, me)));
             }
-            book.hear(from, store, &address);
-            book.hear_protocol(from, hello.protocol);
+            book.record_own_address(from, store, &address);
+            book.raise_protocol(from, hello.protocol);
             frames.codec_mut().set_max_frame_length(frame::PEER_BYTES_MAX);
             Incoming::Peer(from, store, frames)
         }
@@ -194,7 +194,7 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
 async fn read<T: DeserializeOwned>(
     frames: &mut Frames<impl AsyncRead + Unpin>,
 ) -> Result<T, Refused> {
-    let bytes = timeout(HELLO_PATIENCE, frames.next()).await.map_err(|_| Refused::Silent)?;
+    let bytes = timeout(HELLO_TIMEOUT, frames.next()).await.map_err(|_| Refused::Silent)?;
     let bytes = bytes.ok_or(Refused::Silent)?;
     let bytes = bytes.map_err(|error| Refused::Foreign(error.to_string()))?;
     frame::open(&bytes).map_err(|error| Refused::Foreign(error.to_string()))
@@ -231,7 +231,7 @@ fn admit<P>(
 /// # Errors
 ///
 /// Returns a description of the fault if a frame was invalid.
-pub async fn hear_peer(
+pub async fn read_peer(
     from: NodeId,
     me: &Identity,
     frames: Frames<impl AsyncRead + Unpin>,
@@ -277,7 +277,7 @@ async fn read_messages(
             frame.map(Some)
         });
         let Some(frame) = read.await else {
-            sink.note_receiving(from).await;
+            sink.on_partial_message(from).await;
             continue;
         };
         let bytes = match frame {

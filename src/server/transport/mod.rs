@@ -30,7 +30,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 pub use crate::compat::transport::*;
 
 /// The time limit for each step of the handshake, in which the other end identifies itself.
-pub const HELLO_PATIENCE: Duration = Duration::from_secs(5);
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection whose data is divided into frames.
 pub type Frames<S = TcpStream> = Framed<S, LengthDelimitedCodec>;

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::address_book::AddressBook;
 use super::frame_queue::FrameQueue;
 use super::incoming::Identity;
-use super::{Frames, HELLO_PATIENCE, prepare};
+use super::{Frames, HELLO_TIMEOUT, prepare};
 use crate::cluster::Member;
 use crate::net::tls::{self, Peer, Stream, WriteHalf, alert};
 use crate::paxos::{Envelope, Incarnation, NodeId};
@@ -246,9 +246,9 @@ impl Dialler {
                 Some(Ok(Answer::Welcome(stream, protocol, found))) => {
                     wait = BACKOFF.0;
                     self.logged = None;
-                    self.book.note_connection(self.peer.id, stream.socket());
+                    self.book.record_connection(self.peer.id, stream.socket());
                     for (node, address) in found {
-                        self.book.hear_of(node, &address);
+                        self.book.record_address(node, &address);
                     }
                     if self.run_connection(stream, protocol).await.is_none() {
                         return;
@@ -258,7 +258,7 @@ impl Dialler {
                     self.log_failure("refused: a newer store of this node is on record".to_owned());
                     if by > self.me.incarnation {
                         self.book.record_other_store(self.peer.id);
-                        self.book.note_replaced(by);
+                        self.book.record_replaced(by);
                     }
                 }
                 Some(Ok(Answer::Conflict(conflict))) => {
@@ -382,14 +382,14 @@ pub(crate) async fn dial(
                 return Ok(match book.conflict(&me, peer.id, &theirs) {
                     Some(conflict) => Answer::Conflict(conflict),
                     None => {
-                        book.note_protocol(peer.id, theirs.protocol);
+                        book.set_protocol(peer.id, theirs.protocol);
                         Answer::Welcome(stream, theirs.protocol.min(NEWEST), found)
                     }
                 });
             }
             Greeting::Refused(reason) => match speaks_only(&reason) {
                 Some(older) if older < protocol => {
-                    book.note_protocol(peer.id, older);
+                    book.set_protocol(peer.id, older);
                     protocol = older;
                 }
                 _ => return Err(format!("{BY_PEER}{reason}")),
@@ -439,7 +439,7 @@ async fn introduce(
 }
 
 async fn read<T: DeserializeOwned>(frames: &mut Frames<Stream>) -> Result<T, String> {
-    let answer = timeout(HELLO_PATIENCE, frames.next()).await;
+    let answer = timeout(HELLO_TIMEOUT, frames.next()).await;
     let answer = answer.map_err(|_| "no greeting".to_owned())?.ok_or("hung up on our hello")?;
     let answer = answer.map_err(|error| alert(&error).unwrap_or_else(|| error.to_string()))?;
     frame::open(&answer).map_err(|error| error.to_string())

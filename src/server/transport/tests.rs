@@ -10,17 +10,18 @@ use futures_util::StreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::Frames;
 use super::address_book::AddressBook;
-use super::incoming::{Identity, Incoming, PeerConnection, Refused, Sink, greet, hear_peer};
+use super::incoming::{Identity, Incoming, PeerConnection, Refused, Sink, greet, read_peer};
 use super::listener::listen;
 use super::outgoing::{Answer, Outgoing, QUEUE_BYTES_MAX, dial};
 use crate::cluster::Member;
 use crate::node::Event;
 use crate::paxos::{
-    Accept, Ballot, Canvass, ClientId, Command, Envelope, Incarnation, Message, NodeId, Request,
+    Accept, Ballot, ClientId, Command, Envelope, Incarnation, Message, NodeId, PreVote, Request,
     RequestNumber, Run, Slot,
 };
 use crate::wire::drop::Loss;
@@ -39,7 +40,7 @@ fn identity(cluster: &str, node: u16) -> Identity {
 }
 
 fn pre_vote(round: u64) -> Envelope {
-    let message = Canvass { round, decided: Slot(0) }.into();
+    let message = PreVote { round, decided: Slot(0) }.into();
     Envelope { from: NodeId(0), to: NodeId(1), message }
 }
 
@@ -104,13 +105,7 @@ async fn a_share_is_lost_and_the_connection_stays() {
     let book = book(&peer);
     let outgoing = Outgoing::start(peer, identity("room", 0), loss.dropper(0, 1), book);
     let frames = answer(&listener).await;
-    let (sink, mut events) = mpsc::unbounded_channel();
-    let hearing = tokio::spawn(async move {
-        let (me, ear) = (identity("room", 1), PeerConnection::default());
-        hear_peer(NodeId(0), &me, frames, &ear, &Events(sink), pending())
-            .await
-            .expect("well-formed");
-    });
+    let (reading, mut events) = spawn_reader(frames);
     first_words(&outgoing, &mut events).await;
     (1..1000).for_each(|round| outgoing.send(pre_vote(round)));
     within(async {
@@ -120,7 +115,7 @@ async fn a_share_is_lost_and_the_connection_stays() {
     })
     .await;
     drop(outgoing);
-    within(hearing).await.expect("ends");
+    within(reading).await.expect("ends");
     let mut received = Vec::new();
     while let Ok(event) = events.try_recv() {
         if matches!(event, Event::Reset(_)) {
@@ -134,10 +129,17 @@ async fn a_share_is_lost_and_the_connection_stays() {
     assert!(received.is_sorted() && (400..600).contains(&count), "{count} of 999");
 }
 
+fn spawn_reader(frames: Frames) -> (JoinHandle<()>, mpsc::UnboundedReceiver<Event>) {
+    let (sink, events) = mpsc::unbounded_channel();
+    let (me, from, sink) = (identity("room", 1), PeerConnection::default(), Events(sink));
+    let read = async move { read_peer(NodeId(0), &me, frames, &from, &sink, pending()).await };
+    (tokio::spawn(async { read.await.map(drop).expect("well-formed") }), events)
+}
+
 fn round(event: Option<Event>) -> u64 {
     match event {
-        Some(Event::Message(Envelope { message: Message::Canvass(canvass), .. })) => canvass.round,
-        other => panic!("a canvass, not {other:?}"),
+        Some(Event::Message(Envelope { message: Message::Canvass(it), .. })) => it.round,
+        other => panic!("a pre-vote, not {other:?}"),
     }
 }
 
@@ -148,13 +150,7 @@ async fn messages_arrive_in_order_and_the_end_is_noticed() {
     let (listener, peer) = port().await;
     let outgoing = start(peer);
     let frames = answer(&listener).await;
-    let (sink, mut events) = mpsc::unbounded_channel();
-    let hearing = tokio::spawn(async move {
-        let (me, ear) = (identity("room", 1), PeerConnection::default());
-        hear_peer(NodeId(0), &me, frames, &ear, &Events(sink), pending())
-            .await
-            .expect("well-formed");
-    });
+    let (reading, mut events) = spawn_reader(frames);
     first_words(&outgoing, &mut events).await;
     for round in 1..1000 {
         outgoing.send(pre_vote(round));
@@ -171,7 +167,7 @@ async fn messages_arrive_in_order_and_the_end_is_noticed() {
     }
     drop(outgoing);
     assert_eq!(within(events.recv()).await, Some(Event::Reset(NodeId(0))));
-    within(hearing).await.expect("ends");
+    within(reading).await.expect("ends");
 }
 
 /// Fails if the queue is limited by messages but not by bytes, if the connection waits for a write
@@ -200,10 +196,10 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_then_its_connection(
     let most = QUEUE_BYTES_MAX / body.len();
     // The peer still holds the old connection when the new one arrives: the sender gave it up.
     let (sink, mut events) = mpsc::unbounded_channel();
-    let hearing = async {
+    let reading = async {
         let frames = answer(&listener).await;
-        let (me, ear) = (identity("room", 1), PeerConnection::default());
-        hear_peer(NodeId(0), &me, frames, &ear, &Events(sink), pending()).await
+        let (me, from) = (identity("room", 1), PeerConnection::default());
+        read_peer(NodeId(0), &me, frames, &from, &Events(sink), pending()).await
     };
     let sending = async {
         for number in 1.. {
@@ -218,7 +214,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_then_its_connection(
     };
     let received = within(async {
         tokio::select! {
-            ended = hearing => panic!("ended: {ended:?}"),
+            ended = reading => panic!("ended: {ended:?}"),
             received = sending => received,
         }
     });
@@ -232,16 +228,16 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_then_its_connection(
 async fn a_newer_connection_of_a_peer_ends_the_older_one_first() {
     let (listener, peer) = port().await;
     let (sink, mut events) = mpsc::unbounded_channel();
-    let (ear, sink) = (Arc::new(PeerConnection::default()), Arc::new(Events(sink)));
-    let hear = |frames| {
-        let (ear, sink) = (Arc::clone(&ear), Arc::clone(&sink));
+    let (from, sink) = (Arc::new(PeerConnection::default()), Arc::new(Events(sink)));
+    let accept_peer = |frames| {
+        let (from, sink) = (Arc::clone(&from), Arc::clone(&sink));
         tokio::spawn(async move {
             let me = identity("room", 1);
-            hear_peer(NodeId(0), &me, frames, &ear, &*sink, pending()).await.expect("well-formed");
+            read_peer(NodeId(0), &me, frames, &from, &*sink, pending()).await.expect("well-formed");
         })
     };
     let old = start(peer.clone());
-    let ending = hear(answer(&listener).await);
+    let ending = accept_peer(answer(&listener).await);
     first_words(&old, &mut events).await;
     while let Ok(event) = events.try_recv() {
         assert_eq!(round(Some(event)), 0);
@@ -254,7 +250,7 @@ async fn a_newer_connection_of_a_peer_ends_the_older_one_first() {
     new.write_all(&[framed(&hello), framed(&frame::seal(&pre_vote(7)))].concat())
         .await
         .expect("connected");
-    let _hearing = hear(answer(&listener).await);
+    let _reading = accept_peer(answer(&listener).await);
     assert_eq!(within(events.recv()).await, Some(Event::Reset(NodeId(0))));
     assert_eq!(round(within(events.recv()).await), 7);
     within(ending).await.expect("ends");
@@ -284,9 +280,9 @@ async fn a_malformed_frame_ends_its_connection_with_a_reason() {
         let Ok(Answer::Welcome(mut stream, ..)) = stream else { panic!("{stream:?}") };
         stream.write_all(&bytes).await.expect("connected");
         let (sink, mut events) = mpsc::unbounded_channel();
-        let (me, ear, sink) = (identity("room", 1), PeerConnection::default(), Events(sink));
-        let hearing = hear_peer(NodeId(0), &me, frames, &ear, &sink, pending());
-        let reason = within(hearing).await.expect_err(expected);
+        let (me, from, sink) = (identity("room", 1), PeerConnection::default(), Events(sink));
+        let reading = read_peer(NodeId(0), &me, frames, &from, &sink, pending());
+        let reason = within(reading).await.expect_err(expected);
         assert!(reason.contains(expected), "{expected}: {reason}");
         assert_eq!(events.try_recv(), Ok(Event::Reset(NodeId(0))), "{expected}");
         assert!(events.try_recv().is_err(), "nothing of it was believed");
@@ -313,7 +309,7 @@ async fn a_peer_that_has_moved_is_dialled_where_it_is() {
     let dropper = Loss::default().dropper(0, 1);
     let _outgoing = Outgoing::start(peer, identity("room", 0), dropper, Arc::clone(&book));
     let mut before = answer(&old).await;
-    book.hear_of(NodeId(1), &elsewhere.address);
+    book.record_address(NodeId(1), &elsewhere.address);
     let _after = answer(&new).await;
     assert!(within(before.next()).await.is_none(), "the old connection is over");
 }
@@ -349,15 +345,15 @@ async fn a_store_that_is_replaced_while_connected_is_disconnected() {
     let frames = answer(&listener).await;
     let there = book(&peer);
     let (sink, mut events) = mpsc::unbounded_channel();
-    let (me, ear, sink) = (identity("room", 1), PeerConnection::default(), Events(sink));
+    let (me, from, sink) = (identity("room", 1), PeerConnection::default(), Events(sink));
     let over = there.replaces(NodeId(0), Incarnation(1));
-    let hearing = hear_peer(NodeId(0), &me, frames, &ear, &sink, over);
+    let reading = read_peer(NodeId(0), &me, frames, &from, &sink, over);
     let replacing = async {
         first_words(&outgoing, &mut events).await;
         there.record(NodeId(0), Incarnation(1));
         there.record(NodeId(0), Incarnation(2));
     };
-    let (ended, ()) = within(async { tokio::join!(hearing, replacing) }).await;
+    let (ended, ()) = within(async { tokio::join!(reading, replacing) }).await;
     assert_eq!(ended, Ok(()));
 }
 
@@ -369,7 +365,7 @@ async fn a_peer_that_is_not_where_it_is_said_to_be_is_sought_where_it_is_listed(
     let (gone, elsewhere) = port().await;
     drop(gone);
     let book = book(&peer);
-    book.hear_of(NodeId(1), &elsewhere.address);
+    book.record_address(NodeId(1), &elsewhere.address);
     let dropper = Loss::default().dropper(0, 1);
     let _outgoing = Outgoing::start(peer, identity("room", 0), dropper, book);
     answer(&listener).await;
@@ -384,7 +380,7 @@ async fn a_greeting_lists_the_members_of_a_large_cluster() {
     let member = |id| Member { id: NodeId(id), ..peer.clone() };
     let book = Arc::new(AddressBook::new(&(0..MEMBERS).map(member).collect::<Vec<_>>()));
     for id in 0..MEMBERS {
-        book.hear(NodeId(id), Incarnation(1), &format!("host-{id}.example.org:7000"));
+        book.record_own_address(NodeId(id), Incarnation(1), &format!("host-{id}.example.org:7000"));
     }
     let answering = async {
         let (stream, _) = listener.accept().await.expect("a call");

@@ -56,7 +56,7 @@ pub mod messages;
 #[doc(hidden)]
 pub mod names;
 
-pub use machine::{Locks, TOLD_MAX};
+pub use machine::{Locks, NOTIFIED_MAX};
 pub(crate) use messages::logged;
 pub use messages::{
     Answer, Ask, Broken, By, Edge, Hold, Line, Mode, Question, Refusal, Said, ServiceMessage, Told,

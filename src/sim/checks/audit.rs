@@ -11,7 +11,7 @@ use crate::sim::world::World;
 use crate::sim::world::archive::without_logging;
 use crate::sim::world::state_machine::{ChatInput, SimStateMachine, admitted};
 use crate::storage::archive::ReadOnlyArchive;
-use crate::tools::audit::{self, Acknowledged, Book, Ledger};
+use crate::tools::audit::{self, Acknowledged, Book, StoreLog};
 
 impl World {
     /// Runs the audit, and checks the room and a backup. Skips the disks that are gone, rolled back
@@ -63,7 +63,7 @@ impl World {
         records: &'a [(u64, Record)],
         archive: &'a ReadOnlyArchive,
     ) -> Result<Book<'a>, audit::Failed> {
-        let log = Ledger::read("disk", self.disk(node).store(), records)?;
+        let log = StoreLog::read("disk", self.disk(node).store(), records)?;
         let snapshots = without_logging(|| archive.kept())?;
         let files = RecoveredFiles {
             shelf: archive.clone_box(),

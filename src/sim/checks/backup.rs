@@ -107,7 +107,7 @@ impl World {
             let is_first = disk.store().1 == Incarnation(1) && !disk.is_rolled_back();
             is_first && !disk.is_rotten() && !self.machines[usize::from(node.0)].archive.is_rotten()
         };
-        let has_voted = |node: &NodeId| self.disk(*node).inspect(|it| it.pledges() > 0);
+        let has_voted = |node: &NodeId| self.disk(*node).inspect(|it| it.commitments() > 0);
         self.scenario.joiners == 0
             && nodes.len() >= self.quorum()
             && nodes.iter().all(has_voted)

@@ -17,6 +17,9 @@ use bytes::Bytes;
 
 use crate::paxos::{ClientId, RequestNumber, Slot};
 
+#[doc(hidden)]
+pub use crate::compat::history::*;
+
 /// A sequential model of a service: its behaviour on one machine, with one client at a time.
 ///
 /// The search copies the state for each order that it tries, and merges equal states. A model
@@ -203,11 +206,11 @@ impl<M: Model> fmt::Display for Operation<M> {
 
 /// The simplest model: an append-only list of lines, which a read returns as a whole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ledger {
+pub struct AppendLog {
     seen: Seen,
 }
 
-/// An operation on a [`Ledger`].
+/// An operation on an [`AppendLog`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
     /// Appends a line.
@@ -221,7 +224,7 @@ pub enum Ask {
     Read,
 }
 
-/// An answer of a [`Ledger`].
+/// An answer of an [`AppendLog`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
     /// The answer to an append: the line that was written.
@@ -230,8 +233,8 @@ pub enum Told {
     Seen(Seen),
 }
 
-/// A short summary of all lines in a [`Ledger`]. Two summaries are equal only if the same lines are
-/// in the same order.
+/// A short summary of all lines in an [`AppendLog`]. Two summaries are equal only if the same lines
+/// are in the same order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seen {
     /// The number of lines.
@@ -251,7 +254,7 @@ impl Seen {
     }
 }
 
-impl Model for Ledger {
+impl Model for AppendLog {
     type Input = Ask;
     type Output = Told;
 

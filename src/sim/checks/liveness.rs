@@ -143,7 +143,7 @@ impl World {
             let is_gone = self.machines[usize::from(node.0)].gone.is_some();
             let is_sound = !disk.is_rolled_back() && !disk.is_reformatted();
             // A new member's first store may vote once it has caught up with the log.
-            let member = present.seat(*node).filter(|member| member.votes);
+            let member = present.member(*node).filter(|member| member.votes);
             let may_vote = |store| disk.inspect(AcceptorState::is_fit) || disk.store().1 == store;
             !is_gone && is_sound && member.is_some_and(|member| may_vote(member.store))
         };

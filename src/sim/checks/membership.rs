@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::configuration;
 use super::votes::Store;
-use crate::paxos::{AcceptorState, Members, NodeId, Seat, Slot};
+use crate::paxos::{AcceptorState, MemberEntry, Members, NodeId, Slot};
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::faults::stores::Stores;
 use crate::sim::world::disk::Disk;
@@ -59,14 +59,14 @@ impl Membership {
         assert_eq!(number, self.all.len(), "members: numbers rise by one: {members}");
         assert!(since > before.since, "members: {members} from {since}, after {before:?}");
         if let Some(before) = &before.members {
-            let is_new = |members: &Members, member: &Seat| !members.seats.contains(member);
+            let is_new = |members: &Members, member: &MemberEntry| !members.seats.contains(member);
             let came = members.seats.iter().filter(|member| is_new(before, member)).count();
             let went = before.seats.iter().filter(|member| is_new(members, member)).count();
             assert!(
                 came <= 1 && went <= 1,
                 "members: more than one seat: {before}, then {members}"
             );
-            let was_removed = |member: &&Seat| before.has_removed(member.id);
+            let was_removed = |member: &&MemberEntry| before.has_removed(member.id);
             let returned = members.seats.iter().find(was_removed);
             assert!(returned.is_none(), "members: {returned:?} returns after {before}");
         }

@@ -18,8 +18,8 @@ use crate::node::{self, Event, Node, RecoveredFiles};
 use crate::paxos::claims::persist_before_send;
 use crate::paxos::invariants::{self, Verdict};
 use crate::paxos::{
-    AcceptorState, Ballot, CanvassAnswer, Change, ClientId, Config, Envelope, Incarnation, Network,
-    NodeId, Record, Released, Request, RequestNumber, Seal, Slot, Timing, Wal,
+    AcceptorState, Ballot, Change, ClientId, Config, Envelope, Incarnation, Network, NodeId,
+    PreVoteAnswer, Record, Released, Request, RequestNumber, Seal, Slot, Timing, Wal,
 };
 use crate::rsm::{Archive, Context, StateMachine};
 
@@ -198,7 +198,7 @@ fn campaign(
     let to = node.replica().config().node;
     // A leader or candidate steps down in the first tick, and requests pre-votes in the second.
     for _ in 0..2 {
-        if !node.replica().is_canvassing() {
+        if !node.replica().is_in_pre_vote() {
             node.handle([Event::Tick { elapsed: LONG_TICKS }], wire)?;
         }
     }
@@ -206,7 +206,7 @@ fn campaign(
     let Some(round) = asked.next_back() else { return Ok(()) };
     for (from, promised, decided) in answers.iter().copied() {
         let seal = Seal { incarnation: STORE, known: Vec::new() };
-        let answer = CanvassAnswer { round, yes: true, promised, decided, seal };
+        let answer = PreVoteAnswer { round, yes: true, promised, decided, seal };
         let envelope = Envelope { from, to, message: answer.into() };
         node.handle([Event::Message(envelope)], wire)?;
     }

@@ -50,7 +50,8 @@ impl World {
             return;
         }
         for victim in victims {
-            let voted = |(node, it): &(NodeId, &AcceptorState)| node == victim && it.pledges() > 0;
+            let voted =
+                |(node, it): &(NodeId, &AcceptorState)| node == victim && it.commitments() > 0;
             let has_voted = self.stores.inspect(|stores| stores.iter().any(voted));
             let seed = self.rng.u64(..);
             let disk = Disk::emptied(self.disk(*victim), seed, has_voted);

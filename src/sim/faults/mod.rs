@@ -198,7 +198,7 @@ impl World {
     /// That node may lag, have no vote, or be down.
     fn hand_over(&mut self, any: NodeId) {
         let Some(leader) = self.leader() else { return };
-        let chosen = self.machine(leader).node.as_ref().and_then(|node| node.heir(None).ok());
+        let chosen = self.machine(leader).node.as_ref().and_then(|node| node.successor(None).ok());
         let successor = chosen.filter(|_| self.rng.bool()).unwrap_or(any);
         self.arrive(leader, Event::Handover(successor));
     }

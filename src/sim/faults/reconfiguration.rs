@@ -6,7 +6,7 @@
 //! release 0.1.0 are upgraded one by one, some only after the first change.
 
 use crate::node::Event;
-use crate::paxos::{Change, Config, Incarnation, Members, NodeId, Seat, Slot, Timing};
+use crate::paxos::{Change, Config, Incarnation, MemberEntry, Members, NodeId, Slot, Timing};
 use crate::sim::world::World;
 use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
@@ -38,7 +38,7 @@ impl World {
         let has_room = present.next_id.0 < places;
         let change = match learner {
             Some(learner) if self.rng.u8(0..8) > 0 => Change::Vote(learner),
-            Some(_) | None if has_room && self.rng.bool() => Change::Learn(Seat {
+            Some(_) | None if has_room && self.rng.bool() => Change::Learn(MemberEntry {
                 id: present.next_id,
                 address: bytes::Bytes::new(),
                 is_witness: match present.next_id.0 < self.count() {
@@ -119,7 +119,7 @@ impl World {
     }
 
     /// Sets up the machine of a new node, unless an earlier attempt did.
-    fn set_up(&mut self, member: &Seat) {
+    fn set_up(&mut self, member: &MemberEntry) {
         let id = member.id;
         if id.0 < self.count() {
             return;
@@ -213,7 +213,7 @@ impl World {
 
     /// Whether a node follows the log at present, as a member or as a learner.
     pub(crate) fn is_present(&self, node: NodeId) -> bool {
-        self.scenario.joiners == 0 || self.present().seat(node).is_some()
+        self.scenario.joiners == 0 || self.present().member(node).is_some()
     }
 
     /// Shuts down the machine of a removed node.
@@ -234,7 +234,7 @@ impl World {
         self.machines.iter().filter(|machine| machine.gone.is_none()).all(|machine| {
             let number = machine.node.as_ref().map(|it| it.replica().config().configuration());
             !present.has_removed(machine.id)
-                && (present.seat(machine.id).is_none() || number == Some(present.number))
+                && (present.member(machine.id).is_none() || number == Some(present.number))
         })
     }
 }

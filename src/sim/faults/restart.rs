@@ -50,7 +50,7 @@ impl World {
             Ok(opened) => {
                 let found = opened.replica().state();
                 let lacks = disk.lacks(found);
-                let is_repaired = lacks.is_some() && disk.is_mended(found);
+                let is_repaired = lacks.is_some() && disk.is_repair_of(found);
                 self.report.mended += u64::from(is_repaired);
                 lacks.filter(|_| !is_repaired)
             }

@@ -260,7 +260,7 @@ impl World {
     fn may_roll_back(&self, node: NodeId) -> bool {
         let index = usize::from(node.0);
         let (store, disk) = (self.disks[index].store(), &self.disks[index]);
-        let in_backup = |it: &AcceptorState| (it.pledges(), configuration_in(it));
+        let in_backup = |it: &AcceptorState| (it.commitments(), configuration_in(it));
         let Some((commitments, number)) = disk.in_backup(in_backup) else { return false };
         let remembers = |other: NodeId| {
             let rejoins = |image: &AcceptorState| !image.is_fit() && self.is_member(other);

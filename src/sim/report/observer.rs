@@ -8,11 +8,11 @@ use crate::paxos::{AcceptorState, Envelope, NodeId, Observed, Observer, Replica}
 use crate::sim::world::World;
 
 /// A callback that receives the observations of a run, in chronological order.
-pub type Camera = Arc<Mutex<dyn FnMut(Shot<'_>) + Send>>;
+pub type ObservationSink = Arc<Mutex<dyn FnMut(Observation<'_>) + Send>>;
 
 /// An event of a run. Of replaced machines that still run, only the messages are reported.
 #[derive(Debug)]
-pub enum Shot<'a> {
+pub enum Observation<'a> {
     /// A fault, or the start or end of a node, with the state of its disk.
     Note(&'a Line, &'a AcceptorState),
     /// At this time, a node begins to handle these events.
@@ -25,14 +25,14 @@ pub enum Shot<'a> {
     Lost(&'a Envelope),
 }
 
-pub(crate) fn emit(sink: &Camera, observation: Shot<'_>) {
+pub(crate) fn emit(sink: &ObservationSink, observation: Observation<'_>) {
     let mut sink = sink.lock().unwrap_or_else(PoisonError::into_inner);
     sink(observation);
 }
 
 /// Forwards the actions of one node to the run's observation sink.
 pub(crate) struct SinkObserver {
-    pub(crate) sink: Camera,
+    pub(crate) sink: ObservationSink,
     /// Whether the node has late commits, which are reported only when they reach the disk.
     pub(crate) is_late: bool,
 }
@@ -40,7 +40,7 @@ pub(crate) struct SinkObserver {
 impl Observer for SinkObserver {
     fn hear(&mut self, observed: Observed<'_>) {
         if !(self.is_late && matches!(observed, Observed::Recorded(_) | Observed::Synced)) {
-            emit(&self.sink, Shot::Observed(observed));
+            emit(&self.sink, Observation::Observed(observed));
         }
     }
 }
@@ -56,7 +56,7 @@ impl World {
         if let (Some(sink), Some(node)) = (self.trace.observation_sink(), line.node)
             && !self.is_stale(node)
         {
-            self.disk(node).inspect(|disk| emit(sink, Shot::Note(line, disk)));
+            self.disk(node).inspect(|disk| emit(sink, Observation::Note(line, disk)));
         }
     }
 
@@ -67,12 +67,12 @@ impl World {
             && !self.is_stale(node)
         {
             let (disk, replica) = (self.disk(node), Some(running.replica()));
-            emit(sink, Shot::Turn(self.now, node, &[]));
+            emit(sink, Observation::Turn(self.now, node, &[]));
             for record in &disk.written() {
-                emit(sink, Shot::Observed(Observed::Recorded(record)));
+                emit(sink, Observation::Observed(Observed::Recorded(record)));
             }
-            emit(sink, Shot::Observed(Observed::Synced));
-            disk.inspect(|disk| emit(sink, Shot::Done(node, replica, disk)));
+            emit(sink, Observation::Observed(Observed::Synced));
+            disk.inspect(|disk| emit(sink, Observation::Done(node, replica, disk)));
         }
     }
 
@@ -83,7 +83,7 @@ impl World {
             if let Event::Message(envelope) = event
                 && !self.is_stale(envelope.to)
             {
-                emit(sink, Shot::Lost(envelope));
+                emit(sink, Observation::Lost(envelope));
             }
         }
     }

@@ -5,9 +5,9 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::observer::{Camera, SinkObserver};
+use super::observer::{ObservationSink, SinkObserver};
 use crate::node::Event;
-use crate::node::trace::Teller;
+use crate::node::trace::LineEncoder;
 use crate::paxos::{Ballot, Incarnation, Message, NodeId, Observed, Observer, Slot};
 use crate::sim::checks::votes::Store;
 use crate::tools::audit;
@@ -31,7 +31,7 @@ pub struct Sinks {
 /// The destination of a trace: line sinks, or an observation sink.
 pub(crate) enum TraceOutput {
     Sinks(Sinks),
-    Camera(Camera),
+    ObservationSink(ObservationSink),
 }
 
 impl From<Sinks> for TraceOutput {
@@ -40,16 +40,16 @@ impl From<Sinks> for TraceOutput {
     }
 }
 
-impl From<Camera> for TraceOutput {
-    fn from(sink: Camera) -> TraceOutput {
-        TraceOutput::Camera(sink)
+impl From<ObservationSink> for TraceOutput {
+    fn from(sink: ObservationSink) -> TraceOutput {
+        TraceOutput::ObservationSink(sink)
     }
 }
 
 /// Forwards the events of one node to a tracer.
 struct TracerObserver {
     store: Store,
-    formatter: Teller,
+    formatter: LineEncoder,
     tracer: Tracer,
 }
 
@@ -114,19 +114,19 @@ impl Trace {
     /// `is_late` says whether the node has late commits.
     pub(crate) fn observer(&self, store: Store, is_late: bool) -> Option<Box<dyn Observer + Send>> {
         match &self.trace_output {
-            TraceOutput::Camera(sink) => {
+            TraceOutput::ObservationSink(sink) => {
                 Some(Box::new(SinkObserver { sink: sink.clone(), is_late }))
             }
             TraceOutput::Sinks(sinks) => {
                 let tracer = sinks.tracer.clone()?;
-                Some(Box::new(TracerObserver { store, formatter: Teller::default(), tracer }))
+                Some(Box::new(TracerObserver { store, formatter: LineEncoder::default(), tracer }))
             }
         }
     }
 
-    pub(crate) fn observation_sink(&self) -> Option<&Camera> {
+    pub(crate) fn observation_sink(&self) -> Option<&ObservationSink> {
         match &self.trace_output {
-            TraceOutput::Camera(sink) => Some(sink),
+            TraceOutput::ObservationSink(sink) => Some(sink),
             TraceOutput::Sinks(_) => None,
         }
     }
@@ -153,7 +153,7 @@ impl Trace {
     pub(crate) fn is_read(&self) -> bool {
         match &self.trace_output {
             TraceOutput::Sinks(sinks) => sinks.sink.is_some(),
-            TraceOutput::Camera(_) => true,
+            TraceOutput::ObservationSink(_) => true,
         }
     }
 

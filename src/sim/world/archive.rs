@@ -9,7 +9,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use tracing::dispatcher::{self, Dispatch};
 
-use crate::node::Draft;
+use crate::node::PendingSnapshot;
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 use crate::storage::archive::sim::SimFiles;
@@ -89,8 +89,8 @@ impl SimArchive {
 
     /// Simulates the end of the process, perhaps while it stores a snapshot. In half of the cases
     /// the power fails as well.
-    pub(crate) fn crash(&self, storing: Option<&Draft>) {
-        if let Some(Draft { slot, archive, bytes }) = storing {
+    pub(crate) fn crash(&self, storing: Option<&PendingSnapshot>) {
+        if let Some(PendingSnapshot { slot, archive, bytes }) = storing {
             self.plan_crash();
             // The node crashes, so it never sees the result.
             let _ = self.clone().store(*slot, *archive, bytes);

@@ -15,7 +15,7 @@ use fastrand::Rng;
 use super::state_machine;
 use crate::client::Page;
 use crate::client::stepped::{
-    Advice, Awaited, CONNECT_TIMEOUT, Delivery, Epoch, Route, Router, Stepped,
+    Action, Awaited, CONNECT_TIMEOUT, Delivery, Epoch, Route, Router, Stepped,
 };
 use crate::cluster::ELECTION_DEFAULT;
 use crate::node::{Event, Output};
@@ -221,9 +221,9 @@ impl Connection {
         let is_open = self.router.is_open(self.epoch.at(self.router_ms(context.now)));
         let now_ms = context.clock * self.tick_ms;
         if is_open && !self.is_open {
-            self.outbox.extend(self.session.introduction(now_ms));
+            self.outbox.extend(self.session.on_connected(now_ms));
         } else if is_open && self.is_refused {
-            self.outbox.extend(self.session.everything(now_ms));
+            self.outbox.extend(self.session.resend_all(now_ms));
         }
         (self.is_open, self.is_refused) = (is_open, false);
         if is_open {
@@ -237,7 +237,7 @@ impl Connection {
         let view = context.nodes[usize::from(node.0)];
         let now = self.epoch.at(self.router_ms(context.now));
         if !view.is_cut && !view.is_down {
-            self.router.on_heard(self.epoch.at(self.router_ms(view.pinged_at)));
+            self.router.on_received(self.epoch.at(self.router_ms(view.pinged_at)));
             self.is_refused |=
                 self.router.on_leader(view.leader, now) && self.router.is_at_leader();
         }
@@ -357,15 +357,15 @@ impl Connection {
     pub(super) fn receive(&mut self, message: FromNode, context: &TurnContext) -> Vec<Delivery> {
         let now = self.epoch.at(self.router_ms(context.now));
         let had_lease = self.has_lease(context.clock);
-        let (advice, deliveries) = self.session.hear(message, context.clock * self.tick_ms);
+        let (advice, deliveries) = self.session.on_message(message, context.clock * self.tick_ms);
         let invariant = "is over, and was not to end yet";
         assert!(!(had_lease && self.is_over()), "lease: session {} {invariant}", self.id);
         match advice {
-            Advice::Onward => self.router.on_progress(Awaited::Answers, now),
-            Advice::Advanced => self.router.on_progress(Awaited::Entries, now),
-            Advice::Refused(_) | Advice::Again => self.is_refused = true,
-            Advice::Leave(why) => panic!("the session of {} leaves its node: {why}", self.id),
-            Advice::Stay | Advice::Leader(_) => (),
+            Action::Answered => self.router.on_progress(Awaited::Answers, now),
+            Action::Advanced => self.router.on_progress(Awaited::Entries, now),
+            Action::Refused(_) | Action::Resend => self.is_refused = true,
+            Action::Leave(why) => panic!("the session of {} leaves its node: {why}", self.id),
+            Action::Continue | Action::Leader(_) => (),
         }
         deliveries
     }

@@ -286,9 +286,9 @@ impl Disk {
 
     /// Whether a recovered state lacks only data that the node can learn again from others. If so,
     /// the recovered state becomes the image of this disk.
-    pub(crate) fn is_mended(&self, found: &AcceptorState) -> bool {
+    pub(crate) fn is_repair_of(&self, found: &AcceptorState) -> bool {
         let inner = &mut *self.0.borrow_mut();
-        let is_repaired = found.is_mended(&inner.image);
+        let is_repaired = found.is_repair_of(&inner.image);
         if is_repaired {
             inner.image = found.clone();
         }

@@ -8,7 +8,7 @@ use super::archive::SimArchive;
 use super::disk::Disk;
 use super::late_commits::InFlight;
 use super::state_machine::SimStateMachine;
-use crate::node::{Draft, Event, Node};
+use crate::node::{Event, Node, PendingSnapshot};
 use crate::paxos::NodeId;
 use crate::rsm::{Flipped, SnapshotStore};
 
@@ -23,7 +23,7 @@ pub(crate) struct Machine {
     pub(crate) archive: SimArchive,
     pub(crate) commit: Option<InFlight>,
     /// Snapshots that are being written and are not durable yet.
-    pub(crate) pending_snapshots: VecDeque<Draft>,
+    pub(crate) pending_snapshots: VecDeque<PendingSnapshot>,
     /// The events that arrived while the node was busy. The node handles all of them in one turn.
     inbox: Vec<Event>,
     /// The time until which the node is paused or waits for its disk.

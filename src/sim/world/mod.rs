@@ -39,11 +39,11 @@ use super::lock::holder::Holder;
 use super::poll::checks::PollChecker;
 use super::poll::voter::Voter;
 use super::report::Report;
-use super::report::observer::{self, Shot};
+use super::report::observer::{self, Observation};
 use super::report::trace::{self, Line, Trace, TraceOutput};
 use super::report::transfer_stats::TransferProgress;
 use crate::node::{self, Event, Output};
-use crate::paxos::{Committed, Envelope, Message, Network, NodeId, Pledged, Released};
+use crate::paxos::{CommitmentReport, Committed, Envelope, Message, Network, NodeId, Released};
 use crate::wire::codec;
 use archive::SimArchive;
 use client::Client;
@@ -285,7 +285,7 @@ impl World {
             && self.scenario.process.released.contains(&to.0)
         {
             let (incarnation, others) = (recall.incarnation, Vec::new());
-            let message = Pledged { incarnation, pledges: 0, others }.into();
+            let message = CommitmentReport { incarnation, pledges: 0, others }.into();
             self.arrive(to, Event::Message(Envelope { from, to, message }));
         }
         self.arrive(to, Event::Message(envelope));
@@ -342,7 +342,7 @@ impl World {
         self.last_turns[index] = self.now;
         let sink = self.trace.observation_sink().filter(|_| !is_stale).cloned();
         if let Some(sink) = &sink {
-            observer::emit(sink, Shot::Turn(self.now, node, &events));
+            observer::emit(sink, Observation::Turn(self.now, node, &events));
         }
         let events = if ended.is_some() { events } else { self.with_protocols(node, events) };
         let Machine { node: running, archive, .. } = &mut self.machines[index];
@@ -359,7 +359,8 @@ impl World {
         let passed = gate.passed;
         if let Some(sink) = &sink {
             let replica = outcome.is_ok().then(|| running.replica());
-            self.disks[index].inspect(|disk| observer::emit(sink, Shot::Done(node, replica, disk)));
+            self.disks[index]
+                .inspect(|disk| observer::emit(sink, Observation::Done(node, replica, disk)));
         }
         self.checks.committed(&self.disks[index], archive);
         let busy = self.disks[index].take_busy();

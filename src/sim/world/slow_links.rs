@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::World;
 use super::queue::SimEvent;
-use crate::node::{Parcel, parcel_in};
+use crate::node::{TransferMessage, decode_transfer};
 use crate::paxos::{Envelope, Message, NodeId, Slot};
 
 /// The chunks that the link from each source to each receiver has carried since its last offer.
@@ -43,14 +43,16 @@ impl Chunks {
     /// Panics if a transfer has sent more than 1.5 times its size.
     pub(crate) fn count(&mut self, envelope: &Envelope) {
         let Envelope { from, to, message: Message::Transfer(transfer) } = envelope else { return };
-        let (place, bytes) = match parcel_in(&transfer.body) {
+        let (place, bytes) = match decode_transfer(&transfer.body) {
             // Each transfer, and each change of its source, begins with an offer.
-            Some(Parcel::Offer(_) | Parcel::OfferAmong(..)) => {
+            Some(TransferMessage::Offer(_) | TransferMessage::OfferAmong(..)) => {
                 self.links.remove(&(*from, *to));
                 return;
             }
-            Some(Parcel::SnapshotChunk(slot, offset, bytes)) => ((slot, Some(offset)), bytes.len()),
-            Some(Parcel::ArchiveChunk(slot, entries)) if !entries.is_empty() => {
+            Some(TransferMessage::SnapshotChunk(slot, offset, bytes)) => {
+                ((slot, Some(offset)), bytes.len())
+            }
+            Some(TransferMessage::ArchiveChunk(slot, entries)) if !entries.is_empty() => {
                 ((slot, None), entries.iter().map(|(_, body)| body.len()).sum())
             }
             _ => return,
@@ -85,7 +87,7 @@ impl World {
     /// Reports to a node that a part of a message has arrived.
     pub(crate) fn receiving(&mut self, from: NodeId, to: NodeId) {
         if let Some(node) = &mut self.machine(to).node {
-            node.note_receiving(from);
+            node.on_partial_message(from);
         }
     }
 }

@@ -360,7 +360,7 @@ impl Wal for Store {
 
     fn own_address(&self) -> Option<Bytes> {
         let (_, newest) = self.newest_members()?;
-        let address = newest.seat(self.identity.node)?.address.clone();
+        let address = newest.member(self.identity.node)?.address.clone();
         (!address.is_empty()).then_some(address)
     }
 

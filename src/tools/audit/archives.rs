@@ -11,7 +11,7 @@ use super::Invariant;
 use super::compare::{Book, Failed};
 use super::configurations::Configurations;
 use super::refuted::{Exhibit, Refuted, body, value};
-use super::store_log::Ledger;
+use super::store_log::StoreLog;
 use crate::paxos::{Command, Slot};
 use crate::rsm::ArchiveError;
 use crate::services::chat::Message;
@@ -199,7 +199,7 @@ impl Merge<'_, '_> {
 }
 
 /// The command that a log reports as decided in a slot, if it still holds the slot.
-fn decided<'l>(log: &'l Ledger<'_>, slot: Slot) -> Option<&'l Command> {
+fn decided<'l>(log: &'l StoreLog<'_>, slot: Slot) -> Option<&'l Command> {
     let is_known = log.trimmed() <= slot && slot < log.mark();
     log.state().vote(slot).filter(|_| is_known).map(|vote| &vote.command)
 }

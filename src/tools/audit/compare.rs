@@ -9,7 +9,7 @@ use super::archives::{self, Acknowledged};
 use super::configurations::Configurations;
 use super::refuted::Refuted;
 use super::slots::{self, Slots};
-use super::store_log::{Ledger, Read};
+use super::store_log::{Read, StoreLog};
 use crate::paxos::{Digest, NodeId, Record, Slot};
 use crate::rsm::{ArchiveError, ArchiveStore, Rolling};
 use crate::services::table::{self, ServiceSpec};
@@ -18,7 +18,7 @@ use crate::services::table::{self, ServiceSpec};
 #[derive(Clone, Debug)]
 pub struct Book<'a> {
     /// The log of the store.
-    pub ledger: Ledger<'a>,
+    pub ledger: StoreLog<'a>,
     /// The archive of the store, up to the last applied slot.
     pub archive: &'a dyn ArchiveStore,
     /// Whether the archive has an entry for each command, and each entry is the command itself.
@@ -99,7 +99,7 @@ pub(crate) fn compare_as(
     let mut nodes: Vec<_> = books.iter().map(|book| book.ledger.node()).collect();
     nodes.sort_unstable();
     nodes.dedup();
-    let logs: Vec<&Ledger<'_>> = books.iter().map(|book| &book.ledger).collect();
+    let logs: Vec<&StoreLog<'_>> = books.iter().map(|book| &book.ledger).collect();
     let has_changed = logs.iter().any(|log| log.state().members().is_some());
     let is_member = |node: &NodeId| node.0 < members || has_changed;
     let is_sound = nodes.len() == books.len() && nodes.iter().all(is_member);
@@ -121,10 +121,10 @@ pub(crate) fn compare_as(
 }
 
 /// Checks that no store has been replaced. Votes from a replaced store do not count.
-fn check_not_replaced(logs: &[&Ledger<'_>]) -> Result<(), Failed> {
+fn check_not_replaced(logs: &[&StoreLog<'_>]) -> Result<(), Failed> {
     for log in logs {
         let knows =
-            |it: &&&Ledger<'_>| it.state().incarnation(log.node()) > Some(log.incarnation());
+            |it: &&&StoreLog<'_>| it.state().incarnation(log.node()) > Some(log.incarnation());
         if let Some(by) = logs.iter().find(knows) {
             let (store, by) = (log.name().to_owned(), by.name().to_owned());
             return Err(Failed::Replaced { store, node: log.node(), by });
@@ -134,9 +134,9 @@ fn check_not_replaced(logs: &[&Ledger<'_>]) -> Result<(), Failed> {
 }
 
 /// Checks that no peer has recorded more promises and votes of a store than the store holds.
-fn check_commitments(logs: &[&Ledger<'_>]) -> Result<(), Refuted> {
+fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
     for log in logs {
-        let made = log.state().pledges();
+        let made = log.state().commitments();
         for other in logs {
             let reported = other.state().heard(log.node(), log.incarnation());
             if reported > made {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::store_log::Ledger;
+use super::store_log::StoreLog;
 use crate::paxos::{Ballot, Incarnation, Members, NodeId, Record, Slot};
 
 /// The members of all configurations, in order.
@@ -31,7 +31,7 @@ pub(super) struct Configuration {
 
 impl Configurations {
     /// Reads the reconfigurations in all logs. `members` is the initial size of the cluster.
-    pub(super) fn new(members: u16, logs: &[&Ledger<'_>]) -> Configurations {
+    pub(super) fn new(members: u16, logs: &[&StoreLog<'_>]) -> Configurations {
         let mut lists: BTreeMap<Slot, &Members> = BTreeMap::new();
         let mut led = 0;
         for (_, record) in logs.iter().flat_map(|log| log.records()) {
@@ -54,7 +54,7 @@ impl Configurations {
             if let Some(last) = all.last_mut() {
                 last.number = last.number.filter(|last| last + 1 == number);
             }
-            let is_voter = |(_, log): &(usize, &&Ledger<'_>)| voters.contains(&log.node());
+            let is_voter = |(_, log): &(usize, &&StoreLog<'_>)| voters.contains(&log.node());
             let present = logs.iter().enumerate().filter(is_voter);
             let present = present.map(|(at, _)| 1_u64 << at).sum();
             let members = voters.len() as u32;

@@ -1,7 +1,7 @@
 //! The audit: proves offline that the contents of several stores are consistent, or refutes it.
 //!
-//! The audit contacts no node. The audit reads each store's log record by record ([`Ledger`]), and
-//! compares all stores with each other and with the acknowledgements of clients
+//! The audit contacts no node. The audit reads each store's log record by record ([`StoreLog`]),
+//! and compares all stores with each other and with the acknowledgements of clients
 //! ([`compare`](fn@compare)). If every [`Invariant`] holds, the result is a [`Proof`] with the
 //! amount of data checked. Otherwise the result is the first broken invariant with the records that
 //! break it ([`Refuted`]).
@@ -39,7 +39,10 @@ pub(crate) use compare::compare_as;
 pub use compare::{Book, Failed, Proof, compare};
 pub use refuted::{Exhibit, Place, Refuted};
 pub use slots::Slots;
-pub use store_log::{Ledger, Read};
+pub use store_log::{Read, StoreLog};
+
+#[doc(hidden)]
+pub use crate::compat::audit::*;
 
 /// An invariant that the audit proves or refutes. PMMC is *Paxos Made Moderately Complex*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,12 +7,12 @@
 
 use super::Invariant;
 use super::refuted::{self, Refuted};
-use super::store_log::Ledger;
+use super::store_log::StoreLog;
 use crate::paxos::{Ballot, Chain, Incarnation, NodeId, Record, Run, Slot};
 
 /// The state of a reader that moves forward through a log.
 pub(super) struct Reader<'a> {
-    pub(super) log: Ledger<'a>,
+    pub(super) log: StoreLog<'a>,
     /// The slot below which values may be missing without any record of the loss.
     gone_below: Slot,
     /// Whether the whole acceptor state is known: the log is untrimmed, or a trim has restated it.
@@ -34,7 +34,7 @@ pub(super) struct BeforeTrim {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(log: Ledger<'a>) -> Reader<'a> {
+    pub(super) fn new(log: StoreLog<'a>) -> Reader<'a> {
         let records = log.records();
         let is_whole = records.first().is_none_or(|(number, _)| *number == 0);
         let trims = records.iter().filter_map(|(_, record)| record.trimmed_below());
@@ -43,7 +43,7 @@ impl<'a> Reader<'a> {
         Reader { log, gone_below, is_whole, knows_chain, knows_mark, before_trim: None }
     }
 
-    pub(super) fn read(mut self) -> Result<Ledger<'a>, Refuted> {
+    pub(super) fn read(mut self) -> Result<StoreLog<'a>, Refuted> {
         for (at, (number, record)) in self.log.records().iter().enumerate() {
             self.check_restated(|before| self.log.records()[before.at].0 == *number)?;
             self.take(at, record)?;
@@ -215,7 +215,7 @@ impl<'a> Reader<'a> {
             return self.refute(Invariant::A3, why, None, at);
         }
         let state = &self.log.state;
-        let (commitments, is_fit, was_whole) = (state.pledges(), state.is_fit(), self.is_whole);
+        let (commitments, is_fit, was_whole) = (state.commitments(), state.is_fit(), self.is_whole);
         self.before_trim = Some(BeforeTrim { at, commitments, is_fit, was_whole });
         if !was_whole {
             self.gone_below = self.gone_below.max(mark);

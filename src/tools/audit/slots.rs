@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use super::Invariant;
 use super::configurations::{Configuration, Configurations};
 use super::refuted::{Exhibit, Refuted, value};
-use super::store_log::Ledger;
+use super::store_log::StoreLog;
 use crate::paxos::{Ballot, ClientId, Command, PValue, Record, RequestNumber, Slot};
 
 /// The evidence for the slots below the highest decided mark.
@@ -34,7 +34,7 @@ pub struct Slots {
 
 /// Compares all logs slot by slot. `decided` is the highest decided mark of any log or archive.
 pub(super) fn sweep(
-    logs: &[&Ledger<'_>],
+    logs: &[&StoreLog<'_>],
     configurations: &Configurations,
     decided: Slot,
 ) -> Result<Slots, Refuted> {
@@ -87,7 +87,7 @@ impl Span<'_> {
     }
 }
 
-fn spans<'a>(logs: &[&Ledger<'a>]) -> Vec<Span<'a>> {
+fn spans<'a>(logs: &[&StoreLog<'a>]) -> Vec<Span<'a>> {
     let mut spans = Vec::new();
     for (log, its) in logs.iter().enumerate() {
         for (at, (_, record)) in its.records().iter().enumerate() {
@@ -125,7 +125,7 @@ struct Tally<'p> {
 }
 
 struct Sweep<'l, 'a> {
-    logs: &'l [&'l Ledger<'a>],
+    logs: &'l [&'l StoreLog<'a>],
     configurations: &'l Configurations,
     decided: Slot,
     found: Slots,
@@ -312,7 +312,7 @@ impl<'l> Sweep<'l, '_> {
         let Some(first) = self.requests.insert(request, slot) else { return Ok(()) };
         let (client, number) = request;
         let why = format!("request {number} of {client} is decided in slots {first} and {slot}");
-        let holds = |it: &&&Ledger<'_>| it.trimmed() <= first && first < it.mark();
+        let holds = |it: &&&StoreLog<'_>| it.trimmed() <= first && first < it.mark();
         let one = self.logs.iter().find(holds).map(|it| it.decision(first));
         let exhibits = [one.unwrap_or_default(), self.logs[log].decision(slot)].concat();
         Err(Refuted { invariant: Invariant::Once, why, exhibits })

@@ -14,7 +14,7 @@ impl Reader<'_> {
         }
         let why = "a store in the place of a lost one votes before it has taken over what others \
                    testify to";
-        let born = |record: &Record| record.pledges().is_some();
+        let born = |record: &Record| record.commitments().is_some();
         self.refute(Invariant::Suffrage, why.to_owned(), self.earlier(at, born), at)
     }
 
@@ -42,7 +42,7 @@ impl Reader<'_> {
     /// needs no recovery responses.
     fn is_new_voter(&self) -> bool {
         let log = &self.log;
-        let member = log.state.members().and_then(|(_, members)| members.seat(log.node()));
+        let member = log.state.members().and_then(|(_, members)| members.member(log.node()));
         member.is_some_and(|member| member.votes && member.store == log.incarnation())
     }
 
@@ -53,7 +53,7 @@ impl Reader<'_> {
         let is_birth = at == 0 && self.is_whole;
         let now = BeforeTrim {
             at,
-            commitments: state.pledges(),
+            commitments: state.commitments(),
             is_fit: state.is_fit(),
             was_whole: self.is_whole,
         };

@@ -6,7 +6,7 @@ use crate::paxos::{AcceptorState, Ballot, Command, Incarnation, NodeId, Record, 
 
 /// The log of one store, checked record by record against the rules for acceptors.
 #[derive(Clone, Debug)]
-pub struct Ledger<'a> {
+pub struct StoreLog<'a> {
     name: String,
     node: NodeId,
     incarnation: Incarnation,
@@ -42,7 +42,7 @@ impl Read {
     }
 }
 
-impl<'a> Ledger<'a> {
+impl<'a> StoreLog<'a> {
     /// Reads the log of a node's store. `records` are in order, each with the sequence number of
     /// its commit's first value. If the first number is not 0, the log was trimmed.
     ///
@@ -53,8 +53,8 @@ impl<'a> Ledger<'a> {
         name: &str,
         (node, incarnation): (NodeId, Incarnation),
         records: &'a [(u64, Record)],
-    ) -> Result<Ledger<'a>, Refuted> {
-        let log = Ledger {
+    ) -> Result<StoreLog<'a>, Refuted> {
+        let log = StoreLog {
             name: name.to_owned(),
             node,
             incarnation,

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::*;
 use crate::paxos::testing::ballot;
 use crate::paxos::{
-    AcceptorState, Ballot, Chain, ClientId, Command, Digest, Incarnation, Members, NodeId, PValue,
-    Record, Request, RequestNumber, Run, Seat, Slot,
+    AcceptorState, Ballot, Chain, ClientId, Command, Digest, Incarnation, MemberEntry, Members,
+    NodeId, PValue, Record, Request, RequestNumber, Run, Slot,
 };
 use crate::rsm::{ArchiveStore, MemoryArchive};
 use crate::services::chat::Message;
@@ -146,7 +146,7 @@ fn audit(members: u16, stores: &[Store], lines: &[&str]) -> Result<Proof, Refute
     let mut books = Vec::new();
     for ((node, name), store) in (0..).zip('a'..).zip(stores) {
         let id = (NodeId(node), Incarnation(STORE));
-        let ledger = Ledger::read(&name.to_string(), id, &store.records)?;
+        let ledger = StoreLog::read(&name.to_string(), id, &store.records)?;
         books.push(Book {
             ledger,
             archive: &store.archive,
@@ -258,7 +258,7 @@ fn a_lost_store_may_have_voted_below_what_the_new_one_took_over() {
 /// that has left counts.
 #[test]
 fn each_slot_needs_a_majority_of_its_own_members() {
-    let member = |id| Seat {
+    let member = |id| MemberEntry {
         id: NodeId(id),
         address: Bytes::new(),
         is_witness: false,
@@ -330,7 +330,7 @@ fn a_store_that_was_replaced_is_not_audited() {
     let (older, newer) = ([], [(0, met(0, STORE + 1))]);
     let empty = MemoryArchive::default();
     let book = |name: &str, node, records| Book {
-        ledger: Ledger::read(name, (NodeId(node), Incarnation(STORE)), records).expect("lawful"),
+        ledger: StoreLog::read(name, (NodeId(node), Incarnation(STORE)), records).expect("lawful"),
         archive: &empty,
         is_whole: true,
         applied: Slot(0),

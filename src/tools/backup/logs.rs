@@ -42,7 +42,7 @@ impl Log {
     }
 
     fn is_empty(&self) -> bool {
-        self.state.pledges() == 0 && self.state.end() == Slot(0)
+        self.state.commitments() == 0 && self.state.end() == Slot(0)
     }
 
     /// Returns the evidence that two logs belong to different clusters, whose names may be equal.
@@ -156,7 +156,7 @@ impl Logs {
                 mark,
                 accepted_in: state.chain().map(|chain| chain.ballot).filter(counts),
                 accepted: accepted.collect(),
-                pledges: state.pledges(),
+                pledges: state.commitments(),
                 seal: Seal { incarnation: identity.incarnation, known: Vec::new() },
             };
             scout.on_promise(NodeId(position), promise);
@@ -194,11 +194,11 @@ impl Logs {
         let mut states = self.0.iter().map(|other| &other.state);
         if !voters.contains(&node) {
             Some("its node is no voting member")
-        } else if !log.state.is_fit() || log.state.pledges() == 0 {
+        } else if !log.state.is_fit() || log.state.commitments() == 0 {
             Some("it has never voted")
         } else if states.clone().any(|other| other.incarnation(node) > Some(incarnation)) {
             Some("a newer store has replaced it")
-        } else if states.any(|other| other.heard(node, incarnation) > log.state.pledges()) {
+        } else if states.any(|other| other.heard(node, incarnation) > log.state.commitments()) {
             Some("it is an outdated copy")
         } else {
             None

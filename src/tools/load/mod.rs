@@ -192,7 +192,7 @@ impl ClientLoop {
             on_reply();
         }
         drop(in_flight);
-        tally.retried = self.client.standing().borrow().retried;
+        tally.retried = self.client.status().borrow().retried;
         Ok((tally, self.client))
     }
 

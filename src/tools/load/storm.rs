@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::client::{self, Client, Standing};
+use crate::client::{self, Client, ClientStatus};
 use crate::cluster::Cluster;
 use crate::services::chat::Message;
 use crate::wire::drop::Loss;
@@ -36,7 +36,7 @@ impl Acknowledgement {
 pub struct Storm {
     shared: Rc<RefCell<Shared>>,
     clients: Vec<JoinHandle<()>>,
-    statuses: Vec<watch::Receiver<Standing>>,
+    statuses: Vec<watch::Receiver<ClientStatus>>,
 }
 
 #[derive(Debug, Default)]
@@ -85,7 +85,7 @@ impl Storm {
         let shared = Rc::new(RefCell::new(Shared::default()));
         let start = |client| {
             let session = Client::open_lossy(cluster, client::new_id(), loss);
-            let status = session.standing();
+            let status = session.status();
             let sending = send_loop(client, session, Rc::clone(&shared));
             (tokio::task::spawn_local(sending), status)
         };

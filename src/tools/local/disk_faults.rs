@@ -6,13 +6,13 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::rig::{Error, Rig};
+use super::local_cluster::{Error, LocalCluster};
 use crate::paxos::NodeId;
 
 /// The flag that formats a replaced store without ballast, which a local cluster does not need.
 const NO_BALLAST: &str = "--ballast=0";
 
-impl Rig {
+impl LocalCluster {
     /// Kills a node, and removes its store.
     ///
     /// # Errors

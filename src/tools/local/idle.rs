@@ -10,6 +10,9 @@
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::{NodeStatus, Role};
 
+#[doc(hidden)]
+pub use crate::compat::idle::*;
+
 /// The result of an idleness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -49,7 +52,7 @@ impl Started {
 
 /// Checks whether a cluster of `members` nodes is idle. `live` has `None` for a silent node.
 #[must_use]
-pub fn judge(members: u16, live: &[Option<NodeStatus>]) -> Verdict {
+pub fn check_idle(members: u16, live: &[Option<NodeStatus>]) -> Verdict {
     let Some(answers) = live.iter().cloned().collect::<Option<Vec<NodeStatus>>>() else {
         return Verdict::Busy("a node does not answer");
     };
@@ -109,37 +112,17 @@ fn check_applied(answers: &[NodeStatus]) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::{Ballot, Digest, Incarnation};
+    use crate::paxos::{Ballot, Incarnation};
 
     fn status(node: u16) -> NodeStatus {
         let ballot = Ballot { round: 4, node: NodeId(0), incarnation: Incarnation(1) };
-        NodeStatus {
-            node: NodeId(node),
-            incarnation: Incarnation(1),
-            members: 5,
-            role: if node == 0 { Role::Leader } else { Role::Follower },
-            ballot: Some(ballot),
-            leader: Some(NodeId(0)),
-            decided: Slot(7),
-            applied: Slot(7),
-            end: Slot(7),
-            holes: Vec::new(),
-            catching_up: false,
-            outstanding: 0,
-            digest: Digest { slot: Slot(7), hash: 0 },
-            trimmed: Slot(0),
-            transfer: None,
-            votes: true,
-            stores: Vec::new(),
-            silences: Vec::new(),
-            leaderless: None,
-        }
+        NodeStatus { ballot: Some(ballot), ..NodeStatus::idle(node, 5, Some(0), Slot(7)) }
     }
 
     fn verdict_after(change: impl FnOnce(&mut Vec<NodeStatus>)) -> Verdict {
         let mut answers = vec![status(0), status(1), status(2)];
         change(&mut answers);
-        judge(5, &answers.into_iter().map(Some).collect::<Vec<_>>())
+        check_idle(5, &answers.into_iter().map(Some).collect::<Vec<_>>())
     }
 
     type Change = fn(&mut Vec<NodeStatus>);
@@ -177,7 +160,7 @@ mod tests {
         let holes = verdict_after(|nodes| nodes[0].holes.push((Slot(7), Slot(8))));
         assert_eq!(holes, Verdict::Holes(NodeId(0)));
         let silent = [Some(status(0)), Some(status(1)), None];
-        assert!(matches!(judge(5, &silent), Verdict::Busy(_)));
+        assert!(matches!(check_idle(5, &silent), Verdict::Busy(_)));
     }
 
     /// Fails if a node that enters and leaves a state repeatedly counts each time, or if one of the
@@ -210,7 +193,7 @@ mod tests {
         assert_eq!(two(|nodes| nodes[0].outstanding = 3), Verdict::Idle(Slot(7)));
         assert_eq!(two(|nodes| nodes[1].catching_up = true), Verdict::Idle(Slot(7)));
         assert!(matches!(two(|nodes| nodes[1].decided = Slot(8)), Verdict::Busy(_)));
-        assert_eq!(judge(5, &[]), Verdict::Idle(Slot(0)), "nobody is left to ask");
+        assert_eq!(check_idle(5, &[]), Verdict::Idle(Slot(0)), "nobody is left to ask");
     }
 
     #[test]

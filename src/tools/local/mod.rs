@@ -12,15 +12,18 @@ pub mod driven;
 pub mod driver;
 pub mod folder;
 pub mod idle;
+pub mod local_cluster;
 pub mod place;
 pub mod ports;
 pub mod process;
 mod queries;
-pub mod rig;
 pub mod tied;
 
 pub use driven::Driven;
 pub use idle::Verdict;
+pub use local_cluster::{Error, LocalCluster, Options};
 pub use place::Place;
 pub use queries::Pause;
-pub use rig::{Error, Options, Rig};
+
+#[doc(hidden)]
+pub use crate::compat::local::*;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 use super::idle::{self, Started, Verdict};
-use super::rig::{Error, Rig};
+use super::local_cluster::{Error, LocalCluster};
 use crate::client::Probe;
 use crate::paxos::NodeId;
 use crate::wire::client::{NodeStatus, Order};
@@ -26,7 +26,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The maximum polling interval.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-impl Rig {
+impl LocalCluster {
     /// Asks all live nodes for their status concurrently. The answers are sorted by node, with
     /// `None` for a node that did not answer.
     pub async fn statuses(&mut self) -> Vec<Option<NodeStatus>> {
@@ -83,9 +83,9 @@ impl Rig {
     }
 
     /// Asks all live nodes for their status, and returns whether the cluster is idle.
-    pub async fn judge(&mut self) -> Verdict {
+    pub async fn check_idle(&mut self) -> Verdict {
         let answers = self.statuses().await;
-        idle::judge(self.cluster().members(), &answers)
+        idle::check_idle(self.cluster().members(), &answers)
     }
 
     /// Waits until a started node answers.
@@ -122,7 +122,7 @@ impl Rig {
             if furthest.advance(&answers) {
                 until = Instant::now() + timeout;
             }
-            let why = match idle::judge(self.cluster().members(), &answers) {
+            let why = match idle::check_idle(self.cluster().members(), &answers) {
                 Verdict::Idle(_) => return Ok(()),
                 Verdict::Holes(_) => "there are holes",
                 Verdict::Busy(why) => why,

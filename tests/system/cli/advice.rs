@@ -8,7 +8,7 @@ use std::process::Command;
 
 use indelible::node::Error;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::history::{ChatWriter, PACE};
@@ -30,7 +30,7 @@ fn advised(message: &str) -> Vec<String> {
 }
 
 /// Builds a command as printed, and fills in its upper-case placeholders.
-fn command(cluster: &Rig, advice: &str) -> Command {
+fn command(cluster: &LocalCluster, advice: &str) -> Command {
     let mut command = indelible("");
     for word in advice.split_whitespace().skip(1) {
         match word {
@@ -46,7 +46,7 @@ fn command(cluster: &Rig, advice: &str) -> Command {
 }
 
 /// Runs a command to its end, and fails if it fails or prints nothing.
-fn follow(cluster: &Rig, advice: &str) -> Result<(), Failed> {
+fn follow(cluster: &LocalCluster, advice: &str) -> Result<(), Failed> {
     assert!(!command(cluster, advice).run()?.success()?.is_empty(), "`{advice}` prints nothing");
     Ok(())
 }

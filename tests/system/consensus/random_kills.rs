@@ -13,7 +13,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use indelible::paxos::NodeId;
 use indelible::tools::load::storm::Storm;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::{TIMEOUT, TestCluster, final_checks, scale, test};
@@ -59,7 +59,7 @@ async fn kills() -> Result<(), Failed> {
 }
 
 /// Selects the nodes to kill. Half of the kills hit a majority, and at least half hit the leader.
-fn choose(cluster: &mut Rig, leader: NodeId, kill: u32, rng: &mut Rng) -> Vec<NodeId> {
+fn choose(cluster: &mut LocalCluster, leader: NodeId, kill: u32, rng: &mut Rng) -> Vec<NodeId> {
     let mut nodes = cluster.alive();
     rng.shuffle(&mut nodes);
     if (kill / 2).is_multiple_of(2) {

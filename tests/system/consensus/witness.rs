@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use indelible::client::Client;
 use indelible::paxos::{ClientId, NodeId, Slot};
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use indelible::wire::client::{NodeStatus, Role};
 use libtest_mimic::{Failed, Trial};
 
@@ -87,7 +87,7 @@ async fn each_in_turn() -> Result<(), Failed> {
 /// cause new snapshots. The pauses let the witness fetch a snapshot before the next one replaces
 /// it.
 async fn send_until(
-    cluster: &mut Rig,
+    cluster: &mut LocalCluster,
     writer: &mut ChatWriter,
     is_so: impl Fn(&NodeStatus) -> bool,
 ) -> Result<u64, Failed> {
@@ -111,7 +111,7 @@ fn said_of(cluster: &TestCluster) -> Result<(), Failed> {
 }
 
 /// A client that connects to the witness first must still get an answer.
-async fn reads_elsewhere(cluster: &Rig) -> Result<(), Failed> {
+async fn reads_elsewhere(cluster: &LocalCluster) -> Result<(), Failed> {
     for id in 0..6 {
         let client = Client::open(cluster.cluster(), ClientId(7000 + id));
         let answer = tokio::time::timeout(TIMEOUT, client.query("".into())).await?;

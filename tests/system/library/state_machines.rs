@@ -77,7 +77,9 @@ impl StateMachine for Tally {
             "random entry" => {
                 context.archive.append(context.at, fastrand::u64(..).to_string().into())
             }
-            "random notice" => context.tell(context.session, fastrand::u64(..).to_string().into()),
+            "random notice" => {
+                context.notify(context.session, fastrand::u64(..).to_le_bytes().into())
+            }
             "only text" => drop(String::from_utf8(command.to_vec()).expect("text")),
             _ => (),
         }

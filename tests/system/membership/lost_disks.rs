@@ -16,7 +16,7 @@ use fastrand::Rng;
 use indelible::paxos::{NodeId, Slot, Wal};
 use indelible::storage::wal::Store;
 use indelible::tools::load::storm::Storm;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 
 use super::replace::{REPORT_TIME, heals};
@@ -143,8 +143,8 @@ async fn set_back(
     node: NodeId,
     reported: Slot,
 ) -> Result<Option<NodeId>, Failed> {
-    let voted = |cluster: &Rig| -> Result<u64, Failed> {
-        Ok(Store::open(&cluster.store(node))?.load()?.pledges())
+    let voted = |cluster: &LocalCluster| -> Result<u64, Failed> {
+        Ok(Store::open(&cluster.store(node))?.load()?.commitments())
     };
     cluster.kill(node);
     let unreported = history::end(cluster).await.0.saturating_sub(reported.0) + REPEATED_VOTES;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use indelible::client::{Client, Probe};
 use indelible::paxos::ClientId;
 use indelible::tools::load::storm::Storm;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 
@@ -67,7 +67,7 @@ async fn play(nodes: u16, share: f64) -> Result<(), Failed> {
 }
 
 /// Checks that reads and status queries are answered too.
-async fn reads(cluster: &Rig, share: f64, seed: u64) -> Result<(), Failed> {
+async fn reads(cluster: &LocalCluster, share: f64, seed: u64) -> Result<(), Failed> {
     let loss = Loss::new(share, seed).ok_or("a share")?;
     let reader = Client::open_lossy(cluster.cluster(), ClientId(fastrand::u128(..)), loss);
     for _ in 0..5 {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use indelible::tools::local::ports::Ports;
 use indelible::wire::frame::BODY_BYTES_MAX;
 use libtest_mimic::{Failed, Trial};
@@ -50,7 +50,7 @@ struct Remote {
 }
 
 impl Remote {
-    fn to(cluster: &Rig) -> Result<Remote, Failed> {
+    fn to(cluster: &LocalCluster) -> Result<Remote, Failed> {
         let mut via_link = cluster.cluster().clone();
         let node: SocketAddr = via_link.nodes[0].address.parse()?;
         let link = Throttle::start(0, node.port(), BYTES_PER_SECOND, DELAY)?;

@@ -65,7 +65,7 @@ fn simulated() -> Result<(), Failed> {
         let tracer: sim::Tracer = Arc::new(Mutex::new(move |store, line: &Line| {
             of_run.lock().expect("nobody panicked").take(store, line);
         }));
-        let report = sim::run_told(seed, scenario, Sinks { sink: None, tracer: Some(tracer) });
+        let report = sim::run_traced(seed, scenario, Sinks { sink: None, tracer: Some(tracer) });
         let replays = replays.lock().expect("nobody panicked");
         if let Some(broken) = &replays.broken {
             return Err(format!("seed {seed}: {broken}").into());

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use indelible::paxos::NodeId;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -399,7 +399,7 @@ async fn deadlock() -> Result<(), Failed> {
 }
 
 /// Tests a cycle within one process, where a session can hold one lock and wait for another.
-async fn cycle(cluster: &Rig) -> Result<(), Failed> {
+async fn cycle(cluster: &LocalCluster) -> Result<(), Failed> {
     use bytes::Bytes;
     use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 use tokio::time::sleep;
@@ -163,7 +163,7 @@ impl Pair {
 }
 
 /// Returns the processes that run on a node's store.
-fn on_store(cluster: &Rig, node: NodeId) -> Vec<Process> {
+fn on_store(cluster: &LocalCluster, node: NodeId) -> Vec<Process> {
     let store = format!("--store={}", cluster.store(node).display());
     Process::who(|argument| argument == store)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use indelible::paxos::NodeId;
 use indelible::services::poll::PollId;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
@@ -61,7 +61,7 @@ async fn storm() -> Result<(), Failed> {
     let mut cluster = running(&loss).await?;
     let names: Vec<String> = (0..CLIENTS).map(|at| format!("client-{at}")).collect();
     // Clients with a short time to live count as absent now and then.
-    let start = |cluster: &Rig, name: &String| {
+    let start = |cluster: &LocalCluster, name: &String| {
         let ttl = if name.ends_with(['1', '3', '5']) { "400ms" } else { "10s" };
         Voter::restless(cluster, name, &[&["--ttl", ttl], &loss[..]].concat())
     };
@@ -96,7 +96,7 @@ async fn storm() -> Result<(), Failed> {
 }
 
 /// Kills a node, and restarts it soon. Sometimes kills it again while it starts or joins.
-async fn bring_down(cluster: &mut Rig, rng: &mut Rng) -> Result<(), Failed> {
+async fn bring_down(cluster: &mut LocalCluster, rng: &mut Rng) -> Result<(), Failed> {
     let node = NodeId(rng.u16(0..3));
     cluster.kill(node);
     sleep(Duration::from_millis(rng.u64(0..300))).await;

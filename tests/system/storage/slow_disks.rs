@@ -7,7 +7,7 @@ use indelible::client::Client;
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::services::chat::Message;
-use indelible::tools::local::{Place, Rig, ports::Ports};
+use indelible::tools::local::{LocalCluster, Place, ports::Ports};
 use libtest_mimic::{Failed, Trial};
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -50,7 +50,8 @@ impl Faulty {
         };
         let places = (0..3).map(place).collect();
         let mut cluster: TestCluster =
-            Rig::format_at(options(3), places, |cluster| Cluster { election, ..cluster })?.into();
+            LocalCluster::format_at(options(3), places, |cluster| Cluster { election, ..cluster })?
+                .into();
         cluster.up_led_by_first().await?;
         let client = Client::connect(cluster.cluster());
         let faulty = Faulty { cluster, client, faults, _ports: ports };

@@ -23,7 +23,7 @@ use std::time::Duration;
 use indelible::client::Client;
 use indelible::paxos::{Ballot, ClientId, Envelope, Message, NodeId};
 use indelible::services::chat;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use indelible::wire::codec;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
@@ -105,7 +105,7 @@ async fn taken_back() -> Result<(), Failed> {
 }
 
 /// Lets messages be decided, kills the leader, and lets the next leader decide one more.
-async fn decide(cluster: &mut Rig) -> Result<(), Failed> {
+async fn decide(cluster: &mut LocalCluster) -> Result<(), Failed> {
     let client = Client::open(cluster.cluster(), ClientId(77));
     let say = async |number: u64| {
         let body = chat::Message { sender: "s".into(), text: text(number).into() }.encode();

@@ -1,4 +1,5 @@
-//! The cluster of a test: a [`Rig`] with commands, waits, and nodes that the test starts itself.
+//! The cluster of a test: a [`LocalCluster`] with commands, waits, and nodes that the test starts
+//! itself.
 
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
@@ -7,7 +8,7 @@ use std::process::Command;
 
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
-use indelible::tools::local::{Options, Rig};
+use indelible::tools::local::{LocalCluster, Options};
 use libtest_mimic::Failed;
 
 use super::{Child, Output, PROGRAM, Run, TIMEOUT, exit, indelible, until};
@@ -27,10 +28,10 @@ pub(crate) fn options(nodes: u16) -> Options {
     }
 }
 
-/// A cluster of processes in a temporary folder, with all methods of [`Rig`]. Dropping this value
-/// kills the nodes and removes the folder.
+/// A cluster of processes in a temporary folder, with all methods of [`LocalCluster`]. Dropping
+/// this value kills the nodes and removes the folder.
 pub(crate) struct TestCluster {
-    local: Rig,
+    local: LocalCluster,
     /// The flag that names the cluster in commands.
     pub(crate) flag: String,
 }
@@ -52,7 +53,7 @@ impl TestCluster {
     /// Like [`TestCluster::formatted`], but commands name the cluster by its addresses alone.
     pub(crate) fn by_addresses(nodes: u16) -> Result<TestCluster, Failed> {
         let default_name = |cluster| Cluster { name: "room".to_owned(), ..cluster };
-        let local = Rig::format_as(options(nodes), default_name)?;
+        let local = LocalCluster::format_as(options(nodes), default_name)?;
         let addresses: Vec<&str> = local.cluster().nodes.iter().map(|it| &*it.address).collect();
         Ok(TestCluster { flag: format!("--replicas={}", addresses.join(",")), local })
     }
@@ -64,7 +65,7 @@ impl TestCluster {
     ) -> Result<TestCluster, Failed> {
         // Names in certificates have lower case.
         let named = |it: Cluster| shape(Cluster { name: it.name.to_lowercase(), ..it });
-        Ok(Rig::format_as(options, named)?.into())
+        Ok(LocalCluster::format_as(options, named)?.into())
     }
 
     /// Starts all nodes that do not run, and waits until the cluster is ready.
@@ -199,22 +200,22 @@ impl TestCluster {
     }
 }
 
-impl From<Rig> for TestCluster {
-    fn from(local: Rig) -> TestCluster {
+impl From<LocalCluster> for TestCluster {
+    fn from(local: LocalCluster) -> TestCluster {
         TestCluster { flag: format!("--cluster-file={}", local.cluster_file().display()), local }
     }
 }
 
 impl Deref for TestCluster {
-    type Target = Rig;
+    type Target = LocalCluster;
 
-    fn deref(&self) -> &Rig {
+    fn deref(&self) -> &LocalCluster {
         &self.local
     }
 }
 
 impl DerefMut for TestCluster {
-    fn deref_mut(&mut self) -> &mut Rig {
+    fn deref_mut(&mut self) -> &mut LocalCluster {
         &mut self.local
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indelible::apps::demo::proof;
 use indelible::paxos::NodeId;
 use indelible::tools::load::storm::{Acknowledgement, Storm};
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::Failed;
 
 use super::{PROGRAM, Run, indelible};
@@ -30,7 +30,7 @@ pub(crate) async fn more(storm: &Storm, count: usize, limit: Duration) -> Result
 /// acknowledged messages.
 pub(crate) async fn prove(
     storm: Storm,
-    cluster: &mut Rig,
+    cluster: &mut LocalCluster,
     timeout: Duration,
 ) -> Result<usize, Failed> {
     let acknowledged = settle(storm, cluster, timeout).await?;
@@ -42,7 +42,7 @@ pub(crate) async fn prove(
 /// Stops the load, and waits until the cluster is idle.
 pub(crate) async fn settle(
     storm: Storm,
-    cluster: &mut Rig,
+    cluster: &mut LocalCluster,
     timeout: Duration,
 ) -> Result<Vec<Acknowledgement>, Failed> {
     let acknowledged = storm.end(timeout).await;
@@ -66,7 +66,10 @@ pub(crate) fn verify(cluster_file: &Path) -> Result<(), Failed> {
 }
 
 /// Kills all nodes, and audits their disks, which must hold all acknowledged messages.
-pub(crate) fn disks(cluster: &mut Rig, acknowledged: &[Acknowledgement]) -> Result<(), Failed> {
+pub(crate) fn disks(
+    cluster: &mut LocalCluster,
+    acknowledged: &[Acknowledgement],
+) -> Result<(), Failed> {
     let all = cluster.alive();
     cluster.kill_all(&all);
     proof::prove(Path::new(PROGRAM), cluster, acknowledged)?;
@@ -74,7 +77,7 @@ pub(crate) fn disks(cluster: &mut Rig, acknowledged: &[Acknowledgement]) -> Resu
 }
 
 /// Kills all nodes, and audits their disks.
-pub(crate) fn kill_and_audit(cluster: &mut Rig) -> Result<(), Failed> {
+pub(crate) fn kill_and_audit(cluster: &mut LocalCluster) -> Result<(), Failed> {
     let nodes: Vec<NodeId> = cluster.cluster().nodes.iter().map(|member| member.id).collect();
     cluster.kill_all(&nodes);
     let stores = nodes.iter().map(|node| cluster.store(*node));

@@ -11,7 +11,7 @@ use indelible::client::Client;
 use indelible::paxos::{ClientId, NodeId, Slot, Wal};
 use indelible::services::chat::Message;
 use indelible::storage::wal::Store;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use indelible::wire::client::NodeStatus;
 use libtest_mimic::Failed;
 
@@ -33,7 +33,7 @@ pub(crate) struct ChatWriter {
 }
 
 impl ChatWriter {
-    pub(crate) fn new(cluster: &Rig) -> ChatWriter {
+    pub(crate) fn new(cluster: &LocalCluster) -> ChatWriter {
         ChatWriter {
             client: Client::open(cluster.cluster(), ClientId(fastrand::u128(..))),
             said: 0,
@@ -64,7 +64,7 @@ impl ChatWriter {
 
 /// Waits until this number of nodes answers, and all of them satisfy the condition.
 pub(crate) async fn all_show(
-    cluster: &mut Rig,
+    cluster: &mut LocalCluster,
     nodes: usize,
     shows: impl Fn(&NodeStatus) -> bool,
 ) -> Result<(), Failed> {
@@ -77,13 +77,13 @@ pub(crate) async fn all_show(
 }
 
 /// Returns the highest log end among the live nodes. No dead node has decided a later slot.
-pub(crate) async fn end(cluster: &mut Rig) -> Slot {
+pub(crate) async fn end(cluster: &mut LocalCluster) -> Slot {
     let answers = cluster.statuses().await;
     answers.into_iter().flatten().map(|status| status.end).max().unwrap_or_default()
 }
 
 /// Returns the node from which this node is fetching a snapshot.
-pub(crate) async fn source(cluster: &mut Rig, receiver: NodeId) -> Option<NodeId> {
+pub(crate) async fn source(cluster: &mut LocalCluster, receiver: NodeId) -> Option<NodeId> {
     cluster.status(receiver).await?.transfer.map(|transfer| transfer.from)
 }
 

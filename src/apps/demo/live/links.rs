@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::apps::demo::harness;
 use crate::paxos::NodeId;
-use crate::tools::local::Rig;
+use crate::tools::local::LocalCluster;
 use crate::wire::client::Order;
 
 /// Percentage of messages that are dropped when message loss is on.
@@ -70,7 +70,7 @@ impl Links {
     /// Sends the loss settings to the nodes that lack them. Paused nodes are skipped for now.
     pub(super) async fn send_settings(
         &mut self,
-        cluster: &mut Rig,
+        cluster: &mut LocalCluster,
         up: &BTreeSet<NodeId>,
         paused: &BTreeSet<NodeId>,
     ) {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::tools::local::{self, Rig};
+use crate::tools::local::{self, LocalCluster};
 
 /// An environment in which replicas run. The demo removes each cluster before it creates the next.
 pub trait Ground {
@@ -11,7 +11,7 @@ pub trait Ground {
     /// # Errors
     ///
     /// If the replicas cannot be created.
-    fn rig(&mut self, options: local::Options) -> Result<Rig, local::Error>;
+    fn rig(&mut self, options: local::Options) -> Result<LocalCluster, local::Error>;
 
     /// Makes the network drop `share` of all messages among the latest cluster's replicas and
     /// clients. Returns the share that the processes must drop themselves because the network
@@ -28,8 +28,8 @@ pub trait Ground {
 pub struct Loopback;
 
 impl Ground for Loopback {
-    fn rig(&mut self, options: local::Options) -> Result<Rig, local::Error> {
-        Rig::format(options)
+    fn rig(&mut self, options: local::Options) -> Result<LocalCluster, local::Error> {
+        LocalCluster::format(options)
     }
 
     fn lose(&mut self, share: f64) -> io::Result<f64> {

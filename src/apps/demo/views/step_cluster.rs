@@ -12,7 +12,7 @@ use crate::apps::demo::{Error, executed, program, proof, refuted};
 use crate::cluster::ELECTION_DEFAULT;
 use crate::paxos::NodeId;
 use crate::tools::load::storm::Acknowledgement;
-use crate::tools::local::{self, Pause, Rig};
+use crate::tools::local::{self, LocalCluster, Pause};
 use crate::wire::client::NodeStatus;
 use crate::wire::drop::Loss;
 
@@ -178,7 +178,7 @@ impl<'a> StepCluster<'a> {
 
 /// A cluster at the end of its step, with no requests in flight.
 pub(super) struct FinishedStep<'a> {
-    cluster: Rig,
+    cluster: LocalCluster,
     pub(super) acknowledged: Vec<Acknowledgement>,
     pub(super) out: &'a mut dyn Write,
     program: &'a Path,

@@ -36,32 +36,11 @@ pub(super) fn turn(primary: NodeId, next: NodeId, members: u16, election: Durati
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::{Ballot, Digest, Incarnation, Slot};
-    use crate::wire::client::Role;
+    use crate::paxos::{Ballot, Incarnation, Slot};
 
     fn status(node: u16, round: u64, primary: u16, leader: Option<u16>) -> Option<NodeStatus> {
         let ballot = Ballot { round, node: NodeId(primary), incarnation: Incarnation(1) };
-        Some(NodeStatus {
-            node: NodeId(node),
-            incarnation: Incarnation(1),
-            members: 5,
-            role: if primary == node { Role::Leader } else { Role::Follower },
-            ballot: Some(ballot),
-            leader: leader.map(NodeId),
-            decided: Slot(0),
-            applied: Slot(0),
-            end: Slot(0),
-            holes: Vec::new(),
-            catching_up: false,
-            outstanding: 0,
-            digest: Digest { slot: Slot(0), hash: 0 },
-            trimmed: Slot(0),
-            transfer: None,
-            votes: true,
-            stores: Vec::new(),
-            silences: Vec::new(),
-            leaderless: None,
-        })
+        Some(NodeStatus { ballot: Some(ballot), ..NodeStatus::idle(node, 5, leader, Slot(0)) })
     }
 
     #[test]

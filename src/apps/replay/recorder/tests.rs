@@ -15,7 +15,7 @@ impl TestRecorder {
     }
 
     fn feed(&mut self, us: u64, node: u16, line: &str) {
-        self.0.hear(us, NodeId(node), &Line::read(line.as_bytes()).expect("a line"));
+        self.0.record_line(us, NodeId(node), &Line::read(line.as_bytes()).expect("a line"));
     }
 
     fn sends(&mut self, us: u64, node: u16, to: u16, rest: &str) {
@@ -104,7 +104,7 @@ fn a_proposal_is_lost_if_the_leader_repeats_it_to_a_node_that_acts() {
         }
         nodes.sends(20_000, 0, 1, accept);
         nodes.feed(20_100, 1, &vote(0, 0));
-        nodes.0.note(30_000, "The end.".to_owned());
+        nodes.0.add_sentence(30_000, "The end.".to_owned());
         let moments = nodes.0.take(u64::MAX);
         let lost = step(&moments, 1, |it| *it == What::Lost(0));
         assert_eq!(
@@ -167,7 +167,7 @@ fn a_vote_in_progress_hides_no_decided_mark() {
 fn nothing_reaches_a_dead_node() {
     let mut nodes = TestRecorder::new();
     nodes.sends(10_000, 0, 1, r#""Decide""#);
-    nodes.0.note(20_000, "Something else happens.".to_owned());
+    nodes.0.add_sentence(20_000, "Something else happens.".to_owned());
     nodes.0.end(30_000, &[NodeId(1)], "Somebody killed node 1.".to_owned());
     let moments = nodes.0.take(u64::MAX);
     assert_eq!(step(&moments, 1, |it| matches!(it, What::Got(_))), None);

@@ -59,6 +59,6 @@ impl QueryClient {
     }
 
     pub(super) fn leader(&self) -> Option<NodeId> {
-        self.client.standing().borrow().leader
+        self.client.status().borrow().leader
     }
 }

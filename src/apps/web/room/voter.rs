@@ -96,7 +96,7 @@ impl<'a> Voter<'a> {
                     self.waiting.push_back(request);
                     None
                 }
-                notice = client.told() => Some(notice),
+                notice = client.recv() => Some(notice),
                 _ = retry.tick() => None,
             };
             match notice {

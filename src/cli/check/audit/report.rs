@@ -6,7 +6,7 @@ use crate::cli::common::table::table;
 use crate::paxos::{Digest, Slot};
 use crate::rsm::Extent;
 use crate::text::terminal::harmless;
-use crate::tools::audit::{Exhibit, Invariant, Ledger, Proof, Refuted};
+use crate::tools::audit::{Exhibit, Invariant, Proof, Refuted, StoreLog};
 
 /// One store's row in the audit report.
 pub(super) struct Row {
@@ -29,7 +29,7 @@ struct AppliedState {
 
 impl Row {
     /// Creates the row from a store's log, without the applied state.
-    pub(super) fn of(log: &Ledger<'_>) -> Row {
+    pub(super) fn of(log: &StoreLog<'_>) -> Row {
         let state = log.state();
         Row {
             store: log.name().to_owned(),

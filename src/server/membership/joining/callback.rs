@@ -86,7 +86,7 @@ pub(crate) async fn check(
         cluster: cluster.identity(),
         node: *node,
         // A learner that joins again uses its recorded incarnation, because lower ones are refused.
-        incarnation: answer.members.seat(*node).map_or(Incarnation::NONE, |member| member.store),
+        incarnation: answer.members.member(*node).map_or(Incarnation::NONE, |member| member.store),
         members: cluster.members(),
         address: address.clone(),
     };

@@ -124,8 +124,7 @@ fn a_file_that_was_rotated_is_continued() {
     assert!(other.run().expect_err("contradicts").to_string().contains("executed \"3 c\""));
 }
 
-/// Fails if new lines go into the moved file, or if the file that took its place is
-/// overwritten.
+/// Fails if new lines go into the moved file, or if the file that took its place is overwritten.
 #[test]
 fn a_running_node_goes_on_in_a_new_file_when_asked() {
     let place = Place::holding(b"");

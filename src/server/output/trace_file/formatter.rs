@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::node::trace::{Line, Sent, Teller};
+use crate::node::trace::{Line, LineEncoder, Sent};
 use crate::paxos::{Envelope, Observed, Slot};
 
 /// The minimum interval between two timestamp lines. A message between nodes takes longer, so
@@ -15,7 +15,7 @@ const TIME_STEP: Duration = Duration::from_micros(20);
 
 /// Formats events as lines.
 pub(super) struct Formatter {
-    encoder: Teller,
+    encoder: LineEncoder,
     /// The start time, as a monotonic instant and in microseconds since 1970. Timestamps are
     /// offsets from it, so a change of the system clock does not reorder the trace.
     start: (Instant, u64),
@@ -38,7 +38,8 @@ impl Default for Formatter {
     fn default() -> Formatter {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let start = (Instant::now(), since.as_micros() as u64);
-        Formatter { encoder: Teller::default(), start, stamped: Duration::ZERO, executed: None }
+        let encoder = LineEncoder::default();
+        Formatter { encoder, start, stamped: Duration::ZERO, executed: None }
     }
 }
 

@@ -52,11 +52,11 @@ async fn a_node_of_an_earlier_release_is_called_with_its_protocol() {
 async fn a_node_that_was_upgraded_is_called_anew() {
     let (listener, peer) = port().await;
     let book = book(&peer);
-    book.note_protocol(NodeId(1), 3);
+    book.set_protocol(NodeId(1), 3);
     let dropper = Loss::default().dropper(0, 1);
     let _outgoing = Outgoing::start(peer, identity("room", 0), dropper, Arc::clone(&book));
     let _earlier = answer_like_0_1_0(&listener).await.expect("the protocol of 0.1.0");
-    book.hear_protocol(NodeId(1), NEWEST);
+    book.raise_protocol(NodeId(1), NEWEST);
     assert_eq!(answer_like_0_1_0(&listener).await.expect_err("called anew"), NEWEST);
 }
 
@@ -73,7 +73,7 @@ async fn a_message_of_a_later_release_is_lost_and_the_connection_stays() {
     drop(stream);
     let (sink, mut events) = mpsc::unbounded_channel();
     let (me, ear, sink) = (identity("room", 1), PeerConnection::default(), Events(sink));
-    let hearing = hear_peer(NodeId(0), &me, frames, &ear, &sink, pending());
+    let hearing = read_peer(NodeId(0), &me, frames, &ear, &sink, pending());
     assert_eq!(within(hearing).await, Ok(()));
     assert_eq!(round(events.recv().await), 7);
 }
@@ -118,7 +118,7 @@ async fn what_comes_with_the_hello_is_read_after_it() {
     let writing = async { stream.write_all(&all).await.expect("connected") };
     let hearing = async {
         let frames = answer(&listener).await;
-        hear_peer(NodeId(0), &me, frames, &ear, &sink, pending()).await
+        read_peer(NodeId(0), &me, frames, &ear, &sink, pending()).await
     };
     let received = within(async {
         tokio::select! {

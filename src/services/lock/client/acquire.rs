@@ -97,7 +97,7 @@ impl LockClient {
 
     async fn until_free(&mut self, wanted: &[Bytes]) {
         loop {
-            match self.notices.told().await {
+            match self.notices.recv().await {
                 Told::Free { names } if names.iter().any(|name| wanted.contains(name)) => return,
                 Told::Free { .. } | Told::Granted { .. } | Told::Broken { .. } => (),
             }
@@ -115,8 +115,8 @@ impl LockClient {
             let poll_at = Instant::now() + POLL_INTERVAL;
             let wake = until.map_or(poll_at, |until| until.min(poll_at));
             tokio::select! {
-                notice = self.notices.told() => {
-                    if let Told::Granted { tokens } = notice && is_grant_for(&tokens, names, asked) {
+                it = self.notices.recv() => {
+                    if let Told::Granted { tokens } = it && is_grant_for(&tokens, names, asked) {
                         return Ok(Outcome::Granted(tokens));
                     }
                 }

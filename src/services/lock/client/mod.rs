@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::client::leased::{Notices, Session};
-use crate::client::{self, Lease, Options, Standing, Way};
+use crate::client::{self, ClientStatus, Lease, Options, Way};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::{Answer, Ask, Question, Said, Told};
@@ -29,7 +29,7 @@ pub use crate::compat::lock_client::*;
 pub const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// The default time limit for an answer.
-pub const PATIENCE_DEFAULT: Duration = Duration::from_secs(5);
+pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
 /// The settings of a session with the lock service.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ impl Default for Terms {
     fn default() -> Terms {
         Terms {
             ttl: TTL_DEFAULT,
-            patience: PATIENCE_DEFAULT,
+            patience: TIMEOUT_DEFAULT,
             way: Way::Leader,
             loss: Loss::default(),
             label: Bytes::new(),
@@ -63,11 +63,11 @@ impl Default for Terms {
 pub struct LockClient {
     session: Session,
     terms: Terms,
-    notices: Ear,
+    notices: LockNotices,
 }
 
 /// The notices of the lock service.
-pub type Ear = Notices<Told>;
+pub type LockNotices = Notices<Told>;
 
 impl LockClient {
     /// Opens a session. Must be called within a tokio runtime.
@@ -75,7 +75,7 @@ impl LockClient {
     pub fn open(cluster: &Cluster, terms: Terms) -> LockClient {
         let options = Options { ttl: terms.ttl, way: terms.way, loss: terms.loss };
         let session = Session::open(&cluster.for_client_of(Service::Lock), options, terms.patience);
-        let notices = Ear::of(&session);
+        let notices = LockNotices::of(&session);
         LockClient { session, terms, notices }
     }
 
@@ -93,14 +93,14 @@ impl LockClient {
 
     /// Returns a watch channel with the session's connection status and lease.
     #[must_use]
-    pub fn standing(&self) -> watch::Receiver<Standing> {
-        self.session.client().standing()
+    pub fn status(&self) -> watch::Receiver<ClientStatus> {
+        self.session.client().status()
     }
 
     /// Returns the time until which the cluster will not end the session.
     #[must_use]
     pub fn lease(&self) -> Lease {
-        self.session.client().standing().borrow().lease
+        self.session.client().status().borrow().lease
     }
 
     /// Sends a request, and returns its slot and the reply.
@@ -164,8 +164,8 @@ impl LockClient {
 
     /// Returns the notices that the service sends from now on.
     #[must_use]
-    pub fn ear(&self) -> Ear {
-        Ear::of(&self.session)
+    pub fn notices(&self) -> LockNotices {
+        LockNotices::of(&self.session)
     }
 
     /// Ends the session, which releases all its locks at once.

@@ -20,11 +20,8 @@ const ITEM_BYTES: usize = 96;
 impl Locks {
     /// Answers a query, with the service's own archive entries from `archive`.
     pub(crate) fn query_in(&self, query: &[u8], archive: &impl Pages) -> Vec<u8> {
-        let answer = match Question::decode(query) {
-            Some(question) => self.answer(question, archive),
-            None => Answer::Unreadable,
-        };
-        codec::encode(&answer)
+        let answer = Question::decode(query).map(|question| self.answer(question, archive));
+        codec::encode(&answer.unwrap_or(Answer::Unreadable))
     }
 
     fn answer(&self, question: Question, archive: &impl Pages) -> Answer {

@@ -31,7 +31,7 @@ pub struct Locks {
 
 /// The maximum number of retrying sessions that are notified when their locks become free, oldest
 /// request first. The limit is harmless: only one session gets the locks, and all retry anyway.
-pub const TOLD_MAX: usize = 128;
+pub const NOTIFIED_MAX: usize = 128;
 
 impl StateMachine for Locks {
     fn service(&self) -> &'static str {
@@ -213,7 +213,7 @@ impl Locks {
         self.table.free(&name);
         let notice =
             Told::Broken { name: name.clone(), token, by: by.clone(), reason: reason.clone() };
-        context.tell(holder.session, codec::encode(&notice));
+        context.notify(holder.session, codec::encode(&notice));
         let touched = BTreeSet::from([name.clone()]);
         let (by_session, time_ms) = (context.session, context.time_ms);
         let record = Broken { name, holder, by, by_session, reason, time_ms };
@@ -265,7 +265,7 @@ impl Locks {
             }
             if let Some(entry) = self.waiting.remove(*session) {
                 let tokens = self.grant(context, &entry.request);
-                context.tell(*session, codec::encode(&Told::Granted { tokens }));
+                context.notify(*session, codec::encode(&Told::Granted { tokens }));
             }
         }
     }
@@ -275,9 +275,9 @@ impl Locks {
         let entries = trying.values().filter_map(|session| self.waiting.entry(*session));
         let free =
             entries.filter(|entry| self.graph().blocker(&entry.request, LAST, false).is_none());
-        for Entry { request, .. } in free.take(TOLD_MAX) {
+        for Entry { request, .. } in free.take(NOTIFIED_MAX) {
             let notice = Told::Free { names: request.names.clone() };
-            context.tell(request.session, codec::encode(&notice));
+            context.notify(request.session, codec::encode(&notice));
         }
     }
 

@@ -21,7 +21,7 @@ use crate::services::poll::{
 use crate::wire::drop::Loss;
 
 pub use crate::client::leased::Error;
-pub use results::{Kept, ResultError, Results};
+pub use results::{ResultError, Results, StoredResult};
 
 #[doc(hidden)]
 pub use crate::compat::poll_client::*;
@@ -73,8 +73,8 @@ impl PollClient {
     }
 
     /// Waits for the service's next notice. Notices can be lost or repeated. Cancel safe.
-    pub async fn told(&mut self) -> Told {
-        self.notices.told().await
+    pub async fn recv(&mut self) -> Told {
+        self.notices.recv().await
     }
 
     /// Sends a request, and returns the reply. After a failure, or if the future is dropped, the
@@ -268,7 +268,7 @@ impl PollClient {
     /// Whether the session is known to have ended, for example while this machine slept.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.session.client().standing().borrow().lease == Lease::Over
+        self.session.client().status().borrow().lease == Lease::Over
     }
 
     /// Ends the session.

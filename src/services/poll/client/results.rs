@@ -98,7 +98,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Content {
-    recent: VecDeque<Kept>,
+    recent: VecDeque<StoredResult>,
     /// The beginning of a last line that was torn or has no end.
     torn: Vec<u8>,
     /// The number of trailing bytes to truncate before the next write, such as zeros after a crash.
@@ -109,7 +109,7 @@ struct Content {
 
 /// One line of the results file: a poll and its numbers of yes and no votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct StoredResult {
     /// The id of the poll.
     pub poll: PollId,
     /// The number of yes votes.
@@ -148,7 +148,7 @@ impl Results {
     }
 
     /// Returns the results of the last lines, in order.
-    pub fn recent(&self) -> impl Iterator<Item = Kept> {
+    pub fn recent(&self) -> impl Iterator<Item = StoredResult> {
         self.content.recent.iter().copied()
     }
 
@@ -182,7 +182,7 @@ impl Results {
         };
         self.write(rest).map_err(|error| ResultError::Io { path: self.path.clone(), error })?;
         self.content.torn.clear();
-        self.content.push_recent(Kept { poll: tally.poll, yes: tally.yes, no: tally.no });
+        self.content.push_recent(StoredResult { poll: tally.poll, yes: tally.yes, no: tally.no });
         Ok(())
     }
 
@@ -211,7 +211,7 @@ impl Content {
                 break;
             }
             let last = content.recent.back().map_or(PollId(0), |result| result.poll);
-            if let Some(result) = Kept::parse(&line).filter(|result| result.poll > last) {
+            if let Some(result) = StoredResult::parse(&line).filter(|result| result.poll > last) {
                 content.push_recent(result);
             } else if file.fill_buf()?.is_empty() {
                 let Some(torn) = torn(&line) else { return Ok(Err(number)) };
@@ -225,7 +225,7 @@ impl Content {
         Ok(Ok(content))
     }
 
-    fn push_recent(&mut self, result: Kept) {
+    fn push_recent(&mut self, result: StoredResult) {
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
         }
@@ -233,16 +233,16 @@ impl Content {
     }
 }
 
-impl Kept {
+impl StoredResult {
     /// Returns the result in a complete line. An editor may have added a CR or blanks at its end.
-    fn parse(line: &[u8]) -> Option<Kept> {
+    fn parse(line: &[u8]) -> Option<StoredResult> {
         let line = std::str::from_utf8(line.strip_suffix(b"\n")?).ok()?;
         let words: Vec<&str> = line.trim_ascii_end().split(' ').collect();
         let [poll, yes, no] = words.as_slice() else { return None };
         let is_number = |word: &&str| word.bytes().all(|byte| byte.is_ascii_digit());
         let [poll, yes, no] =
             [poll, yes, no].map(|word| Some(*word).filter(is_number)?.parse::<u64>().ok());
-        Some(Kept { poll: PollId(poll?), yes: yes?, no: no? })
+        Some(StoredResult { poll: PollId(poll?), yes: yes?, no: no? })
     }
 }
 

@@ -136,7 +136,7 @@ impl Polls {
         let confirmed = former.map_or(PollId(0), |member| member.confirmed);
         if let Some(former) = former.map(|member| member.session) {
             self.names.remove(&former);
-            context.tell(former, codec::encode(&Told::TakenOver));
+            context.notify(former, codec::encode(&Told::TakenOver));
         }
         self.joined.insert(name.clone(), Member { session: context.session, confirmed });
         self.names.insert(context.session, name);
@@ -188,7 +188,7 @@ impl Polls {
         let (voted, asked) = (poll.voted(), poll.asked());
         let notice = Told::Voted { poll: id, voted, asked }.encode();
         for member in poll.answers.keys().filter_map(|name| self.joined.get(name)) {
-            context.tell(member.session, notice.to_vec());
+            context.notify(member.session, notice.to_vec());
         }
         if voted == asked {
             self.close(context, id, Why::Answered);
@@ -238,7 +238,7 @@ impl Polls {
                 None => poll.answers.contains_key(name),
             };
             if concerns {
-                context.tell(member.session, notice.to_vec());
+                context.notify(member.session, notice.to_vec());
             }
         }
     }
@@ -284,7 +284,7 @@ impl Polls {
 
     fn notify_all(&self, context: &mut Context<'_>, notice: &Told) {
         let notice = notice.encode();
-        self.joined.values().for_each(|member| context.tell(member.session, notice.to_vec()));
+        self.joined.values().for_each(|member| context.notify(member.session, notice.to_vec()));
     }
 }
 

@@ -46,7 +46,10 @@ use crate::services::poll::client::{Error, PollClient, Terms};
 use crate::services::poll::{Ask, Office, PollId, Said, Server};
 use crate::wire::client::{NodeStatus, Role};
 
-pub use revival::{Launch, Revival, note_start, note_stop};
+pub use revival::{Launch, Revival, clear_stop_marker, write_stop_marker};
+
+#[doc(hidden)]
+pub use crate::compat::supervisor::*;
 
 const LOG_TARGET: &str = "indelible::poll_supervisor";
 

@@ -8,7 +8,7 @@
 //! - At least one other member answers, and no answering member has received a message from the
 //!   backup for two election timeouts. If only the link between primary and backup is cut, the
 //!   other members still receive the backup's pre-vote requests.
-//! - The backup was not stopped on purpose, which it would record in its store ([`note_stop`]).
+//! - The backup was not stopped on purpose, which [`write_stop_marker`] would record in its store.
 //! - No process holds the lock of the backup's store. A held lock means that the link is cut or the
 //!   process is paused, not that it is dead.
 //! - No process that this primary started for the backup is still running.
@@ -135,16 +135,16 @@ const STOPPED: &str = "stopped";
 /// # Errors
 ///
 /// Fails if the disk fails.
-pub fn note_stop(store: &Path) -> io::Result<()> {
+pub fn write_stop_marker(store: &Path) -> io::Result<()> {
     File::create(store.join(STOPPED)).map(drop)
 }
 
-/// Removes the marker of [`note_stop`] from the store of a member that starts.
+/// Removes the marker of [`write_stop_marker`] from the store of a member that starts.
 ///
 /// # Errors
 ///
 /// Fails if the disk fails.
-pub fn note_start(store: &Path) -> io::Result<()> {
+pub fn clear_stop_marker(store: &Path) -> io::Result<()> {
     match std::fs::remove_file(store.join(STOPPED)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),

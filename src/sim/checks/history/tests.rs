@@ -32,7 +32,7 @@ fn seen(lines: &[&str]) -> Told {
 /// A history under construction. Writes are named by the line they append, reads separately.
 #[derive(Default)]
 struct HistoryBuilder {
-    history: History<Ledger>,
+    history: History<AppendLog>,
     names: BTreeMap<&'static str, OpId>,
     now: u64,
 }
@@ -95,8 +95,8 @@ fn is_refused(verdict: &Verdict) -> bool {
 
 #[track_caller]
 fn assert_verdicts(case: &str, script: &HistoryBuilder, caught: Caught) {
-    let witness = script.history.check_witness(Ledger::default());
-    let search = script.history.check_linear(Ledger::default());
+    let witness = script.history.check_witness(AppendLog::default());
+    let search = script.history.check_linear(AppendLog::default());
     assert_eq!(witness.is_err(), caught != Caught::Nobody, "{case}: {witness:?}");
     assert_eq!(is_refused(&search), caught == Caught::Both, "{case}: {search:?}");
     assert_eq!(is_linear(&search), caught != Caught::Both, "{case}: {search:?}");
@@ -228,7 +228,7 @@ fn the_witness_sees_more_than_the_search() {
     ];
     for (case, kind, script) in &cases {
         assert_verdicts(case, script, Caught::Witness);
-        let why = script.history.check_witness(Ledger::default()).expect_err("judged");
+        let why = script.history.check_witness(AppendLog::default()).expect_err("judged");
         assert!(format!("{why:?}").starts_with(kind), "{case}: {why}");
     }
 }
@@ -276,11 +276,11 @@ fn a_stale_read_of_a_value_that_came_back_is_seen_by_the_witness_alone() {
 #[test]
 fn a_refusal_names_both_operations() {
     let stale = script().wrote(1, "a", 0).read(2, "r").answered("r", 1, seen(&[]));
-    let why = stale.history.check_witness(Ledger::default()).expect_err("it says 1 and shows 0");
+    let why = stale.history.check_witness(AppendLog::default()).expect_err("it says 1 and shows 0");
     let Contradiction::Replay { operation, after, .. } = &why else { panic!("{why}") };
     assert!(operation.starts_with("Read of client 2 (invoked at tick 30"), "{operation}");
     assert!(after.contains("b\"a\" } of client 1 (invoked at tick 10"), "{after}");
-    let Verdict::Refused { why } = stale.history.check_linear(Ledger::default()) else {
+    let Verdict::Refused { why } = stale.history.check_linear(AppendLog::default()) else {
         panic!("it is stale")
     };
     assert!(why.starts_with("1 of 2 operations fit; next can be none of: Read of client 2"));
@@ -332,7 +332,7 @@ fn width_counts_what_is_in_flight_and_not_what_was() {
     let crowd = (0..50).fold(script(), |script, slot| {
         script.write(1, "a").write(2, "b").written("a", 2 * slot).written("b", 2 * slot + 1)
     });
-    let search = crowd.history.check_linear(Ledger::default());
+    let search = crowd.history.check_linear(AppendLog::default());
     assert_eq!(search, Verdict::Linear { steps: 100 }, "the slots are the first guess, and right");
 }
 
@@ -374,7 +374,7 @@ fn a_search_without_end_says_so() {
             .fold(script, |script, name| script.answered(name, 0, reply(&format!("{name}{turn}"))))
     });
     let lost = crowd.did_read(9, "r", &["a0"]);
-    assert_eq!(lost.history.check_linear(Ledger::default()), Verdict::TooLong);
+    assert_eq!(lost.history.check_linear(AppendLog::default()), Verdict::TooLong);
 }
 
 mod random;

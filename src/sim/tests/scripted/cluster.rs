@@ -11,8 +11,8 @@ use bytes::Bytes;
 use crate::node::{Event, Node, Output, RecoveredFiles};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{
-    Change, ClientId, Command, Config, Envelope, Incarnation, Message, NodeId, Record, Replica,
-    Request, RequestNumber, Seat, Slot, Timing, invariants,
+    Change, ClientId, Command, Config, Envelope, Incarnation, MemberEntry, Message, NodeId, Record,
+    Replica, Request, RequestNumber, Slot, Timing, invariants,
 };
 use crate::rsm::machine::Stateless;
 
@@ -251,7 +251,8 @@ impl Cluster {
     /// Adds a learner to the members, and starts its machine.
     pub(super) fn add_learner(&mut self, leader: usize, group: &[usize]) -> usize {
         let (id, store) = (self.replica(leader).config().present().next_id, Incarnation(1));
-        let learner = Seat { id, address: Bytes::new(), is_witness: false, votes: false, store };
+        let learner =
+            MemberEntry { id, address: Bytes::new(), is_witness: false, votes: false, store };
         self.change(leader, group, &Change::Learn(learner));
         let config = self.replica(leader).config();
         let members = Event::Members(config.since(), config.present());

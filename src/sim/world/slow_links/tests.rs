@@ -139,7 +139,7 @@ impl SlowLinkCluster {
         for _ in 0..ticks {
             self.now += 1;
             for (from, to) in self.parts.remove(&self.now).unwrap_or_default() {
-                self.nodes[usize::from(to.0)].0.note_receiving(from);
+                self.nodes[usize::from(to.0)].0.on_partial_message(from);
             }
             for envelope in self.arrivals.remove(&self.now).unwrap_or_default() {
                 self.handle(envelope.to, Event::Message(envelope));

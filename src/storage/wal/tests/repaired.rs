@@ -37,7 +37,7 @@ fn the_loss_of_decided_slots_is_tolerated() {
         let mut store = case.open().expect("repaired");
         assert_eq!(store.recovery().lost, places.len() as u64);
         let (found, whole) = (store.load().expect("loads"), state(&commits));
-        assert!(found.is_mended(&whole), "{found:?}");
+        assert!(found.is_repair_of(&whole), "{found:?}");
         // The lost commit also held the mark that decided the slot before it.
         let first = Slot(places[0].saturating_sub(1));
         assert_eq!(found.known(), first, "from there on it asks others");
@@ -45,7 +45,7 @@ fn the_loss_of_decided_slots_is_tolerated() {
         let is_lost = |slot: &u64| places.contains(slot) || places.contains(&(slot + 1));
         let left: Vec<u64> = (0..20).filter(|slot| !is_lost(slot)).collect();
         assert_eq!(held, left);
-        assert_eq!(found.pledges(), whole.pledges(), "others remember that many");
+        assert_eq!(found.commitments(), whole.commitments(), "others remember that many");
         let again = Record::Learned { first, commands: vec![Command::Noop] };
         assert!(found.then([again]).known() > first, "learnt again");
     }

@@ -1,6 +1,7 @@
 //! Tests with short traces: a valid one, and others with one violation each.
 
 use super::*;
+use crate::node::trace::LineEncoder;
 use crate::paxos::testing::{ballot, command};
 use crate::paxos::{
     Accept, Accepted, AcceptorState, Config, Envelope, Heartbeat, Incarnation, Message, NodeId,
@@ -11,7 +12,7 @@ use crate::paxos::{
 fn trace(disk: &[Record], events: &[Observed<'_>]) -> Vec<Line> {
     let config = Config::new(NodeId(0), Incarnation(7), 3, Timing::from_election(80));
     let state = AcceptorState::replay(disk.to_vec());
-    let mut tracer = Teller::default();
+    let mut tracer = LineEncoder::default();
     let start = Observed::Started(&config, &state, state.mark());
     [start].iter().chain(events).map(|events| tracer.line(*events)).collect()
 }

@@ -19,7 +19,7 @@ use indelible::cluster::Cluster;
 use indelible::paxos::{ClientId, NodeId, Slot};
 use indelible::services::chat::Message;
 use indelible::tools::load::storm::Storm;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::Failed;
 
 use super::network::Hosts;
@@ -174,7 +174,7 @@ impl Case {
     async fn cut(
         &self,
         hosts: &Hosts,
-        cluster: &mut Rig,
+        cluster: &mut LocalCluster,
         storm: &Storm,
     ) -> Result<CutResult, Failed> {
         let before = elections_won(cluster);
@@ -211,7 +211,7 @@ impl Case {
     /// until another node became leader.
     async fn watch(
         &self,
-        cluster: &mut Rig,
+        cluster: &mut LocalCluster,
         asked: &mut Ticket,
     ) -> Result<(Option<Slot>, Option<Duration>), Failed> {
         let (cut, before) = (Instant::now(), elections_won(cluster));
@@ -235,7 +235,7 @@ impl Case {
     }
 
     /// Checks that one node leads, and that the number of elections is as expected.
-    async fn check(&self, cluster: &mut Rig, elections: usize) {
+    async fn check(&self, cluster: &mut LocalCluster, elections: usize) {
         let found = describe(cluster).await;
         assert_eq!(found.matches("Leader").count(), 1, "one leads:\n{found}");
         if self.is_replaced {
@@ -254,13 +254,13 @@ impl Case {
 }
 
 /// Returns the number of times that a node became leader, according to all logs.
-fn elections_won(cluster: &Rig) -> usize {
+fn elections_won(cluster: &LocalCluster) -> usize {
     let count = |node| cluster.log(NodeId(node)).matches("this node leads in view").count();
     (0..super::NODES).map(count).sum()
 }
 
 /// Describes the status of all nodes, for errors.
-async fn describe(cluster: &mut Rig) -> String {
+async fn describe(cluster: &mut LocalCluster) -> String {
     let lines = cluster.statuses().await.into_iter().flatten().map(|node| {
         let view = node.ballot.map_or_else(|| "-".to_owned(), |ballot| ballot.to_string());
         let (role, leader, decided) = (node.role, node.leader, node.decided);
@@ -270,7 +270,7 @@ async fn describe(cluster: &mut Rig) -> String {
 }
 
 /// Returns the slot below which the first primary knows all decisions.
-async fn decided(cluster: &mut Rig) -> Result<Slot, Failed> {
+async fn decided(cluster: &mut LocalCluster) -> Result<Slot, Failed> {
     let status = cluster.status(NodeId(FIRST)).await;
     Ok(status.ok_or("the first primary does not answer")?.decided)
 }

@@ -30,7 +30,7 @@ use std::thread::spawn;
 use std::time::{Duration, Instant};
 
 use indelible::tools::load::storm::Storm;
-use indelible::tools::local::{Options, Rig, tied};
+use indelible::tools::local::{LocalCluster, Options, tied};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
@@ -134,12 +134,12 @@ fn act(words: &[String]) -> Result<(), Failed> {
 /// Creates a node on each host, and starts none of them.
 fn format_cluster(hosts: &Hosts, data: &Path) -> Result<TestCluster, Failed> {
     let options = Options { data: data.to_owned(), ..options(NODES) };
-    Ok(Rig::format_at(options, hosts.places(), |cluster| cluster)?.into())
+    Ok(LocalCluster::format_at(options, hosts.places(), |cluster| cluster)?.into())
 }
 
 /// Starts clients that keep sending. At the quick level they send few messages, because these
 /// tests mostly wait, and others need the processors meanwhile.
-fn load(cluster: &Rig, clients: usize) -> Storm {
+fn load(cluster: &LocalCluster, clients: usize) -> Storm {
     let storm = Storm::start(cluster.cluster(), clients);
     if !scale::is_full() {
         storm.set_rate(QUICK_RATE);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indelible::apps::demo::views::{self, Ground, Step};
-use indelible::tools::local::{self, Rig};
+use indelible::tools::local::{self, LocalCluster};
 use libtest_mimic::Failed;
 
 use super::Scenario;
@@ -56,13 +56,14 @@ async fn played(step: Step, data: PathBuf) -> Result<(), Failed> {
 struct OnHosts(Option<Hosts>);
 
 impl Ground for OnHosts {
-    fn rig(&mut self, options: local::Options) -> Result<Rig, local::Error> {
+    fn rig(&mut self, options: local::Options) -> Result<LocalCluster, local::Error> {
         let hosts = match self.0.take() {
             Some(hosts) => hosts.heal().map(|_| hosts),
             None => Hosts::make(options.nodes),
         };
         let hosts = hosts.map_err(|failed| local::Error::System("no hosts", said(&failed)))?;
-        let mut cluster = Rig::format_at(options, self.0.insert(hosts).places(), |config| config)?;
+        let mut cluster =
+            LocalCluster::format_at(options, self.0.insert(hosts).places(), |config| config)?;
         cluster.set_election(ELECTION_TIMEOUT)?;
         Ok(cluster)
     }

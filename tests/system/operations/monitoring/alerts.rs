@@ -12,7 +12,7 @@ use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::tools::load::storm::Storm;
 use indelible::tools::local::ports::Ports;
-use indelible::tools::local::{Options, Place, Rig};
+use indelible::tools::local::{LocalCluster, Options, Place};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -70,7 +70,8 @@ impl AlertClusters {
         };
         let options = Options { allow_faults: true, ..options(nodes) };
         let named = |cluster| Cluster { name: "faulty".to_owned(), ..cluster };
-        let cluster = Rig::format_at(options, (0..nodes).map(place).collect(), named)?.into();
+        let cluster =
+            LocalCluster::format_at(options, (0..nodes).map(place).collect(), named)?.into();
         let port = Ports::reserve(1)?;
         let mut scene =
             AlertClusters { cluster, ports, faults, healthy: (start(1, &port).await?, port) };

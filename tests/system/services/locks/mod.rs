@@ -19,7 +19,7 @@ use indelible::cluster::Service;
 use indelible::paxos::{ClientId, NodeId, Slot};
 use indelible::services::lock::client::{Error, LockClient, Outcome, Terms, Want};
 use indelible::services::lock::{Ask, By, Mode, Said};
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::Barrier;
@@ -228,7 +228,10 @@ async fn twenty() -> Result<(), Failed> {
     kill_and_audit(&mut cluster)
 }
 
-async fn ask_at_once(cluster: &Rig, lock: impl Fn(u16) -> String) -> Result<Vec<Outcome>, Failed> {
+async fn ask_at_once(
+    cluster: &LocalCluster,
+    lock: impl Fn(u16) -> String,
+) -> Result<Vec<Outcome>, Failed> {
     let barrier = std::sync::Arc::new(Barrier::new(20));
     let mut asking = tokio::task::JoinSet::new();
     for at in 0..20u16 {

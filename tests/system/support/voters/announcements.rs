@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use indelible::cluster::Cluster;
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::Failed;
 
 use super::WITNESS;
@@ -54,7 +54,7 @@ impl Announced {
 }
 
 /// Returns the announcements that a client has printed.
-pub(super) fn announced(cluster: &Rig, out: &Path) -> Result<Vec<Announced>, String> {
+pub(super) fn announced(cluster: &LocalCluster, out: &Path) -> Result<Vec<Announced>, String> {
     let printed = std::fs::read_to_string(out).unwrap_or_default();
     let whole = printed.rfind('\n').map_or("", |end| &printed[..end]);
     let lines = whole.lines().filter(|line| line.starts_with("announcement "));
@@ -66,7 +66,7 @@ pub(super) fn announced(cluster: &Rig, out: &Path) -> Result<Vec<Announced>, Str
 /// Checks that all clients, including dead ones, got the same announcements. The numbers must rise,
 /// equal numbers must announce equal roles, and each view must have one primary. Returns the number
 /// of different announcements.
-pub(crate) fn check_announcements(cluster: &Rig) -> Result<usize, Failed> {
+pub(crate) fn check_announcements(cluster: &LocalCluster) -> Result<usize, Failed> {
     let mut announcements = BTreeMap::<u64, Announced>::new();
     for entry in std::fs::read_dir(cluster.folder())? {
         let path = entry?.path();

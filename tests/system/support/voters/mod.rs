@@ -22,7 +22,7 @@ use indelible::cluster::{Cluster, Service};
 use indelible::paxos::NodeId;
 use indelible::services::poll::client::{PollClient, Terms};
 use indelible::services::poll::{Ask, PollId, Said};
-use indelible::tools::local::Rig;
+use indelible::tools::local::LocalCluster;
 use libtest_mimic::Failed;
 use serde_json::Value;
 use tokio::task::{JoinHandle, spawn_local};
@@ -50,7 +50,7 @@ pub(crate) fn shape(mut cluster: Cluster) -> Cluster {
 
 /// Runs `indelible poll` commands on a given host, with a given timeout.
 pub(crate) struct PollCommands<'r> {
-    cluster: &'r Rig,
+    cluster: &'r LocalCluster,
     /// The command prefix that enters the host's network namespace.
     enter: &'r [String],
     timeout: &'r str,
@@ -58,12 +58,16 @@ pub(crate) struct PollCommands<'r> {
 
 impl<'r> PollCommands<'r> {
     /// Returns a runner for this host, with a long timeout.
-    pub(crate) fn here(cluster: &'r Rig) -> PollCommands<'r> {
+    pub(crate) fn here(cluster: &'r LocalCluster) -> PollCommands<'r> {
         PollCommands { cluster, enter: &[], timeout: "60s" }
     }
 
     /// Returns a runner for another host, with this timeout.
-    pub(crate) fn at(cluster: &'r Rig, enter: &'r [String], timeout: &'r str) -> PollCommands<'r> {
+    pub(crate) fn at(
+        cluster: &'r LocalCluster,
+        enter: &'r [String],
+        timeout: &'r str,
+    ) -> PollCommands<'r> {
         PollCommands { cluster, enter, timeout }
     }
 
@@ -79,7 +83,7 @@ impl<'r> PollCommands<'r> {
 
 /// Runs a command, checks its exit status and output, and returns the output.
 pub(crate) async fn expect(
-    cluster: &Rig,
+    cluster: &LocalCluster,
     words: &[&str],
     status: i32,
     out: &str,
@@ -98,12 +102,16 @@ pub(crate) struct Voter {
 }
 
 impl Voter {
-    pub(crate) fn start(cluster: &Rig, name: &str, answer: &str) -> Result<Voter, Failed> {
+    pub(crate) fn start(cluster: &LocalCluster, name: &str, answer: &str) -> Result<Voter, Failed> {
         Voter::at(cluster, name, answer, cluster.folder().join(format!("{name}.results")))
     }
 
     /// Starts a client that answers at random, with further flags.
-    pub(crate) fn restless(cluster: &Rig, name: &str, flags: &[&str]) -> Result<Voter, Failed> {
+    pub(crate) fn restless(
+        cluster: &LocalCluster,
+        name: &str,
+        flags: &[&str],
+    ) -> Result<Voter, Failed> {
         let results = cluster.folder().join(format!("{name}.results"));
         let words = [&["--name", name, "--answer", "random"], flags].concat();
         Voter::spawn(&PollCommands::here(cluster), &words, results)
@@ -111,7 +119,7 @@ impl Voter {
 
     /// Starts a client that saves its results in another file.
     pub(crate) fn at(
-        cluster: &Rig,
+        cluster: &LocalCluster,
         name: &str,
         answer: &str,
         results: PathBuf,
@@ -165,7 +173,11 @@ impl Voter {
     }
 
     /// Waits until the last announcement to the client names these roles.
-    pub(crate) async fn announces(&self, cluster: &Rig, roles: &Roles) -> Result<(), Failed> {
+    pub(crate) async fn announces(
+        &self,
+        cluster: &LocalCluster,
+        roles: &Roles,
+    ) -> Result<(), Failed> {
         let is_last = async || Ok(self.course(cluster)?.last() == Some(roles));
         let found = until("the office is announced", is_last).await;
         found
@@ -173,13 +185,13 @@ impl Voter {
     }
 
     /// Returns the roles in all announcements to the client, in order.
-    pub(crate) fn course(&self, cluster: &Rig) -> Result<Vec<Roles>, Failed> {
+    pub(crate) fn course(&self, cluster: &LocalCluster) -> Result<Vec<Roles>, Failed> {
         Ok(announced(cluster, &self.out)?.into_iter().map(|it| it.roles).collect())
     }
 }
 
 /// Returns a session that can query polls and open them.
-pub(crate) fn poll_client(cluster: &Rig) -> PollClient {
+pub(crate) fn poll_client(cluster: &LocalCluster) -> PollClient {
     PollClient::open(cluster.cluster(), Terms { patience: TIMEOUT, ..Terms::default() })
 }
 
@@ -213,7 +225,7 @@ pub(crate) struct PollStream {
 
 impl PollStream {
     /// Starts the task. The pauses between two polls are at most this long.
-    pub(crate) fn start(cluster: &Rig, rng: Rng, pause: Duration) -> PollStream {
+    pub(crate) fn start(cluster: &LocalCluster, rng: Rng, pause: Duration) -> PollStream {
         let (over, opened) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(0)));
         let opening =
             open_many(poll_client(cluster), (rng, pause), Rc::clone(&over), Rc::clone(&opened));
@@ -259,7 +271,7 @@ async fn open_many(
 /// Returns the expected content of each client's file, according to `poll show` for all polls up to
 /// `last`. Also returns the total number of times that a client was asked.
 pub(crate) async fn expected_files(
-    cluster: &Rig,
+    cluster: &LocalCluster,
     last: u64,
 ) -> Result<(BTreeMap<String, String>, u64), Failed> {
     let (poll_client, mut files, mut asked) =
@@ -285,7 +297,7 @@ pub(crate) async fn expected_files(
 /// Checks that each client's file has exactly the expected results of all polls up to `last`.
 /// Returns the total number of times that a client was asked.
 pub(crate) async fn files_are_right(
-    cluster: &Rig,
+    cluster: &LocalCluster,
     voters: &[Voter],
     last: u64,
 ) -> Result<u64, Failed> {

@@ -18,7 +18,7 @@ use crate::support::{Child, Run, history, until};
 
 /// Returns a block of nginx configuration from the manual.
 fn printed(index: usize) -> Result<&'static str, Failed> {
-    let block = include_str!("../../../../docs/web.md").split("```nginx\n").nth(index + 1);
+    let block = include_str!("../../../../docs/browser.md").split("```nginx\n").nth(index + 1);
     Ok(block.and_then(|it| it.split("```").next()).ok_or("the manual lacks this block")?)
 }
 

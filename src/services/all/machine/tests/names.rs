@@ -120,21 +120,21 @@ fn a_moderator_frees_and_blocks_names() {
 /// Fails if authorship depends on the name and not on the claim.
 #[test]
 fn only_the_author_or_a_moderator_hides_a_line() {
-    let (mut node, ann, heir) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
+    let (mut node, ann, namesake) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
     let unclaimed = node.say(&guest("ann"), "before the claim").expect("said");
     assert_eq!(node.hide(&guest("ann"), unclaimed), Err(Refusal::NotAuthor));
     node.claim(&ann).expect("free");
     let [first, second] = ["one", "two"].map(|text| node.say(&ann, text).expect("said"));
     assert_eq!(node.hide(&ann, unclaimed), Err(Refusal::NotAuthor));
-    assert_eq!(node.hide(&heir, first), Err(Refusal::NotAuthor));
+    assert_eq!(node.hide(&namesake, first), Err(Refusal::NotAuthor));
     node.hide(&ann, first).expect("her own");
     assert_eq!(node.last_event(), Some(Event::Hidden { line: first, by_moderator: false }));
     node.hide(&ann, first).expect("again");
     assert_eq!(node.last_event(), None);
 
     node.free(&moderator(), "ann").expect("freed");
-    node.claim(&heir).expect("free");
-    for by in [&ann, &heir] {
+    node.claim(&namesake).expect("free");
+    for by in [&ann, &namesake] {
         assert_eq!(node.hide(by, second), Err(Refusal::NotAuthor));
     }
     node.hide(&moderator(), second).expect("any line");

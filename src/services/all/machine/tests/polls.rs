@@ -36,33 +36,33 @@ fn each_name_votes_once_until_the_time_ends() {
 /// Fails if others can read a vote by using the voter's name, or if a freed name can vote twice.
 #[test]
 fn only_the_voter_learns_a_vote() {
-    let (mut node, ann, heir) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
+    let (mut node, ann, namesake) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
     let poll = node.open(&guest("bob"), new_poll(&[], None)).expect("opened");
     node.claim(&ann).expect("free");
     node.vote(&ann, poll, 1).expect("voted");
     node.vote(&guest("bob"), poll, 1).expect("voted");
     assert_eq!(node.claim(&ann).expect("her own").votes, [(poll, 1)]);
     assert_eq!(node.vote(&guest("bob"), poll, 0), Err(Refusal::NameHasVoted));
-    assert_eq!(node.vote(&heir, poll, 0), Err(Refusal::NameTaken));
+    assert_eq!(node.vote(&namesake, poll, 0), Err(Refusal::NameTaken));
     node.free(&moderator(), "ann").expect("freed");
-    assert_eq!(node.claim(&heir).expect("free").votes, []);
-    assert_eq!(node.vote(&heir, poll, 0), Err(Refusal::NameHasVoted));
+    assert_eq!(node.claim(&namesake).expect("free").votes, []);
+    assert_eq!(node.vote(&namesake, poll, 0), Err(Refusal::NameHasVoted));
 }
 
 /// Fails if anybody may close a poll, also a later owner of the asker's name.
 #[test]
 fn the_asker_or_a_moderator_closes_a_poll() {
-    let (mut node, ann, heir) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
+    let (mut node, ann, namesake) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
     node.claim(&ann).expect("free");
     let [first, second] = [(); 2].map(|()| node.open(&ann, new_poll(&[], None)).expect("opened"));
-    for by in [&guest("ann"), &guest("bob"), &heir] {
+    for by in [&guest("ann"), &guest("bob"), &namesake] {
         assert_eq!(node.close(by, first), Err(Refusal::NotAsker));
     }
     node.close(&ann, first).expect("her own");
     node.free(&moderator(), "ann").expect("freed");
     assert_eq!(node.close(&guest("ann"), second), Err(Refusal::NotAsker));
-    node.claim(&heir).expect("free");
-    assert_eq!(node.close(&heir, second), Err(Refusal::NotAsker));
+    node.claim(&namesake).expect("free");
+    assert_eq!(node.close(&namesake, second), Err(Refusal::NotAsker));
     for poll in [first, second] {
         node.close(&moderator(), poll).expect("closed, now or before");
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{LockHarness, lock, session};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::StateMachine;
-use crate::services::lock::{Ask, Locks, Mode, Refusal, Said, ServiceMessage, TOLD_MAX, Told};
+use crate::services::lock::{Ask, Locks, Mode, NOTIFIED_MAX, Refusal, Said, ServiceMessage, Told};
 
 /// Fails if a limit is off by one or not checked.
 #[test]
@@ -73,7 +73,7 @@ fn of_a_long_cycle_the_middle_is_left_out() {
 #[test]
 fn only_the_oldest_retrying_sessions_are_notified() {
     let mut service = LockHarness::default();
-    let crowd = || (1000..1000 + TOLD_MAX as u128 + 9).map(ClientId);
+    let crowd = || (1000..1000 + NOTIFIED_MAX as u128 + 9).map(ClientId);
     service.ask(session('A'), &lock(&["a"], Mode::Now));
     crowd().rev().for_each(|who| drop(service.ask(who, &lock(&["a"], Mode::Retry))));
     let (_, told) = service.ask(
@@ -82,5 +82,5 @@ fn only_the_oldest_retrying_sessions_are_notified() {
     );
     let names = vec![Bytes::from_static(b"a")];
     let free = |who| (who, Told::Free { names: names.clone() });
-    assert!(told.into_iter().eq(crowd().rev().take(TOLD_MAX).map(free)));
+    assert!(told.into_iter().eq(crowd().rev().take(NOTIFIED_MAX).map(free)));
 }

@@ -14,8 +14,8 @@ enum Stage {
 /// its invocation and its answer. Sometimes a client disappears for ever.
 struct ConcurrentLog {
     rng: Rng,
-    history: History<Ledger>,
-    log: Ledger,
+    history: History<AppendLog>,
+    log: AppendLog,
     slots: u64,
     asked: Vec<Stage>,
     names: Vec<u128>,
@@ -24,11 +24,11 @@ struct ConcurrentLog {
 }
 
 impl ConcurrentLog {
-    fn fill(seed: u64, operations: usize, clients: usize) -> History<Ledger> {
+    fn fill(seed: u64, operations: usize, clients: usize) -> History<AppendLog> {
         let mut concurrent = ConcurrentLog {
             rng: Rng::with_seed(seed),
             history: History::new(),
-            log: Ledger::default(),
+            log: AppendLog::default(),
             slots: 0,
             asked: vec![Stage::Idle; clients],
             names: (0..clients as u128).collect(),
@@ -75,7 +75,7 @@ impl ConcurrentLog {
         // Leaves a slot empty now and then, like a slot that a leader fills with a no-op.
         self.slots += u64::from(self.rng.u8(0..10) == 0);
         let at = Slot(self.slots);
-        if !Ledger::is_read(&input) {
+        if !AppendLog::is_read(&input) {
             self.slots += 1;
             self.history.decided(op, at);
         }
@@ -87,11 +87,11 @@ impl ConcurrentLog {
 fn whatever_a_real_object_did_passes_at_the_first_attempt() {
     for seed in 0..500 {
         let history = ConcurrentLog::fill(seed, 200, 1 + (seed % 6) as usize);
-        let witness = history.check_witness(Ledger::default());
+        let witness = history.check_witness(AppendLog::default());
         assert_eq!(witness, Ok(()), "seed {seed}");
-        let is_relevant = |one: &&Operation<Ledger>| one.at().is_some();
+        let is_relevant = |one: &&Operation<AppendLog>| one.at().is_some();
         let steps = history.operations().iter().filter(is_relevant).count() as u64;
-        let search = history.check_linear(Ledger::default());
+        let search = history.check_linear(AppendLog::default());
         let Verdict::Linear { steps: taken } = search else { panic!("seed {seed}: {search:?}") };
         assert!(taken <= steps, "seed {seed}: {taken} of {steps}");
     }
@@ -107,7 +107,7 @@ fn the_search_needs_no_slots() {
             operation.decided.clear();
             operation.answer.iter_mut().for_each(|answer| answer.at = Slot(0));
         }
-        let search = history.check_linear(Ledger::default());
+        let search = history.check_linear(AppendLog::default());
         assert!(!is_refused(&search), "seed {seed}: {search:?}");
         conclusive += usize::from(is_linear(&search));
     }
@@ -115,8 +115,8 @@ fn the_search_needs_no_slots() {
 }
 
 /// Picks two answered operations with different answers: two reads or two writes.
-fn a_pair(rng: &mut Rng, history: &History<Ledger>, reads: bool) -> Option<(usize, usize)> {
-    let answered = |one: &Operation<Ledger>| one.answer.is_some() && one.is_read() == reads;
+fn a_pair(rng: &mut Rng, history: &History<AppendLog>, reads: bool) -> Option<(usize, usize)> {
+    let answered = |one: &Operation<AppendLog>| one.answer.is_some() && one.is_read() == reads;
     let all = history.operations.iter().enumerate().filter(|(_, one)| answered(one));
     let all: Vec<usize> = all.map(|(index, _)| index).collect();
     let (one, other) = (*rng.choice(&all)?, *rng.choice(&all)?);
@@ -124,7 +124,7 @@ fn a_pair(rng: &mut Rng, history: &History<Ledger>, reads: bool) -> Option<(usiz
     (output(one) != output(other)).then_some((one, other))
 }
 
-fn swap_answers(history: &mut History<Ledger>, (one, other): (usize, usize)) {
+fn swap_answers(history: &mut History<AppendLog>, (one, other): (usize, usize)) {
     let first = history.operations[one].answer.clone().expect("answered");
     let second = history.operations[other].answer.clone().expect("answered");
     for (index, reply) in [(one, &second), (other, &first)] {
@@ -135,7 +135,7 @@ fn swap_answers(history: &mut History<Ledger>, (one, other): (usize, usize)) {
 
 /// Damages 500 histories by exchanging two operations. Returns how many of them the witness
 /// refused, how many the search refused, and how many the search left inconclusive.
-fn refused(damage: impl Fn(&mut Rng, &mut History<Ledger>) -> bool) -> (u32, u32, u32) {
+fn refused(damage: impl Fn(&mut Rng, &mut History<AppendLog>) -> bool) -> (u32, u32, u32) {
     let (mut damaged, mut witness, mut search, mut inconclusive) = (0, 0, 0, 0);
     for seed in 0.. {
         let mut rng = Rng::with_seed(seed);
@@ -143,8 +143,8 @@ fn refused(damage: impl Fn(&mut Rng, &mut History<Ledger>) -> bool) -> (u32, u32
         if !damage(&mut rng, &mut history) {
             continue;
         }
-        let is_caught = history.check_witness(Ledger::default()).is_err();
-        let verdict = history.check_linear(Ledger::default());
+        let is_caught = history.check_witness(AppendLog::default()).is_err();
+        let verdict = history.check_linear(AppendLog::default());
         assert!(is_caught || is_linear(&verdict), "seed {seed}: the witness has an order");
         witness += u32::from(is_caught);
         search += u32::from(is_refused(&verdict));
@@ -191,7 +191,7 @@ fn the_replies_of_two_writes_exchanged_are_always_caught() {
 }
 
 /// Whether any order of the operations explains the answers, found by recursion over all orders.
-fn some_order(history: &History<Ledger>, taken: &[usize], model: Ledger) -> bool {
+fn some_order(history: &History<AppendLog>, taken: &[usize], model: AppendLog) -> bool {
     let all = history.operations();
     let left = || (0..all.len()).filter(|index| !taken.contains(index));
     if left().all(|index| all[index].answer.is_none()) {
@@ -219,8 +219,8 @@ fn the_search_agrees_with_a_trial_of_all_orders() {
         if let Some(pair) = a_pair(&mut rng, &history, true) {
             swap_answers(&mut history, pair);
         }
-        let expected = some_order(&history, &[], Ledger::default());
-        let search = history.check_linear(Ledger::default());
+        let expected = some_order(&history, &[], AppendLog::default());
+        let search = history.check_linear(AppendLog::default());
         assert_eq!(is_linear(&search), expected, "seed {seed}: {search:?} {history:?}");
         assert_eq!(is_refused(&search), !expected, "seed {seed}: {search:?}");
         verdicts[usize::from(expected)] += 1;

@@ -59,7 +59,7 @@ pub enum Error {
 
 /// A cluster of processes. Dropping this value kills them all and removes the folder.
 #[derive(Debug)]
-pub struct Rig {
+pub struct LocalCluster {
     options: Options,
     cluster: Cluster,
     pub(super) nodes: Vec<Node>,
@@ -85,14 +85,14 @@ pub(super) struct Node {
     program: Option<PathBuf>,
 }
 
-impl Rig {
+impl LocalCluster {
     /// Reserves ports, formats stores, and writes the cluster file in a new folder. Starts no node.
     ///
     /// # Errors
     ///
     /// If any step fails. All files created so far are removed.
-    pub fn format(options: Options) -> Result<Rig, Error> {
-        Rig::format_as(options, |cluster| cluster)
+    pub fn format(options: Options) -> Result<LocalCluster, Error> {
+        LocalCluster::format_as(options, |cluster| cluster)
     }
 
     /// Like [`Self::format`], but `shape` can modify the default cluster (chat, no witnesses).
@@ -103,12 +103,12 @@ impl Rig {
     pub fn format_as(
         options: Options,
         shape: impl FnOnce(Cluster) -> Cluster,
-    ) -> Result<Rig, Error> {
+    ) -> Result<LocalCluster, Error> {
         let ports = Ports::reserve(usize::from(options.nodes))
             .map_err(|error| Error::System("no ports", error))?;
         let port = |node| ports.port(usize::from(node));
         let places = (0..options.nodes).map(|node| Place::loopback(port(node))).collect();
-        let mut local = Rig::format_at(options, places, shape)?;
+        let mut local = LocalCluster::format_at(options, places, shape)?;
         local.ports = Some(ports);
         Ok(local)
     }
@@ -126,7 +126,7 @@ impl Rig {
         options: Options,
         places: Vec<Place>,
         shape: impl FnOnce(Cluster) -> Cluster,
-    ) -> Result<Rig, Error> {
+    ) -> Result<LocalCluster, Error> {
         assert_eq!(usize::from(options.nodes), places.len(), "a place for each node");
         let folder = RunFolder::create(&options.data, options.keep)
             .map_err(|error| Error::System("cannot make a folder for the run", error))?;
@@ -141,7 +141,7 @@ impl Rig {
         let cluster = shape(Cluster { name, service, election, nodes: members });
         let nodes = places.iter().map(|_| Node::default()).collect();
         let flags = Vec::new();
-        let local = Rig { options, cluster, nodes, flags, places, ports: None, folder };
+        let local = LocalCluster { options, cluster, nodes, flags, places, ports: None, folder };
         local.cluster.write(&local.cluster_file())?;
         local.format_stores()?;
         Ok(local)
@@ -363,7 +363,7 @@ impl Rig {
 }
 
 /// The paths and files of the run.
-impl Rig {
+impl LocalCluster {
     /// Returns the cluster as written in the cluster file.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
@@ -400,7 +400,7 @@ impl Rig {
     }
 }
 
-impl Drop for Rig {
+impl Drop for LocalCluster {
     fn drop(&mut self) {
         self.kill_all(&self.ids());
     }
