@@ -20,6 +20,7 @@
 //! | `monitoring` | metrics, health checks and systemd, from these statistics |
 //!
 //! This file starts and connects the parts. `options` has the settings, and [`Server`].
+//! `node_thread` stops the event loop when the server's future is dropped.
 //!
 //! **Architecture invariant:** tasks that wait for IO never change the node's state. Only the event
 //! loop changes that state, and it blocks only on the disk, and only briefly.
@@ -29,6 +30,7 @@ mod event_loop;
 pub(crate) mod membership;
 #[cfg(feature = "cli")]
 pub mod monitoring;
+mod node_thread;
 mod options;
 mod output;
 mod stats;
@@ -67,6 +69,7 @@ use event_loop::EventLoop;
 use event_loop::jobs::{Job, JobQueue};
 use event_loop::peers::Peers;
 use event_loop::progress::Progress;
+use node_thread::NodeThread;
 use output::log_file::LogFile;
 use output::log_writer::LogWriter;
 use output::slow_snapshots::SlowSnapshots;
@@ -156,7 +159,9 @@ impl Shared {
 }
 
 /// Runs the member whose store this is, with the usual settings, until `stop` resolves or its log
-/// fails. [`Server`] takes other settings.
+/// fails. [`Server`] takes other settings, and [`Server::run`] explains what a drop does.
+///
+/// After [`install`](crate::net::tls::install), the member uses that certificate.
 ///
 /// # Errors
 ///
@@ -268,7 +273,7 @@ where
     let (election, pages, network) = (cluster.election, Arc::clone(&book), Arc::clone(&peers));
     let answers = BulkSender::start()?;
     let own_jobs = jobs.clone();
-    let thread = std::thread::Builder::new().name("node".to_owned()).spawn(move || {
+    let thread = NodeThread::spawn(jobs.clone(), move || {
         let node = (node, snapshot_writer);
         let event_loop = EventLoop::new(node, inbox, network, publisher, pages, election, answers);
         let outcome = event_loop::threads::run(event_loop.with_recorder(recorder), own_jobs)?;
@@ -309,7 +314,7 @@ where
         meter.watch_callers(&shared.limits, &shared.refusals);
     }
     let outcome = accept_until_end(listener, &shared, is_first, log_writer, end, stop).await;
-    thread.join().map_err(|payload| panicked("the node's thread", &*payload))??;
+    thread.join()?;
     outcome
 }
 

@@ -81,6 +81,13 @@ impl LogWriter {
     }
 }
 
+impl Drop for LogWriter {
+    /// Ends the thread even while it retries a failed write.
+    fn drop(&mut self) {
+        self.last.cancel();
+    }
+}
+
 struct Writer {
     log: LogFile,
     jobs: JobQueue,
