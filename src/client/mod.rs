@@ -12,6 +12,7 @@
 //! - `router` decides when to switch nodes, and `route` picks the next node.
 //! - `driver` owns the connection (`link`), and `relay` sends requests through other nodes.
 //! - [`Probe`] queries one node, `admin` queries all, and [`Present`] discovers the members.
+//! - `diagnosis` explains why a request waits.
 //!
 //! A client that cannot connect to the leader sends its requests through a follower.
 //!
@@ -26,6 +27,7 @@
 
 pub(crate) mod admin;
 mod cluster_identity;
+mod diagnosis;
 mod directory;
 mod discovery;
 mod driver;
@@ -61,6 +63,7 @@ use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
 
+pub(crate) use diagnosis::Diagnosis;
 #[cfg(feature = "cli")]
 pub(crate) use directory::{current, pin_members};
 pub(crate) use discovery::MemberAnswer;
@@ -92,6 +95,7 @@ const PAGES_MAX: usize = 64;
 /// A closed session repeats no request, and does not wait for an unreachable cluster.
 #[derive(Clone, Debug)]
 pub struct Client {
+    cluster: Arc<Cluster>,
     requests: mpsc::Sender<DriverRequest>,
     window: Arc<Semaphore>,
     last: Arc<Mutex<u64>>,
@@ -292,13 +296,20 @@ impl Client {
         let (requests, receiver) = mpsc::channel(IN_FLIGHT_MAX);
         let (publish, status) = watch::channel(ClientStatus::default());
         let (refuse, refusal) = watch::channel(None);
-        let (notices, cluster) = (broadcast::Sender::new(NOTICES_MAX), cluster.clone());
+        let (notices, cluster) = (broadcast::Sender::new(NOTICES_MAX), Arc::new(cluster.clone()));
         let (tagging, service) = Tagging::of(service, &cluster);
         let identity = ClusterIdentity::new(service, cluster.members());
         let id = tls::session_id(&cluster.identity(), id);
         let publish = (publish, refuse);
-        let mut driver =
-            Driver::new(cluster, id, options, identity, receiver, publish, notices.clone());
+        let mut driver = Driver::new(
+            Cluster::clone(&cluster),
+            id,
+            options,
+            identity,
+            receiver,
+            publish,
+            notices.clone(),
+        );
         if after.is_some() {
             driver.on_resumed();
         }
@@ -306,7 +317,7 @@ impl Client {
         tokio::spawn(driver.run());
         let window = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let last = Arc::new(Mutex::new(after.unwrap_or(0)));
-        Client { requests, window, last, status, refusal, notices, is_backlogged, tagging }
+        Client { cluster, requests, window, last, status, refusal, notices, is_backlogged, tagging }
     }
 
     /// Submits a request and returns its ticket, without waiting for the reply. Waits only while
@@ -480,6 +491,19 @@ impl Client {
     #[must_use]
     pub fn refusal(&self) -> Option<Refused> {
         self.refusal.borrow().clone()
+    }
+
+    /// Explains in words why a call waits: a member refuses this client, too few members answer or
+    /// vote, or nobody leads. Asks all members, which takes some seconds if one is unreachable. The
+    /// text is for people, and may change.
+    pub async fn diagnose(&self) -> String {
+        match self.refusal() {
+            Some(refused) => refused.cause,
+            None if self.is_backlogged() => {
+                "The connection to the leader is slow, and other data is ahead".to_owned()
+            }
+            None => Diagnosis::of(&self.cluster).await.advice(),
+        }
     }
 
     /// Whether messages to or from the leader are queued behind other data on a slow link. During

@@ -2,7 +2,6 @@
 
 pub(super) mod args;
 pub(super) mod confirm;
-pub(crate) mod diagnosis;
 pub(super) mod environment;
 pub(super) mod exit;
 pub(super) mod home;

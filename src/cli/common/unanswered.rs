@@ -1,8 +1,7 @@
 //! Builds the error message and exit status for a request that was refused or timed out.
 
-use super::diagnosis::Diagnosis;
 use super::exit::{Failure, Status};
-use crate::client::{Client, Error, LinkError, Refused};
+use crate::client::{Client, Diagnosis, Error, LinkError, Refused};
 use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::text::terminal::harmless;
 use crate::wire::reason::{Kind, Reason};

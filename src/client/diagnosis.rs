@@ -3,7 +3,7 @@
 //! A timeout alone does not show the cause. The remedy differs by case: no node answers, too few
 //! nodes answer, or a majority runs but the request is stuck.
 
-use crate::client::admin;
+use super::admin;
 use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::Role;
@@ -14,6 +14,8 @@ pub(crate) struct Diagnosis {
     members: usize,
     quorum: usize,
     silent: Vec<NodeId>,
+    /// The number of members that answer, and whose votes count.
+    voters: usize,
     /// The leader, and the first hole in its log.
     leader: Option<(NodeId, Option<Slot>)>,
 }
@@ -25,11 +27,13 @@ impl Diagnosis {
         reports.retain(|report| cluster.member(report.member.id).is_some());
         let silent = reports.iter().filter(|it| it.status.is_err()).map(|it| it.member.id);
         let answers = reports.iter().filter_map(|report| report.status.as_ref().ok());
+        let voters = answers.clone().filter(|it| it.votes).count();
         let leader = answers.filter(|it| it.role == Role::Leader).max_by_key(|it| it.ballot);
         Diagnosis {
             members: reports.len(),
             quorum: cluster.quorum(),
             silent: silent.collect(),
+            voters,
             leader: leader.map(|it| (it.node, it.holes.first().map(|(from, _)| *from))),
         }
     }
@@ -62,6 +66,11 @@ impl Diagnosis {
             Some((NodeId(node), None)) => {
                 format!("their leader, node {node}, is slow or has only just taken over")
             }
+            None if self.voters < quorum => format!(
+                "only {} of them vote. A new store votes once all other members have answered, and \
+                 a replaced store once it has caught up: the log of each node says what it waits for",
+                self.voters
+            ),
             None => "nobody leads. An election is under way, or the nodes cannot reach each other"
                 .to_owned(),
         };
@@ -78,7 +87,7 @@ mod tests {
     fn each_cause_has_its_advice() {
         let advice = |silent: &[u16], leader| {
             let silent = silent.iter().copied().map(NodeId).collect();
-            Diagnosis { members: 3, quorum: 2, silent, leader }.advice()
+            Diagnosis { members: 3, quorum: 2, silent, voters: 2, leader }.advice()
         };
         assert!(advice(&[0, 1, 2], None).starts_with("No node answers: start"));
         let few = advice(&[0, 2], None);
