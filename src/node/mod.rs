@@ -36,6 +36,8 @@ mod membership;
 mod node_message;
 mod peer_versions;
 mod recovery;
+#[allow(dead_code)]
+pub(crate) mod snapshot_codec;
 mod snapshots;
 mod status;
 mod storage;

@@ -1,7 +1,7 @@
 //! Storage for the archive and the snapshots, which allow the log to be trimmed.
 //!
 //! [`ArchiveStore`] stores the archive: a service's history, append-only and keyed by slot.
-//! [`SnapshotStore`] stores snapshots of the small remaining state. Appending needs no sync,
+//! [`SnapshotStore`] stores snapshots of the remaining state. Appending needs no sync,
 //! because the log can restore the entries. A [`SnapshotToken`] proves that a snapshot and the
 //! archive up to it are synced, so that the log below may be trimmed. At a restart, the node
 //! restores the newest snapshot, truncates the archive to that snapshot's [`Extent`], and replays
@@ -36,6 +36,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::hash::Rolling;
+use super::snapshot_bytes::{SnapshotBytes, Spool, WriteSnapshot};
 use crate::paxos::Slot;
 
 #[cfg(feature = "sim")]
@@ -132,6 +133,16 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the disk fails; such an error is final.
     fn regain(&mut self) -> Result<bool, ArchiveError>;
 
+    /// Returns a place for an arriving snapshot of this length. The default is in memory.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final.
+    #[doc(hidden)]
+    fn spool(&self, _length: u64) -> Result<Spool, ArchiveError> {
+        Ok(Spool::default())
+    }
+
     /// A copy of the archive; for an archive on disk, a second handle to the same files.
     fn clone_box(&self) -> Box<dyn ArchiveStore>;
 }
@@ -171,7 +182,7 @@ pub trait SnapshotStore {
         snapshot: &[u8],
     ) -> Result<Option<SnapshotToken>, ArchiveError> {
         self.store(slot, archive, snapshot)?;
-        Ok(self.kept()?.get(1).map(|(slot, _)| SnapshotToken { slot: *slot }))
+        Ok(SnapshotToken::of_older(&self.stored()?))
     }
 
     /// Returns the intact snapshots with their slots, newest first, unless their archive was cut.
@@ -180,6 +191,35 @@ pub trait SnapshotStore {
     ///
     /// If the snapshots cannot be read. Damaged snapshots are left out without an error.
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError>;
+
+    /// Like [`store`](SnapshotStore::store), for a snapshot of `length` bytes that `write` writes.
+    /// The default collects the snapshot in memory.
+    ///
+    /// # Errors
+    ///
+    /// If the disk or `write` fails; such an error is final.
+    #[doc(hidden)]
+    fn store_from(
+        &mut self,
+        slot: Slot,
+        archive: Extent,
+        length: u64,
+        write: &mut WriteSnapshot<'_>,
+    ) -> Result<(), ArchiveError> {
+        let mut snapshot = Vec::with_capacity(length as usize);
+        write(&mut snapshot).map_err(ArchiveError::of_snapshot)?;
+        self.store(slot, archive, &snapshot)
+    }
+
+    /// Like [`kept`](SnapshotStore::kept), but large snapshots may stay in their files.
+    ///
+    /// # Errors
+    ///
+    /// If the snapshots cannot be read. Damaged snapshots are left out without an error.
+    #[doc(hidden)]
+    fn stored(&self) -> Result<Vec<(Slot, SnapshotBytes)>, ArchiveError> {
+        Ok(self.kept()?.into_iter().map(|(slot, bytes)| (slot, bytes.into())).collect())
+    }
 }
 
 impl ArchiveError {
@@ -191,6 +231,11 @@ impl ArchiveError {
         ArchiveError::Damaged { path: path.to_owned(), what: what.into() }
     }
 
+    /// Makes the error for a snapshot that has no file yet.
+    pub(crate) fn of_snapshot(source: io::Error) -> ArchiveError {
+        ArchiveError::io(Path::new("snapshots"), source)
+    }
+
     /// Makes the error for an intact snapshot that the service cannot decode.
     pub(crate) fn unreadable(slot: Slot, why: &str) -> ArchiveError {
         let line = format!(
@@ -198,7 +243,7 @@ impl ArchiveError {
              so another version or another service wrote it. Keep the store, and use the program \
              that wrote the snapshot, or a later one"
         );
-        ArchiveError::io(Path::new("snapshots"), io::Error::new(io::ErrorKind::InvalidData, line))
+        ArchiveError::of_snapshot(io::Error::new(io::ErrorKind::InvalidData, line))
     }
 
     /// Whether this error is about an intact snapshot that the service cannot read.
@@ -273,6 +318,11 @@ impl std::fmt::Display for Extent {
 }
 
 impl SnapshotToken {
+    /// Returns the token of the older one among the result of [`SnapshotStore::stored`].
+    pub(crate) fn of_older(stored: &[(Slot, SnapshotBytes)]) -> Option<SnapshotToken> {
+        stored.get(1).map(|(slot, _)| SnapshotToken { slot: *slot })
+    }
+
     /// The slot of the snapshot. The log may drop every slot below.
     #[must_use]
     pub fn slot(self) -> Slot {

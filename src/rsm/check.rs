@@ -16,6 +16,7 @@ use fastrand::Rng;
 use super::call::{Call, panic_message};
 use super::caller::Caller;
 use super::executor::{Executor, SlotEffect};
+use super::frozen::{self, FrozenState, Read};
 use super::machine::StateMachine;
 use super::sessions::Outcome;
 use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
@@ -70,7 +71,8 @@ pub enum Flaw {
 /// mixed with fuzzed bytes, wake-ups and session ends. Each command is also used as a query, so
 /// `commands` may include queries. After each slot, replicas must agree on the reply, the notices,
 /// the archive, the answer to the query, the snapshot, the deadline and the state hash. The same
-/// `seed` gives the same log.
+/// `seed` gives the same log. A frozen view must write the snapshot of its slot, also after later
+/// commands.
 ///
 /// The check sleeps for one second, to expose use of a clock, and keeps a snapshot of each slot in
 /// memory. A flaw is found only if these commands make it visible in a compared value.
@@ -93,6 +95,7 @@ pub fn check<M: StateMachine>(
         step.compare(&shown, None)?;
     }
     replay_with_restores(&make, &log, &mut rng)?;
+    check_views(make(), &log)?;
     check_hash_changes(&log)
 }
 
@@ -230,13 +233,51 @@ fn replay_with_restores<M: StateMachine>(
         // A restart restores into a new machine, and a transfer into one with an earlier state.
         let lagging = earlier.replace(snapshot.clone()).filter(|_| rng.bool());
         for snapshot in lagging.iter().chain([&snapshot]) {
-            if let Err(why) = input.catch(|| replica.restore_state(snapshot))? {
+            let mut stream = Trickle(&snapshot.machine);
+            if let Err(why) = input.catch(|| replica.restore_state(snapshot, &mut stream))? {
                 let what = format!("`try_restore` refuses the machine's own snapshot ({why})");
                 return Err(input.error(Flaw::Snapshot, &what));
             }
         }
         restored_at = Some(input.slot);
         step.compare(&input.catch(|| input.state(&replica))?, restored_at)?;
+    }
+    Ok(())
+}
+
+/// A stream that returns only a few bytes at a time, as a stream may.
+struct Trickle<'a>(&'a [u8]);
+
+impl Read for Trickle<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let length = buffer.len().min(1 + self.0.len() / 2);
+        self.0.read(&mut buffer[..length])
+    }
+}
+
+fn view_size<M: StateMachine>(replica: &Executor<M>) -> Option<u64> {
+    replica.frozen_state().map(|view| view.size())
+}
+
+/// Checks that a frozen view writes the snapshot of its slot: at once, and after the next command.
+fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckError> {
+    let mut replica = Executor::new(machine);
+    let mut earlier: Option<(Box<dyn FrozenState>, Vec<u8>)> = None;
+    for Step { input, .. } in log {
+        input.catch(|| replica.apply(input.slot, &input.command))?;
+        let compare = |(view, expected): &(Box<dyn FrozenState>, Vec<u8>), flaw: &str| {
+            let mut written = Vec::new();
+            match frozen::write(&**view, &mut written) {
+                Ok(()) if written == *expected => Ok(()),
+                Ok(()) => Err(input.error(Flaw::Snapshot, flaw)),
+                Err(error) => Err(input.error(Flaw::Snapshot, &error.to_string())),
+            }
+        };
+        earlier.iter().try_for_each(|it| compare(it, "an earlier frozen view has changed"))?;
+        earlier = input.catch(|| Some((replica.frozen_state()?, replica.machine().snapshot())))?;
+        earlier
+            .iter()
+            .try_for_each(|it| compare(it, "the frozen view differs from the snapshot"))?;
     }
     Ok(())
 }
@@ -280,6 +321,7 @@ impl Input {
     fn state<M: StateMachine>(&self, replica: &Executor<M>) -> Vec<Value> {
         vec![
             (SNAPSHOT, replica.snapshot().machine),
+            ("the size of the frozen view", format!("{:?}", view_size(replica)).into()),
             ("the answer to the same bytes as a query", replica.query(&self.sent)),
             ("the deadline", format!("{:?}", replica.deadline()).into()),
             (STATE_HASH, format!("{:?}", replica.state_hash()).into()),

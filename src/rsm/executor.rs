@@ -4,6 +4,10 @@
 //! state that no reply has shown yet. So at each *checkpoint*, after a fixed number of slots, the
 //! executor also hashes the service's state and the archive, and nodes compare the results.
 //! Sessions are not hashed: they may be large, and their effects appear in the other parts.
+//!
+//! A large state with a frozen view and without a hash of its own is hashed at fewer checkpoints,
+//! and on another thread. Its size selects those checkpoints, so all nodes select the same. Their
+//! hashes arrive late, and are therefore not part of any snapshot.
 
 use std::sync::Arc;
 
@@ -12,6 +16,7 @@ use bytes::Bytes;
 use super::archive::Archive;
 use super::archive_store::{ArchiveError, Extent};
 use super::call::Call;
+use super::frozen::{self, FrozenCheckpoint, FrozenSnapshot, FrozenState, Read};
 use super::hash::Rolling;
 use super::machine::{Context, Notice, StateMachine};
 use super::sessions::{Outcome, Sessions};
@@ -32,6 +37,10 @@ pub struct Executor<M> {
     checkpoint: Option<Digest>,
     /// The checkpoints passed since the last call of `take_checkpoints`.
     passed: Vec<Digest>,
+    /// Whether the caller runs the frozen checkpoints, and not the executor itself.
+    defers_hashes: bool,
+    /// The frozen checkpoint whose hash is awaited, and whether the caller has taken it.
+    hashing: Option<(FrozenCheckpoint, bool)>,
     timer: Option<Arc<dyn SnapshotTimer>>,
 }
 
@@ -73,6 +82,9 @@ pub enum SlotEffect {
 /// The default number of slots from one checkpoint to the next.
 pub const CHECKPOINT_SLOTS: u64 = 1000;
 
+/// The bytes of a frozen state that are hashed for each slot of the log, at most.
+const HASHED_BYTES_PER_SLOT: u64 = 1 << 10;
+
 impl<M: StateMachine> Executor<M> {
     /// An executor that has applied nothing, with an archive in memory.
     pub fn new(machine: M) -> Executor<M> {
@@ -92,6 +104,8 @@ impl<M: StateMachine> Executor<M> {
             checkpoint_slots: CHECKPOINT_SLOTS,
             checkpoint: None,
             passed: Vec::new(),
+            defers_hashes: false,
+            hashing: None,
             timer: None,
         }
     }
@@ -105,6 +119,12 @@ impl<M: StateMachine> Executor<M> {
     /// Reports all later snapshots to this timer, including those of checkpoints.
     pub(crate) fn time_snapshots(&mut self, timer: Arc<dyn SnapshotTimer>) {
         self.timer = Some(timer);
+    }
+
+    /// Leaves the hashing of large states to the caller of
+    /// [`take_frozen_checkpoint`](Executor::take_frozen_checkpoint).
+    pub(crate) fn defer_hashes(&mut self) {
+        self.defers_hashes = true;
     }
 
     /// Replaces the request's command by the result of [`StateMachine::admit`].
@@ -176,7 +196,19 @@ impl<M: StateMachine> Executor<M> {
     /// A snapshot of everything applied.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        self.with_machine_snapshot(|machine| Snapshot {
+        self.with_machine_snapshot(|machine| self.snapshot_with(machine))
+    }
+
+    /// Like [`snapshot`](Executor::snapshot), with a view of the service's state if it offers one.
+    pub(crate) fn freeze(&self) -> FrozenSnapshot {
+        match self.frozen_state() {
+            None => FrozenSnapshot { head: self.snapshot(), state: None },
+            state => FrozenSnapshot { head: self.snapshot_with(Vec::new()), state },
+        }
+    }
+
+    fn snapshot_with(&self, machine: Vec<u8>) -> Snapshot {
+        Snapshot {
             applied: self.applied,
             time_ms: self.time_ms,
             hash: self.hash.value(),
@@ -184,7 +216,11 @@ impl<M: StateMachine> Executor<M> {
             archive: self.archive.extent(),
             sessions: self.sessions.clone(),
             machine: Bytes::from(machine),
-        })
+        }
+    }
+
+    pub(super) fn frozen_state(&self) -> Option<Box<dyn FrozenState>> {
+        self.call("freeze").run(|| self.machine.freeze())
     }
 
     /// Restores a snapshot. The archive must already hold the entries that the snapshot covers.
@@ -202,21 +238,29 @@ impl<M: StateMachine> Executor<M> {
     /// Like [`restore`](Executor::restore), but returns an error instead of panicking. After an
     /// error, the executor must not be used any more.
     pub(crate) fn try_restore(&mut self, snapshot: &Snapshot) -> Result<(), ArchiveError> {
-        self.restore_state(snapshot).map_err(|why| ArchiveError::unreadable(snapshot.applied, &why))
+        self.restore_state(snapshot, &mut &snapshot.machine[..])
+            .map_err(|why| ArchiveError::unreadable(snapshot.applied, &why))
     }
 
-    /// Like [`try_restore`](Executor::try_restore), with the service's own reason as the error.
-    pub(super) fn restore_state(&mut self, snapshot: &Snapshot) -> Result<(), String> {
+    /// Like [`try_restore`](Executor::try_restore), with the service's own reason as the error. The
+    /// stream replaces the snapshot's field `machine`.
+    pub(crate) fn restore_state(
+        &mut self,
+        snapshot: &Snapshot,
+        machine: &mut dyn Read,
+    ) -> Result<(), String> {
         let call = Call::of("try_restore").at(snapshot.applied);
-        call.run(|| self.machine.try_restore(&snapshot.machine))?;
+        call.run(|| self.machine.restore_from(machine))?;
         self.sessions = snapshot.sessions.clone();
         (self.applied, self.time_ms) = (snapshot.applied, snapshot.time_ms);
         self.hash = Rolling::from_value(snapshot.hash);
-        self.checkpoint = match self.is_checkpoint() {
-            true => Some(self.state(snapshot.archive)),
-            false => snapshot.checkpoint,
-        };
-        self.passed = self.checkpoint.into_iter().collect();
+        (self.checkpoint, self.hashing) = (snapshot.checkpoint, None);
+        self.passed.clear();
+        if self.is_checkpoint() {
+            self.pass_checkpoint(snapshot.archive);
+        } else {
+            self.passed.extend(self.checkpoint);
+        }
         Ok(())
     }
 
@@ -253,7 +297,7 @@ impl<M: StateMachine> Executor<M> {
         Digest { slot: self.applied, hash: self.hash.value() }
     }
 
-    /// The hash of the whole state at the last checkpoint.
+    /// The hash of the whole state at the last checkpoint, except those of a large frozen state.
     #[must_use]
     pub fn checkpoint(&self) -> Option<Digest> {
         self.checkpoint
@@ -261,7 +305,17 @@ impl<M: StateMachine> Executor<M> {
 
     /// Removes and returns the checkpoints passed since the last call, in ascending order.
     pub fn take_checkpoints(&mut self) -> Vec<Digest> {
+        if let Some(late) = self.hashing.as_ref().and_then(|(it, _)| it.digest()) {
+            self.hashing = None;
+            self.passed.insert(self.passed.partition_point(|it| it.slot < late.slot), late);
+        }
         std::mem::take(&mut self.passed)
+    }
+
+    /// Returns a checkpoint for the caller to run, once. No other begins until it has run.
+    pub(crate) fn take_frozen_checkpoint(&mut self) -> Option<FrozenCheckpoint> {
+        let (checkpoint, is_taken) = self.hashing.as_mut()?;
+        (!std::mem::replace(is_taken, true)).then(|| checkpoint.clone())
     }
 
     /// The sessions of all clients.
@@ -312,14 +366,32 @@ impl<M: StateMachine> Executor<M> {
             hash.mix(body);
         }
         if self.is_checkpoint() {
-            let state = self.state(self.archive.extent());
-            self.checkpoint = Some(state);
-            self.passed.push(state);
+            self.pass_checkpoint(self.archive.extent());
         }
     }
 
     fn is_checkpoint(&self) -> bool {
         self.applied.0 > 0 && self.applied.0.is_multiple_of(self.checkpoint_slots)
+    }
+
+    /// Returns the hash of the current state as a checkpoint would have it. A large frozen state is
+    /// hashed only when the result is run.
+    pub(crate) fn hash_state(&self) -> FrozenCheckpoint {
+        let archive = self.archive.extent();
+        match self.large_state() {
+            Some((state, _)) => FrozenCheckpoint::new(self.applied, self.hash, archive, state),
+            None => FrozenCheckpoint::done(self.state(archive)),
+        }
+    }
+
+    fn pass_checkpoint(&mut self, archive: Extent) {
+        let Some((state, stride)) = self.large_state() else {
+            self.checkpoint = Some(self.state(archive));
+            return self.passed.extend(self.checkpoint);
+        };
+        if (self.applied.0 / self.checkpoint_slots).is_multiple_of(stride) {
+            self.begin_hashing(FrozenCheckpoint::new(self.applied, self.hash, archive, state));
+        }
     }
 
     /// The hash of everything: commands, replies, the service's state and the archive.
@@ -332,10 +404,26 @@ impl<M: StateMachine> Executor<M> {
                 hash.mix(&machine);
             }),
         }
-        for part in [archive.end.0, archive.entries, archive.bytes, archive.hash] {
-            hash.mix(&part.to_le_bytes());
+        frozen::digest(self.applied, hash, archive)
+    }
+
+    /// Returns a view of a state that is too large to hash at each checkpoint, and the number of
+    /// checkpoints from one of its hashes to the next. That number is a power of two, so nodes
+    /// whose sizes differ still share checkpoints.
+    fn large_state(&self) -> Option<(Box<dyn FrozenState>, u64)> {
+        let state = self.state_hash().map_or_else(|| self.frozen_state(), |_| None)?;
+        let size = self.call("size").run(|| state.size());
+        let stride = size.div_ceil(self.checkpoint_slots.saturating_mul(HASHED_BYTES_PER_SLOT));
+        (stride > 1).then(|| (state, stride.next_power_of_two()))
+    }
+
+    fn begin_hashing(&mut self, checkpoint: FrozenCheckpoint) {
+        if self.defers_hashes {
+            self.hashing.get_or_insert((checkpoint, false));
+        } else {
+            checkpoint.run().unwrap_or_else(|error| panic!("{error}"));
+            self.passed.extend(checkpoint.digest());
         }
-        Digest { slot: self.applied, hash: hash.value() }
     }
 }
 

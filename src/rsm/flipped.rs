@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::archive::Archive;
 use super::caller::Guard;
+use super::frozen::{FrozenState, Read};
 use super::machine::{Context, StateMachine};
 use crate::paxos::Slot;
 
@@ -80,6 +81,10 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
         self.machine.snapshot()
     }
 
+    fn freeze(&self) -> Option<Box<dyn FrozenState>> {
+        self.machine.freeze()
+    }
+
     fn state_hash(&self) -> Option<u64> {
         self.machine.state_hash()
     }
@@ -90,6 +95,10 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
 
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.machine.try_restore(snapshot)
+    }
+
+    fn restore_from(&mut self, snapshot: &mut dyn Read) -> Result<(), String> {
+        self.machine.restore_from(snapshot)
     }
 }
 

@@ -1,9 +1,12 @@
 //! The interface of a service: a deterministic state machine (Schneider 1990).
 
+use std::io::Read;
+
 use bytes::Bytes;
 
 use super::archive::Archive;
 use super::caller::Guard;
+use super::frozen::FrozenState;
 use crate::paxos::{ClientId, Slot};
 
 /// A service that can be replicated.
@@ -67,10 +70,19 @@ pub trait StateMachine {
         entry
     }
 
-    /// The whole state except the archive. A snapshot must be small, and identical on every node
-    /// that has applied the same commands: a node whose snapshot differs from the majority's stops.
-    /// The call blocks the node, so keep the state below about 10 MB.
+    /// The whole state except the archive. A snapshot must be identical on every node that has
+    /// applied the same commands: a node whose snapshot differs from the majority's stops. The call
+    /// blocks the node, so a state above about 10 MB needs [`freeze`](StateMachine::freeze).
     fn snapshot(&self) -> Vec<u8>;
+
+    /// Returns a view of the state that later commands do not change, if the service can make one
+    /// cheaply, such as a clone of a persistent map. Another thread then writes the snapshots and
+    /// hashes the state, while the node goes on. Implement
+    /// [`restore_from`](StateMachine::restore_from) too. A state machine that wraps another without
+    /// state of its own must forward both methods.
+    fn freeze(&self) -> Option<Box<dyn FrozenState>> {
+        None
+    }
 
     /// Returns a hash of the whole state except the archive, if the service keeps one up to date.
     /// Nodes then compare this hash at each checkpoint, and take no snapshot for it.
@@ -98,6 +110,19 @@ pub trait StateMachine {
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.restore(snapshot);
         Ok(())
+    }
+
+    /// Like [`try_restore`](StateMachine::try_restore), from a buffered stream that ends with the
+    /// snapshot. Nodes restore only through this method. The default reads the whole snapshot into
+    /// memory, and calls `try_restore`. Free the old state first, or the node needs memory for two.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the snapshot cannot be read or decoded. The node then stops.
+    fn restore_from(&mut self, snapshot: &mut dyn Read) -> Result<(), String> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+        self.try_restore(&bytes)
     }
 }
 

@@ -16,10 +16,13 @@ pub(crate) mod call;
 pub mod caller;
 mod check;
 #[doc(hidden)]
+#[allow(dead_code)]
 pub mod executor;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod flipped;
+#[allow(dead_code)]
+pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod hash;
 pub mod machine;
@@ -27,6 +30,8 @@ pub mod machine;
 pub mod sessions;
 #[doc(hidden)]
 pub mod snapshot;
+#[allow(dead_code)]
+pub(crate) mod snapshot_bytes;
 
 pub use archive::Archive;
 pub use archive_store::{
@@ -40,6 +45,7 @@ pub use executor::{Applied, SlotEffect};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use flipped::{Flip, Flipped};
+pub use frozen::FrozenState;
 #[doc(hidden)]
 pub use hash::Rolling;
 pub use machine::{Context, Notice, StateMachine};
@@ -47,6 +53,8 @@ pub use machine::{Context, Notice, StateMachine};
 pub use sessions::{Outcome, Sessions};
 #[doc(hidden)]
 pub use snapshot::Snapshot;
+#[doc(hidden)]
+pub use snapshot_bytes::{SnapshotBytes, Spool, WriteSnapshot};
 
 #[doc(hidden)]
 pub use crate::compat::rsm::*;

@@ -8,6 +8,7 @@ use super::poll::Polls;
 use super::table;
 use crate::cluster::Service;
 use crate::paxos::Slot;
+use crate::rsm::frozen::{FrozenState, Read};
 use crate::rsm::{Archive, Context, Guard, StateMachine};
 
 /// The state machine that a row of the table of services creates.
@@ -104,6 +105,10 @@ macro_rules! delegate {
                 $inner(self).snapshot()
             }
 
+            fn freeze(&self) -> Option<Box<dyn FrozenState>> {
+                $inner(self).freeze()
+            }
+
             fn state_hash(&self) -> Option<u64> {
                 $inner(self).state_hash()
             }
@@ -114,6 +119,10 @@ macro_rules! delegate {
 
             fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
                 $inner_mut(self).try_restore(snapshot)
+            }
+
+            fn restore_from(&mut self, snapshot: &mut dyn Read) -> Result<(), String> {
+                $inner_mut(self).restore_from(snapshot)
             }
         }
     };

@@ -57,6 +57,12 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
     decode_borrowed(bytes)
 }
 
+/// Decodes a value from the start of the given bytes.
+pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
+    let options = options().allow_trailing_bytes();
+    options.deserialize(bytes).map_err(|error| Malformed(error.to_string()))
+}
+
 /// Like [`decode`], for a value that borrows from the bytes.
 pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Malformed> {
     options().deserialize(bytes).map_err(|error| Malformed(error.to_string()))

@@ -1,0 +1,87 @@
+//! Encodes and decodes a [`Snapshot`] as a stream.
+//!
+//! The service's state is the last field of a snapshot. The *head* is all that precedes the
+//! state's bytes, including their length. Only the head is ever held in memory.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+
+use crate::rsm::frozen::{self, FrozenSnapshot, Pieces};
+use crate::rsm::{ArchiveError, FrozenState, Snapshot, SnapshotBytes};
+use crate::wire::codec;
+
+/// A snapshot that is ready to be written, with its exact length.
+pub(crate) struct Encoder {
+    head: Vec<u8>,
+    state: Option<Box<dyn FrozenState>>,
+    state_bytes: u64,
+}
+
+/// The number of bytes that are first read to find the head. The sessions decide its length.
+const HEAD_BYTES_GUESS: usize = 64 << 10;
+
+/// Encodes a snapshot whose field `machine` continues for `more` bytes.
+pub(crate) fn encode_head(snapshot: &Snapshot, more: u64) -> Vec<u8> {
+    let mut head = codec::encode(snapshot);
+    let machine = head.len() - snapshot.machine.len();
+    let length = snapshot.machine.len() as u64 + more;
+    head[machine - size_of::<u64>()..machine].copy_from_slice(&length.to_le_bytes());
+    head
+}
+
+/// Returns a snapshot with an empty field `machine`, and the offset of that field's bytes. Returns
+/// `None` if the bytes do not encode a snapshot.
+pub(crate) fn decode_head(bytes: &SnapshotBytes) -> Result<Option<(Snapshot, u64)>, ArchiveError> {
+    let mut guess = HEAD_BYTES_GUESS;
+    loop {
+        let prefix = bytes.read(0, guess)?;
+        if let Ok((applied, time_ms, hash, checkpoint, archive, sessions, length)) =
+            codec::decode_prefix::<(_, _, _, _, _, _, u64)>(&prefix)
+        {
+            let machine = Bytes::new();
+            let head = Snapshot { applied, time_ms, hash, checkpoint, archive, sessions, machine };
+            let offset = codec::length(&head) as u64;
+            return Ok(
+                (bytes.length().checked_sub(length) == Some(offset)).then_some((head, offset))
+            );
+        }
+        if prefix.len() < guess {
+            return Ok(None);
+        }
+        guess *= 4;
+    }
+}
+
+impl Encoder {
+    /// Measures a snapshot. This takes a pass over a frozen state, so the event loop must not call
+    /// it.
+    pub(crate) fn new(FrozenSnapshot { head, state }: FrozenSnapshot) -> io::Result<Encoder> {
+        let state_bytes = state.as_deref().map_or(Ok(0), frozen::length)?;
+        Ok(Encoder { head: encode_head(&head, state_bytes), state, state_bytes })
+    }
+
+    pub(crate) fn length(&self) -> u64 {
+        self.head.len() as u64 + self.state_bytes
+    }
+
+    /// Writes the encoding of the whole [`Snapshot`]. An error of the stream is returned even if
+    /// the frozen state ignores it.
+    pub(crate) fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&self.head)?;
+        let Some(state) = &self.state else { return Ok(()) };
+        let (mut written, mut fault) = (0, None);
+        let mut counter = Pieces(|piece: &[u8]| {
+            written += piece.len() as u64;
+            fault = fault.take().or_else(|| out.write_all(piece).err());
+            fault.as_ref().map_or(Ok(()), |_| Err(io::Error::other("the stream has failed")))
+        });
+        let outcome = frozen::write(&**state, &mut counter);
+        fault.map_or(outcome, Err)?;
+        if written != self.state_bytes {
+            let what = format!("wrote {} bytes, and then {written}", self.state_bytes);
+            return Err(frozen::faulty(&format!("{what}. A view must never change")));
+        }
+        Ok(())
+    }
+}

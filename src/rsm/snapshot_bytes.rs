@@ -1,0 +1,138 @@
+//! The bytes of an encoded snapshot, which may be too large for memory and are read in pieces.
+
+use std::fmt::Debug;
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+
+use super::archive_store::ArchiveError;
+
+/// A function that writes an encoded snapshot to a stream.
+pub type WriteSnapshot<'a> = dyn FnMut(&mut dyn io::Write) -> io::Result<()> + 'a;
+
+/// Bytes that never change, in memory or in a file.
+pub(crate) trait ReadAt: Debug + Send + Sync {
+    /// Reads a range that lies within the bytes.
+    fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, ArchiveError>;
+}
+
+/// A file without a name, which disappears with its last handle or in a crash.
+pub(crate) trait Scratch: ReadAt {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), ArchiveError>;
+}
+
+/// An encoded snapshot. It stays readable after the store has removed its file.
+#[derive(Clone, Debug)]
+pub struct SnapshotBytes {
+    length: u64,
+    source: Arc<dyn ReadAt>,
+}
+
+/// A stream over the rest of a snapshot.
+#[derive(Debug)]
+pub(crate) struct Reader<'a> {
+    bytes: &'a SnapshotBytes,
+    /// The offset after `piece`.
+    offset: u64,
+    piece: Bytes,
+    /// The error of the store, which a consumer of the stream might report as its own.
+    fault: Option<ArchiveError>,
+}
+
+/// The part of a snapshot that has arrived so far. The default spool is in memory.
+#[derive(Clone, Debug, Default)]
+pub struct Spool {
+    file: Option<Arc<dyn Scratch>>,
+    memory: Vec<u8>,
+    length: u64,
+}
+
+const PIECE_BYTES: usize = 256 << 10;
+
+impl SnapshotBytes {
+    pub(crate) fn new(length: u64, source: Arc<dyn ReadAt>) -> SnapshotBytes {
+        SnapshotBytes { length, source }
+    }
+
+    pub(crate) fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Reads `bytes_max` bytes from `offset` on, or fewer at the end.
+    pub(crate) fn read(&self, offset: u64, bytes_max: usize) -> Result<Bytes, ArchiveError> {
+        match self.length.saturating_sub(offset).min(bytes_max as u64) {
+            0 => Ok(Bytes::new()),
+            length => self.source.read_at(offset, length as usize),
+        }
+    }
+
+    /// Reads all bytes, piece by piece.
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = Result<Bytes, ArchiveError>> {
+        (0..self.length).step_by(PIECE_BYTES).map(|offset| self.read(offset, PIECE_BYTES))
+    }
+
+    pub(crate) fn reader(&self, offset: u64) -> Reader<'_> {
+        Reader { bytes: self, offset, piece: Bytes::new(), fault: None }
+    }
+}
+
+impl From<Bytes> for SnapshotBytes {
+    fn from(bytes: Bytes) -> SnapshotBytes {
+        SnapshotBytes::new(bytes.len() as u64, Arc::new(bytes))
+    }
+}
+
+impl ReadAt for Bytes {
+    fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, ArchiveError> {
+        Ok(self.slice(offset as usize..offset as usize + length))
+    }
+}
+
+impl Reader<'_> {
+    /// Returns the error of the store, if any read has failed.
+    pub(crate) fn finish(self) -> Result<(), ArchiveError> {
+        self.fault.map_or(Ok(()), Err)
+    }
+}
+
+impl io::Read for Reader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.piece.is_empty() {
+            let piece = self.bytes.read(self.offset, PIECE_BYTES);
+            self.piece =
+                piece.map_err(|error| io::Error::other(self.fault.insert(error).to_string()))?;
+            self.offset += self.piece.len() as u64;
+        }
+        let length = buffer.len().min(self.piece.len());
+        self.piece.copy_to_slice(&mut buffer[..length]);
+        Ok(length)
+    }
+}
+
+impl Spool {
+    pub(crate) fn in_file(file: Arc<dyn Scratch>) -> Spool {
+        Spool { file: Some(file), ..Spool::default() }
+    }
+
+    pub(crate) fn length(&self) -> u64 {
+        self.length
+    }
+
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
+        match &self.file {
+            Some(file) => file.write_at(bytes, self.length)?,
+            None => self.memory.extend_from_slice(bytes),
+        }
+        self.length += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Returns all that was appended.
+    pub(crate) fn bytes(&self) -> SnapshotBytes {
+        match self.file.clone() {
+            Some(file) => SnapshotBytes::new(self.length, file),
+            None => Bytes::copy_from_slice(&self.memory).into(),
+        }
+    }
+}
