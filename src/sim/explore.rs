@@ -8,11 +8,10 @@
 //! losses each have a budget.
 //!
 //! A **state** consists of the state of each node, the messages in flight, the remaining budgets,
-//! and everything that any node ever decided, running or crashed. The search is depth first and
-//! visits each state once. After every event it checks A1 to A5, L1, L2, R1, R2 and R4 of
-//! [`invariants`](crate::paxos::invariants), and some of its own: every claim in an outgoing
-//! message is on disk, the ballot of a campaign is fresh, a decision is on the disks of a quorum,
-//! and no request is decided twice.
+//! and all decisions ever made. The search is depth first and visits each state once. After every
+//! event it checks A1 to A5, L1, L2, R1, R2 and R4 of [`invariants`](crate::paxos::invariants). It
+//! also checks four more invariants: every claim in an outgoing message is on disk, the ballot of a
+//! campaign is fresh, a decision is on the disks of a quorum, and no request is decided twice.
 //!
 //! # How a hundred million states fit
 //!
@@ -37,16 +36,16 @@
 //! A refusal also informs its receiver of a newer configuration. If the membership changes, a
 //! refusal is therefore spent only once its receiver knows that configuration.
 //!
-//! Tests compare a search that uses the first three reductions with a search that does not. The
-//! latter also checks that two nodes with the same search key behave alike.
+//! Tests compare a search with the first three reductions against an unreduced search. The
+//! unreduced search also checks that two nodes with the same search key behave alike.
 //!
 //! # Differences from a real world
 //!
-//! In some ways this world is more hostile than a real one. Links reorder messages, messages
+//! In some ways this world is more hostile than the real world. Links reorder messages, messages
 //! survive the crash of their receiver, and pre-votes are granted at will (safety must not depend
-//! on them). In other ways this world is simpler: one input per commit, no heartbeats,
-//! retransmission, reads, deliberate holes, trimming or replaced stores, and at most one membership
-//! change. The seeded simulation covers these features.
+//! on them). In other ways this world is simpler. It has one input per commit, and at most one
+//! membership change. It has no heartbeats, retransmission, reads, deliberate holes, trimming or
+//! replaced stores. The seeded simulation covers these features.
 
 mod global_invariants;
 mod interner;

@@ -122,7 +122,7 @@ impl Total {
 }
 
 /// Runs these seeds, each under its own scenario, until a run fails or `go_on` returns false.
-/// Catches the panic of a failing run. Silence the panic hook first, or it also goes to stderr.
+/// Catches a failing run's panic. Silence the panic hook first to keep the message off stderr.
 pub fn run_many(
     seeds: impl IntoIterator<Item = u64>,
     members: Option<u16>,

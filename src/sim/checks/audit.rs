@@ -14,8 +14,8 @@ use crate::storage::archive::ReadOnlyArchive;
 use crate::tools::audit::{self, Acknowledged, Book, StoreLog};
 
 impl World {
-    /// Runs the audit, and checks the room and a backup. Skips the disks that are gone, rolled back
-    /// or reformatted, and those of nodes whose state has diverged.
+    /// Runs the audit, and checks the room and a backup. Skips lost, rolled-back and reformatted
+    /// disks, and the disks of nodes whose state has diverged.
     ///
     /// # Panics
     ///

@@ -1,9 +1,9 @@
-//! Makes backups with the code of `backup --from-store`, from the stores that a power cut of all
-//! machines would leave. The run itself goes on undisturbed.
+//! Simulates a power cut of all machines, and makes a backup from their stores with the code of
+//! `backup --from-store`. The run itself goes on undisturbed.
 //!
 //! A backup that reports no missing writes must hold every slot that any node has applied, and so
-//! every acknowledged write. The stores of a majority must give such a backup, unless the members
-//! have changed or a store was lost or damaged.
+//! every acknowledged write. A majority's stores must give such a complete backup, unless the
+//! members have changed or a store was lost or damaged.
 
 use fastrand::Rng;
 
@@ -68,7 +68,7 @@ impl World {
                 recovered.incomplete
             }
             Err(gap @ StoresError::Gap { .. }) => Some(gap.to_string()),
-            // This error advises to leave removed members out. Doing so must produce a backup.
+            // This error advises to omit removed members. The backup must succeed without them.
             Err(StoresError::Mismatch(why))
                 if why.contains("removed member") && !nodes.iter().all(is_present) =>
             {

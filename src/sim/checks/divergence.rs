@@ -3,8 +3,8 @@
 //! A fault-free reference executor applies the log a second time. At each slot, every node must
 //! have the same state as the reference (R3), except the few nodes that suffer bit flips. Such a
 //! node is *wrong* until it restarts from a correct snapshot. A wrong node must stop as soon as a
-//! majority has reported a different hash. The checks ignore its earlier answers, which nobody
-//! could know to be wrong. The simulation drops its snapshots, which would spread the wrong state.
+//! majority has reported a different hash. Its earlier answers are not checked, because the fault
+//! was still undetectable. Its snapshots are dropped, so that the fault cannot spread.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,7 +123,7 @@ impl Divergence {
         self.ever
     }
 
-    /// Whether this node's state is wrong and already was when the node started.
+    /// Whether this node has had a wrong state ever since it started.
     pub(crate) fn has_wrong_snapshot(&self, node: NodeId) -> bool {
         self.is_wrong(node) && self.from_snapshot.contains(&node)
     }
@@ -268,7 +268,7 @@ impl Divergence {
         }
     }
 
-    /// Checks that a node that stops because of a state mismatch is right to stop.
+    /// Checks that a node had good reason to stop with a state mismatch.
     pub(crate) fn check_stop(&self, config: &Config, difference: &Difference) {
         let (node, majority) = (config.node, config.majority_of_replicas());
         // A bit may flip in the very turn in which the node stops.

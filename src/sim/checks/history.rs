@@ -233,8 +233,8 @@ pub enum Told {
     Seen(Seen),
 }
 
-/// A short summary of all lines in an [`AppendLog`]. Two summaries are equal only if the same lines
-/// are in the same order.
+/// A short summary of all lines in an [`AppendLog`]. Equal summaries mean the same lines in the
+/// same order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seen {
     /// The number of lines.

@@ -2,9 +2,9 @@
 //! respects real time and explains every answer?
 //!
 //! The algorithm is by Wing and Gong (1993), with Lowe's memo (*Testing for linearizability*,
-//! 2017). The next operation can be any that was invoked before the earliest answer still
-//! outstanding. The search goes back when no operation fits, and never tries the same set of
-//! operations twice in the same state.
+//! 2017). An operation can come next if it was invoked before the earliest outstanding answer. The
+//! search backtracks when no operation fits. It never tries the same set of operations twice in the
+//! same state.
 //!
 //! - A set of operations is stored as a *cut*: an upper bound on their indices, in invocation
 //!   order, and the missing indices (holes) below the bound. All holes were in flight when the last
@@ -16,8 +16,8 @@
 //! - An operation without an answer may be taken or left out. An unanswered read is ignored.
 //!
 //! The search is too slow if many operations are in flight. It therefore refuses more than
-//! [`WIDTH_MAX`] concurrent operations, and stops after [`STEPS_MAX`] steps, each with a verdict of
-//! its own. The step limit hides no bug: if a history passes the witness check, the search succeeds
+//! [`WIDTH_MAX`] concurrent operations, and stops after [`STEPS_MAX`] steps. Each limit has its own
+//! verdict. The step limit hides no bug: if a history passes the witness check, the search succeeds
 //! at its first guess.
 //!
 //! The `LinearizabilityTester` of stateright 0.31 is unsuitable. It has no memo, and allows only
@@ -139,7 +139,7 @@ fn returned<M: Model>(operation: &Operation<M>) -> Option<Moment> {
 impl<M: Model + Ord> Search<'_, M> {
     fn run(mut self, model: M) -> Verdict {
         let first = self.frame(Cut::default(), model);
-        // An explicit stack, because recursion over a long history could overflow the thread's.
+        // An explicit stack, because recursion over a long history could cause a stack overflow.
         let mut path = vec![first];
         while let Some(frame) = path.last_mut() {
             if self.is_done(&frame.cut) {

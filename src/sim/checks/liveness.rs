@@ -151,7 +151,7 @@ impl World {
     }
 
     /// Whether every slot below `to` is still on the disk of a member or learner that can start. A
-    /// value is lost if it is damaged on one disk, and its other copies are lost or removed.
+    /// value is lost once all its copies are damaged, lost or on removed nodes.
     pub(crate) fn is_held_below(&self, to: Slot) -> bool {
         let present = self.present();
         let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
@@ -172,8 +172,8 @@ impl World {
         nodes.any(|node| node.transfer().is_some())
     }
 
-    /// Whether all requests are answered and all available nodes have applied the same log. Nodes
-    /// whose state diverged must have stopped, unless others cannot detect the difference yet.
+    /// Whether all requests are answered and all available nodes have applied the same log. Each
+    /// diverged node must also have stopped, if its divergence is detectable.
     fn has_recovered(&self) -> bool {
         let replicas = self.machines.iter().filter(|it| !self.scenario.is_witness(it.id));
         let replicas = replicas.filter(|machine| self.is_present(machine.id));
@@ -216,7 +216,7 @@ impl World {
         })
     }
 
-    /// Returns the highest slot that a quorum covers with their second-newest snapshots.
+    /// Returns the highest slot that the second-newest snapshots of a quorum all cover.
     fn held(&self) -> Slot {
         let running = self.machines.iter().filter(|machine| machine.node.is_some());
         let running = running.filter(|machine| self.is_member(machine.id));
@@ -226,8 +226,8 @@ impl World {
         all.get(self.quorum() - 1).copied().unwrap_or_default()
     }
 
-    /// Iterates over the running replicas that have the correct state and do not wait for a node
-    /// whose state diverged.
+    /// Iterates over the running replicas with a correct state. Skips those that wait for a
+    /// diverged node.
     fn correct_nodes(&self) -> impl Iterator<Item = &Running> {
         let nodes = self.machines.iter().filter(|machine| !self.divergence.is_wrong(machine.id));
         let nodes = nodes.filter(|machine| !self.scenario.is_witness(machine.id));
@@ -323,7 +323,7 @@ impl World {
         }
     }
 
-    /// Adds to the history the slots of requests that were decided without a reply to their client.
+    /// Records in the history the slot of each request that was decided but never answered.
     fn record_unanswered(&mut self) {
         let World { checks, clients, history, .. } = self;
         record_slots(history, checks.log(), |request| {

@@ -1,10 +1,10 @@
 //! Records the members of each configuration, and checks the invariants of reconfiguration.
 //!
-//! Configurations are numbered without gaps, and consecutive ones differ in one member. All nodes
-//! agree on each configuration. A removed id never returns. Once a configuration has a leader, a
-//! majority of its members holds all earlier slots. Each disk records the configuration that
-//! decides its next slot. A replacement store votes only after a majority of the other members has
-//! sent it recovery responses in its own configuration.
+//! Configurations are numbered without gaps, and consecutive configurations differ in one member.
+//! All nodes agree on each configuration. A removed id never returns. Once a configuration has a
+//! leader, a majority of its members holds all earlier slots. Each disk records the configuration
+//! that decides its next slot. Before a replacement store votes, it needs recovery responses from a
+//! majority of the other members, all sent in its own configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ pub(crate) struct Membership {
     all: Vec<Configuration>,
     /// The highest configuration whose members have had a leader.
     led: usize,
-    /// The latest configuration in which each node sent each replacement store a recovery response.
+    /// For each replacement store and node: the configuration of that node's latest response.
     responses: BTreeMap<(Store, NodeId), u32>,
     /// For each replacement store that votes: the configuration in which it began to vote.
     admitted: BTreeMap<Store, u32>,
@@ -115,12 +115,12 @@ impl Membership {
     }
 
     /// Checks that a disk records the configuration that decides its next slot. The disk must also
-    /// know each replacement store that began to vote at least two configurations earlier, because
-    /// only majorities of consecutive configurations always intersect.
+    /// know each replacement store that began to vote two or more configurations ago. The reason:
+    /// majorities are sure to intersect only in consecutive configurations.
     pub(crate) fn check_disk(&self, disk: &Disk) {
         let (node, mark) = (disk.node(), disk.inspect(AcceptorState::mark));
-        // A joining witness may start between two changes. It does not vote before its log reaches
-        // the latest change that it knows (seed 1292).
+        // A joining witness may start between two changes. The witness votes only after its log has
+        // reached the latest known change (seed 1292).
         let newest = disk.inspect(|image| image.members().map(|(since, _)| since));
         if newest > Some(mark) || disk.is_rolled_back() {
             return;

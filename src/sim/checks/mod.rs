@@ -6,10 +6,10 @@
 //! - `snapshot_coverage`, `snapshot_schedule`: log trimming by witnesses, and snapshot slots;
 //! - `divergence`: a node stops if its state differs from that of the others.
 //!
-//! After the faults stop, `liveness` requires that the cluster recovers, `audit` checks its
-//! disks, and `room` the names, keys and polls of the room. `backup` makes backups from the stores,
-//! also while faults happen. The clients' [`history`] is checked twice: in the order of the slots
-//! ([`slot_order`]), and by a search without them ([`linearizability`]).
+//! After the faults stop, `liveness` requires that the cluster recovers. `audit` checks the disks,
+//! and `room` checks the room's names, keys and polls. `backup` makes backups from the stores, also
+//! during faults. The clients' [`history`] is checked twice: in slot order ([`slot_order`]), and by
+//! a search that ignores slots ([`linearizability`]).
 
 pub(super) mod audit;
 pub(super) mod backup;
@@ -89,7 +89,7 @@ impl Checks {
         }
     }
 
-    /// Forgets the promise of a store that was rolled back: the older copy may hold a lower one.
+    /// Forgets the promise of a rolled-back store, because the older copy may hold a lower promise.
     pub(super) fn forget(&mut self, store: Store) {
         self.promises.remove(&store);
         self.compared.remove(&store);
@@ -299,9 +299,9 @@ impl Checks {
         self.asked.entry((node, id)).or_default().push_back(decided);
     }
 
-    /// Checks that a node's answer to a read includes every slot that any node knew to be decided
-    /// when the read arrived. This check is stronger than linearizability, which covers only
-    /// decisions that a client has seen.
+    /// Checks that the answer to a read includes all slots known to be decided, at any node, when
+    /// the read arrived. This check is stronger than linearizability, which covers only decisions
+    /// that a client has seen.
     pub(super) fn check_read(&mut self, node: NodeId, id: u64, applied: Slot) {
         let asked = self.asked.get_mut(&(node, id));
         let Some(decided) = asked.and_then(VecDeque::pop_front) else { return };
@@ -361,8 +361,8 @@ pub(super) fn demand(node: NodeId, verdict: Result<(), Broken>) {
 mod tests {
     use super::*;
 
-    /// Fails if the answer to the first copy of a read is compared with the slots decided at the
-    /// second copy, or if the second answer is not checked.
+    /// A read is sent twice. Fails if the first answer is compared with the slots decided when the
+    /// second copy arrived, or if the second answer is not checked.
     #[test]
     fn each_copy_of_a_question_has_a_time_of_its_own() {
         let mut checks = Checks::new(&Scenario::calm(3, 64));

@@ -1,14 +1,14 @@
 //! The witness check: verifies a history in the order of the slots that its answers report.
 //!
-//! Each answered write reports its slot, and each read the number of slots that it saw. The history
+//! Each answered write reports its slot, and each read reports how many slots it saw. The history
 //! thus contains the cluster's order, and no search is needed. That order must respect real time,
 //! and a replay in that order must produce every answer. The check takes O(n log n) at any
-//! concurrency. It also detects bugs that the search misses, such as a stale read whose value later
-//! became correct again, or two swapped writes whose replies look right.
+//! concurrency. It also detects bugs that the search misses. Examples are a stale read whose value
+//! later became correct again, or two swapped writes whose replies look right.
 //!
 //! Each operation gets a position: 2s + 1 for the write of slot s, and 2n for a read of n slots.
-//! One comparison then checks real time for reads and writes alike: an operation that was answered
-//! before another was invoked must not have the higher position. Only reads may share a position.
+//! One rule then checks real time for reads and writes alike: if A was answered before B was
+//! invoked, A must not have a higher position than B. Only reads may share a position.
 //!
 //! The check is never inconclusive. If a history passes, the replayed order proves that it is
 //! linearizable. A history that fails may look correct to users, but shows a bug.
@@ -42,7 +42,7 @@ pub enum Contradiction {
     TwoSlots {
         /// The write.
         operation: String,
-        /// The slot in the answer, or else the first one in the log.
+        /// The slot in the write's answer. Without an answer, the write's first slot in the log.
         at: Slot,
         /// The second slot in the log.
         also: Slot,
@@ -138,7 +138,7 @@ fn has_consistent_answers<M: Model>(operation: &Operation<M>) -> Result<(), Cont
     })
 }
 
-/// Checks that no operation is ordered before one that was answered before its invocation.
+/// Checks real time: if A was answered before B was invoked, B must not be ordered before A.
 fn real_time<M: Model>(placed: &[Placed<'_, M>]) -> Result<(), Contradiction> {
     let invoked = placed.iter().map(|one| (one.operation.invoked, one, false));
     let returned = placed.iter().filter_map(|one| {

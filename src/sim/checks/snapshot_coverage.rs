@@ -1,5 +1,5 @@
-//! Checks the nodes' claims about their snapshots, and the log trimming that witnesses base on
-//! them.
+//! Checks the nodes' claims about their snapshots. Witnesses trim their logs by these claims, so
+//! the trims are checked too.
 //!
 //! A claim must be true when it is sent: the sender has a durable snapshot and archive up to the
 //! claimed slot, and also a newer snapshot. A witness may trim only slots that a quorum has

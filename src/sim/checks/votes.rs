@@ -5,8 +5,8 @@
 //! decided once a quorum has accepted it in one ballot, even if no node ever learns that. All later
 //! states of the disks are checked against these decisions.
 //!
-//! A member may vote from several successive stores. An older store's vote never forms a quorum
-//! with a vote whose sender already knew the newer store: see `paxos::stores`.
+//! A member may vote from several successive stores. The vote of a replaced store never forms a
+//! quorum with a voter that already knew the replacement: see `paxos::stores`.
 
 use std::collections::BTreeMap;
 
@@ -52,10 +52,10 @@ impl Votes {
     ///
     /// # Errors
     ///
-    /// Fails with A4 if the ballot already has another command for one of the slots. Fails with A5
-    /// if an earlier ballot decided another command, or if this vote completes a decision and a
-    /// later ballot has another command. Also fails if the voter is not in the ballot's
-    /// configuration, or if the vote decides a slot of another configuration.
+    /// Fails in these cases:
+    /// - A4: the ballot already has another command for one of the slots.
+    /// - A5: a decided command differs from the command of a later ballot.
+    /// - The voter, or a slot that the vote decides, is outside the ballot's configuration.
     pub(crate) fn accepted(&mut self, membership: &Membership, store: Store, run: &Run) -> Verdict {
         let ballot = run.ballot;
         let is_voter = membership.voters(ballot.configuration()).contains(&store.0);
@@ -224,8 +224,8 @@ mod tests {
         assert_eq!(broken(votes.accepted(&membership, store(1), &run(1, 1))), "A5");
     }
 
-    /// Fails if votes are counted without regard to the stores that the voter knew, or with regard
-    /// to stores that it learnt of only later.
+    /// Fails if vote counting ignores the stores that a voter knew, or includes stores that the
+    /// voter learnt of after its vote.
     #[test]
     fn a_lost_stores_vote_counts_only_beside_those_that_knew_no_newer_one() {
         let (newer, membership) = (Incarnation(2), membership(3));

@@ -34,7 +34,7 @@ pub(super) fn rests_on_a_quorum(
     hold(count >= quorum, "quorum", detail)
 }
 
-/// Checks that the removed node, which is the last one, votes only in the first configuration.
+/// Checks that the last node, which gets removed, votes only in the first configuration.
 pub(super) fn no_vote_after_leaving(last: &AcceptorState) -> Verdict {
     let later = last
         .votes(Slot(0))

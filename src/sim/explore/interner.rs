@@ -47,7 +47,7 @@ pub(super) enum Call {
 #[derive(Debug)]
 pub(super) struct CachedState {
     node_state: NodeState,
-    /// An equal state reached by another path, if the reductions are off. Both must behave alike.
+    /// Without reductions: an equal state reached by another path. Both must behave alike.
     twin: Option<NodeState>,
     promised: Option<Ballot>,
     /// The number of the configuration that the node knows.

@@ -94,7 +94,7 @@ impl NodeState {
         self.state().promised().filter(|_| is_active)
     }
 
-    /// Returns all possible outcomes of an input: the normal one, and one for each power cut.
+    /// Returns all outcomes of an input: the normal outcome, and one for each possible power cut.
     ///
     /// # Errors
     ///

@@ -126,8 +126,8 @@ impl State {
         }
     }
 
-    /// Returns the ways in which a node can start a campaign. A quorum grants the pre-vote, and
-    /// reports either its current promises or, as in a delayed answer, no promises.
+    /// Returns the ways in which a node can start a campaign. A quorum grants the pre-vote. Its
+    /// answers report either the current promises, or no promises, as delayed answers would.
     fn campaigns(&self, world: &World, interner: &Interner, node: usize) -> Vec<Call> {
         let members = usize::from(world.members);
         let peers: Vec<usize> = (1..members).map(|step| (node + step) % members).collect();

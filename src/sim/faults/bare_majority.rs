@@ -6,14 +6,14 @@
 //!
 //! - A reconfiguration is incomplete. Progress then requires that the survivors are a majority of
 //!   the newest configuration that any of them knows, and hold the log up to that configuration.
-//! - A disk is damaged, so that a survivor does not start, or a decided value is on none of them.
+//! - A disk is damaged, so that a survivor does not start, or no survivor holds a decided value.
 
 use crate::paxos::{AcceptorState, NodeId, Slot};
 use crate::sim::world::World;
 
 impl World {
-    /// Ends the run with a bare majority, in a quarter of the runs with crashes, or in half of them
-    /// if the members change. Returns whether the run has ended.
+    /// Sometimes ends the run with a bare majority, and returns whether it did. This affects a
+    /// quarter of the runs with crashes, or half of them if the members change.
     ///
     /// # Panics
     ///

@@ -16,7 +16,7 @@ pub(crate) struct BitRot {
 
 /// Damages these values at random, and returns a description. Values numbered below `acknowledged`
 /// were certainly acknowledged. `foreign` holds another node's values, and `may_be_torn` says
-/// whether those may be damaged themselves.
+/// whether the foreign values may already be damaged.
 pub(crate) fn damage(
     rng: &mut Rng,
     values: &mut BTreeMap<u64, Vec<u8>>,

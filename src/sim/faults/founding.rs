@@ -1,8 +1,8 @@
 //! Clusters whose nodes create their own stores (`node --init`), in one of 32 seeds.
 //!
-//! In these runs, one or two lost volumes come back as empty founding stores. Such a store must
-//! never count in a quorum if an earlier store of its node has voted. Nodes of release 0.1.0 begin
-//! on ordinary stores.
+//! A *founding store* is a store that `--init` creates on an empty volume. In these runs, one or
+//! two volumes are lost and come back as founding stores. Such a store must never count in a quorum
+//! if its node has voted before. Nodes of release 0.1.0 begin on ordinary stores.
 
 use crate::paxos::{AcceptorState, Incarnation, NodeId};
 use crate::sim::world::World;
@@ -23,9 +23,9 @@ impl World {
         self.disk(node).is_founding() && self.disk(node).store().1 > Incarnation(1)
     }
 
-    /// Empties the volumes of one or two founding members, which may then reach only each other for
-    /// a while. Another founder keeps its store, since the loss is undetectable otherwise. Usually
-    /// replaces an earlier emptied volume instead, so that the cluster makes progress.
+    /// Empties the volumes of one or two founding members, and may partition the two from the rest.
+    /// Another founder keeps its store, since the loss is undetectable otherwise. If a volume is
+    /// already emptied, usually replaces that store instead, so that the cluster makes progress.
     pub(crate) fn empty_volumes(&mut self) {
         if let Some(emptied) = self.founders().find(|node| self.is_emptied(*node))
             && self.rng.u8(0..4) > 0

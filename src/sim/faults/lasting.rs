@@ -35,7 +35,7 @@ impl World {
             return;
         }
         self.heal_all();
-        // A repair or a reconfiguration may need members outside the majority, so it ends first.
+        // Finish any repair or reconfiguration first: it may need members outside the majority.
         if !self.is_intact() && !self.recovers(World::is_lost) {
             return;
         }
@@ -120,7 +120,7 @@ impl World {
         slowest
     }
 
-    /// Cuts off the minority, or cuts some or all of the links that the hub does not need.
+    /// Cuts off the minority, or cuts links that the hub does not need to reach the majority.
     fn cut_links_around(&mut self, majority: &[NodeId]) {
         let (kind, is_one_way) = (self.rng.u8(0..3), self.scenario.network.one_way);
         for (one, other) in self.pairs() {

@@ -54,7 +54,7 @@ pub(super) enum Fault {
     StaleReturn,
     /// A store is rolled back to an earlier copy.
     RollBack,
-    /// A store is lost, and somebody formats its replacement as if the node were new.
+    /// A store is lost, and the operator runs `format` instead of `replace`.
     Reformat,
     /// A machine joins, becomes a member, or is removed.
     Change,
@@ -280,8 +280,8 @@ impl World {
         }
     }
 
-    /// Sometimes crashes a node right after it has sent a Prepare, a catch-up request or a transfer
-    /// message, or has persisted a snapshot.
+    /// Sometimes crashes a node right after a critical step: persisting a snapshot, or sending a
+    /// Prepare, a catch-up request or a transfer message.
     pub(crate) fn sometimes_crash(&mut self, node: NodeId) {
         let share = self.scenario.process.crash_after_question;
         if self.faults && share > 0.0 && self.rng.f64() < share {

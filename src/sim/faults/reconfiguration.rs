@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    /// Returns the previous and the latest node that consider themselves leader, by ballot.
+    /// Returns the two nodes with the highest ballots that consider themselves leader, lower first.
     fn leaders(&self) -> (Option<NodeId>, Option<NodeId>) {
         let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
         let tenure =
@@ -250,8 +250,8 @@ mod tests {
     use crate::sim::world::World;
     use crate::test_counts::count;
 
-    /// Fails if a change of members needs an election, if a machine that joins cannot vote, or if
-    /// one that has left does not end.
+    /// Fails if a membership change needs an election, if a new member cannot vote, or if a removed
+    /// member does not shut down.
     #[test]
     fn members_come_and_go_in_a_calm_world() {
         for seed in 0..count(2, 8) {

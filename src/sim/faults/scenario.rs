@@ -130,14 +130,14 @@ pub struct Process {
     pub stop_ticks: u64,
     /// The mean time between losses of a store.
     pub wipe_ticks: u64,
-    /// The mean time between faults that lose a store just as another replica returns.
+    /// The mean time between store losses that coincide with another replica's return.
     pub forsake_ticks: u64,
     /// The mean time between rollbacks of a store.
     pub roll_back_ticks: u64,
     /// The mean time between lost stores that are formatted as if the node were new.
     pub reformat_ticks: u64,
-    /// The nodes that behave like release 0.1.0 (`ceb705f`), which treats every newer store that
-    /// sends it a Recall as admitted.
+    /// The nodes that behave like release 0.1.0 (`ceb705f`). That release treats a newer store as
+    /// admitted as soon as the store sends a Recall.
     pub released: Vec<u16>,
     /// The probability that a bit flips in the state machine soon after a start. Only a minority of
     /// the nodes is affected.
@@ -353,7 +353,7 @@ pub(crate) fn length(rng: &mut Rng, most: u64) -> u64 {
     1 + (most as f64 * 10f64.powf(-2.0 * rng.f64())) as u64
 }
 
-/// Draws a log size limit that triggers a snapshot within 50 slots, or half of the time no limit.
+/// Draws a log size limit that triggers a snapshot within 50 slots. Half of the draws set no limit.
 fn log_bytes(rng: &mut Rng) -> u64 {
     if rng.bool() { u64::MAX } else { 4 * length(rng, 50 * Command::Noop.weight() as u64) }
 }

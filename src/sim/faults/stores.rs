@@ -2,8 +2,8 @@
 //!
 //! A member whose store is lost gets an empty replacement store (`paxos::stores::replacement`). But
 //! the old store may still exist. Its machine then runs on as a *stale node*, which receives and
-//! answers the messages for its member. Some stale nodes are in another partition than their
-//! replacement, and can be the only node that an isolated leader reaches.
+//! answers the messages for its member. A partition may separate a stale node from its replacement.
+//! The stale node can then be the only node that an isolated leader reaches.
 
 use fastrand::Rng;
 
@@ -44,8 +44,8 @@ pub(crate) struct IsolatedLeader {
 const ISOLATION_ELECTIONS: u64 = 6;
 
 impl StaleNode {
-    /// Queues a copy of an event for the replacement node, unless this node is partitioned away.
-    /// Snapshot events are skipped, since the stale node has its own snapshots.
+    /// Gives this stale node a copy of an event for its replacement, unless the stale node is
+    /// partitioned away. Skips snapshot events, since the stale node has its own snapshots.
     pub(crate) fn copy_event(&mut self, node: NodeId, event: &Event, now: u64) {
         let is_apart = self.isolated.is_some_and(|isolated| now < isolated.until);
         if self.machine.id == node && !is_apart && !matches!(event, Event::Kept(..)) {
@@ -127,8 +127,8 @@ impl World {
         self.put(node, disk, seed, runs_on);
     }
 
-    /// Loses a node's store, and formats an empty one as if the node were new, if all peers know
-    /// the lost store. The old machine may run on as a stale node.
+    /// Loses a node's store, and formats an empty store as if the node were new. Does nothing
+    /// unless all peers know the lost store. The old machine may run on as a stale node.
     pub(crate) fn reformat(&mut self, node: NodeId) {
         let newest = self.stores.newest(node).1;
         let is_in_file = node.0 < self.scenario.members;
@@ -221,8 +221,8 @@ impl World {
         }
     }
 
-    /// Passes a message from an isolated leader to its stale node. Returns whether the message goes
-    /// the other way, and so bypasses the partition.
+    /// Passes a message from an isolated leader to its stale node. Returns true for a message from
+    /// the stale node to that leader, which bypasses the partition.
     pub(crate) fn bypasses_partition(&mut self, envelope: &Envelope) -> bool {
         let now = self.now;
         if self.stale_partner.is_some_and(|isolated| isolated.receives(envelope, now)) {

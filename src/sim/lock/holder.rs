@@ -46,7 +46,7 @@ pub(crate) struct Holder {
     /// The time until which the holder is stopped, and queues its incoming messages.
     stopped_until: u64,
     waiting: Vec<Output>,
-    /// `Some` while a read is pending, with whether a request is concurrent with the read.
+    /// `Some` while a read is pending. The value says whether a request overlaps the read.
     reading: Option<bool>,
     is_dead: bool,
     /// Whether the latest read showed no held or awaited lock, and no request followed it.

@@ -1,5 +1,5 @@
-//! Runs the simulated lock holders, and compares their beliefs with each decision as soon as the
-//! first node learns it.
+//! Runs the simulated lock holders. As soon as any node learns a decision, this module checks the
+//! decision against the leases and locks that the holders think they have.
 //!
 //! - *Lease*: no session ends while its client believes that the lease is valid, or while a renewal
 //!   is still in flight. No request is applied after the client library has reported the end of its
@@ -10,8 +10,8 @@
 //! - *No lost waiter*: after the faults have stopped, the sessions of dead holders end, and every
 //!   waiting holder is granted its locks.
 //!
-//! The `workload` configures each `holder`. `checks` verifies the service's replies against a table
-//! that follows from the replies alone. `orphaned_expiry` is a fault aimed at leases.
+//! The `workload` configures each `holder`. `checks` computes a table of holders from the service's
+//! replies, and verifies each new reply against it. `orphaned_expiry` is a fault aimed at leases.
 
 pub(super) mod checks;
 pub(super) mod holder;
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// Checks a new decision against the holders' beliefs.
+    /// Checks that a new decision contradicts no lease or lock that a holder thinks it has.
     pub(super) fn check_beliefs(&mut self, decision: &AppliedSlot) {
         let clock = self.context().clock;
         for change in self.lock_checker.learn(decision) {
@@ -182,8 +182,7 @@ impl World {
         lines
     }
 
-    /// Checks at the end of a run that the lock service names the holders and waiters that follow
-    /// from its earlier replies.
+    /// Checks at the end of a run that the service's holders and waiters match its earlier replies.
     pub(super) fn check_lock_holders(&self) {
         for name in NAMES {
             let question = Question::Show { name: bytes::Bytes::from_static(name) };

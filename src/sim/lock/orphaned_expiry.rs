@@ -2,14 +2,14 @@
 //!
 //! The first leader is cut off just as it proposes the expiry, so only its own disk holds the
 //! proposal. A second leader then receives a keep-alive of the session, proposes nothing, and
-//! crashes. A third leader reaches the first one again, and adopts the expiry from its votes. Any
-//! client request in the second ballot would prevent this, so all clients are muted meanwhile.
+//! crashes. A third leader reaches the first leader again, and adopts the expiry from that node's
+//! votes. Any request in the second ballot would prevent this, so all clients are muted meanwhile.
 
 use crate::paxos::{Command, Envelope, Message, NodeId};
 use crate::sim::world::World;
 use crate::sim::world::queue::SimEvent;
 
-/// The election timeouts until the second leader gets the keep-alive, and from then to its crash.
+/// In election timeouts: the delay of the keep-alive, and the further delay of the crash.
 const KEEP_ALIVE_DELAY: u64 = 4;
 const CRASH_DELAY: u64 = 3;
 

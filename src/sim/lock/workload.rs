@@ -73,7 +73,7 @@ impl LockWorkload {
             left_behind: share(rng, 1.0),
             orphans: 0.0,
         };
-        // An orphaned end needs a session that expires while its holder lives, as during a stop.
+        // The fault `orphaned_expiry` needs a live holder whose session expires, as during a stop.
         if rng.bool() { tenancy } else { LockWorkload { orphans: 1.0, stops: 0.2, ..tenancy } }
     }
 }

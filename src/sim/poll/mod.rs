@@ -1,8 +1,8 @@
 //! Runs the voters of a world, and compares the results in their files with the log.
 //!
 //! - *Results*: each file lists the results of the polls that asked its voter, in order and without
-//!   gaps. After the faults have stopped, the files of all living voters are complete up to the
-//!   first open poll, and the cluster has their confirmation.
+//!   gaps. After the faults have stopped, each living voter's file is complete up to the first open
+//!   poll, and the voter has confirmed this to the cluster.
 //! - *Deadlines*: after the faults have stopped, every poll with a deadline closes.
 //!
 //! The `workload` configures each `voter` and the errors of the nodes' clocks. `checks` computes
@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// Checks that the lines that a voter has just written are the next results from the log.
+    /// Checks that a voter's newly written lines are the next results from the log.
     fn check_file(&mut self, index: usize, written: usize) {
         let voter = &self.voters[index];
         let lines = voter.file.iter().skip(written);

@@ -1,10 +1,10 @@
 //! A simulated voter: a client of the poll service that remembers only its file of results.
 //!
-//! Like the real voter (`cli::poll::client`), it joins under its name, fetches the results after
-//! the last line of its file, writes them, and confirms them. It then lists the open polls and
-//! answers them. The voter repeats these steps after each notice, and at random times. It makes one
-//! call at a time, and starts over if no answer comes. A voter can be killed, even while it writes.
-//! It begins a new session after each restart, and when the old session has ended.
+//! The voter acts like the real voter (`cli::poll::client`). It joins under its name, and fetches
+//! the results that its file lacks. It writes and confirms these results, and then answers the open
+//! polls. The voter repeats these steps after each notice, and at random times. It makes one call
+//! at a time, and starts over if no answer comes. A voter can be killed, even while it writes. It
+//! begins a new session after each restart, and when the old session has ended.
 //!
 //! While faults happen, the voter also opens polls and closes some by hand. Sometimes the voter
 //! changes its answer, or votes in polls that did not ask it.

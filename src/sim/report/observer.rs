@@ -10,14 +10,14 @@ use crate::sim::world::World;
 /// A callback that receives the observations of a run, in chronological order.
 pub type ObservationSink = Arc<Mutex<dyn FnMut(Observation<'_>) + Send>>;
 
-/// An event of a run. Of replaced machines that still run, only the messages are reported.
+/// An event of a run. For a replaced machine that still runs, only messages are reported.
 #[derive(Debug)]
 pub enum Observation<'a> {
     /// A fault, or the start or end of a node, with the state of its disk.
     Note(&'a Line, &'a AcceptorState),
     /// At this time, a node begins to handle these events.
     Turn(u64, NodeId, &'a [Event]),
-    /// An action of the node whose turn it is, or of a replaced machine.
+    /// An action of the node that has the current turn, or of a replaced machine.
     Observed(Observed<'a>),
     /// The turn of this node ends, with the state of its disk. After an error there is no replica.
     Done(NodeId, Option<&'a Replica>, &'a AcceptorState),

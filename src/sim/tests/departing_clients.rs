@@ -74,8 +74,8 @@ fn visited(seed: u64) -> usize {
     nodes.map(|node| node.executor().sessions().len()).max().unwrap_or_default()
 }
 
-/// Fails if the session of a client that left is kept, or if it is forgotten so completely that a
-/// late copy of its request is decided in another slot.
+/// Fails if the nodes keep a departed client's session, or if they decide a late copy of its
+/// request again in another slot.
 #[test]
 fn a_departed_client_is_forgotten_and_its_request_decided_once() {
     for seed in 0..count(1, 10) {

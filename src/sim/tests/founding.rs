@@ -4,8 +4,8 @@ use crate::sim::faults::founding::is_founding_seed;
 use crate::sim::run_many;
 use crate::test_counts::count;
 
-/// Fails if a founding store votes in place of one that has voted (planted bugs 150 and 151), or
-/// never votes although all members run.
+/// Fails if a store made by `--init` votes although its node has voted before (planted bugs 150 and
+/// 151), or if it never votes although all members run.
 #[test]
 fn emptied_volumes_never_vote() {
     let seeds = (0..).filter(|seed| is_founding_seed(*seed)).take(count(8, 40));

@@ -1,12 +1,12 @@
 //! Tests every way in which five nodes can be connected, with each node as the first leader.
 //!
-//! Classic leader elections fail under partial connectivity (Ng et al., *Omni-Paxos*, EuroSys 2023,
-//! table 1: quorum loss, constrained election, chained; and the one-way failure of Cloudflare's
-//! etcd in 2020). These tests demand progress whenever some node is connected to a quorum both
-//! ways: a command is decided within four election timeouts, and the leader changes at most twice
-//! and then never again.
+//! Classic leader elections fail under partial connectivity. See Ng et al., *Omni-Paxos*, EuroSys
+//! 2023, table 1 (quorum loss, constrained election, chained), and the one-way failure of
+//! Cloudflare's etcd in 2020. These tests demand progress whenever some node is connected to a
+//! quorum both ways. A command must be decided within four election timeouts, and the leader may
+//! change at most twice.
 //!
-//! All 5,120 cases take a while: `INDELIBLE_SOAK=1` runs them all, and otherwise only a share runs.
+//! All 5,120 cases take a while, so only a share runs unless `INDELIBLE_SOAK=1` is set.
 
 use crate::node::Event;
 use crate::paxos::{Ballot, NodeId};

@@ -17,8 +17,8 @@ const MISSED: u64 = 400;
 /// The number of new archive entries after which the receiver crashes again.
 const CRASH_AFTER: u64 = 40;
 
-/// The maximum number of events of a run. Bit flips stop after half of them, because the archive
-/// grows with each failed transfer, which makes the next one even more likely to fail.
+/// The maximum number of events of a run. Bit flips stop halfway. Otherwise the archive would grow
+/// with each failed transfer, and the next transfer would be even more likely to fail.
 const EVENTS_MAX: u64 = 100_000;
 
 /// A run until the first snapshot is installed, with counts of the transferred entries.

@@ -64,7 +64,7 @@ fn held(world: &World) -> (Slot, Slot) {
     world.disk(WITNESS).inspect(|image: &AcceptorState| (image.trimmed(), image.mark()))
 }
 
-/// Brings the absent replica back, loses the other one's store, and checks the recovery.
+/// Brings the absent replica back, loses the other replica's store, and checks the recovery.
 fn check_recovery(mut world: World) {
     let decided = world.checks.decided();
     world.crash_for(LOST, "for good", u64::MAX / 2);

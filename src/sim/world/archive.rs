@@ -1,7 +1,7 @@
 //! A node's archive and snapshots: the real store (`storage::archive`) on simulated files.
 //!
 //! A crash may come between any two file operations, and half of all crashes are power cuts. Bits
-//! flip in the files, where checksums detect it, and in pages after reading, where none does.
+//! flip in two places: in the files, where checksums detect the damage, and in pages already read.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -33,7 +33,7 @@ struct ArchiveState {
     flips: f64,
 }
 
-/// A planned crash happens within this many file operations: about those of one snapshot or start.
+/// A planned crash happens within this many file operations: about one snapshot or start.
 const CRASH_OPERATIONS: u32 = 12;
 
 /// Runs code of the real store without its warnings about damage, which is intended here.
@@ -55,8 +55,8 @@ impl SimArchive {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens the files for a starting node. A damaged archive is read at once, although a real node
-    /// would find the damage, and stop, only when it reads the damaged segment.
+    /// Opens the files for a starting node. Reads a damaged archive at once. A real node would stop
+    /// later, when it reads the damaged segment.
     pub(crate) fn open(&self) -> Result<(), ArchiveError> {
         let mut state = self.state();
         state.store = without_logging(|| state.files.open_archive(state.segment_bytes))?;

@@ -28,7 +28,7 @@ impl World {
     /// Returns the time and the node views for a party's turn.
     ///
     /// A lease is safe only if no node's clock runs faster than the client's. The parties' clock
-    /// therefore runs at the maximum rate of a node's clock, and jumps whenever any of them jumps.
+    /// therefore runs at the maximum rate of a node's clock, and jumps with every node's clock.
     pub(crate) fn context(&self) -> TurnContext {
         let drift = if self.scenario.process.drift { DRIFT_MAX } else { 1 };
         TurnContext {

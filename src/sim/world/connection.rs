@@ -33,7 +33,7 @@ const PARTY_BITS: u32 = 32;
 /// The messages that a party sends, each with its receiver.
 pub(crate) type Sent = Vec<(NodeId, Event)>;
 
-/// The times, node views and fault phase that a client, lock holder or voter sees in its turn.
+/// The inputs to the turn of a client, lock holder or voter: times, node views and fault phase.
 #[derive(Clone, Debug)]
 pub(crate) struct TurnContext {
     /// The simulated time.
@@ -97,7 +97,7 @@ pub(crate) struct Connection {
     /// Whether a node has refused a message, so that everything must be sent again.
     is_refused: bool,
     outbox: Vec<ToNode>,
-    /// Maps the node's id for each copy of the current query to the session's id for the query.
+    /// Maps the id of each sent copy of the current query to the session's own id for that query.
     queries: BTreeMap<u64, u64>,
     queries_sent: u64,
 }
@@ -190,7 +190,7 @@ impl Connection {
         Request { ttl_ms: request.ttl_ms / self.tick_ms, ..request }
     }
 
-    /// Connects to this node in the next turn, as if its handshake had named it as the leader.
+    /// Connects to this node in the next turn, as if a handshake had named this node as the leader.
     pub(crate) fn turn_to(&mut self, node: NodeId) {
         self.redirect = Some(node);
     }

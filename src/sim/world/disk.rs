@@ -50,11 +50,11 @@ struct DiskState {
     backup: Option<Box<Backup>>,
     /// Whether the store was rolled back to its backup, and so must not count towards a quorum.
     is_rolled_back: bool,
-    /// Whether the store was formatted in place of a lost one, and so must not count in a quorum.
+    /// Whether the store was formatted as new after a loss, and so must not count in a quorum.
     is_reformatted: bool,
-    /// Whether the store has the mark of a founding store.
+    /// Whether the store is marked as founding: `node --init` created it, and it cannot vote yet.
     is_founding: bool,
-    /// Whether this store, or the one that it replaces, began as a founding store.
+    /// Whether `node --init` created this store, or the store that it replaces.
     began_with_init: bool,
 }
 
@@ -96,7 +96,7 @@ impl Disk {
         disk
     }
 
-    /// Writes the first commit of a store that may not vote at first.
+    /// Writes the first commit of a store that begins without the right to vote.
     fn without_vote(self) -> Disk {
         let born = [Record::Standing { pledges: 0, votes: false }];
         {
@@ -133,8 +133,8 @@ impl Disk {
         self
     }
 
-    /// Creates the founding store of a node whose volume was emptied. It may vote only if no
-    /// earlier store of the node has voted.
+    /// Creates the store that `node --init` makes on an emptied volume. This store is allowed to
+    /// vote only if no earlier store of the node has voted.
     pub(crate) fn emptied(lost: &Disk, seed: u64, has_voted: bool) -> Disk {
         let disk = Disk::reformatted(lost, seed).founding();
         disk.0.borrow_mut().is_reformatted = has_voted;
@@ -274,7 +274,7 @@ impl Disk {
         self.0.borrow().is_reformatted
     }
 
-    /// Describes how a recovered state differs from the state that this disk held, if it does.
+    /// Describes the difference, if any, between a recovered state and this disk's state.
     pub(crate) fn lacks(&self, found: &AcceptorState) -> Option<String> {
         let image = &self.0.borrow().image;
         let describe = |state: &AcceptorState| {
@@ -447,7 +447,7 @@ impl Wal for Disk {
         let inner = &mut *self.0.borrow_mut();
         let power = inner.scenario.power;
         inner.failed = inner.happens(power);
-        // After a power cut, the file is the old or the new one.
+        // A power cut leaves the founding mark either set or cleared.
         inner.is_founding = inner.failed && inner.rng.bool();
         if inner.failed { Err(DiskError::Commit) } else { Ok(()) }
     }

@@ -79,7 +79,7 @@ impl World {
                 let (committed, index) = (commit.run(), usize::from(node.0));
                 self.report_commit(node);
                 self.checks.committed(&self.disks[index], &self.machines[index].archive);
-                // The commit has taken its time already. Its outcome may take as long again.
+                // The commit's duration has passed. Reporting its outcome may take as long again.
                 let busy = self.disks[index].take_busy();
                 let delay = if self.rng.u8(..4) == 0 { busy } else { 0 };
                 self.machine(node).commit = Some(InFlight::Written(now + delay, committed));

@@ -276,9 +276,8 @@ impl World {
         }
     }
 
-    /// Delivers a message. Release 0.1.0 (`ceb705f`) records any newer store that sends it a
-    /// `Recall`. The current code does so for `Pledged`, so an extra `Pledged` emulates that
-    /// release.
+    /// Delivers a message. Release 0.1.0 (`ceb705f`) records a newer store on `Recall`, while the
+    /// current code records it on `Pledged`. An extra `Pledged` therefore emulates that release.
     fn deliver(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from, envelope.to);
         if let Message::Recall(recall) = &envelope.message

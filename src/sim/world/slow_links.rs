@@ -11,7 +11,7 @@ use super::queue::SimEvent;
 use crate::node::{TransferMessage, decode_transfer};
 use crate::paxos::{Envelope, Message, NodeId, Slot};
 
-/// The chunks that the link from each source to each receiver has carried since its last offer.
+/// For each source and receiver: the chunks carried since the source's last offer.
 #[derive(Debug, Default)]
 pub(crate) struct Chunks {
     links: BTreeMap<(NodeId, NodeId), Carried>,

@@ -1,9 +1,9 @@
-//! The state machine of the simulation: the real service `all`, whose room serves the clients,
-//! whose locks serve the lock holders, and whose poll service serves the voters.
+//! The state machine of the simulation: the real service `all`. Its room serves the clients, its
+//! locks serve the lock holders, and its polls serve the voters.
 //!
-//! Each reply and each read of the room returns the number of its commands so far, and a hash of
-//! them in order. One answer thus determines the whole order before it, and the checkers find
-//! contradictory answers without comparing logs.
+//! Each answer of the room, to a write or a read, holds the number of commands so far and a hash of
+//! their sequence. One answer thus determines the order of all earlier commands, and the checkers
+//! find contradictory answers without comparing logs.
 
 use bytes::Bytes;
 
@@ -60,8 +60,8 @@ pub(crate) struct ChatSummary {
 /// The spellings of the name that all clients compete for.
 const GUEST: [&str; 3] = ["Guest", "GUEST", "guest"];
 
-/// The only client that opens polls with a deadline. Their wake-ups take slots, so runs with fewer
-/// clients keep a log of nothing but requests.
+/// The only client that opens polls with a deadline. Deadlines add wake-ups to the log. Runs with
+/// fewer clients lack this client, so their log holds only requests.
 const TIMED_POLLS_CLIENT: u128 = 3;
 
 /// Returns the command to the room for a client's request. Most are lines. The others claim and

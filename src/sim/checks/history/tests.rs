@@ -29,7 +29,7 @@ fn seen(lines: &[&str]) -> Told {
     Told::Seen(lines.iter().fold(Seen::default(), |seen, line| seen.and(line.as_bytes())))
 }
 
-/// A history under construction. Writes are named by the line they append, reads separately.
+/// A history under construction. A write is named by its line; reads have separate names.
 #[derive(Default)]
 struct HistoryBuilder {
     history: History<AppendLog>,

@@ -64,8 +64,8 @@ fn observe(world: &mut World, ticks: u64) -> Observed {
     observed
 }
 
-/// Fails if a campaign ends before its promises can be durable, or if a leader gives up because its
-/// own commits are as slow as all others.
+/// Fails if a campaign ends before its promises can be durable, or if a leader steps down for slow
+/// commits although all disks are equally slow.
 #[test]
 fn equally_slow_disks_elect_a_leader_that_stays() {
     for seed in seeds() {
@@ -123,8 +123,8 @@ fn candidates_with_slow_quorums_back_off() {
     }
 }
 
-/// Fails if a slow leader hands over to a node that is slow too, or that needs the slow disk for
-/// its quorum, or that has no quorum at all.
+/// Fails if a slow leader hands over to an unsuitable node. Such a node is slow too, has no quorum,
+/// or needs the slow disk for its quorum.
 #[test]
 fn a_slow_leader_hands_over_only_to_a_better_one() {
     type Case = (&'static [u64], &'static [(u16, u16)], &'static [u16]);

@@ -1,4 +1,4 @@
-//! The locks that a holder believes to hold or to wait for, according to its session's results.
+//! The locks that a holder thinks it holds or awaits, according to the answers it has received.
 
 use std::collections::BTreeMap;
 

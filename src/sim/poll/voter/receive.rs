@@ -129,9 +129,9 @@ impl Voter {
         }
     }
 
-    /// Handles a notice from the poll service. `TakenOver` can reach a living voter when a very
-    /// late request from one of its earlier sessions takes over its name. In that case the
-    /// supervisor of a real client restarts the client.
+    /// Handles a notice from the poll service. A living voter can get `TakenOver`: a very late
+    /// request from one of its earlier sessions may take over its name. A real client would then be
+    /// restarted by its supervisor.
     fn on_notice(&mut self, body: &[u8], now: u64, rng: &mut Rng) {
         match Told::decode(body).expect("the polls' own words") {
             Told::Asked { poll, .. } => {

@@ -2,7 +2,7 @@
 //!
 //! Each step names the *group* of machines that take part. The other machines are paused: their
 //! clocks stand still, and messages to them are lost. So a leader outside the group still believes
-//! that it leads. Every turn of a node checks R1, and that no request is decided twice.
+//! that it leads. After every turn, the cluster checks R1 and that no request is decided twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -137,7 +137,7 @@ impl Cluster {
         &self.machines[machine].outputs
     }
 
-    /// Returns all messages that were ever sent to a machine's node and that `is_wanted` selects.
+    /// Returns all messages ever sent to a machine's node, filtered by `is_wanted`.
     pub(super) fn sent_to(&self, machine: usize, is_wanted: fn(&Message) -> bool) -> Vec<Event> {
         let to = self.machines[machine].config.node;
         let wanted = self.sent.iter().filter(|it| it.to == to && is_wanted(&it.message));
@@ -205,7 +205,7 @@ impl Cluster {
         panic!("timed out waiting for {what} among {group:?}");
     }
 
-    /// Runs a group until this machine leads it. No other machine of the group may lead.
+    /// Runs a group until this machine is the leader. Only this machine is allowed to lead.
     pub(super) fn elect(&mut self, leader: usize, group: &[usize]) {
         self.candidates = vec![self.machines[leader].config.node];
         let leads = |replica: &Replica| replica.is_leading() && replica.is_ready();
@@ -239,7 +239,7 @@ impl Cluster {
         self.handle(leader, [Event::Change(members)]);
     }
 
-    /// Changes the members, and runs the group until the same machine leads the new ones.
+    /// Changes the members, and runs the group until the same machine leads the new configuration.
     pub(super) fn change(&mut self, leader: usize, group: &[usize], change: &Change) {
         let number = |cluster: &Cluster| cluster.replica(leader).config().configuration();
         let before = number(self);

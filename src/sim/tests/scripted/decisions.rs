@@ -4,9 +4,9 @@ use super::cluster::{Cluster, ELECTION, request};
 use crate::node::Event;
 use crate::paxos::{CatchUpAsk, Envelope, Message, NodeId};
 
-/// Nodes 0 and 1 accept a request in a slot that the other three then decide differently. Fails if
-/// the old leader learns that decision and announces it as its own watermark: node 1 would take
-/// the request for decided.
+/// Nodes 0 and 1 accept a request in a slot. The other three nodes then decide another value there.
+/// Fails if the old leader learns that decision and announces it as its own watermark. Node 1 would
+/// then treat the request as decided.
 #[test]
 fn a_late_catch_up_does_not_raise_the_watermark() {
     let mut cluster = Cluster::new(5, 0);

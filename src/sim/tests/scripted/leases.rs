@@ -28,8 +28,8 @@ fn assert_is_open(cluster: &Cluster, leader: usize) {
     assert!(!has_ended, "the session ends while its client holds the lease");
 }
 
-/// The first leader proposes the end of a session to nobody, and the second renews the lease. Fails
-/// if the second does so before it has decided a slot: the third would adopt the end.
+/// Leader 1 proposes a session's end, but reaches no peer. Fails if leader 2 renews the lease
+/// before it has decided a slot: leader 3 would then adopt the proposed end.
 #[test]
 fn a_renewed_lease_survives_the_expiry_of_a_deposed_leader() {
     let mut cluster = stalled();
@@ -46,7 +46,7 @@ fn a_renewed_lease_survives_the_expiry_of_a_deposed_leader() {
     assert_is_open(&cluster, 2);
 }
 
-/// Fails if a session expires while its request is in flight, whose reply renews the lease.
+/// Fails if a session expires while a request is in flight. The request's reply renews the lease.
 #[test]
 fn a_session_does_not_expire_right_behind_its_request() {
     let mut cluster = stalled();

@@ -4,9 +4,9 @@ use super::cluster::{Cluster, ELECTION};
 use crate::node::Event;
 use crate::paxos::{Change, Message, NodeId};
 
-/// A leader fills its empty slots, and finds another leader's change of members in the first one.
-/// Fails if it fills the later slots, too: a duplicate of its `Decide` would make a follower learn
-/// no-ops in slots of the new members.
+/// A leader fills its empty slots, and finds another leader's membership change in the first slot.
+/// Fails if the leader also fills the later slots, which belong to the new members. A duplicate of
+/// its `Decide` would then make a follower learn no-ops there.
 #[test]
 fn slots_after_an_adopted_change_belong_to_the_new_members() {
     let mut cluster = Cluster::new(4, 0);
@@ -23,9 +23,9 @@ fn slots_after_an_adopted_change_belong_to_the_new_members() {
     cluster.write(0, &[0, 1]);
 }
 
-/// Nodes 0 and 1 answer the replacement of node 4, and are then removed by the others, which decide
-/// a write with the old machine. Fails if the answers still count: the replacement and node 3 would
-/// be a quorum without that write.
+/// Nodes 0 and 1 send recovery responses to the replacement of node 4. The others then remove both
+/// nodes, and decide a write with node 4's old machine. Fails if the responses still count: the
+/// replacement and node 3 would form a quorum that lacks the write.
 #[test]
 fn recovery_responses_of_former_members_do_not_count() {
     let mut cluster = Cluster::new(5, 2);

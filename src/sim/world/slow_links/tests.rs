@@ -62,7 +62,7 @@ struct SlowLinkCluster {
     away: Option<NodeId>,
     net: Net,
     rng: Rng,
-    /// The messages on their way, by the time at which they arrive, or at which a part does.
+    /// The messages in flight, keyed by the arrival time of the message or of one of its parts.
     arrivals: BTreeMap<u64, Vec<Envelope>>,
     parts: BTreeMap<u64, Vec<(NodeId, NodeId)>>,
     /// The size of all messages to the slow node, in bytes.
@@ -238,7 +238,7 @@ fn a_follower_catches_up_while_the_others_write_and_trim() {
     }
 }
 
-/// Fails if a source keeps more than its limit for a receiver, or keeps it for one that has gone.
+/// Fails if a source retains more data than its limit, or retains data for a departed receiver.
 #[test]
 fn a_source_keeps_its_log_within_limits() {
     const LOG_BYTES: u64 = 2_000_000;
@@ -263,9 +263,9 @@ fn a_source_keeps_its_log_within_limits() {
     }
 }
 
-/// The leader dies after it has sent a large command to the slow node alone, whose Promise must
-/// list it. Fails if a pre-vote, a campaign or a leader times out while an answer is on its way, or
-/// if a timeout repeats a large Accept.
+/// The leader sends a large command to the slow node alone, and dies. That node's Promise must list
+/// the command. Fails if a pre-vote, a campaign or a leader times out while an answer is on its
+/// way, or if a timeout repeats a large Accept.
 #[test]
 fn a_majority_that_needs_the_slow_node_elects_and_decides() {
     let mut cluster = SlowLinkCluster::new(MEGABIT, Pace::NEVER, 0);

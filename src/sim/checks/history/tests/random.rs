@@ -133,8 +133,8 @@ fn swap_answers(history: &mut History<AppendLog>, (one, other): (usize, usize)) 
     }
 }
 
-/// Damages 500 histories by exchanging two operations. Returns how many of them the witness
-/// refused, how many the search refused, and how many the search left inconclusive.
+/// Damages 500 histories by exchanging two operations. Returns three counts: histories refused by
+/// the witness check, refused by the search, and left inconclusive by the search.
 fn refused(damage: impl Fn(&mut Rng, &mut History<AppendLog>) -> bool) -> (u32, u32, u32) {
     let (mut damaged, mut witness, mut search, mut inconclusive) = (0, 0, 0, 0);
     for seed in 0.. {
