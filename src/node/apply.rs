@@ -25,6 +25,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         self.drop_transfer()?;
         self.apply_slot(slot, &command, outputs);
+        self.schedule.applied_bytes += command.weight() as u64;
         if self.schedule.log_limit.count(slot, &command) {
             self.take_snapshot(outputs)?;
         }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::log_limit::{LOG_BYTES, LogLimit, weigh};
 use super::node_message::NodeMessage;
 use super::transfer::receivers::Receivers;
-use super::transfer::{self, Offered, ReceivedSnapshot, Transfer, TransferMessage};
+use super::transfer::{self, Load, Offered, ReceivedSnapshot, Transfer, TransferMessage};
 use super::witness::WitnessLog;
 use super::{Node, Output};
 use crate::paxos::{Command, Envelope, Input, Message, NodeId, Observed, Observer, Slot, Wal};
@@ -23,6 +23,7 @@ use crate::rsm::executor::{CHECKPOINT_SLOTS, SnapshotTimer};
 use crate::rsm::{ArchiveError, Extent, Snapshot, SnapshotToken, StateMachine};
 use crate::wire::client::{self, Refusal};
 use crate::wire::codec;
+use crate::wire::protocol::RANGES;
 
 /// A snapshot that is not durable yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,11 +70,16 @@ pub(super) struct SnapshotSchedule {
     /// A received snapshot that is being persisted. Decided commands wait in `deferred` meanwhile.
     arrived: Option<ReceivedSnapshot>,
     pub(super) deferred: Vec<(Slot, Command)>,
+    /// The size of the commands that were applied since the start, in bytes.
+    pub(super) applied_bytes: u64,
     /// The number of ticks since the start.
     pub(super) now: u64,
 }
 
 const CHUNK_BYTES: usize = 256 << 10;
+
+/// The number of batches of archive entries that a resumed transfer recovers in one tick.
+const REGAIN_BATCHES: usize = 8;
 
 /// The number of election timeouts without a chunk before the transfer changes its source.
 const SOURCE_TIMEOUT_ELECTIONS: u64 = 2;
@@ -118,6 +124,7 @@ impl SnapshotSchedule {
             transfer: None,
             arrived: None,
             deferred: Vec::new(),
+            applied_bytes: 0,
             now: 0,
         }
     }
@@ -271,13 +278,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
     }
 
-    /// Advances the snapshot timers, and returns the next request of an incoming transfer. A
-    /// transfer first recovers archive entries received before a restart. Only one batch is
+    /// Advances the snapshot timers, and returns the due requests of an incoming transfer. A
+    /// transfer first recovers archive entries received before a restart. Only a few batches are
     /// recovered per tick, because each batch is read and synced.
-    pub(super) fn tick_snapshots(
-        &mut self,
-        elapsed: u64,
-    ) -> Result<Option<Input>, Arc<ArchiveError>> {
+    pub(super) fn tick_snapshots(&mut self, elapsed: u64) -> Result<Vec<Input>, Arc<ArchiveError>> {
         self.schedule.now += elapsed;
         if self.is_witness() {
             self.tick_witness();
@@ -289,30 +293,42 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         let SnapshotSchedule { now, transfer, arrived, .. } = &mut self.schedule;
         let Some(transfer) = transfer.as_mut().filter(|_| arrived.is_none()) else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
         if self.executor.archive().regains() {
-            self.executor.archive_mut().regain()?;
+            for _ in 0..REGAIN_BATCHES {
+                self.executor.archive_mut().regain()?;
+            }
             transfer.on_regained(self.executor.archive(), *now);
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let asked = transfer.ask(self.executor.archive(), *now, timing.heartbeat_ticks);
-        Ok(asked.map(|message| {
-            Input::Transfer(transfer.source(), NodeMessage::TransferMessage(message).encode())
-        }))
+        Ok(self.transfer_requests())
+    }
+
+    /// Returns the requests that an incoming transfer may send now.
+    fn transfer_requests(&mut self) -> Vec<Input> {
+        let SnapshotSchedule { now, transfer: Some(transfer), .. } = &mut self.schedule else {
+            return Vec::new();
+        };
+        let source = transfer.source();
+        let has_ranges = self.peer_versions.supports(source, RANGES);
+        std::iter::from_fn(|| transfer.ask(self.executor.archive(), has_ranges, *now))
+            .map(|message| Input::Transfer(source, NodeMessage::TransferMessage(message).encode()))
+            .collect()
     }
 
     /// Starts a snapshot transfer from `peer`, which has trimmed slots that this node needs. A
     /// running transfer switches to `peer` if its current source has timed out.
     pub(super) fn on_stranded(&mut self, peer: NodeId) {
         let reached = self.reached();
-        let SnapshotSchedule { now, transfer, arrived, .. } = &mut self.schedule;
+        let SnapshotSchedule { now, transfer, arrived, pace, .. } = &mut self.schedule;
         let timing = self.replica.config().timing;
         match transfer {
             _ if arrived.is_some() => (),
             None => {
                 let own = self.executor.archive().extent();
-                *transfer = Some(Transfer::new(peer, reached, own, *now));
+                let (chunk_bytes, heartbeat) = (pace.chunk_bytes, timing.heartbeat_ticks);
+                *transfer = Some(Transfer::new(peer, (reached, own), chunk_bytes, heartbeat, *now));
             }
             Some(transfer) => {
                 transfer.switch_if_silent(
@@ -330,23 +346,28 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         from: NodeId,
         message: TransferMessage,
         outputs: &mut Vec<Output>,
-    ) -> Result<Option<Input>, Arc<ArchiveError>> {
+    ) -> Result<Vec<Input>, Arc<ArchiveError>> {
+        let operations = self.replica.decided().0.saturating_add(self.reads);
+        let load = Load { operations, bytes: self.schedule.applied_bytes };
         // A witness must not offer a snapshot if it has trimmed the slots that follow it.
         let is_followed = |newest: &&Offered| newest.slot() >= self.replica.state().trimmed();
         let SnapshotSchedule { offered, receivers, pace, now, .. } = &mut self.schedule;
         receivers.retain(|first| first >= self.replica.state().trimmed());
         if let Some(newest) = offered.as_ref().filter(is_followed)
             && let offered = receivers.on_request(from, &message, newest, *now)
+            && let archive = (self.executor.archive(), receivers.encoder(from, *now))
             && let Some(answer) =
-                transfer::serve(&message, &offered, self.executor.archive(), pace.chunk_bytes)
+                transfer::serve(&message, &offered, archive, pace.chunk_bytes, load)
         {
+            // A read error shortens the answer, and the receiver would discard all that it has.
+            self.executor.archive_mut().check()?;
             let answer = answer.among(self.replica.state().members_at(offered.slot()));
-            return Ok(Some(Input::Transfer(from, NodeMessage::TransferMessage(answer).encode())));
+            return Ok(vec![Input::Transfer(from, NodeMessage::TransferMessage(answer).encode())]);
         }
         let SnapshotSchedule { now, transfer, arrived, .. } = &mut self.schedule;
         let is_asked = arrived.is_none() && !self.executor.archive().regains();
         let Some(ours) = transfer.as_mut().filter(|it| it.source() == from && is_asked) else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
         let (message, members) = message.without_members();
         match ours.take(message, self.executor.archive_mut(), *now) {
@@ -359,7 +380,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Err(transfer::TransferFailed) => self.drop_transfer()?,
         }
         // The members must be durable first: a restart installs the snapshot without its source.
-        Ok(members.map(|(since, members)| Input::Members(since, members)))
+        let members = members.map(|(since, members)| Input::Members(since, members));
+        Ok(members.into_iter().chain(self.transfer_requests()).collect())
     }
 
     /// Aborts an incoming transfer, and discards the archive entries received in it.

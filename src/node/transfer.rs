@@ -11,12 +11,20 @@
 //! continues from there. Entries are discarded permanently if the final verification fails, or if
 //! they go beyond the offer of a new source.
 //!
-//! One request is in flight at a time, and it is resent only if a probe (`paxos::probe`) shows that
-//! it was lost. A lossless link therefore carries each chunk once, however slow it is.
+//! The receiver requests byte ranges, first of the snapshot and then of the archive
+//! (`entry_stream`). Each answer releases the next request, within a `window` that follows the link
+//! and a `pacer` that gives way to clients. A source of an earlier release knows no ranges, and gets
+//! one request at a time. A request is resent only if a later answer or a probe (`paxos::probe`)
+//! shows that it was lost. A lossless link therefore carries each chunk once, however slow it is.
 //!
 //! By design, a transfer has no overall deadline, and no chunk is used before the final check.
 
+mod entry_stream;
+mod pacer;
 pub(super) mod receivers;
+mod window;
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -25,6 +33,11 @@ use crate::paxos::probe::Pending;
 use crate::paxos::{Members, NodeId, Slot};
 use crate::rsm::{Archive, Extent, Rolling, Snapshot};
 use crate::wire::{client, codec};
+use entry_stream::{Decoder, Encoder};
+use pacer::Pacer;
+use window::Window;
+
+pub(super) use pacer::Load;
 
 /// A message of a transfer between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +57,21 @@ pub(crate) enum TransferMessage {
     /// Offers a snapshot taken after a reconfiguration, with its configuration and the first slot
     /// in which that applies. The receiver needs these members to count quorums correctly.
     OfferAmong(Offer, Slot, Members),
+    /// Requests a range of a stream that belongs to the offer of this slot. This variant and the
+    /// next need the protocol version [`RANGES`](crate::wire::protocol::RANGES).
+    WantRange(Slot, Stream, Range<u64>),
+    /// The answer to `WantRange`: its slot and stream, the offset, the bytes, and the source's load.
+    RangeChunk(Slot, Stream, u64, Bytes, Load),
+}
+
+/// One of the two byte streams of a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Stream {
+    /// The encoded snapshot.
+    Snapshot,
+    /// The entries of the archive. The extent is what the receiver held at its request, from where
+    /// the source can find the range.
+    Archive(Extent),
 }
 
 /// The description of a snapshot that a node offers to others.
@@ -72,8 +100,15 @@ pub(super) struct Transfer {
     source: NodeId,
     /// The sources that have timed out since the last received answer.
     silent: Vec<NodeId>,
+    /// The offer that the received bytes belong to, which may be that of an earlier source.
     offer: Option<Offer>,
     snapshot: Vec<u8>,
+    decoder: Decoder,
+    /// The flow control towards the source, once that source has made its offer.
+    flow: Option<(Window, Pacer)>,
+    /// The size of a requested range.
+    chunk_bytes: u64,
+    heartbeat_ticks: u64,
     /// The next slot to apply when the transfer began. `own` is the archive's extent at that time.
     applied: Slot,
     own: Extent,
@@ -83,10 +118,10 @@ pub(super) struct Transfer {
     began: u64,
     /// The tick at which the source was chosen or last sent data.
     received_at: u64,
-    /// The request that waits for its answer.
+    /// The newest request, while any request waits for its answer.
     pending: Option<Pending>,
-    /// The earliest tick of the next request.
-    next_at: u64,
+    /// The tick of the newest request.
+    asked_at: u64,
 }
 
 /// A complete snapshot from another node, whose archive has arrived too.
@@ -96,13 +131,10 @@ pub(super) struct ReceivedSnapshot {
     pub(super) bytes: Bytes,
 }
 
-/// The minimum number of ticks between two requests, unless heartbeats are more frequent. An idle
-/// node sleeps this long anyway, so a shorter pause would not speed up its transfer.
-///
-/// The pause protects client throughput. In `make bench-transfer` (two cores, three nodes, 64
-/// clients), clients keep about 0.9 of their rate during a transfer. Without the pause they kept
-/// 0.60 to 0.77, on a machine with other load.
-const REQUEST_INTERVAL_TICKS: u64 = 10;
+/// The limits of a requested range, in bytes. A shorter range would be mostly overhead, and a full
+/// window of longer ones would overflow the source's send queue.
+const RANGE_BYTES_MIN: u64 = 64;
+const RANGE_BYTES_MAX: u64 = 256 << 10;
 
 /// The error of a transfer whose data cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +155,12 @@ impl Offered {
 
     pub(super) fn slot(&self) -> Slot {
         self.offer.slot
+    }
+
+    /// Returns a range of the snapshot's bytes, or less if the snapshot ends before.
+    fn read(&self, range: Range<u64>) -> Bytes {
+        let end = range.end.min(self.offer.bytes);
+        self.bytes.slice(range.start.min(end) as usize..end as usize)
     }
 }
 
@@ -148,22 +186,52 @@ impl TransferMessage {
     }
 }
 
-/// Answers a request of another node from the newest snapshot and the archive.
+impl Stream {
+    pub(crate) fn is_snapshot(self) -> bool {
+        self == Stream::Snapshot
+    }
+
+    /// Whether a source with this snapshot holds the stream of the offer at `slot`.
+    fn is_held(self, slot: Slot, snapshot: &Offered) -> bool {
+        match self {
+            Stream::Snapshot => slot == snapshot.slot(),
+            Stream::Archive(_) => slot <= snapshot.slot(),
+        }
+    }
+}
+
+/// Answers a request of another node from a snapshot and the archive. `encoder` is that node's
+/// position in the archive.
 pub(super) fn serve(
     asked: &TransferMessage,
     newest: &Offered,
-    archive: &Archive,
+    (archive, encoder): (&Archive, &mut Encoder),
     chunk_bytes: usize,
+    load: Load,
 ) -> Option<TransferMessage> {
     match asked {
         TransferMessage::WantOffer => Some(TransferMessage::Offer(newest.offer)),
         TransferMessage::WantSnapshot(slot, from) if *slot == newest.offer.slot => {
-            let from = (*from).min(newest.offer.bytes) as usize;
-            let end = newest.bytes.len().min(from + chunk_bytes);
-            Some(TransferMessage::SnapshotChunk(*slot, from as u64, newest.bytes.slice(from..end)))
+            let from = (*from).min(newest.offer.bytes);
+            Some(TransferMessage::SnapshotChunk(
+                *slot,
+                from,
+                newest.read(from..from + chunk_bytes as u64),
+            ))
         }
-        // A newer snapshot has replaced the requested one.
-        TransferMessage::WantSnapshot(..) => Some(TransferMessage::Offer(newest.offer)),
+        TransferMessage::WantRange(slot, stream, range) if stream.is_held(*slot, newest) => {
+            let from = range.start;
+            let range = from..range.end.min(from.saturating_add(RANGE_BYTES_MAX));
+            let bytes = match stream {
+                Stream::Snapshot => newest.read(range),
+                Stream::Archive(held) => encoder.read(archive, *held, range),
+            };
+            Some(TransferMessage::RangeChunk(*slot, *stream, from, bytes, load))
+        }
+        // Another snapshot has replaced the requested one.
+        TransferMessage::WantSnapshot(..) | TransferMessage::WantRange(..) => {
+            Some(TransferMessage::Offer(newest.offer))
+        }
         TransferMessage::WantArchive(from) => {
             // Add one more entry to a page of large entries, since each chunk costs a round trip.
             let mut entries = archive.page(*from, chunk_bytes);
@@ -176,28 +244,36 @@ pub(super) fn serve(
         TransferMessage::Offer(_)
         | TransferMessage::SnapshotChunk(..)
         | TransferMessage::ArchiveChunk(..)
-        | TransferMessage::OfferAmong(..) => None,
+        | TransferMessage::OfferAmong(..)
+        | TransferMessage::RangeChunk(..) => None,
     }
 }
 
 impl Transfer {
     /// Starts a transfer from `source`, given the next slot to apply and the local archive.
-    pub(super) fn new(source: NodeId, applied: Slot, own: Extent, now: u64) -> Transfer {
-        let (silent, snapshot) = (Vec::new(), Vec::new());
-        let (regained, offer, pending) = (0, None, None);
-        let (began, received_at, next_at) = (now, now, now);
+    pub(super) fn new(
+        source: NodeId,
+        (applied, own): (Slot, Extent),
+        chunk_bytes: usize,
+        heartbeat_ticks: u64,
+        now: u64,
+    ) -> Transfer {
         Transfer {
             source,
-            silent,
-            offer,
-            snapshot,
+            silent: Vec::new(),
+            offer: None,
+            snapshot: Vec::new(),
+            decoder: Decoder::default(),
+            flow: None,
+            chunk_bytes: (chunk_bytes as u64).clamp(RANGE_BYTES_MIN, RANGE_BYTES_MAX),
+            heartbeat_ticks,
             applied,
             own,
-            regained,
-            began,
-            received_at,
-            pending,
-            next_at,
+            regained: 0,
+            began: now,
+            received_at: now,
+            pending: None,
+            asked_at: now,
         }
     }
 
@@ -258,32 +334,71 @@ impl Transfer {
         self.source = source;
         self.received_at = now;
         self.pending = None;
-        // The new source may offer a newer snapshot. Received entries stay valid.
-        self.offer = None;
+        // The new source may offer another snapshot. Received entries stay valid.
+        self.flow = None;
     }
 
-    /// Returns the next request if due, or a loss probe per `interval` while one is in flight.
+    /// Returns the next request if one is due, or a loss probe per heartbeat interval while requests
+    /// are in flight. `has_ranges` says whether the source knows ranges.
     pub(super) fn ask(
         &mut self,
         archive: &Archive,
+        has_ranges: bool,
         now: u64,
-        interval: u64,
     ) -> Option<TransferMessage> {
-        if let Some(pending) = &mut self.pending {
-            return pending.probe(now, interval).map(TransferMessage::WantArchive);
+        let Some(request) = self.next_request(archive, has_ranges, now) else {
+            let probe = self.pending.as_mut()?.probe(now, self.heartbeat_ticks)?;
+            return Some(TransferMessage::WantArchive(probe));
+        };
+        (self.pending, self.asked_at) = (Some(Pending::new(now)), now);
+        Some(request)
+    }
+
+    fn next_request(
+        &mut self,
+        archive: &Archive,
+        has_ranges: bool,
+        now: u64,
+    ) -> Option<TransferMessage> {
+        let is_idle = self.pending.is_none();
+        let Some(offer) = self.offer.filter(|_| self.flow.is_some()) else {
+            return is_idle.then_some(TransferMessage::WantOffer);
+        };
+        let (stream, missing) = self.missing(offer, archive);
+        let (window, pacer) = self.flow.as_mut()?;
+        if has_ranges && (is_idle || window.is_waiting()) {
+            let range = window.next_range(missing).filter(|_| pacer.admit(now))?;
+            window.on_request(range.clone(), now);
+            return Some(TransferMessage::WantRange(offer.slot, stream, range));
         }
-        if now < self.next_at {
+        pacer.assume_load();
+        if !is_idle || !pacer.admit(now) {
             return None;
         }
-        self.pending = Some(Pending::new(now));
-        self.next_at = now + interval.min(REQUEST_INTERVAL_TICKS);
-        Some(match self.offer {
-            None => TransferMessage::WantOffer,
-            Some(offer) if (self.snapshot.len() as u64) < offer.bytes => {
-                TransferMessage::WantSnapshot(offer.slot, self.snapshot.len() as u64)
-            }
-            Some(_) => TransferMessage::WantArchive(archive.extent().end),
+        window.clear();
+        Some(match stream {
+            Stream::Snapshot => TransferMessage::WantSnapshot(offer.slot, missing.start),
+            Stream::Archive(held) => TransferMessage::WantArchive(held.end),
         })
+    }
+
+    /// Returns the first incomplete stream of an offer, and its range that has not arrived.
+    fn missing(&self, offer: Offer, archive: &Archive) -> (Stream, Range<u64>) {
+        if self.snapshot_bytes() < offer.bytes {
+            return (Stream::Snapshot, self.snapshot_bytes()..offer.bytes);
+        }
+        let missing = self.decoder.offset(archive)..entry_stream::length(offer.archive);
+        (Stream::Archive(archive.extent()), missing)
+    }
+
+    /// The number of bytes of the snapshot that have arrived.
+    fn snapshot_bytes(&self) -> u64 {
+        self.snapshot.len() as u64
+    }
+
+    /// Stores the next bytes of the snapshot.
+    fn append_to_snapshot(&mut self, bytes: &[u8]) {
+        self.snapshot.extend_from_slice(bytes);
     }
 
     /// Processes an answer of the source. Returns the snapshot once everything has arrived.
@@ -298,25 +413,33 @@ impl Transfer {
         archive: &mut Archive,
         now: u64,
     ) -> Result<Option<ReceivedSnapshot>, TransferFailed> {
+        let offer = self.offer.filter(|_| self.flow.is_some());
+        // Answers to single requests must not move a stream under the ranges of the window.
+        let single = offer.filter(|_| self.flow.as_ref().is_some_and(|it| it.0.is_empty()));
         match answer {
             TransferMessage::ArchiveChunk(from, _)
                 if self.pending.is_some_and(|it| it.is_lost(from)) =>
             {
+                self.flow.iter_mut().for_each(|(window, _)| window.on_all_lost());
                 self.pending = None;
                 return Ok(None);
             }
-            TransferMessage::Offer(offer) if self.offer == Some(offer) => return Ok(None),
-            TransferMessage::Offer(offer) => self.take_offer(offer, archive)?,
-            TransferMessage::SnapshotChunk(slot, from, bytes) => {
-                let wanted = self.offer.is_some_and(|offer| offer.slot == slot)
-                    && from == self.snapshot.len() as u64;
-                if !wanted {
+            TransferMessage::Offer(new) if offer == Some(new) => return Ok(None),
+            TransferMessage::Offer(new) => self.take_offer(new, archive, now)?,
+            TransferMessage::RangeChunk(slot, stream, offset, bytes, load) => {
+                let Some(offer) = offer.filter(|offer| offer.slot == slot) else { return Ok(None) };
+                if !self.take_range(offer, (stream, offset, bytes), load, archive, now)? {
                     return Ok(None);
                 }
-                self.snapshot.extend_from_slice(&bytes);
+            }
+            TransferMessage::SnapshotChunk(slot, from, bytes) => {
+                if single.is_none_or(|offer| offer.slot != slot) || from != self.snapshot_bytes() {
+                    return Ok(None);
+                }
+                self.append_to_snapshot(&bytes);
             }
             TransferMessage::ArchiveChunk(from, mut entries) => {
-                let (end, Some(offer)) = (archive.extent().end, self.offer) else {
+                let (end, Some(offer)) = (archive.extent().end, single) else {
                     return Ok(None);
                 };
                 // The source may have appended entries since its offer.
@@ -325,20 +448,57 @@ impl Transfer {
                 if from != end || !ascends || entries.first().is_none_or(|(slot, _)| *slot < end) {
                     return Ok(None);
                 }
+                self.decoder = Decoder::default();
                 entries.into_iter().for_each(|(slot, body)| archive.append(slot, body));
             }
             TransferMessage::WantOffer
             | TransferMessage::WantSnapshot(..)
             | TransferMessage::WantArchive(_)
-            | TransferMessage::OfferAmong(..) => return Ok(None),
+            | TransferMessage::OfferAmong(..)
+            | TransferMessage::WantRange(..) => return Ok(None),
         }
-        (self.received_at, self.pending) = (now, None);
+        self.received_at = now;
+        self.pending.take_if(|_| !self.flow.as_ref().is_some_and(|it| it.0.is_waiting()));
         self.silent.clear();
         self.verify(archive)
     }
 
+    /// Stores a chunk, and those that waited for it. Returns whether the chunk was requested.
+    fn take_range(
+        &mut self,
+        offer: Offer,
+        (stream, offset, bytes): (Stream, u64, Bytes),
+        load: Load,
+        archive: &mut Archive,
+        now: u64,
+    ) -> Result<bool, TransferFailed> {
+        let (wanted, mut missing) = self.missing(offer, archive);
+        let Some((window, pacer)) = &mut self.flow else { return Ok(false) };
+        let is_wanted = stream.is_snapshot() == wanted.is_snapshot();
+        let Some(length) = window.expected(offset).filter(|_| is_wanted) else { return Ok(false) };
+        // A stream that ends early does not continue this node's archive.
+        if bytes.len() as u64 != length {
+            return Err(TransferFailed);
+        }
+        window.on_chunk(offset, bytes, now);
+        pacer.on_load(load);
+        while let Some(bytes) = self.flow.as_mut().and_then(|it| it.0.take(missing.start)) {
+            missing.start += bytes.len() as u64;
+            match stream {
+                Stream::Snapshot => self.append_to_snapshot(&bytes),
+                Stream::Archive(_) => self.decoder.append(&bytes, archive, offer.archive.end)?,
+            }
+        }
+        Ok(true)
+    }
+
     /// Accepts a new offer, which replaces any earlier one.
-    fn take_offer(&mut self, offer: Offer, archive: &mut Archive) -> Result<(), TransferFailed> {
+    fn take_offer(
+        &mut self,
+        offer: Offer,
+        archive: &mut Archive,
+        now: u64,
+    ) -> Result<(), TransferFailed> {
         if offer.slot <= self.applied || offer.archive.entries < self.own.entries {
             return Err(TransferFailed);
         }
@@ -346,8 +506,12 @@ impl Transfer {
         if offer.archive.entries < archive.extent().entries {
             archive.cut(offer.archive).map_err(|_| TransferFailed)?;
         }
-        self.snapshot.clear();
-        self.offer = Some(offer);
+        if self.offer.replace(offer) != Some(offer) {
+            self.snapshot.clear();
+            self.decoder = Decoder::default();
+        }
+        let window = Window::new(self.chunk_bytes, self.heartbeat_ticks, now - self.asked_at);
+        self.flow = Some((window, Pacer::new(self.chunk_bytes, self.heartbeat_ticks, now)));
         Ok(())
     }
 
@@ -355,7 +519,8 @@ impl Transfer {
     fn verify(&self, archive: &Archive) -> Result<Option<ReceivedSnapshot>, TransferFailed> {
         let Some(offer) = self.offer else { return Ok(None) };
         let held = archive.extent();
-        if (self.snapshot.len() as u64) < offer.bytes || held.entries < offer.archive.entries {
+        let (stream, missing) = self.missing(offer, archive);
+        if stream.is_snapshot() || (!missing.is_empty() && held.entries < offer.archive.entries) {
             return Ok(None);
         }
         let mut hash = Rolling::default();
@@ -384,9 +549,13 @@ mod tests {
 
     /// Creates the snapshot and the archive of a node, with this number of entries of 5,000 bytes.
     fn source(entries: u64) -> (Offered, Archive) {
+        source_of(entries, 5000)
+    }
+
+    fn source_of(entries: u64, entry_bytes: usize) -> (Offered, Archive) {
         let mut archive = Archive::default();
         for slot in 0..entries {
-            archive.append(Slot(slot), Bytes::from(vec![slot as u8; 5000]));
+            archive.append(Slot(slot), Bytes::from(vec![slot as u8; entry_bytes]));
         }
         let snapshot = Snapshot {
             applied: Slot(entries),
@@ -401,24 +570,36 @@ mod tests {
         (Offered::new(&snapshot, bytes), archive)
     }
 
+    fn transfer_at(applied: Slot, own: Extent) -> Transfer {
+        Transfer::new(NodeId(1), (applied, own), CHUNK_BYTES, 10, 0)
+    }
+
     fn begun() -> (Transfer, Archive) {
-        let archive = Archive::default();
-        (Transfer::new(NodeId(1), Slot(0), archive.extent(), 0), archive)
+        (transfer_at(Slot(0), Extent::default()), Archive::default())
+    }
+
+    /// Returns a source's answer, after a round trip through the codec.
+    fn answer(
+        request: &TransferMessage,
+        (offered, archive): &(Offered, Archive),
+    ) -> TransferMessage {
+        let archive = (archive, &mut Encoder::default());
+        let answer = serve(request, offered, archive, CHUNK_BYTES, Load::default());
+        let bytes = codec::encode(&answer.expect("a request is answered"));
+        assert!(bytes.len() < crate::wire::frame::PEER_BYTES_MAX);
+        codec::decode(&bytes).expect("what was encoded")
     }
 
     /// Runs a transfer for at most `most` requests. Returns the result and the number of requests.
     fn fetch(
         transfer: &mut Transfer,
         archive: &mut Archive,
-        (offered, theirs): &(Offered, Archive),
+        source: &(Offered, Archive),
         most: usize,
     ) -> (Result<Option<ReceivedSnapshot>, TransferFailed>, usize) {
         for asked in 1..=most {
-            let query = transfer.ask(archive, transfer.next_at, 100).expect("it is due");
-            let answer =
-                serve(&query, offered, theirs, CHUNK_BYTES).expect("a question is answered");
-            let answer = codec::decode(&codec::encode(&answer)).expect("what was encoded");
-            match transfer.take(answer, archive, transfer.next_at) {
+            let request = transfer.ask(archive, true, 0).expect("an answer releases a request");
+            match transfer.take(answer(&request, source), archive, 0) {
                 Ok(None) => (),
                 ended => return (ended, asked),
             }
@@ -439,7 +620,7 @@ mod tests {
         transfer.switch_source(NodeId(2), 0);
         let (arrived, more) = fetch(&mut transfer, &mut archive, &source(200), 100);
         assert!(arrived.expect("no fault").is_some());
-        assert!(more < whole, "offer, snapshot, and the end of the archive: {more} of {whole}");
+        assert_eq!(more, 2, "the offer, and the end of the archive");
     }
 
     #[test]
@@ -460,7 +641,7 @@ mod tests {
     #[test]
     fn an_offer_of_what_is_here_already_is_useless() {
         let archive = Archive::default();
-        let mut ours = Transfer::new(NodeId(1), Slot(200), archive.extent(), 0);
+        let mut ours = transfer_at(Slot(200), archive.extent());
         let (ended, asked) = fetch(&mut ours, &mut archive.clone(), &source(200), 100);
         assert!(ended.is_err() && asked == 1);
     }
@@ -470,17 +651,16 @@ mod tests {
     #[test]
     fn a_request_is_repeated_only_if_it_was_lost() {
         let (mut transfer, mut archive) = begun();
-        let (offered, theirs) = source(200);
-        assert_eq!(transfer.ask(&archive, 5, 10), Some(TransferMessage::WantOffer));
-        assert_eq!(transfer.ask(&archive, 14, 10), None);
-        let probe = transfer.ask(&archive, 15, 10).expect("a probe");
-        assert_eq!(transfer.ask(&archive, 25, 10).as_ref(), Some(&probe));
-        let answer = serve(&probe, &offered, &theirs, CHUNK_BYTES).expect("an answer");
+        assert_eq!(transfer.ask(&archive, true, 5), Some(TransferMessage::WantOffer));
+        assert_eq!(transfer.ask(&archive, true, 14), None);
+        let probe = transfer.ask(&archive, true, 15).expect("a probe");
+        assert_eq!(transfer.ask(&archive, true, 25).as_ref(), Some(&probe));
+        let answer = answer(&probe, &source(200));
         assert!(matches!(&answer, TransferMessage::ArchiveChunk(_, entries) if entries.is_empty()));
         assert!(transfer.take(answer.clone(), &mut archive, 26).is_ok());
-        assert_eq!(transfer.ask(&archive, 26, 10), Some(TransferMessage::WantOffer));
+        assert_eq!(transfer.ask(&archive, true, 26), Some(TransferMessage::WantOffer));
         assert!(transfer.take(answer, &mut archive, 27).is_ok());
-        assert!(matches!(transfer.ask(&archive, 36, 10), Some(TransferMessage::WantArchive(_))));
+        assert!(matches!(transfer.ask(&archive, true, 36), Some(TransferMessage::WantArchive(_))));
     }
 
     /// Fails if the peers that come first take turns among themselves, although they never answer.
@@ -498,23 +678,44 @@ mod tests {
         assert_eq!(turns, [(10, 2), (20, 3), (40, 1), (50, 2)]);
     }
 
-    /// Fails if an answer makes the next request due at once. The receiver would then flood the
-    /// source, which could serve nobody else.
+    /// The source changes its release at random, and messages are lost. Fails if an earlier release
+    /// is asked for a range, or if the beginning of an entry outlives the arrival of all of it.
     #[test]
-    fn it_rests_from_a_question_to_the_next() {
+    fn a_transfer_survives_losses_and_changes_of_the_release() {
+        let theirs = source(1000);
+        for seed in 0..5 {
+            let (mut transfer, mut archive) = begun();
+            let (mut rng, mut has_ranges) = (fastrand::Rng::with_seed(seed), true);
+            let is_done = (0..10_000).any(|now| {
+                has_ranges ^= rng.u8(..10) == 0;
+                let ask = || transfer.ask(&archive, has_ranges, now);
+                let requests: Vec<_> = std::iter::from_fn(ask).collect();
+                requests.iter().filter(|_| rng.u8(..4) > 0).any(|request| {
+                    assert!(has_ranges || !matches!(request, TransferMessage::WantRange(..)));
+                    let taken = transfer.take(answer(request, &theirs), &mut archive, now);
+                    taken.expect("no fault").is_some()
+                })
+            });
+            assert!(is_done && archive.extent() == theirs.1.extent(), "seed {seed}");
+        }
+    }
+
+    /// Fails if an entry must fit into a frame.
+    #[test]
+    fn an_entry_may_be_longer_than_a_frame() {
+        let theirs = source_of(2, 3 << 20);
         let (mut transfer, mut archive) = begun();
-        let answer = |asked: Option<TransferMessage>| {
-            let (offered, theirs) = source(200);
-            serve(&asked?, &offered, &theirs, CHUNK_BYTES)
-        };
-        let offer = answer(transfer.ask(&archive, 5, 100)).expect("an offer");
-        assert!(transfer.take(offer, &mut archive, 7).is_ok());
-        assert_eq!(transfer.ask(&archive, 14, 100), None);
-        let slow = answer(transfer.ask(&archive, 15, 100)).expect("a chunk");
-        assert!(transfer.take(slow, &mut archive, 80).is_ok());
-        let next = answer(transfer.ask(&archive, 80, 3)).expect("the answer was long in coming");
-        assert!(transfer.take(next, &mut archive, 80).is_ok());
-        assert!(transfer.ask(&archive, 83, 3).is_some(), "heartbeats are more frequent");
+        assert!(fetch(&mut transfer, &mut archive, &theirs, 100).0.expect("no fault").is_some());
+    }
+
+    /// Fails if a receiver whose entries differ in length waits for bytes that do not exist.
+    #[test]
+    fn a_transfer_onto_other_entries_fails() {
+        for bytes in [1, 9000] {
+            let (mut transfer, mut archive) = begun();
+            archive.append(Slot(0), vec![0; bytes].into());
+            assert!(fetch(&mut transfer, &mut archive, &source(200), 100).0.is_err(), "{bytes}");
+        }
     }
 
     /// Fails if recovered entries are requested again, or reported as newly received.
@@ -560,7 +761,7 @@ mod tests {
         let held = archive.extent();
         assert!(fetch(&mut transfer, &mut archive, &source(150), 100).0.is_err());
         assert_eq!(archive.extent(), held);
-        let mut own = Transfer::new(NodeId(1), Slot(100), held, 0);
+        let mut own = transfer_at(Slot(100), held);
         assert!(fetch(&mut own, &mut archive, &source(150), 100).0.is_err());
         assert_eq!(archive.extent(), held);
     }

@@ -70,6 +70,9 @@ const LINK_PROBES: u16 = 6;
 /// The first protocol in which a follower forwards reads and lease messages to the leader.
 pub(crate) const FORWARDING: u16 = 6;
 
+/// The first protocol in which transfers and backups request byte ranges of the archive.
+pub(crate) const RANGES: u16 = 6;
+
 /// The newest protocol that this release supports. Protocols 3 to 5 are released and frozen.
 pub const NEWEST: u16 = 6;
 

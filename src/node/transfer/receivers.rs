@@ -6,13 +6,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Offered, TransferMessage};
+use super::entry_stream::Encoder;
+use super::{Offered, Stream, TransferMessage};
 use crate::paxos::probe::is_probe;
 use crate::paxos::{NodeId, Slot};
 
 /// The peers that fetch a snapshot from this node, or the slots after it.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct Receivers(BTreeMap<NodeId, Receiver>);
+pub(in crate::node) struct Receivers {
+    retained: BTreeMap<NodeId, Receiver>,
+    /// Each receiver's position in the archive, with the tick of its last use. A position outlasts
+    /// the retention of the log, because the transfer goes on.
+    encoders: BTreeMap<NodeId, (Encoder, u64)>,
+}
 
 #[derive(Clone, Debug)]
 struct Receiver {
@@ -33,24 +39,43 @@ impl Receivers {
         newest: &Offered,
         now: u64,
     ) -> Offered {
-        let pinned = self.0.get_mut(&from).and_then(|receiver| {
+        let pinned = self.retained.get_mut(&from).and_then(|receiver| {
             receiver.received_at = now;
             receiver.snapshot.clone()
         });
-        match (request, pinned) {
-            (TransferMessage::WantSnapshot(slot, _), Some(it)) if it.slot() == *slot => return it,
-            (TransferMessage::WantOffer | TransferMessage::WantSnapshot(..), _) => {
-                let (snapshot, needs) = (Some(newest.clone()), newest.slot());
-                self.0.insert(from, Receiver { snapshot, needs, received_at: now });
-            }
-            _ => (),
+        let is_offered = match (request, pinned) {
+            (
+                TransferMessage::WantSnapshot(slot, _)
+                | TransferMessage::WantRange(slot, Stream::Snapshot, _),
+                Some(it),
+            ) if it.slot() == *slot => return it,
+            (TransferMessage::WantRange(slot, Stream::Archive(_), _), _) => newest.slot() < *slot,
+            (
+                TransferMessage::WantOffer
+                | TransferMessage::WantSnapshot(..)
+                | TransferMessage::WantRange(..),
+                _,
+            ) => true,
+            _ => false,
+        };
+        if is_offered {
+            let (snapshot, needs) = (Some(newest.clone()), newest.slot());
+            self.retained.insert(from, Receiver { snapshot, needs, received_at: now });
+            self.encoders.remove(&from);
         }
         newest.clone()
     }
 
+    /// Returns a receiver's position in the archive.
+    pub(in crate::node) fn encoder(&mut self, from: NodeId, now: u64) -> &mut Encoder {
+        let (encoder, used_at) = self.encoders.entry(from).or_default();
+        *used_at = now;
+        encoder
+    }
+
     /// Records that a peer has requested the log from `slot` on.
     pub(in crate::node) fn on_catch_up_ask(&mut self, from: NodeId, slot: Slot, now: u64) {
-        if let Some(receiver) = self.0.get_mut(&from) {
+        if let Some(receiver) = self.retained.get_mut(&from) {
             receiver.received_at = now;
             if receiver.needs <= slot && !is_probe(slot) {
                 (receiver.snapshot, receiver.needs) = (None, slot);
@@ -60,18 +85,19 @@ impl Receivers {
 
     /// Drops the receivers without a request for `timeout` ticks. Returns whether there were any.
     pub(in crate::node) fn expire(&mut self, now: u64, timeout: u64) -> bool {
-        let before = self.0.len();
-        self.0.retain(|_, receiver| now < receiver.received_at + timeout);
-        self.0.len() < before
+        self.encoders.retain(|_, (_, used_at)| now < *used_at + timeout);
+        let before = self.retained.len();
+        self.retained.retain(|_, receiver| now < receiver.received_at + timeout);
+        self.retained.len() < before
     }
 
     /// Drops each receiver whose first needed slot fails `can_keep`.
     pub(in crate::node) fn retain(&mut self, can_keep: impl Fn(Slot) -> bool) {
-        self.0.retain(|_, receiver| can_keep(receiver.needs));
+        self.retained.retain(|_, receiver| can_keep(receiver.needs));
     }
 
     /// Returns the first slot that any receiver needs.
     pub(in crate::node) fn first_needed(&self) -> Option<Slot> {
-        self.0.values().map(|receiver| receiver.needs).min()
+        self.retained.values().map(|receiver| receiver.needs).min()
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct Chunks {
 
 #[derive(Debug, Default)]
 struct Carried {
-    /// The position of each chunk: a snapshot with an offset, or a slot of the archive.
+    /// The position of each chunk: a stream with an offset, or a slot of the archive.
     places: BTreeSet<(Slot, Option<u64>)>,
     /// The bytes of the distinct chunks (`size`), and of all their copies (`sent`).
     size: usize,
@@ -51,6 +51,10 @@ impl Chunks {
             }
             Some(TransferMessage::SnapshotChunk(slot, offset, bytes)) => {
                 ((slot, Some(offset)), bytes.len())
+            }
+            Some(TransferMessage::RangeChunk(slot, stream, offset, bytes, _)) => {
+                // No snapshot has the slot 0, so that slot can stand for the archive.
+                ((if stream.is_snapshot() { slot } else { Slot(0) }, Some(offset)), bytes.len())
             }
             Some(TransferMessage::ArchiveChunk(slot, entries)) if !entries.is_empty() => {
                 ((slot, None), entries.iter().map(|(_, body)| body.len()).sum())

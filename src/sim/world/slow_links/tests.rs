@@ -16,6 +16,7 @@ use crate::sim::world::network::Net;
 use crate::storage::wal::MemoryWal;
 use crate::wire::codec;
 use crate::wire::frame::BODY_BYTES_MAX;
+use crate::wire::protocol::{NEWEST, RANGES};
 
 const ELECTION: u64 = 400;
 const SLOW: NodeId = NodeId(2);
@@ -95,9 +96,17 @@ impl SlowLinkCluster {
             written: 0,
         };
         cluster.net.throttle(SLOW, rate as f64, round_trip / 2);
+        cluster.set_protocol(NEWEST);
         cluster.run(2000);
         assert!(cluster.node(NodeId(0)).replica().is_leading());
         cluster
+    }
+
+    /// Reports this protocol version of each node to the others.
+    fn set_protocol(&mut self, protocol: u16) {
+        for (node, peer) in (0..9).map(|pair| (NodeId(pair / 3), NodeId(pair % 3))) {
+            self.handle(node, Event::Speaks(peer, protocol));
+        }
     }
 
     fn node(&self, id: NodeId) -> &Node<MemoryWal, Padded> {
@@ -190,8 +199,14 @@ impl SlowLinkCluster {
 fn a_transfer_takes_at_most_half_as_long_again_as_the_link_needs() {
     const TOTAL: usize = 4_000_000;
     for shape in [MEGABIT, MEGABYTE] {
-        for (pace, bytes) in [(SHORT_LOG, 20_000), (SHORT_LOG, 132_000), (Pace::NEVER, 132_000)] {
+        for (pace, bytes, protocol) in [
+            (SHORT_LOG, 20_000, NEWEST),
+            (SHORT_LOG, 132_000, NEWEST),
+            (SHORT_LOG, 132_000, RANGES - 1),
+            (Pace::NEVER, 132_000, NEWEST),
+        ] {
             let mut cluster = SlowLinkCluster::new(shape, pace, 0);
+            cluster.set_protocol(protocol);
             cluster.miss(TOTAL, bytes);
             let size = cluster.written * bytes as u64;
             cluster.run(size / shape.0 * 3 / 2);
@@ -199,6 +214,24 @@ fn a_transfer_takes_at_most_half_as_long_again_as_the_link_needs() {
             assert!(cluster.has_caught_up(), "{shape:?}, {bytes}: lacks {lag}");
             assert!(carried < size * 11 / 10, "{shape:?}, {bytes}: {carried} bytes for {size}");
         }
+    }
+}
+
+/// Fails if a snapshot or an archive comes one chunk per round trip, or if the chunks in flight
+/// cost the receiver its leader.
+#[test]
+fn a_transfer_fills_a_fast_link_with_a_long_round_trip() {
+    const RATE: u64 = 10_000;
+    for (state_bytes, missed) in [(0, 30_000_000), (28_000_000, 2_000_000)] {
+        let pace = Pace { snapshot_slots: missed as u64 / 200_000, ..Pace::NEVER };
+        let mut cluster = SlowLinkCluster::new((RATE, 80), pace, state_bytes);
+        cluster.miss(missed, 100_000);
+        cluster.run(200);
+        for _ in 0..30_000_000 / RATE * 13 / 100 {
+            cluster.run(10);
+            assert_eq!(cluster.node(SLOW).replica().leader(), Some(NodeId(0)));
+        }
+        assert!(cluster.has_caught_up(), "{state_bytes}: {} bytes came", cluster.carried);
     }
 }
 
