@@ -82,8 +82,8 @@ impl Directory {
         }
     }
 
-    /// Returns the newest configuration and the cluster with its voters, if its number is above
-    /// `known`. Members that `cluster` lists keep their addresses.
+    /// If a configuration above `known` is on record, returns its number and the cluster with its
+    /// voters. Members that `cluster` lists keep their addresses.
     pub(super) fn newer(&self, cluster: &Cluster, known: u32) -> Option<(u32, Cluster)> {
         let entry = lock(&self.0);
         let listed = |member: &Member| cluster.member(member.id).unwrap_or(member).clone();
@@ -140,7 +140,7 @@ mod tests {
     }
 
     /// Fails if an older configuration replaces a newer one, if another cluster of the same name
-    /// gets these members, or if they outlive the last client.
+    /// gets these members, or if the entry outlives the last client.
     #[test]
     fn members_are_shared_while_a_client_of_the_same_cluster_is_open() {
         let of = |members| cluster("directory", members);

@@ -26,8 +26,8 @@ pub struct Present {
     pub cluster: Cluster,
     /// The non-voting nodes that replicate the log until they are promoted to members.
     pub learners: Vec<Member>,
-    /// The configuration in the log, with the first slot in which it applies. If no node has
-    /// reported one, this is `None` and `cluster` has the members of the cluster file.
+    /// The configuration in the log, and the first slot in which it applies. `None` if no node has
+    /// reported a configuration: `cluster` then has the members of the cluster file.
     pub log: Option<(Slot, Members)>,
 }
 
@@ -71,7 +71,7 @@ impl Present {
         Present::of(cluster, log, &BTreeMap::new())
     }
 
-    /// Returns the members of the configuration `log`, at their addresses in `found`, if any.
+    /// Returns the members of the configuration `log`. Prefers their addresses in `found`.
     pub(super) fn of(
         cluster: &Cluster,
         log: Option<(Slot, Members)>,
@@ -158,9 +158,8 @@ pub(super) fn introduced(configuration: &Configuration) -> Vec<paxos::MemberEntr
     configuration.seats.iter().map(member).collect()
 }
 
-/// Returns the cluster with the voters of a configuration, and separately the learners. A node's
-/// address comes from `cluster` if it is listed there, else from `found`, else from the
-/// configuration.
+/// Returns the cluster with the voters of a configuration, and separately the learners. Each
+/// address is looked up first in `cluster`, then in `found`, and last in the configuration.
 pub(super) fn with_members(
     cluster: &Cluster,
     configuration: u32,
@@ -240,8 +239,8 @@ mod tests {
         Members { number, seats: nodes.iter().map(member).collect(), ..first }
     }
 
-    /// Fails if a learner counts for the majority, if a former member stays, or if the address of a
-    /// member that the file lists is replaced by the one with which it joined.
+    /// Fails if a learner counts for the majority, if a former member stays, or if a member's
+    /// address in the log overrides its address in the cluster file.
     #[test]
     fn a_cluster_has_the_members_of_the_log() {
         let addresses = ["a:1", "b:1", "c:1"].map(str::to_owned);

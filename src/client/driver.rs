@@ -87,7 +87,7 @@ pub(super) struct Driver {
     directory: Directory,
     /// The members' addresses as other nodes report them, which may differ from the cluster file.
     found: BTreeMap<NodeId, String>,
-    /// The members that did not answer at the address in `found`. Their listed address is next.
+    /// The members that did not answer at the address in `found`. The listed address is tried next.
     missed: BTreeSet<NodeId>,
     id: ClientId,
     known: ClusterIdentity,
@@ -102,7 +102,7 @@ pub(super) struct Driver {
     hint: Option<Hint>,
     requests: mpsc::Receiver<DriverRequest>,
     publish: watch::Sender<ClientStatus>,
-    /// The reason of each member that refused the last connection attempt.
+    /// For each member that refused the last connection attempt: the reason.
     refusals: BTreeMap<NodeId, String>,
     publish_refusal: watch::Sender<Option<Refused>>,
     dropper: Dropper,
@@ -226,8 +226,8 @@ impl Driver {
         self.publish_status();
     }
 
-    /// Connects to any node. Once the handle is dropped, makes at most one more attempt and
-    /// otherwise returns `None`: requests must not arrive long after their callers have gone.
+    /// Connects to any node. After the handle is dropped, makes at most one more attempt, and
+    /// returns `None` if that fails. Requests must not arrive long after their callers have gone.
     async fn connect(&mut self) -> Option<Link> {
         while !(self.requests.is_closed() && self.requests.is_empty()) {
             self.publish_status();
@@ -497,8 +497,8 @@ impl<'d> Connection<'d> {
         }
     }
 
-    /// Asks the node to forget the session, if no late copy of a request can recreate it. All
-    /// requests must be answered, and all copies must have used this connection, which the node
+    /// Asks the node to forget the session, if no late copy of a request can recreate the session.
+    /// All requests must be answered, and all copies must have used this connection, which the node
     /// reads in order. Copies on another connection could still be in flight.
     async fn leave(&mut self) {
         let Driver { session, relay, used, .. } = &*self.driver;
@@ -541,7 +541,7 @@ impl<'d> Connection<'d> {
             Action::Advanced => self.driver.router.on_progress(Awaited::Entries, now),
             Action::Leader(leader) => self.on_leader(leader, now),
             Action::Refused(leader) => {
-                // The node may have become leader since, and would not announce that again.
+                // The node may have become leader meanwhile, and would not announce that again.
                 self.schedule_resend(now);
                 self.on_leader(leader, now);
             }

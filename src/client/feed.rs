@@ -1,9 +1,9 @@
 //! The feed: streams the archive to a subscriber, each entry once and in order.
 //!
 //! Pages are not acknowledged. The feed detects a lost page by a gap before the next page, or by a
-//! reply from a slot beyond its cursor. The loss of a last page with only other clients' entries is
-//! undetectable, so a feed without progress resubscribes periodically. Entries below the cursor are
-//! dropped as duplicates.
+//! reply from a slot beyond its cursor. Neither sign appears if the newest page is lost and holds
+//! only other clients' entries. A feed without progress therefore resubscribes periodically.
+//! Entries below the cursor are dropped as duplicates.
 
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;

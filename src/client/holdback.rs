@@ -72,7 +72,7 @@ struct Barrier {
 }
 
 impl Key {
-    /// Returns `None` for keep-alives and other short messages that have short answers.
+    /// Returns a message's key. Keep-alives and other short messages with short answers have none.
     fn of(message: &ToNode) -> Option<Key> {
         match message {
             ToNode::Subscribe { .. } => Some(Key::Subscription),
@@ -308,8 +308,8 @@ mod tests {
         ToNode::Request(Request { client, number, low_water, ttl_ms: 0, time_ms: 0, body })
     }
 
-    /// Fails if one barrier is enough, if a late answer to the first counts as the second, if the
-    /// node gets no time between them, or if an answered request is sent again.
+    /// Fails if one barrier is enough, if a late answer to barrier 1 counts for barrier 2, if there
+    /// is no pause between the barriers, or if an answered request is sent again.
     #[test]
     fn a_retry_is_sent_only_if_it_is_unanswered_after_two_barriers() {
         let mut it = HoldbackHarness::holding(&[request(2), request(1), request(3)]);
@@ -341,8 +341,8 @@ mod tests {
         }
     }
 
-    /// Fails if a subscriber that has missed a page waits for barriers, or if pages of the stream
-    /// before make it ask a second time.
+    /// Fails if a subscriber that has missed a page waits for barriers, or if pages of the previous
+    /// stream make the subscriber ask again.
     #[test]
     fn a_gap_in_the_stream_needs_no_barrier() {
         let (mut it, retry) = (HoldbackHarness::holding(&[]), ToNode::Subscribe { from: Slot(4) });

@@ -1,9 +1,9 @@
 //! The client's view of its session's lease: the time until which the session cannot end.
 //!
-//! The client counts the time to live from when it *sent* the last answered keep-alive, and the
-//! servers count from a later moment. The client's lease therefore ends first, as long as both
-//! clocks run at the same speed. Users of a lease must leave a margin for clock drift. This module
-//! reads no clock: methods take the time as an argument.
+//! The client counts the time to live from when it *sent* the last answered keep-alive. The servers
+//! count from a later moment. The client's lease therefore ends first, as long as both clocks run
+//! at the same speed. Users of a lease must leave a margin for clock drift. This module reads no
+//! clock: methods take the time as an argument.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -222,8 +222,8 @@ mod tests {
         assert_eq!(lease_state.lease(), Lease::Until(at(1100)));
     }
 
-    /// Fails if a keep-alive that a node did not accept is repeated only at the usual time, or if
-    /// one is sent although none was due.
+    /// Fails if a rejected keep-alive is not retried early, or if a keep-alive is sent before it is
+    /// due.
     #[test]
     fn a_rejected_keep_alive_is_resent_soon() {
         let start = Instant::now();
@@ -238,8 +238,8 @@ mod tests {
         asked(lease_state.overdue(asked_at + RETRY_DELAY));
     }
 
-    /// Fails if a caller gets the answer to an earlier keep-alive or to that of another client, if
-    /// its keep-alive is not repeated soon, or if it waits for a session that is over.
+    /// Fails if a caller gets the answer to an older or foreign keep-alive. Also fails if the
+    /// caller's keep-alive is not retried soon, or if the caller waits for an ended session.
     #[test]
     fn a_caller_gets_the_answer_to_its_own_keep_alive() {
         let (start, mut lease_state) = (Instant::now(), LeaseState::new(TTL * 100));
@@ -260,7 +260,7 @@ mod tests {
         }
     }
 
-    /// Fails if an ended session comes back to life, if the end is sent only once or as rarely as a
+    /// Fails if an ended session becomes active again, if `End` is not retried faster than a
     /// keep-alive, or if a session without a time to live sends keep-alives.
     #[test]
     fn what_is_over_stays_over() {

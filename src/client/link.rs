@@ -81,7 +81,7 @@ struct MeteredDecoder {
     received: u64,
     /// The number of bytes that the last `decode` left in the buffer.
     buffered: usize,
-    /// The last time at which a part of a frame arrived, and the value of `received` then.
+    /// The last time at which a part of a frame arrived, and the value of `received` at that time.
     part_at: Instant,
     counted: u64,
 }

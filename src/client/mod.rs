@@ -21,7 +21,7 @@
 //! all members in its [`Cluster`] have been replaced.
 //!
 //! A slow subscriber does not delay replies: its stream pauses, and later resumes at the same slot.
-//! A node that stops reading cannot block the client, which times it out.
+//! A node that stops reading cannot block the client: the connection times out.
 //!
 //! **Architecture invariant:** this module depends on no ballot, disk or service.
 
@@ -411,10 +411,10 @@ impl Client {
         alive.await.unwrap_or(Err(Error::Closed))
     }
 
-    /// Closes the client, and asks the cluster to forget the session if that is safe and the leader
-    /// is connected. Forgetting is safe if all requests are answered, none was sent over more than
-    /// one connection, and the session has no time to live. The effects of the requests remain.
-    /// Without this call, the cluster keeps a session without a time to live for ever.
+    /// Closes the client. If connected to the leader, also asks the cluster to forget the session
+    /// when that is safe: all requests are answered, none was sent over more than one connection,
+    /// and the session has no time to live. The effects of the requests remain. Without this call,
+    /// the cluster keeps a session without a time to live for ever.
     pub async fn leave(&self) {
         if self.status.borrow().connected.is_none() {
             return;

@@ -157,8 +157,8 @@ impl Probe {
         &self.found
     }
 
-    /// Returns the node's numbers of all and of encrypted connections, at the time of the
-    /// handshake. Release 0.1.0 does not report them.
+    /// Returns how many connections the node had at the handshake, and how many were encrypted.
+    /// Release 0.1.0 does not report these counts.
     #[must_use]
     pub fn connections(&self) -> Option<Connections> {
         self.link.introduction.connections
@@ -187,8 +187,8 @@ impl Probe {
         self.link.introduction.restored
     }
 
-    /// Returns a slot above every slot that was acknowledged to any client before this call. Only a
-    /// leader that a majority has just confirmed can answer: other nodes yield `None`.
+    /// Returns a slot above every slot that was acknowledged to any client before this call.
+    /// Returns `None` unless the node is a leader that a majority has just confirmed.
     ///
     /// # Errors
     ///
@@ -294,8 +294,8 @@ impl Probe {
         .await
     }
 
-    /// Asks the leader to transfer its leadership to the member `to`, or else to one of its own
-    /// choice. The inner error is the leader's reason for refusing.
+    /// Asks the leader to transfer its leadership to the member `to`. Without `to`, the leader
+    /// chooses. The inner error is the leader's reason for refusing.
     ///
     /// # Errors
     ///
@@ -394,9 +394,9 @@ impl Probe {
     ///
     /// # Errors
     ///
-    /// Fails if the page does not arrive in time, for example because the node has applied nothing
-    /// from that slot on, or if the entry of that slot does not fit into a frame. The probe cannot
-    /// be used afterwards.
+    /// Fails if the page does not arrive in time, for example because the node has not applied slot
+    /// `from` yet. Also fails if that slot's entry does not fit into a frame. The probe cannot be
+    /// used afterwards.
     pub async fn page(&mut self, from: Slot) -> Result<Page, LinkError> {
         let question = match self.service() {
             Some(ALL) => ToNode::SubscribeRaw { from },

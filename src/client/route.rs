@@ -113,9 +113,9 @@ impl Route {
         }
     }
 
-    /// Returns the protocol for the next connection to a node: the newest, unless the node recently
-    /// refused it. An older protocol is remembered only for a short time, because the node may be
-    /// upgraded.
+    /// Returns the protocol version for the next connection to a node. This is the newest version,
+    /// unless the node recently refused it. An older version is remembered only briefly, because
+    /// the node may be upgraded.
     pub(super) fn protocol(&self, node: NodeId, now: Instant) -> u16 {
         let earlier = self.earlier.get(&node).filter(|(_, at)| now < *at + OLD_PROTOCOL_TTL);
         earlier.map_or(NEWEST, |(protocol, _)| *protocol)
@@ -167,7 +167,7 @@ mod tests {
         route.pick(None, now).expect("a member")
     }
 
-    /// Fails if a new member is never dialed, if a removed one is, or if ids are used as indexes.
+    /// Fails if the route skips a new member, dials a removed member, or uses ids as indexes.
     #[test]
     fn the_members_change() {
         let now = Instant::now();
@@ -215,8 +215,8 @@ mod tests {
         assert_eq!(route.move_at(NodeId(7), now), None, "no such node");
     }
 
-    /// Fails if an older protocol is used for ever or after the node came back, or if each
-    /// connection renews the time for which it is remembered.
+    /// Fails if an older protocol version is remembered for ever, or beyond a failure of the node.
+    /// Also fails if each connection extends that memory.
     #[test]
     fn a_node_is_called_with_the_protocol_it_spoke_until_it_fails_or_time_passes() {
         let (now, node) = (Instant::now(), NodeId(1));

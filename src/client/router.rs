@@ -254,7 +254,7 @@ impl Router {
         self.peer.as_ref().is_some_and(|peer| now >= limit(peer))
     }
 
-    /// Whether the session may send on this connection now, rather than wait for the leader's.
+    /// Whether the session may send on this connection now, or must wait to reach the leader.
     pub(crate) fn is_open(&self, now: Instant) -> bool {
         self.peer.as_ref().is_some_and(|peer| now >= peer.forward_at)
     }
@@ -315,8 +315,8 @@ mod tests {
         assert!(it.0.is_open(it.at(1000)));
     }
 
-    /// Fails if messages never go through a follower, if they do so while the leader may still
-    /// answer, or if the client stops dialing the leader.
+    /// Fails if messages never go through a follower, if they take that route while the leader may
+    /// still answer, or if the client stops dialing the leader.
     #[test]
     fn a_follower_takes_the_messages_for_an_unreachable_leader() {
         let mut it = Harness::at_node_0(Some(2));
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!([1000, 1300].map(|ms| it.dials(Awaited::Answers, ms)), [None, Some(2)]);
     }
 
-    /// Fails if pages keep a client at a follower that does not get its requests to the leader.
+    /// Fails if incoming pages keep a client at a follower that cannot forward its requests.
     #[test]
     fn a_follower_without_progress_is_left() {
         for (awaited, dialed) in [(Awaited::Entries, None), (Awaited::Answers, Some(1))] {

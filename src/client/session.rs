@@ -4,9 +4,9 @@
 //! Invariants: requests are always sent in the order of their numbers, and a request is forgotten
 //! only when its reply has arrived or can never come.
 //!
-//! A request is *withdrawn* when its caller drops the call, and is then never resent. The cluster
-//! applies a session's requests without gaps, so the session sends a no-op under the withdrawn
-//! number if later requests need it. The cluster applies whichever of the two arrives first.
+//! A request is *withdrawn* when its caller drops the call. A withdrawn request is never resent.
+//! But the cluster applies a session's requests without gaps, so the session sends a no-op under
+//! the withdrawn number if later requests wait. The cluster applies whichever copy arrives first.
 
 #[cfg(feature = "sim")]
 pub(crate) mod stepped;
@@ -141,9 +141,9 @@ impl Session {
 
     /// Begins to end the session, and returns the message to send now.
     ///
-    /// The `End` message waits for the session's first reply. Sent earlier, it could overtake the
-    /// first request: the node would report the session as ended, and the request would then open
-    /// it.
+    /// The `End` message waits for the session's first reply. An earlier `End` could overtake the
+    /// first request. The node would report the session as ended, and the request would then open
+    /// the session.
     pub(super) fn end(&mut self, on_ended: oneshot::Sender<()>, now: Instant) -> Option<ToNode> {
         if !self.lease_state.is_active() {
             // The session has no lease to end, or has already ended.
@@ -218,8 +218,8 @@ impl Session {
         feed.into_iter().chain(alive).chain(late).collect()
     }
 
-    /// Whether requests are the only messages with a short timer. Queries, leases and a
-    /// subscription that misses a page have short timers too.
+    /// Whether only requests need a short timer. False if there is an open query, a lease, or a
+    /// subscription that misses a page.
     pub(super) fn has_only_requests(&self) -> bool {
         let has_queries = self.queries.are_open() || !self.on_ended.is_empty();
         self.feed.as_ref().is_none_or(Feed::is_steady)

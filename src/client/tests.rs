@@ -68,7 +68,7 @@ impl MockConnection {
         Some(frame::open(&bytes).expect("a whole frame"))
     }
 
-    /// Returns the next message that is no barrier, and answers the barriers before it.
+    /// Returns the next message other than a barrier, and answers any barriers on the way.
     async fn message(&mut self) -> Option<ToNode> {
         loop {
             match self.next().await? {
@@ -196,7 +196,7 @@ async fn the_client_goes_to_the_leader_whoever_names_it() {
     within(ticket.reply()).await.expect("applied");
 }
 
-/// Fails if a client waits as long as for a lost message when a new leader was not ready yet.
+/// Fails if a request waits for the full retry timeout after an unready leader has rejected it.
 #[tokio::test]
 async fn what_the_leader_refuses_is_soon_sent_again() {
     let backoff =
@@ -235,8 +235,8 @@ async fn refusals_of_earlier_copies_cause_no_further_copy() {
     assert!(copies.len() <= 2, "{copies:?}");
 }
 
-/// Fails if the client ignores a leader that its cluster file does not list, or if it stays with
-/// one that was removed or calls a former member.
+/// Fails if the client ignores a leader that its cluster file does not list, stays with a removed
+/// leader, or dials a former member.
 #[tokio::test]
 async fn the_client_goes_to_a_leader_that_has_joined() {
     let (cluster, mocks) = mocks(4).await;
@@ -303,8 +303,8 @@ async fn without_a_leader_the_archive_still_comes() {
     within(ticket.queued()).await;
 }
 
-/// Fails if a client that waits for a reply or for entries stays with a live node that is cut off
-/// from all nodes that know a leader, or if an idle client leaves such a node.
+/// A live node is cut off from all nodes that know a leader. Fails if a client that waits for a
+/// reply or for entries stays with that node, or if an idle client leaves it.
 #[tokio::test]
 async fn a_node_that_knows_no_leader_is_left_once_the_client_waits() {
     let leaves = async |subscribes: bool| {
@@ -561,7 +561,7 @@ async fn a_probe_asks_one_node_and_says_what_went_wrong() {
     assert!(matches!(error, LinkError::Unreachable(..)), "{error}");
 }
 
-/// Fails if a session continues in another cluster that took over the name and ports of its own.
+/// Fails if a session continues in another cluster that has taken over the same name and ports.
 #[tokio::test]
 async fn a_session_does_not_go_on_in_another_cluster_of_the_same_name() {
     let (cluster, mocks) = mocks(1).await;
